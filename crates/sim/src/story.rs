@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn long_list_of_members_is_shortened_in_the_timeline() {
+    fn simulator_output_lists_at_most_eight_node_names() {
         assert_eq!(names::<u32>(&[]), "nobody");
         assert_eq!(names(&[3]), "n3");
         let ten: Vec<u32> = (0..10).collect();

@@ -243,7 +243,7 @@ fn forced_takeover_succeeds_despite_a_concurrent_ballot() {
 }
 
 #[test]
-fn forced_takeover_completes_a_partition_move_accepted_by_the_surviving_owner() {
+fn forced_recovery_keeps_an_accepted_change_of_owners() {
     let mut world = World::serving(5);
     world.alive(&[3, 4, 5]);
     let end = world.status(3).last;
