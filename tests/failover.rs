@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::support::plain::{Proxy, Server, in_front_of, ok};
-use crate::support::{Client, eventually, now, pause};
+use crate::support::{Client, eventually, now, pause, wait_for};
 
 /// Number of keys. Each key has a client of its own, so that a slow answer delays no other key. Together the clients
 /// send up to 1,000 requests a second.
@@ -27,6 +27,11 @@ pub(crate) struct ReadLoad {
 
 impl ReadLoad {
     pub(crate) fn start(proxy: &Proxy) -> Self {
+        Self::with_interval(proxy, INTERVAL)
+    }
+
+    /// Each client sends one request in `interval`.
+    pub(crate) fn with_interval(proxy: &Proxy, interval: Duration) -> Self {
         let (is_over, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
         let clients = (0..KEYS).map(|key| {
             let (url, is_over, seen) = (key_url(proxy, key), Arc::clone(&is_over), Arc::clone(&seen));
@@ -36,9 +41,7 @@ impl ReadLoad {
                     let begun = now();
                     let answer = client.get(&url);
                     seen.lock().expect("no panic").push((key, answer.status, answer.text()));
-                    while begun.elapsed() < INTERVAL {
-                        pause();
-                    }
+                    wait_for(interval.saturating_sub(begun.elapsed()));
                 }
             })
         });

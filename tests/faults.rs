@@ -17,7 +17,8 @@ use crate::page::browse;
 use crate::support::alerts::Targets;
 use crate::support::plain::{self, Server, in_front_of};
 use crate::support::{
-    Client, Cluster, Process, eventually, keyring_file, ringway, run, run_ok, succeed, wait_for,
+    Client, Cluster, Finally, Process, eventually, keyring_file, ringway, ringway_with_file, run, run_ok,
+    succeed, wait_for,
 };
 
 const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
@@ -247,15 +248,6 @@ fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
     });
 }
 
-/// Sets the flag when it is dropped.
-struct Finally<'f>(&'f AtomicBool);
-
-impl Drop for Finally<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Requests this many keys, 16 at a time, whatever the answers are.
 fn request_keys(url: &str, keys: std::ops::Range<usize>) {
     std::thread::scope(|scope| {
@@ -373,10 +365,7 @@ fn backend_host_name_that_does_not_resolve_is_reported() {
     // In its own mount namespace, the proxy asks a name server on loopback, where none listens.
     let names = dir.path().join("resolv.conf");
     fs::write(&names, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n").unwrap();
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--mount", "sh", "-c"]);
-    command.arg("mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"").arg(names);
-    command.arg(ringway().get_program());
+    let command = ringway_with_file(&names, "/etc/resolv.conf");
     let mut process = Process::start_as(command, dir.path(), "proxy", &["proxy", file.to_str().unwrap()]);
     let ready = process.ready();
     let admin = ready["admin"].as_str().unwrap();

@@ -7,12 +7,12 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
 use crate::failover::{ReadLoad, failures, owners};
+use crate::support::etcd::Etcd;
 use crate::support::plain::{Server, ok, with_backends};
-use crate::support::{Client, Process, eventually, free_port, now, pause};
+use crate::support::{Client, Process, eventually, free_port, now, wait_for};
 
 /// The names of the servers.
 const SERVERS: [&str; 4] = ["web-1", "web-2", "web-3", "web-4"];
@@ -104,63 +104,21 @@ impl Source for Dns {
     }
 }
 
-struct Etcd {
-    dir: PathBuf,
-    url: String,
-    peers: String,
-    server: Option<Process>,
-}
-
-impl Etcd {
-    fn new(dir: &Path) -> Self {
-        let url = || format!("http://127.0.0.1:{}", free_port());
-        Self { dir: dir.to_owned(), url: url(), peers: url(), server: None }
-    }
-
-    fn start(&mut self) {
-        let Self { dir, url, peers, .. } = self;
-        let arguments = [
-            format!("--data-dir={}", dir.join("etcd").display()),
-            format!("--listen-client-urls={url}"),
-            format!("--advertise-client-urls={url}"),
-            format!("--listen-peer-urls={peers}"),
-            format!("--initial-advertise-peer-urls={peers}"),
-            format!("--initial-cluster=default={peers}"),
-        ];
-        self.server = Some(start(dir, "etcd", &arguments));
-        eventually("etcd", || self.post("/v3/kv/range", &json!({ "key": "AA==" })).then_some(()));
-    }
-
-    fn post(&self, path: &str, question: &serde_json::Value) -> bool {
-        let question = question.to_string();
-        let answer = Client::new().try_send("POST", &format!("{}{path}", self.url), &[], question.as_bytes());
-        answer.is_ok_and(|answer| answer.status == 200)
-    }
-}
-
 impl Source for Etcd {
     fn settings(&self) -> String {
         format!("  etcd: {{ endpoints: [\"{}\"], prefix: /web/ }}\n", self.url)
     }
 
     fn list(&mut self, entries: &[Entry<'_>]) {
-        if self.server.is_none() {
-            self.start();
-        }
-        let text = |text: &str| BASE64_STANDARD.encode(text);
-        let put = |(server, weight): &Entry<'_>| {
-            let value = json!({ "address": server.address.to_string(), "weight": weight }).to_string();
-            json!({ "requestPut": { "key": text(&format!("/web/{}", server.name)), "value": text(&value) } })
+        let value = |name: &str| {
+            let (server, weight) = entries.iter().find(|(server, _)| server.name == name)?;
+            Some(json!({ "address": server.address.to_string(), "weight": weight }).to_string())
         };
-        let named = |server: &str| entries.iter().any(|(entry, _)| entry.name == server);
-        let gone = SERVERS.into_iter().filter(|name| !named(name));
-        let delete = |name| json!({ "requestDeleteRange": { "key": text(&format!("/web/{name}")) } });
-        let changes: Vec<_> = entries.iter().map(put).chain(gone.map(delete)).collect();
-        assert!(self.post("/v3/kv/txn", &json!({ "success": changes })), "etcd takes the list");
+        self.change(&SERVERS.map(|name| (format!("/web/{name}"), value(name))));
     }
 
     fn kill(&mut self) {
-        self.server = None;
+        Etcd::kill(self);
     }
 }
 
@@ -335,7 +293,7 @@ fn check_outages(mut source: impl Source) {
     let hold_removed = format!("  hold_removed: {}s\n", HOLD_REMOVED.as_secs());
     let proxy = with_backends(dir.path(), &(source.settings() + &hold_removed));
     let before = owners(&proxy);
-    let load = ReadLoad::start(&proxy);
+    let load = ReadLoad::with_interval(&proxy, Duration::from_secs(1));
     let wait_for_list = |what: &str, is_expected: &dyn Fn(&serde_json::Value) -> bool| {
         eventually(what, || {
             let view = Client::new().get(&format!("{}/v1/members", proxy.admin)).json();
@@ -347,10 +305,7 @@ fn check_outages(mut source: impl Source) {
     while outage <= outages {
         source.kill();
         wait_for_list("an unreadable list", &|list| list["problem"].is_string());
-        let killed_at = now();
-        while killed_at.elapsed() < HOLD_REMOVED + Duration::from_secs(1) {
-            pause();
-        }
+        wait_for(HOLD_REMOVED + Duration::from_secs(1));
         source.list(&[]);
         let first_listed_at = now();
         source.list(&entries[..1]);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::page::browse;
 use crate::support::alerts::Targets;
-use crate::support::plain::{Proxy, Server, ok, with_file};
+use crate::support::plain::{Gate, Proxy, Server, ok, with_file};
 use crate::support::{Client, eventually, run, run_json, run_ok, wait_for};
 use crate::upstream_tls::certificate;
 
@@ -152,18 +152,17 @@ fn failure_of_one_pool_does_not_affect_other_pools() {
 
 #[test]
 fn request_without_a_key_avoids_a_busy_server() {
-    let slow = Server::answering(
-        "web-1",
-        SocketAddr::from(([127, 0, 0, 1], 0)),
-        Arc::new(|head: &str| {
-            if head.contains("/slow") {
-                wait_for(Duration::from_secs(3));
-            }
-            ok("web-1", "")
-        }),
-    );
+    let gate = Gate::default();
+    let slow_requests = gate.clone();
+    let respond = move |head: &str| {
+        if head.contains("/slow") {
+            slow_requests.wait();
+        }
+        ok("web-1", "")
+    };
+    let slow = Server::answering("web-1", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(respond));
     let dir = tempfile::tempdir().unwrap();
-    let edge = "edge: { workers: 1 }\n";
+    let edge = "edge: { workers: 1 }\nupstream: { total_timeout: 2m, head_timeout: 2m }\n";
     let pool = |web: &str| format!("{edge}pools: {{ web: {{ list: {web} }} }}\nroutes: [{{ pool: web }}]\n");
     let proxy = with_file(dir.path(), &pool(&servers(&[&slow])));
     let url = proxy.url.clone();
@@ -173,12 +172,13 @@ fn request_without_a_key_avoids_a_busy_server() {
             std::thread::spawn(move || Client::new().get(&url).status)
         })
         .collect();
-    wait_for(Duration::from_millis(500));
+    eventually("all slow requests", || (gate.waiting() == 20).then_some(()));
     let free = Server::start("web-2");
     reload(dir.path(), &proxy, &pool(&servers(&[&slow, &free])));
     let client = Client::new();
     let answers: Vec<_> = (0..50).map(|_| answered_by(&client, &proxy, "/about")).collect();
     assert!(answers.iter().all(|name| name == "web-2"), "{answers:?}");
+    gate.open();
     assert!(waiting.into_iter().all(|request| request.join().unwrap() == 200));
 }
 
@@ -257,8 +257,10 @@ fn pool_with_tls_sends_no_clear_text_during_a_reload() {
     let printed = std::thread::scope(|scope| {
         let reloading = scope.spawn(|| reload(dir.path(), &proxy, &file(&[&web, &late])));
         // The reload still waits for the other list.
-        wait_for(Duration::from_secs(1));
-        assert_eq!(answered_by(&client, &proxy, "/a"), "app", "the new server gets no clear text");
+        let new_answer =
+            || Some(client.get(&format!("{}/a", proxy.url)).text()).filter(|text| text != "other");
+        let (answer, _) = eventually("the new settings", new_answer);
+        assert_eq!(answer, "app", "the new server gets no clear text");
         reloading.join().unwrap()
     });
     assert!(

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::support::{Client, Cluster, run, run_json};
 
+/// `get` is in lower case on purpose: people write it so.
 const ROUTES: &str =
     "  - { name: sessions, match: { path: '/session/**' }, key: [ { cookie: session }, { header: X-User } ] }
   - { name: search, match: { path: /search }, key: { query: user } }

@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, reason = "shared helpers: some have no user at times")]
 
 pub mod alerts;
+pub mod etcd;
 pub(crate) mod namespaces;
 pub mod plain;
 mod ports;
@@ -15,10 +16,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
+use ureq::unversioned::transport::{DefaultConnector, NextTimeout, time};
 
 pub(crate) use ports::free_port;
 
@@ -29,6 +33,15 @@ pub const TIMEOUT: Duration = Duration::from_secs(180);
 pub fn ringway() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringway"));
     command.stdin(Stdio::null());
+    command
+}
+
+/// The built binary in a mount namespace of its own, in which `file` stands in the place of a file of the system.
+pub fn ringway_with_file(file: &Path, in_place_of: &str) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "sh", "-c"]);
+    command.arg(format!("mount --bind \"$0\" {in_place_of} && exec \"$@\"")).arg(file);
+    command.arg(ringway().get_program());
     command
 }
 
@@ -314,6 +327,15 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> (T, Du
     }
 }
 
+/// Sets the flag when it is dropped.
+pub struct Finally<'f>(pub &'f AtomicBool);
+
+impl Drop for Finally<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// One HTTP answer.
 #[derive(Debug)]
 pub struct Answer {
@@ -342,6 +364,25 @@ impl Answer {
     }
 }
 
+/// Looks up an address without a time limit. With one, ureq starts a thread for each request.
+#[derive(Debug)]
+struct InlineResolver;
+
+impl Resolver for InlineResolver {
+    fn resolve(
+        &self,
+        uri: &ureq::http::Uri,
+        config: &ureq::config::Config,
+        timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        DefaultResolver::default().resolve(
+            uri,
+            config,
+            NextTimeout { after: time::Duration::NotHappening, ..timeout },
+        )
+    }
+}
+
 /// An HTTP client that takes every status as an answer.
 #[derive(Clone)]
 pub struct Client {
@@ -360,7 +401,7 @@ impl Client {
             .timeout_global(Some(timeout))
             .max_redirects(0)
             .build();
-        Self { agent: config.into() }
+        Self { agent: ureq::Agent::with_parts(config, DefaultConnector::default(), InlineResolver) }
     }
 
     pub fn get(&self, url: &str) -> Answer {

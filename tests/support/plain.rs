@@ -1,22 +1,22 @@
 //! Plain HTTP servers, which know nothing of ringway, and a proxy in front of them.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, Weak};
 
-use super::{Process, run};
+use super::{Process, run_ok};
 
-/// Makes the response to a request, given the request's head.
+/// Makes the response to a request, given the request's head and its body.
 type Responder = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
-/// An HTTP server for requests without a body. Dropping it closes the listener and all connections.
+/// An HTTP server for requests whose body has a length. Dropping it closes the listener and all connections.
 pub struct Server {
     pub name: &'static str,
     pub address: SocketAddr,
     is_over: Arc<AtomicBool>,
-    connections: Arc<Mutex<Vec<TcpStream>>>,
+    connections: Arc<Mutex<Vec<Weak<TcpStream>>>>,
 }
 
 impl Server {
@@ -38,11 +38,11 @@ impl Server {
         let connections = Arc::new(Mutex::new(Vec::new()));
         let (stopped, open) = (Arc::clone(&is_over), Arc::clone(&connections));
         std::thread::spawn(move || {
-            for stream in listener.incoming().map_while(Result::ok) {
+            for stream in listener.incoming().map_while(Result::ok).map(Arc::new) {
                 if stopped.load(Ordering::SeqCst) {
                     return;
                 }
-                open.lock().expect("no panic").push(stream.try_clone().expect("a second handle"));
+                open.lock().expect("no panic").push(Arc::downgrade(&stream));
                 let respond = Arc::clone(&respond);
                 std::thread::spawn(move || answer_requests(&respond, &stream));
             }
@@ -61,9 +61,38 @@ impl Drop for Server {
         self.is_over.store(true, Ordering::SeqCst);
         // Wakes the accepting thread, which then ends.
         drop(TcpStream::connect(self.address));
-        for connection in self.connections.lock().expect("no panic").drain(..) {
+        for connection in self.connections.lock().expect("no panic").iter().filter_map(Weak::upgrade) {
             let _ = connection.shutdown(std::net::Shutdown::Both);
         }
+    }
+}
+
+/// Lets the requests of a server wait until the test opens it. Clones are handles of the same gate.
+#[derive(Clone, Default)]
+pub struct Gate(Arc<(Mutex<GateState>, Condvar)>);
+
+#[derive(Default)]
+struct GateState {
+    is_open: bool,
+    arrived: usize,
+}
+
+impl Gate {
+    pub fn wait(&self) {
+        let (state, opened) = &*self.0;
+        let mut state = state.lock().expect("no panic");
+        state.arrived += 1;
+        drop(opened.wait_while(state, |state| !state.is_open));
+    }
+
+    /// Number of requests that have arrived.
+    pub fn waiting(&self) -> usize {
+        self.0.0.lock().expect("no panic").arrived
+    }
+
+    pub fn open(&self) {
+        self.0.0.lock().expect("no panic").is_open = true;
+        self.0.1.notify_all();
     }
 }
 
@@ -83,6 +112,13 @@ fn answer_requests(respond: &Responder, stream: &TcpStream) {
                 return;
             }
         }
+        let length =
+            head.to_ascii_lowercase().split_once("content-length: ").map(|(_, rest)| rest.to_owned());
+        let mut body = vec![0; length.and_then(|rest| rest.lines().next()?.parse().ok()).unwrap_or(0)];
+        if reader.read_exact(&mut body).is_err() {
+            return;
+        }
+        head.push_str(&String::from_utf8_lossy(&body));
         if writer.write_all(respond(&head).as_bytes()).is_err() {
             return;
         }
@@ -126,6 +162,6 @@ pub fn with_file(dir: &Path, text: &str) -> Proxy {
     let listen = "listen: { data: '127.0.0.1:0', admin: '127.0.0.1:0' }\n";
     std::fs::write(&file, format!("{text}{listen}")).expect("a file");
     let file = file.to_str().expect("text");
-    assert!(run(&["check", file]).status.success());
+    run_ok(&["check", file]);
     wait_until_ready(Process::start(dir, "proxy", &["proxy", file]))
 }
