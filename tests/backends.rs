@@ -1,14 +1,15 @@
 //! A proxy in front of plain HTTP servers, which know nothing of ringway.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::plain::{
     Proxy, Server, in_front_of, list, ok, wait_until_ready, with_backends, with_file,
 };
-use crate::support::{Client, Process, eventually, run, run_json, run_ok};
+use crate::support::{Client, Process, addr_of, eventually, ringway_with_file, run, run_json, run_ok};
 use serde_json::Value;
 
 const KEYS: usize = 200;
@@ -229,4 +230,67 @@ fn backend_that_returns_only_errors_is_reported_and_gets_fewer_requests() {
     eventually("the server gets its keys back", || {
         answers(&proxy).iter().any(|name| name == "web-2").then_some(())
     });
+}
+
+#[test]
+fn server_is_reached_at_the_only_address_of_its_name_that_accepts_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let hosts = dir.path().join("hosts");
+    let lines = "127.0.0.1 second\n127.0.0.3 second\n127.0.0.1 ipv6\n::1 ipv6\n255.255.255.255 unroutable\n::1 unroutable\n";
+    std::fs::write(&hosts, lines).unwrap();
+    for (host, address) in [("second", "127.0.0.3"), ("ipv6", "::1"), ("unroutable", "::1")] {
+        let server =
+            Server::start_at(host, SocketAddr::new(address.parse().unwrap(), crate::support::free_port()));
+        let to = format!("{host}:{}", server.address.port());
+        let args = ["proxy", "--to", &to, "--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"];
+        let proxy = wait_until_ready(Process::start_as(
+            ringway_with_file(&hosts, "/etc/hosts"),
+            dir.path(),
+            host,
+            &args,
+        ));
+        eventually(host, || (Client::new().get(&format!("{}/a", proxy.url)).text() == host).then_some(()));
+    }
+}
+
+#[test]
+fn both_connections_of_a_websocket_have_tcp_keepalive() {
+    let switch = |_: &str| {
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".to_owned()
+    };
+    let server = Server::answering("web-1", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(switch));
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = in_front_of(dir.path(), &[&server], "");
+    let mut client = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+    client
+        .write_all(b"GET /users/1/a HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n")
+        .unwrap();
+    client.read_exact(&mut [0; 12]).unwrap();
+    for peer in [client.local_addr().unwrap(), server.address] {
+        // The third column is the peer, and the sixth begins with the running timer: 2 for keepalive.
+        let has_keepalive = |line: &str| {
+            let columns: Vec<_> = line.split_whitespace().collect();
+            columns[2].ends_with(&format!(":{:04X}", peer.port())) && columns[5].starts_with("02:")
+        };
+        let sockets = || std::fs::read_to_string("/proc/net/tcp").unwrap();
+        eventually(&format!("keepalive towards {peer}"), || {
+            sockets().lines().any(has_keepalive).then_some(())
+        });
+    }
+}
+
+#[test]
+fn consul_that_denies_by_default_causes_a_warning_without_a_token() {
+    let server = Server::start("web-1");
+    let instances = serde_json::json!([{
+        "Node": { "Node": "web-1", "Address": "127.0.0.1" },
+        "Service": { "ID": "web", "Port": server.address.port() },
+    }]);
+    let respond = move |_: &str| {
+        ok(&instances.to_string(), "x-consul-index: 7\r\nx-consul-default-acl-policy: deny\r\n")
+    };
+    let consul = Server::answering("consul", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(respond));
+    let dir = tempfile::tempdir().unwrap();
+    let source = format!("  consul: {{ service: web, endpoint: 'http://{}' }}\n", consul.address);
+    with_backends(dir.path(), &source).process.wait_for_output("Consul's ACLs deny by default");
 }
