@@ -88,6 +88,22 @@ pub fn read_rows(
     Ok(())
 }
 
+/// The text of a file with these keys and targets, which have no control characters.
+#[must_use]
+pub fn write_rows(rows: &[(String, String)]) -> String {
+    // Without a header, a first row on hold could look like one. No pool has these names.
+    let mut text = "Key,Pool\n".to_owned();
+    for (field, end) in rows.iter().flat_map(|(key, target)| [(key, ','), (target, '\n')]) {
+        if field.contains([',', ';', '"', '#']) || field.trim() != field {
+            text.extend(["\"", &field.replace('"', "\"\""), "\""]);
+        } else {
+            text.push_str(field);
+        }
+        text.push(end);
+    }
+    text
+}
+
 /// The columns that a header names.
 struct Columns {
     key: usize,
@@ -241,6 +257,19 @@ fn field(text: &str, separator: char) -> Result<(Cow<'_, str>, &str), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn written_rows_are_read_back_unchanged() {
+        let rows = [("db", "hold a b 5 m.1"), ("a,b", "=x;y"), ("#1", "a"), (" \"q\" ", "proxy ask=m.1,a")];
+        let rows = rows.map(|(key, target)| (key.to_owned(), target.to_owned()));
+        let mut read = Vec::new();
+        let add = |_, key: &str, target: &str| {
+            read.push((key.to_owned(), target.to_owned()));
+            Ok(())
+        };
+        read_rows(write_rows(&rows).as_bytes(), &BTreeSet::new(), add).unwrap();
+        assert_eq!(read, rows);
+    }
 
     fn pools() -> BTreeSet<String> {
         ["pod-1", "pod-12", "pod-2"].map(str::to_owned).into()

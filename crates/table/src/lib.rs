@@ -7,6 +7,8 @@
 //! | [`table`] | an immutable table: lookups, and the next table after an update |
 //! | [`file`](mod@file) | the text of a file: one row a line |
 //! | [`load`] | a table from a file's text, compared with the table in use |
+//! | [`changes`] | a table from the changed rows of a source such as etcd |
+//! | [`answers`] | the answers of a directory, in bounded memory |
 //! | [`numbers`] | keys as numbers: the remainder of a division is the shard |
 //! | [`pool_hash`] | a pool for each key by its hash, for keys that no table lists |
 //! | [`moves`] | the keys whose pool differs between two tables |
@@ -18,6 +20,8 @@
 //! - A table never goes back to an older [`Version`].
 //! - [`Table::find`] ends after [`NAMES_MAX`] other names, whatever the rows say.
 
+pub mod answers;
+pub mod changes;
 pub mod file;
 pub mod load;
 pub mod moves;
@@ -28,6 +32,8 @@ pub mod rows;
 pub mod table;
 pub mod target;
 
+pub use answers::{AnswerCache, AnswerLimits, DirectoryAnswer};
+pub use changes::{SourceRows, TableChanges};
 pub use load::{Load, LoadCounts};
 pub use moves::Moves;
 pub use numbers::{KeyNumber, Sharding};

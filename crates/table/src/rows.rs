@@ -118,6 +118,14 @@ impl Rows {
         &self.targets
     }
 
+    /// What one of these rows says. `None` if it has been removed.
+    pub(crate) fn target_of(&self, row: Row<'_>) -> Option<Target> {
+        match row.code {
+            SAME_AS => Some(Target::SameAs(String::from_utf8_lossy(row.same_as).into_owned())),
+            code => self.targets.get(usize::from(code)).cloned(),
+        }
+    }
+
     /// The row at this position of the text, and the position of the next one.
     #[inline]
     pub(crate) fn row_at(&self, at: usize) -> (Row<'_>, usize) {

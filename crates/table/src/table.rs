@@ -293,10 +293,7 @@ impl Table {
     }
 
     pub(crate) fn target_of(&self, row: Row<'_>) -> Option<Target> {
-        match row.code {
-            SAME_AS => Some(Target::SameAs(String::from_utf8_lossy(row.same_as).into_owned())),
-            code => self.targets().get(usize::from(code)).cloned(),
-        }
+        self.coded_rows().target_of(row)
     }
 
     /// The first row that is another name and leads to no pool.

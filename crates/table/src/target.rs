@@ -44,7 +44,7 @@ pub struct Move {
     pub to: String,
     /// How long requests may wait. Range 1 ms – 1 h.
     pub limit: Duration,
-    /// Identifies the move.
+    /// The id of the move: its name, a `.`, and a random number. No two holds have the same id.
     pub mover: String,
 }
 
@@ -63,6 +63,20 @@ impl Target {
     #[must_use]
     pub fn pool(&self) -> Option<&str> {
         if let Self::Pool(name) = self { Some(name) } else { None }
+    }
+
+    /// The move, if the row is on hold for one.
+    #[must_use]
+    pub fn into_move(self) -> Option<Move> {
+        if let Self::Hold(change) = self { change } else { None }
+    }
+}
+
+impl Move {
+    /// The name that the operator gave the move.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.mover.rsplit_once('.').map_or(&self.mover, |(name, _)| name)
     }
 }
 
