@@ -34,6 +34,7 @@
 //! 3. For `claimed` ownership: [`bootstrap`] (how a cluster forms), `claims` (the latest claim of every partition),
 //!    [`desired`] (which owners each primary should move its partitions to), then [`ownership`] (the protocol).
 //! 4. [`keys`]: how the encryption keys of the cluster are rotated.
+//! 5. [`row_move`]: how a key that a table lists moves to another pool. It shares nothing with the modules above.
 
 pub mod backends;
 pub mod bootstrap;
@@ -53,6 +54,7 @@ pub mod ownership;
 pub mod plane;
 pub mod readiness;
 pub mod records;
+pub mod row_move;
 pub mod stand_in;
 pub mod view;
 

@@ -76,6 +76,8 @@ pub mod play;
 pub mod rng;
 pub mod router;
 #[cfg(test)]
+mod row_moves;
+#[cfg(test)]
 pub mod script;
 pub mod show;
 pub mod store;

@@ -16,6 +16,7 @@ use crate::cluster;
 use crate::digests::recorded;
 use crate::directed;
 use crate::explorer::{ExploreOptions, Outcome, explore};
+use crate::row_moves;
 use crate::sweep::{guarded, sweep};
 use crate::trace::Trace;
 use crate::world::Tally;
@@ -25,7 +26,12 @@ const SEEDS_MAX: u64 = 20_000;
 
 /// Looks for a violation: in the schedule that was written for the mutant, or else in random schedules. Returns which
 /// schedule found it. The same schedule must be clean with all rules in force.
-fn hunt(mutant: Mutant) -> Result<(String, Violation), String> {
+fn hunt(mutant: Mutant) -> Result<(String, String), String> {
+    if mutant.edits().iter().any(|edit| edit.file.contains("row_move/")) {
+        let (seed, _) =
+            row_moves::first_lost_write(Some(mutant)).ok_or("no schedule of moves loses a write")?;
+        return Ok((format!("schedule {seed} of moves"), "a write is lost".to_owned()));
+    }
     let directed = directed::of(mutant);
     let run = |seed, mutant, trace| {
         with_mutant(mutant, || match directed {
@@ -49,7 +55,7 @@ fn hunt(mutant: Mutant) -> Result<(String, Violation), String> {
     if std::env::var_os("RINGWAY_SIM_TRACE").is_some() {
         guarded(seed, &|seed| run(seed, Some(mutant), Trace::Aloud));
     }
-    Ok((by, violation))
+    Ok((by, violation.to_string()))
 }
 
 fn outcome_of(violation: Option<Violation>) -> Outcome {
@@ -66,8 +72,8 @@ fn each_disabled_protocol_rule_is_detected() {
     for mutant in wanted {
         match hunt(mutant) {
             Ok((by, violation)) => {
-                let violation: String = violation.to_string().chars().take(110).collect();
-                println!("{:<24}{by:<28}{violation}", format!("{mutant:?}"));
+                let violation: String = violation.chars().take(110).collect();
+                println!("{:<28}{by:<28}{violation}", format!("{mutant:?}"));
             }
             Err(problem) => missed.push(format!("{mutant:?}: {problem}")),
         }

@@ -72,7 +72,7 @@ const RULES: &[Rule] = &[
     pure("ringway-route", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure(
         "ringway-control",
-        &["ringway-codec", "ringway-gossip", "ringway-topology"],
+        &["ringway-codec", "ringway-gossip", "ringway-table", "ringway-topology"],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
     ),
     // Pure like the crates that it drives: the seed alone must determine a run.
@@ -90,7 +90,7 @@ const RULES: &[Rule] = &[
     // For tests: a changed copy of `ringway-control`.
     pure(
         "ringway-mutants",
-        &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"],
+        &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-table", "ringway-topology"],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
