@@ -1,8 +1,9 @@
-//! The HTTP client for etcd and Consul.
+//! The HTTP client for etcd, Consul and the sources of tables.
 //!
-//! Every request has its own connection. Requests are rare, about one a minute, so connections are not reused: a new
-//! connection cannot be stale.
+//! Every request to etcd and Consul has its own connection. Requests are rare, and a new connection cannot be stale.
+//! [`HttpConnection`] is for frequent requests.
 
+mod connection;
 mod tls;
 
 use std::fmt;
@@ -22,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::reachable::connect;
 
+pub use connection::HttpConnection;
 pub use tls::ClientTls;
 
 /// Longest time for opening a connection, and for its TLS handshake.
@@ -91,11 +93,25 @@ impl Endpoint {
     pub(crate) async fn send(
         &self,
         tls: &ClientTls,
-        mut request: Request<Full<Bytes>>,
+        request: Request<Full<Bytes>>,
         response_timeout: Duration,
     ) -> Result<Response<Incoming>, String> {
-        let host = HeaderValue::from_str(&self.authority).map_err(|error| format!("{self}: {error}"))?;
+        let mut sender = self.connect(tls).await?;
+        self.with_timeout(response_timeout, self.send_on(&mut sender, request)).await
+    }
+
+    async fn send_on(
+        &self,
+        sender: &mut SendRequest<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, String> {
+        let host = HeaderValue::from_str(&self.authority).map_err(|error| error.to_string())?;
         request.headers_mut().insert(HOST, host);
+        sender.ready().await.map_err(|error| explain(&error))?;
+        sender.send_request(request).await.map_err(|error| explain(&error))
+    }
+
+    async fn connect(&self, tls: &ClientTls) -> Result<SendRequest<Full<Bytes>>, String> {
         let stream =
             connect(&self.authority, CONNECT_TIMEOUT).await.map_err(|error| format!("{self}: {error}"))?;
         let handshake = async {
@@ -106,9 +122,7 @@ impl Endpoint {
                 start_http(stream).await
             }
         };
-        let mut sender = self.with_timeout(CONNECT_TIMEOUT, handshake).await?;
-        let response = async { sender.send_request(request).await.map_err(|error| explain(&error)) };
-        self.with_timeout(response_timeout, response).await
+        self.with_timeout(CONNECT_TIMEOUT, handshake).await
     }
 
     /// Limits the time of `operation`, and adds the endpoint to its error.

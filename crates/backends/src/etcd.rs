@@ -28,7 +28,7 @@ use crate::resolver::ResolverOptions;
 mod gateway;
 mod keys;
 
-use gateway::{Gateway, WatchMessage};
+pub use gateway::{Gateway, KeyChange, Watch, WatchMessage};
 use keys::Keys;
 
 /// Most keys, because no list may have more backends.
@@ -96,12 +96,12 @@ impl Member for EtcdMember {
         let mut watch = self.gateway.watch(&self.prefix, revision + 1).await?;
         loop {
             match watch.next(WATCH_SILENCE_MAX).await? {
-                WatchMessage::Changes(changes) => {
+                WatchMessage::Changes(changes, _) => {
                     keys.change(changes);
                     readings.send(keys.listing()).await.map_err(|_| FollowEnd::ReceiverGone)?;
                 }
                 WatchMessage::Nothing => {}
-                WatchMessage::End => return Ok(()),
+                WatchMessage::Silence | WatchMessage::End => return Ok(()),
             }
         }
     }

@@ -77,7 +77,7 @@ pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpP
 pub use consul::ConsulOptions;
 pub use dns::{DnsOptions, DnsRecords};
 pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader};
-pub use endpoint::{ClientTls, Endpoint};
+pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
 pub use file::{FileOptions, ParseList};
 pub use list::{BackendAddress, ListedBackend};

@@ -23,8 +23,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// off from the majority stays open and reports nothing.
 const REQUIRE_LEADER: (&str, &str) = ("Grpc-Metadata-hasleader", "true");
 
-/// One member of an etcd cluster.
-pub(super) struct Gateway {
+/// One member of an etcd cluster. Each error is a message that names the member and the cause.
+pub struct Gateway {
     endpoint: Endpoint,
     tls: ClientTls,
     login: Option<(String, String)>,
@@ -33,20 +33,33 @@ pub(super) struct Gateway {
     token: Option<String>,
 }
 
-/// A changed key. `value` is `None` if the key was deleted.
+/// A changed key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct KeyChange {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Option<Vec<u8>>,
+pub struct KeyChange {
+    /// The key.
+    pub key: Vec<u8>,
+    /// `None` if the key was deleted.
+    pub value: Option<Vec<u8>>,
 }
 
 /// A message of a watch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum WatchMessage {
-    Changes(Vec<KeyChange>),
+pub enum WatchMessage {
+    /// Changed keys, and the revision of the last change.
+    Changes(Vec<KeyChange>, u64),
+    /// A message without changes.
     Nothing,
+    /// No message has arrived in time.
+    Silence,
     /// The watch has ended, and all keys must be read again.
     End,
+}
+
+#[derive(Deserialize)]
+struct Transaction {
+    header: Header,
+    #[serde(default)]
+    succeeded: bool,
 }
 
 #[derive(Deserialize)]
@@ -68,6 +81,8 @@ struct Pair {
     key: String,
     #[serde(default)]
     value: String,
+    #[serde(default)]
+    mod_revision: String,
 }
 
 #[derive(Deserialize)]
@@ -112,7 +127,9 @@ struct Event {
 }
 
 impl Gateway {
-    pub(super) fn new(endpoint: Endpoint, tls: ClientTls, login: Option<(String, String)>) -> Self {
+    /// A client that has not logged in yet. `login`: user and password.
+    #[must_use]
+    pub fn new(endpoint: Endpoint, tls: ClientTls, login: Option<(String, String)>) -> Self {
         Self { endpoint: endpoint.of("etcd"), tls, login, token: None }
     }
 
@@ -133,8 +150,66 @@ impl Gateway {
         Ok((pairs.collect::<Result<_, String>>()?, revision))
     }
 
+    /// Passes all keys with a prefix and their values to `each`. Returns the revision of this state.
+    pub async fn read_pages(
+        &mut self,
+        prefix: &str,
+        page_keys: usize,
+        mut each: impl FnMut(&[u8], &[u8]),
+    ) -> Result<u64, String> {
+        let (mut key, end) = range_of(prefix);
+        // 0 asks for the newest revision.
+        let mut revision = 0;
+        loop {
+            let (limit, at) = (page_keys.to_string(), revision.to_string());
+            let message = json!({ "key": key, "range_end": end, "limit": limit, "revision": at });
+            let range: Range = self.call("/v3/kv/range", &message).await?;
+            if revision == 0 {
+                revision = self.number(&range.header.revision)?;
+            }
+            for pair in &range.kvs {
+                each(&self.bytes(&pair.key)?, &self.bytes(&pair.value)?);
+            }
+            let Some(last) = range.kvs.last().filter(|_| range.more) else { return Ok(revision) };
+            key = BASE64_STANDARD.encode([self.bytes(&last.key)?, vec![0]].concat());
+        }
+    }
+
+    /// The value of a key, and the revision of its last change.
+    pub async fn read_key(&mut self, key: &str) -> Result<Option<(Vec<u8>, u64)>, String> {
+        let range: Range = self.call("/v3/kv/range", &json!({ "key": BASE64_STANDARD.encode(key) })).await?;
+        range
+            .kvs
+            .first()
+            .map(|pair| Ok((self.bytes(&pair.value)?, self.number(&pair.mod_revision)?)))
+            .transpose()
+    }
+
+    /// Writes or deletes a key if its last change has this revision, which is 0 for an absent key. Returns the new
+    /// revision, or `None` if the key has another one.
+    ///
+    /// The request is sent once, with the login of the read before it: a repeat would report a conflict with itself.
+    pub async fn write_key(
+        &self,
+        key: &str,
+        value: Option<&str>,
+        revision: u64,
+    ) -> Result<Option<u64>, String> {
+        let key = BASE64_STANDARD.encode(key);
+        let change = match value {
+            Some(value) => json!({ "request_put": { "key": key, "value": BASE64_STANDARD.encode(value) } }),
+            None => json!({ "request_delete_range": { "key": key } }),
+        };
+        let compare =
+            json!({ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision.to_string() });
+        let response =
+            self.successful("/v3/kv/txn", &json!({ "compare": [compare], "success": [change] })).await?;
+        let result: Transaction = self.endpoint.parse(&self.endpoint.body(response).await?)?;
+        result.succeeded.then(|| self.number(&result.header.revision)).transpose()
+    }
+
     /// Starts to watch the keys with a prefix, from `revision` on.
-    pub(super) async fn watch(&mut self, prefix: &str, revision: u64) -> Result<Watch<'_>, String> {
+    pub async fn watch(&mut self, prefix: &str, revision: u64) -> Result<Watch<'_>, String> {
         let (key, end) = range_of(prefix);
         let create = json!({ "key": key, "range_end": end, "start_revision": revision.to_string() });
         let response = self.send("/v3/watch", &json!({ "create_request": create })).await?;
@@ -220,15 +295,15 @@ impl Gateway {
 }
 
 /// An open watch. Its response has one JSON object per line.
-pub(super) struct Watch<'a> {
+pub struct Watch<'a> {
     gateway: &'a Gateway,
     body: Incoming,
     unread: Vec<u8>,
 }
 
 impl Watch<'_> {
-    /// Waits for the next message. If none arrives within `silence_max`, the watch counts as ended.
-    pub(super) async fn next(&mut self, silence_max: Duration) -> Result<WatchMessage, String> {
+    /// Waits for the next message, at most for `silence_max`.
+    pub async fn next(&mut self, silence_max: Duration) -> Result<WatchMessage, String> {
         let endpoint = &self.gateway.endpoint;
         let deadline = Instant::now() + silence_max;
         loop {
@@ -237,7 +312,7 @@ impl Watch<'_> {
                 return self.read(&line);
             }
             let frame = match timeout_at(deadline, self.body.frame()).await {
-                Err(_) => return Ok(WatchMessage::End),
+                Err(_) => return Ok(WatchMessage::Silence),
                 Ok(None) => return Err(format!("{endpoint} ended the watch")),
                 Ok(Some(frame)) => {
                     frame.map_err(|error| format!("{endpoint}: the watch broke off: {error}"))?
@@ -269,15 +344,14 @@ impl Watch<'_> {
                 _ => Err(format!("{endpoint} ended the watch: {}", result.cancel_reason.escape_debug())),
             };
         }
-        if result.events.is_empty() {
-            return Ok(WatchMessage::Nothing);
-        }
+        let Some(last) = result.events.last() else { return Ok(WatchMessage::Nothing) };
+        let revision = self.gateway.number(&last.kv.mod_revision)?;
         let change = |event: &Event| {
             let value =
                 if event.kind == "DELETE" { None } else { Some(self.gateway.bytes(&event.kv.value)?) };
             Ok(KeyChange { key: self.gateway.bytes(&event.kv.key)?, value })
         };
-        Ok(WatchMessage::Changes(result.events.iter().map(change).collect::<Result<_, String>>()?))
+        Ok(WatchMessage::Changes(result.events.iter().map(change).collect::<Result<_, String>>()?, revision))
     }
 }
 
