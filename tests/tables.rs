@@ -56,7 +56,7 @@ fn hotels(pool_of: impl Fn(usize) -> &'static str) -> String {
 }
 
 #[test]
-fn routing_table_sends_each_key_and_its_aliases_to_the_pool_of_its_row() {
+fn keys_and_their_aliases_are_routed_to_the_pools_listed_in_a_table() {
     let [north, south, lake] = ["north", "south", "lake"].map(Server::start);
     let dir = tempfile::tempdir().unwrap();
     let by_number = |n: usize| ["north", "south", "lake"][n % 3];
@@ -240,7 +240,7 @@ fn status_and_explain_agree_with_the_routing_of_a_table() {
     let [north, south] = ["north", "south"].map(Server::start);
     let dir = tempfile::tempdir().unwrap();
     let text = format!(
-        "{}tables: {{ hotels: {{ file: '{}', unlisted: north }} }}\nroutes: [ {{ key: {{ header: X-Hotel }}, table: hotels \
+        "{}hold: {{ time: 1s }}\ntables: {{ hotels: {{ file: '{}', unlisted: north }} }}\nroutes: [ {{ key: {{ header: X-Hotel }}, table: hotels \
          }} ]\n",
         pools(&[&north, &south]),
         dir.path().join("hotels.csv").display()
@@ -252,7 +252,7 @@ fn status_and_explain_agree_with_the_routing_of_a_table() {
 
     assert_eq!(of("h-1"), "503 not_ready");
     let unread = explain(&["h-1"]);
-    assert!(unread.contains("has not been read yet; requests get 503"), "{unread}");
+    assert!(unread.contains("has not been read yet, or gives no answer; requests get 503"), "{unread}");
     let without_rows = status();
     assert!(without_rows.contains("requests that need the table get 503"), "{without_rows}");
     assert!(!without_rows.contains("last good file"), "{without_rows}");
@@ -261,7 +261,7 @@ fn status_and_explain_agree_with_the_routing_of_a_table() {
     soon("the first rows", || of("h-2") == "south");
     assert_eq!(of("h-3"), "503 hold_expired");
     let on_hold = explain(&["h-3"]);
-    assert!(on_hold.contains("requests get 503 at once"), "{on_hold}");
+    assert!(on_hold.contains("requests wait, and get 503 after `hold.time`"), "{on_hold}");
     let elsewhere = explain(&["--pool", "north", "h-2"]);
     for part in ["pool       south", "the key does not live in the pool `north`"] {
         assert!(elsewhere.contains(part), "{part}: {elsewhere}");

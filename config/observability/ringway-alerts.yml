@@ -101,6 +101,14 @@ groups:
           summary: "{{ $labels.instance }} cannot read the list of {{ with $labels.pool }}the pool {{ . }}{{ else }}backends{{ end }}"
           next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
 
+      - alert: RingwayTableUnreadable
+        expr: ringway_table_readable == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not follow the source of the table {{ $labels.table }}"
+          next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
+
       - alert: RingwayBackendUnresolved
         expr: ringway_backend_unresolved == 1
         for: 5m

@@ -7,6 +7,7 @@ pub mod etcd;
 pub(crate) mod namespaces;
 pub mod plain;
 mod ports;
+pub mod relay;
 pub mod workload;
 
 use std::fs;

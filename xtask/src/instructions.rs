@@ -15,8 +15,17 @@ use crate::tools;
 /// The example program that is counted. It forwards requests.
 pub(crate) const EXAMPLE: &str = "forward_requests";
 /// The kinds of request that the example can run.
-const CASES: [&str; 8] =
-    ["get-128", "get-16k", "put-128", "put-16k", "tls-get-128", "h2-get-128", "h2-put-128", "table-get-128"];
+const CASES: [&str; 9] = [
+    "get-128",
+    "get-16k",
+    "put-128",
+    "put-16k",
+    "tls-get-128",
+    "h2-get-128",
+    "h2-put-128",
+    "table-get-128",
+    "movable-get-128",
+];
 /// Requests in the two runs of a case. Their difference is counted, so that the start-up does not count.
 pub(crate) const REQUESTS: [u64; 2] = [500, 2_500];
 /// How far a figure may exceed the recorded one, in percent. A change that costs more must record its figures with

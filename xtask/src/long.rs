@@ -19,6 +19,8 @@ use crate::upgrade;
 const SECONDS_DEFAULT: u32 = 600;
 /// Number of outages of each list of servers that `lists` causes.
 const LIST_OUTAGES: u32 = 100;
+/// Number of moves of one key that `key-moves` makes with each source of its table.
+const KEY_MOVES: u32 = 400;
 /// Number of generated requests, and of generated responses, that `messages` sends. Half of them use HTTP/2.
 const MESSAGES: usize = 100_000;
 /// Number of random schedules that `schedules` runs.
@@ -49,6 +51,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "chaos" => chaos(&["chaos::"]),
         "cuts" => cuts(),
         "lists" => lists(),
+        "key-moves" => key_moves(),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
         "seeds" => sim::seeds("mixture-small", CLUSTERS),
@@ -88,6 +91,7 @@ fn unknown(problem: &str) -> Result<()> {
          chaos        moves, crashes and pauses of a whole cluster under an audited load, at full scale\n  \
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
+         key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          mutants      removes each rule of the ownership protocol in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
@@ -167,6 +171,14 @@ fn lists() -> Result<()> {
     let (options, outages) =
         (["lists::outages", "--nocapture", "--test-threads", "5"], LIST_OUTAGES.to_string());
     run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_LIST_OUTAGES", &outages)))
+}
+
+/// Runs the end-to-end tests of moves under load, with more moves than `cargo xtask test`.
+fn key_moves() -> Result<()> {
+    tools::test_tools()?;
+    let (options, count) =
+        (["key_moves::under_load", "--nocapture", "--test-threads", "1"], KEY_MOVES.to_string());
+    run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_MOVES", &count)))
 }
 
 /// Runs tests of a package in a profile. `selection` is the package and its test binaries, and `options` go to these

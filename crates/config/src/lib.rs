@@ -41,9 +41,10 @@ pub use read::parse_admin_tokens;
 pub use schema::json_schema;
 pub use settings::{
     AdminSettings, AdminTls, BackendSettings, Config, GossipSettings, ImportSettings, KvConfig,
-    ListenAddresses, LoadedConfig, NodeSettings, PoolSettings, ProxyConfig, RouterSettings, TableSettings,
+    ListenAddresses, LoadedConfig, NodeSettings, PoolSettings, ProxyConfig, RouterSettings, RowSource,
+    TableSettings,
 };
-pub use table_file::TABLE_BYTES_MAX;
+pub use table_file::{TABLE_BYTES_MAX, TableFile};
 pub use tree::{DEPTH_MAX, FILE_BYTES_MAX, NODES_MAX};
 
 use crate::problem::Report;

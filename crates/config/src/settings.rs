@@ -17,6 +17,7 @@ use ringway_proxy::{
     ProxyOptions, RoutingOptions, Unlisted,
 };
 use ringway_table::Lookup;
+use ringway_table_source::{DirectoryOptions, SharedSource};
 use ringway_topology::{ClusterSettings, NodeId, Weight, ZoneName};
 
 use crate::problem::Problem;
@@ -73,12 +74,34 @@ pub struct ProxyConfig {
 /// A table that says in which pool a key lives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableSettings {
-    /// The file with the rows.
-    pub file: PathBuf,
+    /// Where the rows are.
+    pub rows: RowSource,
     /// How the row of a key is found.
     pub lookup: Lookup,
     /// Where keys without a row go.
     pub unlisted: Unlisted,
+}
+
+/// Where the rows of a table are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RowSource {
+    /// In this file.
+    File(PathBuf),
+    /// In etcd, or in ringway's store.
+    Shared(SharedSource),
+    /// At a directory, which is asked for each key.
+    Directory(DirectoryOptions),
+}
+
+impl std::fmt::Display for RowSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::File(path) => path.display().fmt(f),
+            Self::Shared(source) => source.fmt(f),
+            // The query may have a secret.
+            Self::Directory(directory) => write!(f, "directory {}", directory.url.endpoint),
+        }
+    }
 }
 
 /// One of several services behind a proxy: ordinary servers, and how requests to them are routed.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{BufReader, Seek};
+use std::path::{Path, PathBuf};
 
 use ringway_proxy::Unlisted;
 use ringway_table::file::read_rows;
-use ringway_table::{Load, LoadCounts, Table, TableProblem, Version, shown};
+use ringway_table::{Load, LoadCounts, Lookup, Table, TableProblem, Version, shown};
 
 use crate::settings::TableSettings;
 
@@ -14,7 +15,26 @@ use crate::settings::TableSettings;
 pub const TABLE_BYTES_MAX: u64 = 1 << 30;
 const BUFFER_BYTES: usize = 1 << 16;
 
+/// A table in a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableFile {
+    /// The file with the rows.
+    pub file: PathBuf,
+    /// How the row of a key is found.
+    pub lookup: Lookup,
+    /// Where keys without a row go.
+    pub unlisted: Unlisted,
+}
+
 impl TableSettings {
+    /// This table with the rows of a file.
+    #[must_use]
+    pub fn of_file(&self, file: &Path) -> TableFile {
+        TableFile { file: file.to_owned(), lookup: self.lookup, unlisted: self.unlisted.clone() }
+    }
+}
+
+impl TableFile {
     /// Opens the file. Blocks the thread.
     ///
     /// # Errors
@@ -114,13 +134,11 @@ fn with_line(problem: TableProblem, mut file: &File, pools: &BTreeSet<String>) -
 
 #[cfg(test)]
 mod tests {
-    use ringway_table::Lookup;
-
     use super::*;
 
-    fn settings(file: &tempfile::NamedTempFile, rows: &str) -> TableSettings {
+    fn settings(file: &tempfile::NamedTempFile, rows: &str) -> TableFile {
         std::fs::write(file.path(), rows).unwrap();
-        TableSettings { file: file.path().to_owned(), lookup: Lookup::Key, unlisted: Unlisted::Refuse }
+        TableFile { file: file.path().to_owned(), lookup: Lookup::Key, unlisted: Unlisted::Refuse }
     }
 
     #[test]

@@ -209,6 +209,17 @@ impl<'r> RoutedRequest<'r> {
         }
     }
 
+    /// Makes this a request for a key in another pool, which is not [open](Self::open) yet. Its time begins anew.
+    #[cold]
+    pub fn change_pool(&mut self, pool: &'r Pool, key: &[u8], limits: &'r RequestLimits) {
+        let mut progress = std::mem::replace(&mut self.progress, RequestProgress::new(clock::now()));
+        let partition;
+        (partition, progress.hash) = pool.locate(key);
+        progress.partition = Some(partition);
+        *self = Self::new(progress, pool, partition, self.access, limits, None);
+        self.deadline.set(clock::now() + limits.total);
+    }
+
     /// Counts the request as open until it is dropped, and its key as requested.
     ///
     /// # Errors

@@ -54,8 +54,8 @@ struct Case {
     upload: usize,
     download: usize,
     front: CaseProtocol,
-    /// A table of [`KEYS`] rows names the pool of each key.
-    has_table: bool,
+    /// Makes the source of a table of [`KEYS`] rows, which names the pool of each key.
+    table: Option<fn(Lookup) -> TableSource>,
 }
 
 /// The protocol that the client speaks.
@@ -68,14 +68,14 @@ enum CaseProtocol {
     Http2,
 }
 
-const CASES: [Case; 8] = [
+const CASES: [Case; 9] = [
     Case {
         name: "get-128",
         method: "GET",
         upload: 0,
         download: 128,
         front: CaseProtocol::Http1,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "get-16k",
@@ -83,7 +83,7 @@ const CASES: [Case; 8] = [
         upload: 0,
         download: 16 << 10,
         front: CaseProtocol::Http1,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "put-128",
@@ -91,7 +91,7 @@ const CASES: [Case; 8] = [
         upload: 128,
         download: 0,
         front: CaseProtocol::Http1,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "put-16k",
@@ -99,7 +99,7 @@ const CASES: [Case; 8] = [
         upload: 16 << 10,
         download: 0,
         front: CaseProtocol::Http1,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "tls-get-128",
@@ -107,7 +107,7 @@ const CASES: [Case; 8] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Tls,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "h2-get-128",
@@ -115,7 +115,7 @@ const CASES: [Case; 8] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Http2,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "h2-put-128",
@@ -123,7 +123,7 @@ const CASES: [Case; 8] = [
         upload: 128,
         download: 0,
         front: CaseProtocol::Http2,
-        has_table: false,
+        table: None,
     },
     Case {
         name: "table-get-128",
@@ -131,7 +131,15 @@ const CASES: [Case; 8] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Http1,
-        has_table: true,
+        table: Some(TableSource::new),
+    },
+    Case {
+        name: "movable-get-128",
+        method: "GET",
+        upload: 0,
+        download: 128,
+        front: CaseProtocol::Http1,
+        table: Some(TableSource::movable),
     },
 ];
 
@@ -194,8 +202,8 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     };
     let routes = vec![RouteOptions::path(ROUTE, "key")?];
     let mut routing = RoutingOptions { routes, ..RoutingOptions::default() };
-    if case.has_table {
-        add_table(&mut routing, &feed)?;
+    if let Some(source) = case.table {
+        add_table(&mut routing, &feed, &source(Lookup::Key))?;
     }
     let edge = EdgeOptions { workers: 1, tls, ..EdgeOptions::default() };
     let options = ProxyOptions { edge, routing };
@@ -211,16 +219,17 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
 }
 
 /// Lets a table name the pool of each key. The pool has the nodes of the feed.
-fn add_table(routing: &mut RoutingOptions, feed: &ClusterFeed) -> Result<(), Failure> {
+fn add_table(routing: &mut RoutingOptions, feed: &ClusterFeed, source: &TableSource) -> Result<(), Failure> {
     let mut rows = Rows::default();
     for number in 0..KEYS {
         rows.add(format!("key-{number:04}").as_bytes(), POOL)?;
     }
-    let source = TableSource::new(Lookup::Key);
     drop(source.publish(Table::of_rows(Lookup::Key, Version(1, 0), rows)?));
     let pool = PoolOptions::new(PoolSource::new(feed.clone()), routing);
     routing.pools.insert(POOL.to_owned(), pool);
-    routing.tables.insert(TABLE.to_owned(), TableOptions { source, unlisted: Unlisted::Refuse });
+    routing
+        .tables
+        .insert(TABLE.to_owned(), TableOptions { source: source.clone(), unlisted: Unlisted::Refuse });
     let pool_by_key = Some(PoolByKey::Table(TABLE.to_owned()));
     routing.policies.insert(ROUTE.to_owned(), RoutePolicy { pool_by_key, ..RoutePolicy::default() });
     Ok(())

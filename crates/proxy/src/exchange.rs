@@ -25,10 +25,14 @@ use crate::ids::{TraceId, WriteId};
 use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
 use crate::metrics::MethodClass;
+use crate::options::RouteOptions;
 use crate::reads::ReadConsistency;
 use crate::router_core::RouterCore;
 use crate::session::ClientSession;
 use crate::sticky::{self, StickyCookie, StickySession};
+use crate::table::{KeyDetails, NoPool, OpenRequest, TableKey};
+
+const EVENT_STREAM: &[u8] = b"text/event-stream";
 
 /// A request that has a route and may be forwarded.
 pub(crate) struct Exchange<'r> {
@@ -72,6 +76,10 @@ pub(crate) struct RequestFacts {
     pub(crate) pool: Option<usize>,
     /// Why the key has no pool.
     pub(crate) pool_problem: Option<Box<str>>,
+    /// The key, if its table must be asked again.
+    pub(crate) table_key: Option<Box<TableKey>>,
+    /// Counts the request as open, if the row of its key can be moved.
+    pub(crate) open_request: Option<OpenRequest>,
     pub(crate) screened: ScreeningResult,
     pub(crate) request_id: Option<TraceId>,
     /// What was wrong with the last node's response.
@@ -132,6 +140,8 @@ impl RequestFacts {
             route: None,
             pool: None,
             pool_problem: None,
+            table_key: None,
+            open_request: None,
             screened: ScreeningResult::default(),
             request_id: None,
             response_fault: None,
@@ -147,6 +157,21 @@ impl RequestFacts {
         if let (Some(line), Some(route)) = (&mut self.log_line, route) {
             line.set_route(core.route_name(route));
         }
+    }
+
+    /// Lets the request wait for its pool, if that may help.
+    ///
+    /// *Errors*: the reason for the client.
+    #[cold]
+    fn handle_no_pool(&mut self, problem: &NoPool, route: &RouteOptions, key: &[u8]) -> Result<(), Reason> {
+        (self.open_request, self.session) = (None, None);
+        if matches!(problem, NoPool::Pending(_)) {
+            self.table_key = Some(Box::new(TableKey { key: key.into(), is_waiting: true }));
+            return Ok(());
+        }
+        let reason;
+        (reason, self.pool_problem) = problem.describe(route, key);
+        Err(reason)
     }
 
     /// Hands the access log's line, if there is one, to the response: the line ends with the response's body. `reason`:
@@ -323,18 +348,28 @@ impl<'r> Exchange<'r> {
             })?;
         facts.set_route(Some(routing_key.route), core);
         let mut is_keyless = routing_key.key.is_empty();
-        let (mut limits, mut main_name) = (&core.limits[routing_key.route], None);
+        let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
+        let key = routing_key.hashed();
         if let Some(by_key) = &limits.by_key {
-            let found = by_key.of_key(routing_key.hashed(), &core.tables, &core.dispatcher.pools);
-            (limits, main_name) = found.map_err(|problem| {
-                facts.pool_problem =
-                    problem.describe(&options.routes[routing_key.route], routing_key.hashed());
-                problem.reason
-            })?;
+            let places = (&core.tables[..], &core.dispatcher.pools[..]);
+            match by_key.of_key(key, places, &mut facts.open_request, &mut details) {
+                Ok(in_pool) => limits = in_pool,
+                Err(problem) => {
+                    facts.handle_no_pool(&problem, &options.routes[routing_key.route], key)?;
+                    return Ok((
+                        LocatedKey { partition: Partition(0), hash: 0, is_keyless },
+                        appended_fields,
+                        limits,
+                    ));
+                }
+            }
+            if details.is_from_directory {
+                facts.table_key = Some(Box::new(TableKey { key: key.into(), is_waiting: false }));
+            }
         }
         facts.pool = Some(limits.pool);
         let pool = &core.dispatcher.pools[limits.pool];
-        let (mut partition, mut hash) = pool.locate(main_name.as_deref().unwrap_or(routing_key.hashed()));
+        let (mut partition, mut hash) = pool.locate(details.main_name.as_deref().unwrap_or(key));
         if pool.is_plain {
             facts.session = None;
         }
@@ -355,6 +390,22 @@ impl<'r> Exchange<'r> {
                 Some(ClientSession::with_cookie(facts.session.take(), &parts.headers, name, connection.tls));
         }
         Ok((LocatedKey { partition, hash, is_keyless }, appended_fields, limits))
+    }
+
+    /// Sends the request to the pool of these limits from now on. Its time begins anew.
+    #[cold]
+    pub(crate) fn change_pool(&mut self, core: &'r RouterCore, limits: &'r RouteLimits, key: &[u8]) {
+        let pool = &core.dispatcher.pools[limits.pool];
+        (self.limits, self.facts.pool, self.write_id) = (limits, Some(limits.pool), None);
+        self.routed.change_pool(pool, key, &limits.time);
+    }
+
+    /// Whether the client asks for server-sent events.
+    pub(crate) fn accepts_event_stream(&self) -> bool {
+        let mut values = unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::ACCEPT);
+        values.any(|value| {
+            value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM))
+        })
     }
 
     /// The client's sticky session, or a new one. The cookie is removed from the request, because servers do not need

@@ -257,6 +257,7 @@ async fn send(
         is_plain_backend: true,
         sent: &sent,
         response_fault: &response_fault,
+        open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
     };
     let mut response = None;
     let outstanding = target.node.begin_attempt(|| core.dispatcher.now());

@@ -15,6 +15,7 @@ use ringway_route::Reason;
 
 use crate::claim::Claim;
 use crate::headers::{AttemptRequest, RINGWAY_CLAIM, RINGWAY_OUTCOME};
+use crate::table::{OpenRequest, watched_head};
 
 /// Largest body of a node's refusal that is read to its end, so that its connection can be reused.
 const REFUSAL_BODY_BYTES_MAX: u64 = 4_096;
@@ -81,6 +82,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) sent: &'a Cell<bool>,
     /// What was wrong with the node's response.
     pub(crate) response_fault: &'a Cell<Option<UpstreamResponseError>>,
+    /// The request is a write for a key that can be moved.
+    pub(crate) open_write: Option<&'a OpenRequest>,
 }
 
 /// Sends a request to a node and waits for the head of its response. `response_slot` is filled exactly when the result
@@ -109,7 +112,19 @@ pub(crate) async fn forward(
     loop {
         let reused = lease.reused;
         let mut call = UpstreamCall::new(lease, request);
-        let error = match call.head(attempt.sent).await {
+        let head = match attempt.open_write {
+            None => call.head(attempt.sent).await,
+            Some(open) => {
+                let head;
+                // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
+                (call, head) = match Box::pin(watched_head(call, open, attempt.sent)).await {
+                    Ok(ended) => ended,
+                    Err(error) => return classify_failure(node, attempt, error),
+                };
+                head
+            }
+        };
+        let error = match head {
             Ok(head) => match call.begin_response(head, outstanding, response_slot) {
                 Ok(response) => {
                     let Some(refusal) = refusal_of(response, attempt) else {

@@ -137,6 +137,7 @@ pub use router::{ClusterFeed, Router, RouterError, Routers};
 pub use session::{LogPosition, LogPositionError};
 pub use sticky::{SameSite, StickyCookie, StickySession};
 pub use table::{
-    PoolByKey, PoolExplanation, PoolPattern, PoolPatternError, TableOptions, TableSource, Unlisted,
+    Directory, DirectoryQuestion, HeldRow, PoolByKey, PoolExplanation, PoolPattern, PoolPatternError,
+    TableOptions, TableSource, Unlisted,
 };
 pub use template::{HostPattern, PathTemplate, TemplateError};

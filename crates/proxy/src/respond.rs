@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringway_dispatch::{FailedRequest, Node, Pool, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError};
+use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError, Withdrawal};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_topology::Partition;
@@ -19,6 +19,7 @@ use crate::limits::RouteLimits;
 use crate::metrics::UnknownOutcome;
 use crate::router_core::RouterCore;
 use crate::sticky::StickySession;
+use crate::table::{OpenBody, OpenRequest, follow_response};
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
 const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
@@ -52,6 +53,20 @@ fn put_sticky_cookie(
     }
 }
 
+/// Why a request whose row can move stays open after the head of its response. `None`: it does not. A server knows the length
+/// of a body only when its work is done.
+fn open_body(exchange: &Exchange<'_>, body: &UpstreamBody) -> Option<OpenBody> {
+    if body.size_hint().exact().is_some() {
+        return None;
+    }
+    match (exchange.routed.is_safe(), exchange.accepts_event_stream()) {
+        (true, false) => None,
+        (true, true) => Some(OpenBody::ReadEvents),
+        (false, true) => Some(OpenBody::WriteEvents),
+        (false, false) => Some(OpenBody::Write),
+    }
+}
+
 impl RouterCore {
     /// Passes a node's response on to the client.
     pub(crate) fn respond(
@@ -59,6 +74,10 @@ impl RouterCore {
         exchange: &mut Exchange<'_>,
         mut node_response: Response<UpstreamBody>,
     ) -> Response<Body> {
+        let open_body = match exchange.facts.open_request {
+            Some(_) => open_body(exchange, node_response.body()),
+            None => None,
+        };
         exchange.recycle_headers();
         let (facts, routed) = (&mut exchange.facts, &exchange.routed);
         let (progress, pool) = (&routed.progress, routed.pool);
@@ -82,14 +101,24 @@ impl RouterCore {
         let has_no_key = progress.is_keyless || facts.sticky_session.is_some();
         let partition = (!(has_no_key && pool.is_plain)).then_some(routed.partition);
         if let Some(request) = facts.tunnel.take()
-            && let Err(error) =
-                self.open_tunnel(&mut response, *request, pool, partition, progress.node.as_deref())
+            && let Err(error) = self.open_tunnel(
+                &mut response,
+                *request,
+                &mut facts.open_request,
+                (pool, partition),
+                progress.node.as_deref(),
+            )
         {
             facts.response_fault = Some(error);
             // A node that does not speak WebSocket is not broken.
             let is_not_switched = error == UpstreamResponseError::NotSwitched;
             let reason = if is_not_switched { Reason::UpgradeUnsupported } else { Reason::UpstreamProtocol };
             return self.respond_with_error(facts, progress, reason);
+        }
+        if let Some(kind) = open_body
+            && let Some(open) = facts.open_request.take()
+        {
+            follow_response(&mut response, open, kind);
         }
         self.finish(&mut response, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
@@ -108,8 +137,8 @@ impl RouterCore {
         &self,
         response: &mut Response<Body>,
         request: TunnelRequest,
-        pool: &Pool,
-        partition: Option<Partition>,
+        open: &mut Option<OpenRequest>,
+        (pool, partition): (&Pool, Option<Partition>),
         node: Option<&Node>,
     ) -> Result<(), UpstreamResponseError> {
         let TunnelRequest { protocol, permit, handshake } = request;
@@ -126,6 +155,9 @@ impl RouterCore {
         tunnel.set_terms(TunnelTerms {
             idle_timeout,
             withdrawal: pool.withdrawal(partition, node, Rc::clone(&has_received), DEAD_NODE_SILENCE_MAX),
+            interruption: open
+                .take()
+                .map(|open| Box::pin(std::future::poll_fn(move |cx| open.poll_held(cx))) as Withdrawal),
             has_received,
             closing_spread: TUNNEL_CLOSING_SPREAD,
             permit,

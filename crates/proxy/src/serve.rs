@@ -12,6 +12,7 @@ use crate::former_owner::{self, WriteEnd};
 use crate::forward::{AttemptState, ForwardOutcome, forward};
 use crate::headers::{self, ScreeningResult};
 use crate::router_core::RouterCore;
+use crate::table;
 use http::{Request, Response, StatusCode};
 use ringway_dispatch::{
     AttemptFailure, AttemptTarget, Upload, dispatch, record_answer, record_failure, within_limits,
@@ -46,6 +47,12 @@ pub(crate) fn serve_request(
             Ok(ref mut exchange) => exchange,
             Err(mut rejected) => return core.respond_to_rejected(&mut rejected),
         };
+        // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
+        if exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting)
+            && let Err(reason) = Box::pin(table::wait_for_pool(core, exchange)).await
+        {
+            return core.respond_with_failure(exchange, reason);
+        }
         if let Err(reason) = exchange.routed.open(&core.dispatcher) {
             return core.respond_with_failure(exchange, reason);
         }
@@ -66,8 +73,20 @@ pub(crate) fn serve_request(
         }
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
-        let result =
-            dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+        let result = loop {
+            let result =
+                dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+            // The key is gone after the first repeat.
+            let is_misdirected = exchange.facts.table_key.is_some()
+                && response.as_ref().is_some_and(|answer| answer.status() == StatusCode::MISDIRECTED_REQUEST);
+            if !(is_misdirected && Box::pin(table::find_new_pool(core, exchange)).await) {
+                break result;
+            }
+            response = None;
+            if let Err(reason) = exchange.routed.open(&core.dispatcher) {
+                break Err(reason);
+            }
+        };
         match (result, response) {
             (Ok(()), Some(response)) => core.respond(exchange, response),
             (Ok(()), None) => core.respond_with_failure(exchange, Reason::Internal),
@@ -124,6 +143,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 is_plain_backend: exchange.routed.pool.is_plain,
                 sent: &sent,
                 response_fault: &response_fault,
+                open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
             };
             let mut is_repeated = false;
             let result = loop {

@@ -77,6 +77,8 @@ reasons! {
     NoOwner: 503, "no_owner", "The key's partition has no owner";
     /// A table names a pool that this process does not have.
     PoolMissing: 503, "pool_missing", "The pool of the key is unknown to this process";
+    /// The directory of a table gave no valid answer in time, and no earlier answer for the key is known.
+    DirectoryFailed: 503, "directory_failed", "The directory did not say where the key lives";
     /// All owners of the partition are dead or have left, and no other node takes over.
     NoLiveOwner: 503, "no_live_owner", "No owner of the key's partition is alive";
     HoldExpired: 503, "hold_expired", "The key's partition did not become available in time";
@@ -149,6 +151,7 @@ impl Reason {
             Self::NotReady | Self::Draining => "proxy_internal_response",
             Self::NoOwner
             | Self::PoolMissing
+            | Self::DirectoryFailed
             | Self::NoLiveOwner
             | Self::HoldExpired
             | Self::Misdirected

@@ -14,6 +14,7 @@ use crate::commands::completion::Shell;
 use crate::commands::init::Setup;
 use crate::commands::keys::KeysArgs;
 use crate::commands::load::{LoadArgs, duration};
+use crate::commands::move_key::MoveArgs;
 use crate::commands::proxy::KeyPlace;
 use crate::commands::sim::SimArgs;
 use crate::log::LogFormat;
@@ -27,7 +28,7 @@ const ABOUT_COLUMN: usize = 14;
 /// The heading of the options that all commands have.
 const COMMON_OPTIONS: &str = "Common options";
 /// The commands in the groups in which `ringway --help` lists them.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
     ("Run", &["proxy", "kv", "demo"]),
     ("Configure", &["init", "check", "reload", "schema", "completion"]),
     ("Watch", &["status", "top", "events", "explain", "members"]),
@@ -35,6 +36,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Change a storage cluster",
         &["plan", "commit", "drain", "evict", "activate", "pause", "resume", "keys", "force"],
     ),
+    ("Change a table", &["move"]),
     ("Test", &["load", "sim"]),
 ];
 /// The environment variable that holds the value of `--admin`.
@@ -187,6 +189,11 @@ pub(crate) enum Command {
     Plan(PlanArgs),
     /// Carry out a plan, unless the cluster has changed since the plan was made.
     Commit(CommitArgs),
+    /// Move a key of a table to another pool, while its requests wait and your command copies the last changes.
+    #[command(after_help = "Examples:
+  ringway move shops shop-812 --to pod-7 --check
+  ringway move shops shop-812 --to pod-7 -- ./copy-last-changes shop-812")]
+    Move(MoveArgs),
     /// Move all partitions away from a running node, which then ends.
     Drain(OrderArgs),
     /// Remove a dead node for good, and copy its partitions to other nodes.

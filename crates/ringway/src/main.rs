@@ -101,6 +101,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Explain(args) => commands::runtime()?.block_on(commands::explain::run(&args)),
         Command::Plan(args) => commands::runtime()?.block_on(commands::plan::run(&args)),
         Command::Commit(args) => commands::runtime()?.block_on(commands::plan::commit(&args)),
+        Command::Move(args) => commands::runtime()?.block_on(commands::move_key::run(&args)),
         Command::Drain(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Drain, &args)),
         Command::Evict(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Evict, &args)),
         Command::Activate(args) => {

@@ -111,6 +111,8 @@ const RULES: &[Rule] = &[
         &["ringway-codec", "ringway-control", "ringway-member", "ringway-proxy", "ringway-topology"],
     ),
     shell("ringway-kv", &["ringway-codec", "ringway-node", "ringway-topology"]),
+    // `ringway-table-source` uses the clients of `ringway-backends` for HTTP and etcd.
+    shell("ringway-table-source", &["ringway-backends", "ringway-control", "ringway-proxy", "ringway-table"]),
     shell("ringway-load", &["ringway-linearizability"]),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
@@ -123,6 +125,7 @@ const RULES: &[Rule] = &[
             "ringway-node",
             "ringway-proxy",
             "ringway-table",
+            "ringway-table-source",
             "ringway-topology",
         ],
     ),
@@ -142,6 +145,7 @@ const RULES: &[Rule] = &[
             // For `ringway sim`. It is pure, and brings no package that the binary does not already contain.
             "ringway-sim",
             "ringway-table",
+            "ringway-table-source",
             "ringway-topology",
         ],
     ),

@@ -112,20 +112,23 @@ pub(super) fn dns(field: &Field<'_>) -> Option<Source> {
 
 /// Reads `etcd:`.
 pub(super) fn etcd(field: &Field<'_>) -> Option<Source> {
+    etcd_options(field, SOURCE_BECAUSE, "every key below it is a server").map(Source::Etcd)
+}
+
+/// Reads `etcd:` of a list or of a table. The texts say what the endpoints and the prefix are for.
+pub(super) fn etcd_options(field: &Field<'_>, of_endpoints: &str, of_prefix: &str) -> Option<EtcdOptions> {
     let section = field.section(&["endpoints", "tls", "prefix", "user", "password"])?;
     let list = section
-        .required("endpoints", "a list of URLs", SOURCE_BECAUSE)?
-        .non_empty_items(SERVERS_MAX, SOURCE_BECAUSE);
-    let endpoints: Vec<Endpoint> =
-        list.iter().filter_map(|field| field.parsed(URL, SOURCE_BECAUSE)).collect();
+        .required("endpoints", "a list of URLs", of_endpoints)?
+        .non_empty_items(SERVERS_MAX, of_endpoints);
+    let endpoints: Vec<Endpoint> = list.iter().filter_map(|field| field.parsed(URL, of_endpoints)).collect();
     let tls = client_tls::read(&section, endpoints.iter().any(Endpoint::has_tls));
-    let because = "every key below it is a server";
-    let prefix = section.required("prefix", "a text like `/web/`", because)?.text()?.to_owned();
+    let prefix = section.required("prefix", "a text like `/web/`", of_prefix)?.text()?.to_owned();
     let text = |key: &str| section.text(key).map(|(text, _)| text.to_owned());
     let login = text("user").map(|user| (user, text("password").unwrap_or_default()));
     let resolver = ResolverOptions::default();
     let is_complete = !prefix.is_empty() && !endpoints.is_empty();
-    is_complete.then_some(Source::Etcd(EtcdOptions { endpoints, tls, prefix, login, resolver }))
+    is_complete.then_some(EtcdOptions { endpoints, tls, prefix, login, resolver })
 }
 
 /// Reads `consul:`.

@@ -1,22 +1,33 @@
-//! `tables:` of a proxy: files that say in which pool a key lives. Also `table:` of a route, and `pool: "pod-{key}"`.
+//! `tables:` of a proxy: rows that say in which pool a key lives. Also `table:` of a route, and `pool: "pod-{key}"`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ringway_proxy::{KeySource, PoolByKey, PoolPattern, PoolPatternError, RoutingOptions, Unlisted};
 use ringway_table::numbers::SHARDS_MAX;
 use ringway_table::{KeyNumber, Lookup, Sharding};
+use ringway_table_source::{DirectoryOptions, HttpUrl, SharedSource};
 use ringway_topology::ClusterName;
 
-use super::{cluster, pools};
+use super::{client_tls, cluster, pools, sources};
 use crate::problem::echo;
 use crate::section::{Field, Section};
-use crate::settings::TableSettings;
+use crate::settings::{RowSource, TableSettings};
+use crate::table_file::TableFile;
 
 /// Largest number of tables.
 const TABLES_MAX: usize = 64;
 /// Largest number of pools for keys without a row.
 const POOLS_MAX: usize = 1_024;
 
+/// Largest number of members of ringway's store that a table names. A single one that answers is enough.
+const STORE_URLS_MAX: usize = 16;
+/// The settings that say where the rows are.
+const SOURCES: [&str; 4] = ["file", "etcd", "store", "ask"];
+/// The settings that only `ask` has.
+const DIRECTORY_KEYS: [&str; 4] = ["fresh", "keep", "timeout", "memory"];
+
+const ROWS_BECAUSE: &str = "the rows of the table are there";
 const TABLE_LINES: &str = "`NAME: { file: … }` lines";
 const KEY_MISSING: &str = "requests whose keys have no row go there";
 
@@ -33,11 +44,109 @@ pub(super) fn read(root: &Section<'_>) -> BTreeMap<String, TableSettings> {
 }
 
 fn table(field: &Field<'_>, root: &Section<'_>) -> Option<TableSettings> {
-    let section = field.section(&["file", "key", "order", "unlisted"])?;
-    let because = "the rows of the table are in this file";
-    let file = section.required("file", "a file with `KEY,POOL` lines", because)?.path()?.into();
+    let section =
+        field.section(&[&SOURCES[..], &["key", "order", "unlisted", "tls"], &DIRECTORY_KEYS].concat())?;
+    let rows = row_source(&section);
     let unlisted = section.field("unlisted").map_or(Some(Unlisted::Refuse), |field| unlisted(&field, root));
-    Some(TableSettings { file, lookup: lookup(&section)?, unlisted: unlisted? })
+    Some(TableSettings { lookup: lookup(&section)?, rows: rows?, unlisted: unlisted? })
+}
+
+/// Reads the one setting of [`SOURCES`], and the settings that belong to it.
+fn row_source(table: &Section<'_>) -> Option<RowSource> {
+    let mut named = SOURCES.into_iter().filter_map(|key| Some((key, table.field(key)?)));
+    let Some((key, field)) = named.next() else {
+        table.required("file", "a file with `KEY,POOL` lines, or `etcd`, `store` or `ask`", ROWS_BECAUSE);
+        return None;
+    };
+    let foreign: &[&str] = match key {
+        "ask" => &["key", "order"],
+        "store" => &DIRECTORY_KEYS,
+        _ => &[&DIRECTORY_KEYS[..], &["tls"]].concat(),
+    };
+    let others = named.map(|(other, _)| other);
+    for other in others.chain(foreign.iter().copied().filter(|other| table.field(other).is_some())) {
+        table
+            .refuse(other, format!("stands beside `{key}`"))
+            .accepted("one of `file`, `etcd`, `store` and `ask`, with its own settings")
+            .because("it would have no effect")
+            .remedy("take one of them out");
+    }
+    match key {
+        "file" => Some(RowSource::File(field.path()?.into())),
+        "etcd" => etcd(&field).map(RowSource::Shared),
+        "store" => store(&field, table).map(RowSource::Shared),
+        _ => directory(&field, table).map(RowSource::Directory),
+    }
+}
+
+fn etcd(field: &Field<'_>) -> Option<SharedSource> {
+    let options = sources::etcd_options(field, ROWS_BECAUSE, "every key below it is a row")?;
+    if !options.prefix.ends_with('/') {
+        field
+            .refuse(format!("the prefix `{}` does not end with `/`", echo(&options.prefix)))
+            .accepted("a prefix like `/shops/`")
+            .because("the proxies register under the prefix with `.proxies/` in place of its last `/`")
+            .remedy("add the `/`");
+        return None;
+    }
+    Some(SharedSource::Etcd(options))
+}
+
+/// Reads the URL of a value in ringway's store, or a list of its URLs at several members.
+fn store(field: &Field<'_>, table: &Section<'_>) -> Option<SharedSource> {
+    let accepted = "a URL like `http://10.0.0.1:7101/kv/shops`";
+    let read = |field: &Field<'_>| field.parsed::<HttpUrl>(accepted, ROWS_BECAUSE);
+    let urls: Vec<HttpUrl> = match field.is_list() {
+        true => {
+            field.non_empty_items(STORE_URLS_MAX, ROWS_BECAUSE).iter().map(read).collect::<Option<_>>()?
+        }
+        false => vec![read(field)?],
+    };
+    let path = &urls.first()?.path;
+    if path.ends_with('/') || path.contains(['?', '{']) || urls.iter().any(|url| url.path != *path) {
+        field
+            .refuse("names no value, or several")
+            .accepted(accepted)
+            .because("all rows are in one value, and the URLs differ only in the member that is asked")
+            .remedy("end each URL with the same key");
+        return None;
+    }
+    let tls = client_tls::read(table, urls.iter().any(|url| url.endpoint.has_tls()));
+    Some(SharedSource::Store(urls, tls))
+}
+
+fn directory(field: &Field<'_>, table: &Section<'_>) -> Option<DirectoryOptions> {
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
+    let accepted = "a URL like `\"http://10.4.0.5:8080/where/{key}\"`";
+    let url: HttpUrl = field.parsed(accepted, "the directory answers with the name of the key's pool")?;
+    if !url.has_key() {
+        field
+            .refuse("has no `{key}`")
+            .accepted(accepted)
+            .because("all keys would get the same answer")
+            .remedy("write `{key}` where the directory expects the key");
+        return None;
+    }
+    let tls = client_tls::read(table, url.endpoint.has_tls());
+    let mut options = DirectoryOptions::new(url, tls);
+    let (limits, short) = (&mut options.limits, Duration::from_millis(10));
+    table.time("keep", &mut limits.keep, Duration::from_secs(1)..=YEAR, "an older answer is not used");
+    limits.fresh = limits.fresh.min(limits.keep);
+    table.time(
+        "fresh",
+        &mut limits.fresh,
+        short..=limits.keep,
+        "an older answer is renewed until `keep` is over",
+    );
+    table.size(
+        "memory",
+        &mut limits.bytes,
+        16 << 20..=64 << 30,
+        "the answers for the least used keys are dropped",
+    );
+    table.time("timeout", &mut options.timeout, short..=Duration::from_secs(60), "new keys wait for so long");
+    Some(options)
 }
 
 /// Reads `key: { mod: 1024 }`, or `order: bytes`.
@@ -180,14 +289,17 @@ pub(super) fn check(root: &Section<'_>, tables: &BTreeMap<String, TableSettings>
                 .remedy("change `unlisted` of one of the tables");
             return;
         }
-        if root.reads_tables() {
-            check_file(&entry.value, &tables[name], &pools);
+        if let RowSource::File(path) = &tables[name].rows
+            && root.reads_tables()
+        {
+            let file = tables[name].of_file(path);
+            check_file(&entry.value, &file, &pools);
             let mut routes = routing.routes.iter().filter(|route| table_of(&route.name) == Some(name));
             let has_hosts_only = used.contains(&name)
                 && !tables.keys().any(|other| next(other) == Some(name))
                 && routes.all(|route| route.key == KeySource::Host && route.part.is_none());
             if has_hosts_only && tables[name].lookup == Lookup::Key {
-                check_hosts(&entry.value, &tables[name], &pools);
+                check_hosts(&entry.value, &file, &pools);
             }
         }
         if !used.contains(&name) {
@@ -202,7 +314,7 @@ pub(super) fn check(root: &Section<'_>, tables: &BTreeMap<String, TableSettings>
 }
 
 /// Checks the file of a table.
-fn check_file(table: &Field<'_>, settings: &TableSettings, pools: &BTreeSet<String>) {
+fn check_file(table: &Field<'_>, settings: &TableFile, pools: &BTreeSet<String>) {
     let file = echo(&settings.file.to_string_lossy());
     let accepted = "lines like `shop-812,pod-2`, with pools of this file";
     // Only a warning, because another program may write the file later.
@@ -222,7 +334,7 @@ fn check_file(table: &Field<'_>, settings: &TableSettings, pools: &BTreeSet<Stri
 }
 
 /// Warns of a row that no request can find. All keys of the table are hosts.
-fn check_hosts(table: &Field<'_>, settings: &TableSettings, pools: &BTreeSet<String>) {
+fn check_hosts(table: &Field<'_>, settings: &TableFile, pools: &BTreeSet<String>) {
     if let Some((key, line)) = settings.row_without_host(pools) {
         let file = echo(&settings.file.to_string_lossy());
         table

@@ -18,7 +18,18 @@ impl FileKind {
         // A pool has the settings of `backends`, too.
         let pools = lists.map(|list| list.replacen("backends:", "pools:\n  any-name:", 1));
         let pools = pools.into_iter().chain(
-            [POOL, SHORT_POOL, TABLE_BY_NUMBER, TABLE_IN_ORDER, TABLE_BEFORE_ANOTHER].map(str::to_owned),
+            [
+                POOL,
+                SHORT_POOL,
+                TABLE_BY_NUMBER,
+                TABLE_IN_ORDER,
+                TABLE_BEFORE_ANOTHER,
+                TABLE_IN_ETCD,
+                TABLE_IN_STORE,
+                TABLE_AT_MEMBERS,
+                TABLE_AT_DIRECTORY,
+            ]
+            .map(str::to_owned),
         );
         match self {
             Self::Node => vec![NODE.to_owned(), SHORT_NODE.to_owned()],
@@ -92,6 +103,14 @@ const TABLE_IN_ORDER: &str = "
 pools: { any-name: [a] }
 tables: { any-name: { file: /dev/null, order: bytes, unlisted: { hash: [any-name] } } }";
 const TABLE_BEFORE_ANOTHER: &str = "tables: { any-name: { file: /dev/null, unlisted: { table: any-name } } }";
+const TABLE_IN_ETCD: &str = "\
+tables: { any-name: { etcd:
+    { endpoints: ['https://a:1'], prefix: a/, user: a,
+      tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } } } }";
+const TABLE_IN_STORE: &str = "\
+tables: { any-name: { store: 'https://a/a', tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } } }";
+const TABLE_AT_MEMBERS: &str = "tables: { any-name: { store: ['http://a/a'] } }";
+const TABLE_AT_DIRECTORY: &str = "tables: { any-name: { ask: 'http://a/{key}' } }";
 const FILE: &str = "backends: { file: a }";
 const DNS: &str = "backends: { dns: { servers: [a] } }";
 const ETCD: &str = "\

@@ -118,6 +118,9 @@ impl OpenTunnel {
 
     /// Ready when the tunnel must end although a side could continue.
     fn poll_closed(&mut self, is_finishing: bool, cx: &mut Context<'_>) -> Poll<TunnelEnd> {
+        if self.node.poll_interruption(cx).is_ready() {
+            return Poll::Ready(TunnelEnd::Moved);
+        }
         // Bytes that a slow client has not accepted yet may take longer.
         let (idle_max, end) = match self.is_closing() && self.node.input.is_empty() {
             true => (self.node.idle_timeout().min(CLOSED_WEBSOCKET_TIME), TunnelEnd::Finished),

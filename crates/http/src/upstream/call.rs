@@ -2,13 +2,16 @@
 //! the body, also sends the rest of the request.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, Version};
 use http_body::{Frame, SizeHint};
+use tokio::io::AsyncWrite as _;
 
 use crate::body::{BoxError, UnparsedHead};
 use crate::http1::buffers::{PooledBuffer, take_front};
@@ -87,7 +90,23 @@ impl UpstreamCall {
             self.upload.may_forward_lines,
             self.upload.upgrade.clone(),
         );
-        std::future::poll_fn(|cx| self.poll_head(cx, &mut reader, sent)).await
+        poll_fn(|cx| self.poll_head(cx, &mut reader, sent)).await
+    }
+
+    /// Waits until the node has answered a request that was given up, or has closed the connection. If the request is
+    /// incomplete, the node learns that nothing more comes.
+    pub async fn wait_for_answer(mut self) {
+        if self.upload.is_done() {
+            let _ = self.head(&Cell::new(true)).await;
+            return;
+        }
+        let Self { mut lease, mut input, upload } = self;
+        drop(upload);
+        let _ = poll_fn(|cx| Pin::new(&mut lease).poll_shutdown(cx)).await;
+        // The first bytes could be `100 Continue`. A node closes the connection after its answer.
+        while let Ok(1..) = poll_fn(|cx| lease.poll_receive(cx, &mut input)).await {
+            input.clear();
+        }
     }
 
     /// Closes the connection and returns the request. Only valid if the connection took no byte of it.

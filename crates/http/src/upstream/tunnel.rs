@@ -65,6 +65,8 @@ pub struct TunnelTerms {
     pub idle_timeout: Duration,
     /// Ends the tunnel when it completes.
     pub withdrawal: Withdrawal,
+    /// Ends the tunnel when it completes, without the delay of `closing_spread`. It is dropped with the tunnel.
+    pub interruption: Option<Withdrawal>,
     /// Set to `true` whenever the node sends bytes.
     pub has_received: Rc<Cell<bool>>,
     /// When one cause closes many tunnels, such as a node that leaves, each closes after a random delay of up to this
@@ -99,6 +101,12 @@ impl Tunnel {
     /// Ready once, when the router withdraws the tunnel.
     pub(crate) fn poll_withdrawal(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.terms.as_mut().map_or(Poll::Pending, |terms| terms.withdrawal.as_mut().poll(cx))
+    }
+
+    /// Ready when the tunnel must end at once.
+    pub(crate) fn poll_interruption(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let interruption = self.terms.as_mut().and_then(|terms| terms.interruption.as_mut());
+        interruption.map_or(Poll::Pending, |interruption| interruption.as_mut().poll(cx))
     }
 
     /// Appends received bytes to `input`. Ready with 0 when the node sends nothing more.

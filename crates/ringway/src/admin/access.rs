@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
 use ringway_config::parse_admin_tokens;
@@ -144,7 +145,20 @@ fn check_token(tokens: &TokenFile, headers: &HeaderMap) -> Result<(), AdminRefus
     if scheme.eq_ignore_ascii_case(BEARER) && tokens.accepts(token.trim_ascii()) {
         return Ok(());
     }
+    if basic_password(credentials.as_bytes()).is_some_and(|token| tokens.accepts(&token)) {
+        return Ok(());
+    }
     Err(refuse("wrong_token", "the token of this request is not in `admin.token_file`"))
+}
+
+/// The password of RFC 7617. A program that takes only a URL sends the token in this way: `http://:TOKEN@HOST`.
+fn basic_password(credentials: &[u8]) -> Option<Vec<u8>> {
+    const BASIC: &[u8] = b"Basic ";
+
+    let (_, encoded) =
+        credentials.split_at_checked(BASIC.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC))?;
+    let mut login = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
+    Some(login.split_off(login.iter().position(|byte| *byte == b':')? + 1))
 }
 
 /// The scheme of RFC 6750, with its space.
@@ -175,6 +189,11 @@ mod tests {
             assert_eq!(ask(path, ""), Some("no_token"), "{path}");
             assert_eq!(ask(path, &format!("Bearer {TOKEN}")), None, "{path}");
             assert_eq!(ask(path, &format!("bearer  {TOKEN}")), None, "{path}");
+            let basic = |login: String| ask(path, &format!("Basic {}", BASE64_STANDARD.encode(login)));
+            assert_eq!(
+                [basic(format!("any:{TOKEN}")), basic(format!("{TOKEN}:"))],
+                [None, Some("wrong_token")]
+            );
             for wrong in
                 ["Bearer", "Bearer ", "Bearer 0123456789abcdee", "Basic 0123456789abcdef", TOKEN, "x"]
             {

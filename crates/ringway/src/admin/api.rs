@@ -481,8 +481,11 @@ pub(crate) struct PoolsView {
 pub(crate) struct TableView {
     /// The table's name.
     pub name: String,
-    /// The absolute path of its file.
-    pub file: String,
+    /// Where its rows are, for people.
+    pub source: String,
+    /// A directory is asked for each key, so the table needs no first reading.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_directory: bool,
     /// How the row of a key is found.
     #[serde(flatten)]
     pub lookup: LookupView,
@@ -494,9 +497,15 @@ pub(crate) struct TableView {
     /// For how long the rows have been in use, in seconds. `None`: no row has been read yet.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub seconds: Option<f64>,
-    /// Why the newest file is not in use.
+    /// Why the rows in use may differ from those of the source.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub problem: Option<Problem>,
+    /// The rows that are on hold for a move, in words.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub holds: Vec<String>,
+    /// The proxies that a move waits for.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub proxies: Vec<String>,
 }
 
 /// Where keys without a row go, with the names that the configuration file has.
@@ -549,6 +558,12 @@ pub(crate) struct PlaceView {
     /// The rows that lead from the key to the pool. Empty: the key has no row.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub rows: Vec<RowView>,
+    /// The rows are not in a file, so they have no lines.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub has_no_file: bool,
+    /// The table has not been read yet, or its directory gives no answer.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_unread: bool,
 }
 
 /// A row of a table.

@@ -110,7 +110,7 @@ impl KeyQuestion {
     }
 }
 
-fn decode(encoded: &str) -> Result<Vec<u8>, String> {
+pub(super) fn decode(encoded: &str) -> Result<Vec<u8>, String> {
     let bytes = encoded.as_bytes();
     let has_bad_escape = bytes.iter().enumerate().any(|(at, &b)| {
         let hex = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_hexdigit);

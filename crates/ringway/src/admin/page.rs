@@ -65,6 +65,45 @@ pub(super) enum AdminPage<'p> {
     Pools,
     /// `/v1/tables/{name}/rows`
     TableRows(&'p str),
+    /// `/v1/tables/{name}/{check,hold,switch,cancel,set,remove,forget}`
+    RowOrder(&'p str, RowVerb),
+}
+
+/// An operator's order about a table in etcd or in ringway's store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RowVerb {
+    /// Ask all proxies whether they are ready for a move.
+    Check,
+    /// Ask them, put the row on hold, and wait until they are quiet.
+    Hold,
+    /// End the hold with the new pool.
+    Switch,
+    /// End the hold with the old pool.
+    Cancel,
+    /// Write a row without a hold.
+    Set,
+    /// Remove a row.
+    Remove,
+    /// Remove a proxy that has ended from the registry.
+    Forget,
+}
+
+impl RowVerb {
+    const ALL: [Self; 7] =
+        [Self::Check, Self::Hold, Self::Switch, Self::Cancel, Self::Set, Self::Remove, Self::Forget];
+
+    /// The word for this order in paths.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Check => "check",
+            Self::Hold => "hold",
+            Self::Switch => "switch",
+            Self::Cancel => "cancel",
+            Self::Set => "set",
+            Self::Remove => "remove",
+            Self::Forget => "forget",
+        }
+    }
 }
 
 /// An operator's order about a node.
@@ -119,6 +158,9 @@ impl<'p> AdminPage<'p> {
             ["metrics"] => Self::Metrics,
             ["v1", "pools"] => Self::Pools,
             ["v1", "tables", name, "rows"] => Self::TableRows(name),
+            ["v1", "tables", name, verb] => {
+                Self::RowOrder(name, RowVerb::ALL.into_iter().find(|known| known.as_str() == verb)?)
+            }
             ["v1", "map"] => Self::Map,
             ["v1", "members"] => Self::Members,
             ["v1", "overview"] => Self::Overview,
@@ -172,6 +214,7 @@ impl<'p> AdminPage<'p> {
                 | Self::Reload
                 | Self::Pools
                 | Self::TableRows(_)
+                | Self::RowOrder(..)
         )
     }
 
@@ -200,6 +243,7 @@ impl<'p> AdminPage<'p> {
                 | Self::InstallKey
                 | Self::Key(..)
                 | Self::Demo(..)
+                | Self::RowOrder(..)
         )
     }
 }
@@ -237,6 +281,7 @@ mod tests {
             "/v1/keys/a1b2/remove",
             "/v1/members/a/evict",
             "/v1/plans/x/commit",
+            "/v1/tables/shops/hold",
         ] {
             let page = AdminPage::of(path).unwrap();
             assert!(page.changes() && page.methods() == [Method::POST], "{path}");

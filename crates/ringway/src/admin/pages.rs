@@ -25,8 +25,8 @@ use super::page::AdminPage;
 use super::views::PartitionContext;
 use super::warnings::own_warnings;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, force, hot, keys, orders, overview, plans,
-    pools, ready, tables, views,
+    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, force, hot, keys, moves, orders, overview,
+    plans, pools, ready, tables, views,
 };
 use crate::page;
 use crate::process::NodeSources;
@@ -148,6 +148,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         | AdminPage::Pause(_)
         | AdminPage::InstallKey
         | AdminPage::Key(..)
+        | AdminPage::RowOrder(..)
         | AdminPage::Demo(..) => no_such_page(),
     }
 }
@@ -160,6 +161,7 @@ async fn change(
     request: Request<Incoming>,
 ) -> AdminResponse {
     let sources = &state.sources;
+    let query = request.uri().query().unwrap_or_default().to_owned();
     // Read the body even though most changes have none: an unread body would end the connection.
     let body = match body_of(request).await {
         Ok(body) => body,
@@ -188,6 +190,9 @@ async fn change(
         AdminPage::InstallKey => json_or_refusal(keys::install(sources, &body, &by).await),
         AdminPage::Key(id, verb) => json_or_refusal(keys::order(sources, id, *verb, &body, &by).await),
         AdminPage::Demo(id, verb) => json_or_refusal(orders::demo(sources, id, *verb, &by).await),
+        AdminPage::RowOrder(table, verb) => {
+            json_or_refusal(moves::order(sources, table, *verb, &query, &by).await)
+        }
         AdminPage::Operators
         | AdminPage::Livez
         | AdminPage::Readyz

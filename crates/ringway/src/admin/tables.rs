@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringway_proxy::{PoolByKey, PoolExplanation, RouteOptions, RoutingOptions, Unlisted};
-use ringway_table::{KeyNumber, Lookup, Sharding};
+use ringway_table::{DirectoryAnswer, KeyNumber, Lookup, Sharding};
 
 use super::answer::AdminRefusal;
 use super::api::{Explanation, LookupView, PlaceView, RowView, TableRowsView, UnlistedView};
@@ -78,12 +78,26 @@ pub(super) async fn explain_keys(
     by_key: &PoolByKey,
     keys: Vec<Vec<u8>>,
 ) -> Result<Vec<Explanation>, AdminRefusal> {
-    let places: Vec<_> = keys.iter().map(|key| options.explain_pool(by_key, route.hashed(key))).collect();
+    let (mut places, mut has_directory_failed) = (Vec::new(), false);
+    for key in keys.iter().map(|key| route.hashed(key)) {
+        let mut place = options.explain_pool(by_key, key);
+        let table = place.table.as_ref().and_then(|table| options.tables.get(table));
+        // A directory that hangs would delay each key of a long list.
+        if let Some(directory) = table.and_then(|table| table.source.directory())
+            && place.is_unread
+            && !has_directory_failed
+        {
+            has_directory_failed = directory.answer(key).await == DirectoryAnswer::Failed;
+            place = options.explain_pool(by_key, key);
+        }
+        places.push(place);
+    }
     let lines = lines(&state.sources, &places).await;
     let mut states = BTreeMap::new();
     let mut explained = Vec::new();
     for (key, place) in keys.iter().zip(places) {
-        let state = match &place.pool {
+        let pool = place.pool.as_ref().filter(|pool| options.pools.contains_key(*pool));
+        let state = match pool {
             None => state,
             Some(pool) => {
                 if !states.contains_key(pool) {
@@ -103,7 +117,7 @@ pub(super) async fn explain_keys(
             },
             _ => explain::explain(&map, &routing_state, Some(route), key),
         };
-        if place.pool.is_none() {
+        if pool.is_none() {
             (explanation.choice, explanation.why) = (None, refusal(&place));
         }
         explanation.place = Some(view(place, &lines));
@@ -124,11 +138,14 @@ pub(super) fn note_other_pools(explained: &mut [Explanation], asked: &str) {
 
 /// Why a key has no pool.
 fn refusal(place: &PoolExplanation) -> String {
+    if let Some(pool) = &place.pool {
+        return format!("this proxy has no pool `{pool}`; requests get 503");
+    }
     match (&place.table, place.target.is_some()) {
         (None, _) => "no pool fits the key; requests get 404".to_owned(),
-        (Some(_), true) => "the key is on hold; requests get 503 at once".to_owned(),
+        (Some(_), true) => "the key is on hold; requests wait, and get 503 after `hold.time`".to_owned(),
         (Some(table), false) if place.is_unread => {
-            format!("the table `{table}` has not been read yet; requests get 503")
+            format!("the table `{table}` has not been read yet, or gives no answer; requests get 503")
         }
         (Some(table), false) => format!("the table `{table}` has no row for the key; requests get 404"),
     }
@@ -143,10 +160,7 @@ pub(super) async fn rows(
     name: &str,
     after: u64,
 ) -> Result<TableRowsView, AdminRefusal> {
-    let Some(table) = sources.tables.table(name) else {
-        let detail = format!("there is no table `{name}`");
-        return Err(AdminRefusal::not_found("unknown_table", detail, "`ringway status` shows the tables"));
-    };
+    let table = sources.tables.table(name).ok_or_else(|| unknown_table(name))?;
     let version = table.version().0;
     let after = usize::try_from(after).unwrap_or(usize::MAX);
     let rows = tokio::task::spawn_blocking(move || table.page(after, ROWS_BYTES_MAX)).await;
@@ -154,6 +168,11 @@ pub(super) async fn rows(
         AdminRefusal::conflict("unreadable_table", error.to_string(), "try again")
     };
     Ok(TableRowsView { version, rows: rows.map_err(failed)? })
+}
+
+pub(super) fn unknown_table(name: &str) -> AdminRefusal {
+    let detail = format!("there is no table `{name}`");
+    AdminRefusal::not_found("unknown_table", detail, "`ringway status` shows the tables")
 }
 
 type Lines = BTreeMap<String, BTreeMap<Vec<u8>, usize>>;
@@ -168,32 +187,34 @@ async fn lines(sources: &AdminSources, places: &[PoolExplanation]) -> Lines {
     }
     rows.retain(|_, rows| !rows.is_empty());
     let tables = Arc::clone(&sources.tables);
-    let find =
-        move || rows.into_iter().map(|(table, rows)| (table.clone(), tables.lines(&table, &rows))).collect();
+    let find = move || {
+        rows.into_iter()
+            .filter_map(|(table, rows)| Some((table.clone(), tables.lines(&table, &rows)?)))
+            .collect()
+    };
     // Without the lines, the explanation is still right.
     tokio::task::spawn_blocking(find).await.unwrap_or_default()
 }
 
 fn view(place: PoolExplanation, lines: &Lines) -> PlaceView {
-    let PoolExplanation { pool, table, rows, .. } = place;
+    let PoolExplanation { pool, table, rows, is_unread, .. } = place;
     let lines = table.as_ref().and_then(|table| lines.get(table));
     let row = |(key, target): (Vec<u8>, ringway_table::Target)| RowView {
         line: lines.and_then(|lines| lines.get(&key).copied()),
         key: String::from_utf8_lossy(&key).into_owned(),
         target: target.to_string(),
     };
-    PlaceView { pool, table, rows: rows.into_iter().map(row).collect() }
+    let has_no_file = lines.is_none() && !rows.is_empty();
+    PlaceView { pool, table, rows: rows.into_iter().map(row).collect(), has_no_file, is_unread }
 }
 
-/// Uses a table's file that has less than half of the rows. `None`: the digest names no table.
+/// Uses the source of a table that has less than half of the rows. `None`: the digest names no table.
 pub(super) async fn commit(
     sources: &AdminSources,
     digest: &str,
     by: &str,
 ) -> Option<Result<CommitView, AdminRefusal>> {
-    let (tables, digest) = (Arc::clone(&sources.tables), digest.to_owned());
-    let name = digest.clone();
-    let result = tokio::task::spawn_blocking(move || tables.commit(&name)).await.ok()??;
+    let (result, digest) = (sources.tables.commit(digest).await?, digest.to_owned());
     Some(match result {
         Ok(()) => {
             tracing::info!(digest, by, "an operator's order: use the shorter table");
@@ -202,7 +223,7 @@ pub(super) async fn commit(
         Err(problem) => Err(AdminRefusal::conflict(
             "outdated_table",
             problem,
-            "`ringway status` has the digest of a file that waits",
+            "`ringway status` has the digest of a table that waits",
         )),
     })
 }

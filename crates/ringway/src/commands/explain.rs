@@ -253,17 +253,21 @@ fn render(explanation: &Explanation) -> String {
 
 /// The pool of a key, and the rows that say so.
 fn render_place(place: &PlaceView) -> String {
-    let PlaceView { pool, table, rows } = place;
+    let PlaceView { pool, table, rows, has_no_file, is_unread } = place;
     let mut out = pool.as_ref().map_or_else(String::new, |pool| format!("pool       {pool}\n"));
     if let Some(table) = table {
-        let _ = match rows.is_empty() {
+        let _ = match rows.is_empty() && !is_unread {
             true => writeln!(out, "table      {table} has no row for the key"),
             false => writeln!(out, "table      {table}"),
         };
     }
     for RowView { key, target, line } in rows {
-        let line = line.map_or_else(|| "not in the file any more".to_owned(), |line| format!("line {line}"));
-        let _ = writeln!(out, "row        {key},{target} ({line})");
+        let line = match line {
+            Some(line) => format!(" (line {line})"),
+            None if *has_no_file => String::new(),
+            None => " (not in the file any more)".to_owned(),
+        };
+        let _ = writeln!(out, "row        {key},{target}{line}");
     }
     out
 }

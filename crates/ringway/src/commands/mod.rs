@@ -13,6 +13,7 @@ pub(crate) mod kv;
 pub(crate) mod load;
 pub(crate) mod man;
 pub(crate) mod members;
+pub(crate) mod move_key;
 pub(crate) mod orders;
 mod pasted;
 pub(crate) mod plan;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use ringway_config::TableSettings;
+use ringway_config::TableFile;
 use ringway_proxy::{PoolByKey, RoutingOptions, TableOptions, TableSource, Unlisted};
 use ringway_table::moves::{Moves, place};
 use ringway_table::{Lookup, Rows, Table, Version, shown};
@@ -59,10 +59,13 @@ pub(super) async fn run(args: &PlanArgs, new: &str) -> Result<ExitCode, Failure>
     let pools: BTreeSet<String> = pools.into_iter().map(|pool| pool.name).collect();
     let (view, file) = find(&tables, new).map_err(Failure::bad_input)?;
     let TableView { name, lookup, .. } = view;
+    if view.is_directory {
+        return Err(Failure::bad_input(format!("`{name}` asks a directory, so it has no rows to compare")));
+    }
     let old = rows_in_use(&mut admin, view).await?;
     let without_rows = without_rows(&mut admin, &tables, view).await?;
     let settings =
-        TableSettings { file: file.clone(), lookup: lookup.into(), unlisted: view.unlisted.clone().into() };
+        TableFile { file: file.clone(), lookup: lookup.into(), unlisted: view.unlisted.clone().into() };
     let new = settings
         .load(&pools)
         .map_err(|problem| Failure::bad_input(format!("{}: {problem}", file.display())))?;

@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::admin::api::{PoolView, PoolsView, TableView};
 use crate::admin::client::{AdminClient, names_pool};
 use crate::admin::problems::Problem;
-use crate::text::table;
+use crate::text::{printable, table};
 
 /// The verdict on a proxy whose servers are all in pools. This is the output of `--json`.
 #[derive(Debug, Serialize)]
@@ -40,9 +40,10 @@ pub(super) fn status(view: PoolsView, tolerates_failures: bool) -> PoolsStatus {
         of_answers.extend(failures.iter().map(of_pool));
         warnings.extend(own_warnings.iter().map(of_pool));
     }
-    for TableView { name, seconds, problem, .. } in &tables {
-        // With rows in use, only changes are missing.
-        let list = if seconds.is_some() { &mut warnings } else { &mut problems };
+    for TableView { name, seconds, problem, holds, .. } in &tables {
+        warnings.extend(holds.iter().map(|hold| format!("table {name}: {hold}")));
+        // With rows in use, only changes are missing. But a hold cannot end without them.
+        let list = if seconds.is_some() && holds.is_empty() { &mut warnings } else { &mut problems };
         list.extend(problem.iter().map(|problem| format!("table {name}: {problem}")));
     }
     PoolsStatus { ok: problems.is_empty(), problems, warnings, pools, tables }
@@ -73,13 +74,16 @@ pub(super) fn render_tables(tables: &[TableView]) -> String {
     if tables.is_empty() {
         return String::new();
     }
-    let row = |TableView { name, file, rows, seconds, problem, .. }: &TableView| {
+    let row = |TableView { name, source, rows, seconds, problem, .. }: &TableView| {
         let read = seconds.map_or_else(|| "not yet".to_owned(), |seconds| format!("{seconds:.0} s ago"));
-        let state = if problem.is_some() { "not in use, see below" } else { "ok" };
-        [name.clone(), rows.to_string(), read, file.clone(), state.to_owned()]
+        let state = if problem.is_some() { "see below" } else { "ok" };
+        [name.clone(), rows.to_string(), read, source.clone(), state.to_owned()]
     };
+    let proxies =
+        |table: &TableView| format!("proxies of {}: {}\n", table.name, printable(&table.proxies.join(", ")));
+    let proxies: String = tables.iter().filter(|table| !table.proxies.is_empty()).map(proxies).collect();
     let rows: Vec<_> = tables.iter().map(row).collect();
-    format!("\n{}", table(["table", "rows", "read", "file", "newest file"], &rows))
+    format!("\n{}{proxies}", table(["table", "rows", "read", "source", "state"], &rows))
 }
 
 #[cfg(test)]

@@ -33,9 +33,10 @@ function judgePools() {
     const level = troubles(pool).length ? 'bad' : trouble ? 'warn' : idle ? 'note' : 'fine';
     return point(level, poolLink(name), `: ${state}. ${trouble ? sentence(trouble.fault) : ''}`);
   };
-  const table = ({ name, rows, seconds, problem }) => {
-    const state = seconds === undefined ? 'not read yet' : many(rows, 'row');
-    return point(problem ? 'warn' : 'fine', `Table ${name}: ${state}. ${problem ? sentence(problem.fault) : ''}`);
+  const table = ({ name, rows, seconds, problem, holds = [], is_directory: isDirectory }) => {
+    const state = isDirectory ? many(rows, 'known key') : seconds === undefined ? 'not read yet' : many(rows, 'row');
+    const notes = [...(problem ? [sentence(problem.fault)] : []), ...holds.map((hold) => `${hold}.`)];
+    return point(notes.length ? 'warn' : 'fine', `Table ${name}: ${state}. ${notes.join(' ')}`);
   };
   const { tables = [], failures = [], warnings = [] } = known;
   const own = [...failures.map((problem) => ['bad', problem]), ...warnings.map((problem) => ['warn', problem])];

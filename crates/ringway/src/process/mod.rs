@@ -350,6 +350,14 @@ pub(crate) fn random_router_id() -> anyhow::Result<NodeId> {
     Ok(NodeId::new(&format!("proxy-{:08x}", u32::from_be_bytes(bytes)))?)
 }
 
+/// The name of this machine without its domain, for people.
+pub(crate) fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name: String =
+        name.chars().take_while(|character| character.is_ascii_alphanumeric() || *character == '-').collect();
+    if name.is_empty() { "localhost".to_owned() } else { name }
+}
+
 /// Waits until a member sees this many nodes alive and ready.
 ///
 /// # Errors

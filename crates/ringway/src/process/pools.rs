@@ -9,8 +9,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_backends::{BackendSettings, Backends, BackendsOptions, CheckConnector, Source};
+use ringway_backends::{BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, Source};
 use ringway_config::PoolSettings;
+use ringway_control::ClusterView;
+use ringway_control::row_move::PoolAnswer;
 use ringway_member::clock::Clock;
 use ringway_proxy::metrics::{Metrics, TrafficTotals};
 use ringway_proxy::{ClaimHints, ClusterFeed, FailureLimits, PoolOptions, PoolSource};
@@ -175,6 +177,25 @@ impl Pools {
             pool.awake.clone()
         };
         timeout(WAKE_TIMEOUT, awake.wait_for(Option::is_some)).await.ok()?.ok()?.clone()
+    }
+
+    /// Wakes a pool, and says whether it can get the requests of a key that moves. Waits for the first health checks.
+    pub(super) async fn check(&self, name: &str) -> PoolAnswer {
+        let settings = self.running().get(name).and_then(|pool| pool.settings.clone());
+        let Some(settings) = settings else { return PoolAnswer::Missing };
+        let Some(pool) = self.wake(name).await else { return PoolAnswer::Down };
+        let is_checked = settings.backends.health.is_some();
+        let answer = |view: &ClusterView| {
+            let servers = view.backends.as_ref().map_or(&[][..], |list| &list.backends[..]);
+            let has_result = |server: &BackendStatus| !is_checked || server.last_check.is_some();
+            if servers.iter().any(|server| has_result(server) && server.check_problem.is_none()) {
+                return Some(PoolAnswer::Ready);
+            }
+            servers.iter().all(has_result).then_some(PoolAnswer::Down)
+        };
+        let mut views = pool.backends.views();
+        let view = timeout(WAKE_TIMEOUT, views.wait_for(|view| answer(view).is_some())).await;
+        view.ok().and_then(Result::ok).and_then(|view| answer(&view)).unwrap_or(PoolAnswer::Down)
     }
 
     /// All pools for status pages.

@@ -11,6 +11,7 @@ use ringway_member::Member;
 use ringway_proxy::edge::check_addresses;
 use ringway_proxy::metrics::{Metrics, RegisterError, TrafficTotals};
 use ringway_proxy::{ClaimHints, Proxy, ProxyReloader, RoutePolicy};
+use ringway_table_source::TableContext;
 use tokio::sync::watch;
 
 use super::certificates::Certificates;
@@ -21,10 +22,12 @@ use super::pools::{PoolContext, Pools, SharedTraffic, first_lists_read};
 use super::reload::{ConfigFile, ReloadableParts, Reloader};
 use super::tables::Tables;
 use super::{
-    Addresses, RunningProcess, VERSION, limits, process_metrics, random_router_id, scheme, worker_failure,
+    Addresses, RunningProcess, VERSION, host_name, limits, process_metrics, random_router_id, scheme,
+    worker_failure,
 };
 use crate::admin::{Admin, AdminSources, hot};
 use crate::demo::DemoHandle;
+use crate::events::EventLog;
 use crate::log;
 
 /// A running proxy.
@@ -36,6 +39,7 @@ pub(crate) struct RunningProxy {
     proxy: Proxy,
     certificates: Arc<Certificates>,
     cluster: FollowedCluster,
+    tables: Arc<Tables>,
     admin: Admin,
 }
 
@@ -97,14 +101,9 @@ pub(crate) async fn start(
         events: events.events.clone(),
         data_plane: Arc::clone(&data_plane),
     }));
-    let followed_tables = Arc::new(Tables::default());
-    let tables = {
-        let (followed, pools) = (Arc::clone(&followed_tables), pools.keys().cloned().collect());
-        // A table that cannot be read costs its own requests alone. Its thread has logged the problem.
-        tokio::task::spawn_blocking(move || followed.set(followed.prepare(tables, pools))).await?
-    };
-    proxy.routing.tables = tables;
+    let followed_tables = Arc::new(Tables::new(table_context(&followed_pools, events.events.clone())));
     followed_tables.observe(&metrics)?;
+    let pool_names = pools.keys().cloned().collect();
     proxy.routing.pools = followed_pools.options(&pools);
     first_lists_read(followed_pools.set(pools)).await;
     observe_lists(&metrics, &cluster, &followed_pools)?;
@@ -112,7 +111,19 @@ pub(crate) async fn start(
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
     let scheme = scheme(&proxy.edge);
     let certificates = Arc::new(Certificates::new(proxy.edge.tls.clone(), &metrics)?);
-    let proxy = Proxy::start(proxy, cluster.feed(hints), &metrics).context("the data listener")?;
+    // Last, because a proxy that has registered at a table must leave it again. A table that cannot be read costs its own
+    // requests alone, and has logged the problem.
+    let followed = Arc::clone(&followed_tables);
+    let tables = tokio::task::spawn_blocking(move || followed.prepare(tables, pool_names)).await?;
+    proxy.routing.tables = tables.options();
+    followed_tables.set(tables);
+    let proxy = match Proxy::start(proxy, cluster.feed(hints), &metrics) {
+        Ok(proxy) => proxy,
+        Err(error) => {
+            followed_tables.stop().await;
+            return Err(error).context("the data listener");
+        }
+    };
     let reloader = proxy.reloader();
     // Nothing else sets it.
     let _ = data_plane.set(reloader.clone());
@@ -137,10 +148,32 @@ pub(crate) async fn start(
     sources.key_rates = hot::observe(&metrics, partitions)?;
     sources.traffic = traffic(&metrics, &reloader, has_pools_only);
     (sources.pools, sources.has_pools_only) = (Some(followed_pools), has_pools_only);
-    sources.tables = followed_tables;
+    sources.tables = Arc::clone(&followed_tables);
     let admin = admin.serve(sources)?;
     let id = id.to_string();
-    Ok(RunningProxy { id, scheme, accept_grace, drain_time, proxy, certificates, cluster, admin })
+    Ok(RunningProxy {
+        id,
+        scheme,
+        accept_grace,
+        drain_time,
+        proxy,
+        certificates,
+        cluster,
+        tables: followed_tables,
+        admin,
+    })
+}
+
+fn table_context(pools: &Arc<Pools>, events: EventLog) -> TableContext {
+    let pools = Arc::clone(pools);
+    TableContext {
+        process: format!("{}:{}", host_name(), std::process::id()),
+        check_pool: Arc::new(move |name| {
+            let pools = Arc::clone(&pools);
+            Box::pin(async move { pools.check(&name).await })
+        }),
+        add_event: Arc::new(move |kind, subject, text| events.add(kind, subject, text)),
+    }
 }
 
 /// The traffic of the nodes that are in no pool. With `has_pools_only`, all requests, of which only those have failed that
@@ -241,6 +274,7 @@ impl RunningProcess for RunningProxy {
     async fn stop(self) {
         self.admin.drain();
         self.proxy.shutdown(self.drain_time).await;
+        self.tables.stop().await;
         self.cluster.leave().await;
     }
 }

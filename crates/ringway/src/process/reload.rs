@@ -236,11 +236,12 @@ impl Reloader {
             if !tables.problems.is_empty() {
                 return Err(Refusal::Tables(tables.problems.join("\n")));
             }
-            proxy.routing.tables = self.parts.tables.set(tables);
+            proxy.routing.tables = tables.options();
             self.parts
                 .proxy
                 .reload(proxy.routing, proxy.edge.tls.as_ref())
                 .map_err(|error| error.to_string())?;
+            self.parts.tables.set(tables);
             if let Some(tls) = proxy.edge.tls {
                 self.parts.certificates.set_files(tls);
             }

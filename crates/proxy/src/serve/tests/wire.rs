@@ -72,6 +72,7 @@ impl Side {
             is_plain_backend: false,
             sent: &sent,
             response_fault: &response_fault,
+            open_write: None,
         };
         let outstanding = self.node.begin_attempt(|| Duration::ZERO);
         let request = plain_request(&parts, request_body.start_attempt());
@@ -602,6 +603,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             is_plain_backend: false,
             sent: &sent,
             response_fault: &malformed,
+            open_write: None,
         };
         let (outstanding, mut response) = (side.node.begin_attempt(|| Duration::ZERO), None);
         let mut attempt =

@@ -1,61 +1,49 @@
-//! The tables of a proxy, which say in which pool a key lives. Each has a thread that reads its file again when the file
-//! changes. Workers only take over the finished table.
+//! The tables of a proxy, which say in which pool a key lives. Each is followed beside the workers, which only take over the
+//! finished table. [`file`](mod@file) follows files, and [`ringway_table_source`] the other sources.
 
-mod follower;
+mod file;
+mod metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::BufReader;
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
-use ringway_config::TableSettings;
-use ringway_member::clock::Clock;
-use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
-use ringway_proxy::{TableOptions, TableSource};
-use ringway_table::file::read_rows;
-use ringway_table::{LoadCounts, Lookup, Table, TableProblem, Version};
+use futures_util::future::join_all;
+use ringway_config::{RowSource, TableSettings};
+use ringway_proxy::{Directory, TableOptions, TableSource, Unlisted};
+use ringway_table::{LoadCounts, Lookup, Table, Version};
+use ringway_table_source::{AskedTable, SharedTable, TableContext, TableRules, TableStatus};
+use tokio::runtime::Handle;
 
-use self::follower::{FILE_HAS_CHANGED, Follower, Order, TableState};
+use self::file::{FILE_HAS_CHANGED, FileTable};
 use crate::admin::api::TableView;
 use crate::admin::problems::Problem;
 
-/// Longest wait for the first rows of new tables. A million rows take less than a second.
+/// Longest wait for the first rows of new tables. A million rows in a file take less than a second.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for a confirmed table.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-const ROWS: Family = Family {
-    name: "table_rows",
-    help: "Rows of each table that says in which pool a key lives.",
-    kind: Kind::Gauge,
-    label: Some("table"),
-};
-const ROWS_CHANGED: Family = Family {
-    name: "table_rows_changed_total",
-    help: "Rows of each table that were added, changed or removed.",
-    kind: Kind::Counter,
-    label: Some("table"),
-};
-const READABLE: Family = Family {
-    name: "table_readable",
-    help: "1 if the newest file of each table is in use, 0 if the last good one stays in use.",
-    kind: Kind::Gauge,
-    label: Some("table"),
-};
+/// Longest wait of a proxy that stops for the answers to writes that it has given up.
+const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The tables of a proxy.
 #[derive(Default)]
-pub(crate) struct Tables(Mutex<BTreeMap<String, RunningTable>>);
+pub(crate) struct Tables {
+    running: Mutex<BTreeMap<String, RunningTable>>,
+    /// `None` in a process without pools.
+    context: Option<TableContext>,
+}
 
-/// A table and the thread that follows its file. The thread ends with the last clone.
+/// A table and what follows its source. That ends with the last clone.
 #[derive(Clone)]
 struct RunningTable {
     settings: TableSettings,
-    source: TableSource,
-    state: Arc<Mutex<TableState>>,
-    orders: Sender<Order>,
+    follower: TableFollower,
+}
+
+#[derive(Clone)]
+enum TableFollower {
+    File(FileTable),
+    Shared(SharedTable),
+    Directory(AskedTable),
 }
 
 /// The tables of a configuration that is not in use yet.
@@ -66,9 +54,25 @@ pub(super) struct PreparedTables {
     pub(super) problems: Vec<String>,
 }
 
+impl PreparedTables {
+    /// The options for the data plane.
+    pub(super) fn options(&self) -> BTreeMap<String, TableOptions> {
+        let options = self.tables.iter().map(|(name, table)| {
+            let (source, unlisted) = (table.source().clone(), table.settings.unlisted.clone());
+            (name.clone(), TableOptions { source, unlisted })
+        });
+        options.collect()
+    }
+}
+
 impl Tables {
-    /// Reads the tables that are new, and checks that the others fit the pools. Blocks the thread, but not for longer than
-    /// [`FIRST_READ_TIMEOUT`].
+    /// No tables yet.
+    pub(super) fn new(context: TableContext) -> Self {
+        Self { running: Mutex::default(), context: Some(context) }
+    }
+
+    /// Reads the tables that are new, and checks that the others fit the pools. Call this on a blocking thread of a runtime.
+    /// It takes [`FIRST_READ_TIMEOUT`] at most.
     pub(super) fn prepare(
         &self,
         tables: BTreeMap<String, TableSettings>,
@@ -79,84 +83,101 @@ impl Tables {
         let (mut prepared, mut new, mut problems) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (name, settings) in tables {
             let is_same = |table: &&RunningTable| {
-                (&table.settings.file, table.settings.lookup) == (&settings.file, settings.lookup)
+                (&table.settings.rows, table.settings.lookup) == (&settings.rows, settings.lookup)
             };
-            let table = match running.get(&name).filter(is_same) {
+            let follower = match running.get(&name).filter(is_same) {
                 Some(table) => {
-                    let table = RunningTable { settings, ..table.clone() };
                     problems.extend(table.missing_pool(&pools).map(|pool| {
                         format!(
                             "tables.{name}: rows name the pool `{pool}`, which is not in the file any more"
                         )
                     }));
-                    table
+                    Ok(table.follower.clone())
                 }
-                None => {
-                    let (table, first_look) = RunningTable::start(&name, settings, &pools);
-                    new.push((name.clone(), first_look));
-                    table
-                }
+                None => self.start(&name, &settings, &pools).inspect(|_| new.push(name.clone())),
             };
-            prepared.insert(name, table);
-        }
-        let deadline = Clock::now() + FIRST_READ_TIMEOUT;
-        for (name, first_look) in new {
-            // The sender is dropped after the first look.
-            let _ = first_look.recv_timeout(deadline.saturating_sub(Clock::now()));
-            let table = &prepared[&name];
-            if table.source.table().version() == Version::default() {
-                let problem = table.state().problem.clone();
-                let problem =
-                    problem.unwrap_or_else(|| format!("{} is not read yet", table.settings.file.display()));
-                problems.push(format!("tables.{name}: {problem}"));
-            } else if let Some(before) = running.get(&name) {
-                problems.extend(table.lost_rows(before).map(|problem| format!("tables.{name}: {problem}")));
+            match follower {
+                Ok(follower) => drop(prepared.insert(name, RunningTable { settings, follower })),
+                Err(error) => problems.push(format!("tables.{name}: {error}")),
             }
+        }
+        let first_readings = join_all(new.iter().map(|name| prepared[name].first_reading()));
+        // A table that is late has no rows below.
+        let _ = Handle::current()
+            .block_on(async { tokio::time::timeout(FIRST_READ_TIMEOUT, first_readings).await });
+        for name in new {
+            let problem = prepared[&name].problem_as_new(running.get(&name));
+            problems.extend(problem.map(|problem| format!("tables.{name}: {problem}")));
         }
         PreparedTables { tables: prepared, pools, problems }
     }
 
-    /// Uses these tables from now on. Returns the options for the data plane.
-    pub(super) fn set(&self, prepared: PreparedTables) -> BTreeMap<String, TableOptions> {
-        let PreparedTables { tables, pools, .. } = prepared;
-        for table in tables.values() {
-            // The thread ends with the table only.
-            let _ = table.orders.send(Order::Configure(table.settings.clone(), Arc::clone(&pools)));
-        }
-        let options = tables.iter().map(|(name, RunningTable { source, settings, .. })| {
-            let options = TableOptions { source: source.clone(), unlisted: settings.unlisted.clone() };
-            (name.clone(), options)
-        });
-        let options = options.collect();
-        *self.running() = tables;
-        options
+    fn start(
+        &self,
+        name: &str,
+        settings: &TableSettings,
+        pools: &Arc<BTreeSet<String>>,
+    ) -> anyhow::Result<TableFollower> {
+        let name = name.to_owned();
+        Ok(match &settings.rows {
+            RowSource::File(path) => {
+                TableFollower::File(FileTable::start(name, settings.of_file(path), Arc::clone(pools))?)
+            }
+            RowSource::Directory(options) => {
+                TableFollower::Directory(AskedTable::start(name, options.clone(), Arc::clone(pools)))
+            }
+            RowSource::Shared(source) => {
+                let context =
+                    self.context.clone().ok_or_else(|| anyhow::anyhow!("this process has no pools"))?;
+                let rules = rules(settings, pools);
+                TableFollower::Shared(SharedTable::start(
+                    name,
+                    source.clone(),
+                    settings.lookup,
+                    rules,
+                    context,
+                )?)
+            }
+        })
     }
 
-    /// Registers the metrics of all tables.
-    ///
-    /// # Errors
-    /// They are already registered.
-    pub(super) fn observe(self: &Arc<Self>, metrics: &Metrics) -> Result<(), RegisterError> {
-        let tables = Arc::clone(self);
-        metrics.observe(vec![ROWS, ROWS_CHANGED, READABLE], move || {
-            let tables = tables.running();
-            let points = |value: fn(&RunningTable) -> f64| {
-                tables
-                    .iter()
-                    .map(|(name, table)| Point { label: name.clone(), value: value(table) })
-                    .collect()
-            };
-            vec![
-                points(|table| table.source.table().len() as f64),
-                points(|table| table.state().rows_changed as f64),
-                points(|table| f64::from(u8::from(table.state().problem.is_none()))),
-            ]
-        })
+    /// Uses these tables from now on, and closes all others. The data plane must have their options.
+    pub(super) fn set(&self, prepared: PreparedTables) {
+        let PreparedTables { tables, pools, .. } = prepared;
+        for (name, RunningTable { settings, follower }) in &tables {
+            match (follower, &settings.rows) {
+                (TableFollower::File(table), RowSource::File(path)) => {
+                    table.configure(settings.of_file(path), Arc::clone(&pools));
+                }
+                (TableFollower::Shared(table), _) => table.configure(rules(settings, &pools)),
+                (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
+                (TableFollower::File(_), _) => {}
+            }
+            if let (Some(in_use), RowSource::Shared(source)) = (self.shared(name), &settings.rows) {
+                in_use.set_successor(source.clone());
+            }
+        }
+        *self.running() = tables;
+    }
+
+    /// Takes this proxy out of the registries of its tables. The data plane must have ended.
+    pub(super) async fn stop(&self) {
+        let names: Vec<String> = self.running().keys().cloned().collect();
+        let shared: Vec<_> = names.iter().filter_map(|name| self.shared(name)).collect();
+        join_all(shared.iter().map(|table| table.stop(STOP_WAIT_MAX))).await;
     }
 
     /// The rows that a table has in use. `None`: there is no such table.
     pub(crate) fn table(&self, name: &str) -> Option<Arc<Table>> {
-        self.running().get(name).map(|table| table.source.table())
+        self.running().get(name).map(|table| table.source().table())
+    }
+
+    /// The table with this name, if it is in etcd or in ringway's store.
+    pub(crate) fn shared(&self, name: &str) -> Option<SharedTable> {
+        match &self.running().get(name)?.follower {
+            TableFollower::Shared(table) => Some(table.clone()),
+            TableFollower::File(_) | TableFollower::Directory(_) => None,
+        }
     }
 
     /// All tables for status pages.
@@ -164,117 +185,132 @@ impl Tables {
         self.running().iter().map(|(name, table)| table.view(name)).collect()
     }
 
-    /// Whether a digest for `ringway commit` is that of a table's file, and not of a plan.
+    /// Whether a digest for `ringway commit` is that of a table, and not of a plan.
     pub(crate) fn has_digest(&self, digest: &str) -> bool {
         digest.rsplit_once('-').is_some_and(|(name, _)| self.running().contains_key(name))
     }
 
-    /// Uses a file that has less than half of the rows. `None`: the digest names no table.
-    ///
-    /// # Errors
-    /// The file has changed since then, or is wrong.
-    pub(crate) fn commit(&self, digest: &str) -> Option<Result<(), String>> {
+    /// Uses a source that has less than half of the rows. `None`: the digest names no table. The error: the source has
+    /// changed since then, or is wrong.
+    pub(crate) async fn commit(&self, digest: &str) -> Option<Result<(), String>> {
         let (name, _) = digest.rsplit_once('-')?;
-        let table = self.running().get(name)?.clone();
-        if table.state().waiting.as_deref() != Some(digest) {
-            return Some(Err(FILE_HAS_CHANGED.to_owned()));
-        }
-        let orders = table.orders;
-        let (reply, replies) = mpsc::sync_channel(1);
-        let _ = orders.send(Order::Commit(digest.to_owned(), reply));
-        let problem = replies.recv_timeout(COMMIT_TIMEOUT);
-        Some(problem.unwrap_or_else(|error| Some(error.to_string())).map_or(Ok(()), Err))
+        let follower = self.running().get(name)?.follower.clone();
+        Some(match follower {
+            TableFollower::File(table) => table.commit(digest).await,
+            TableFollower::Shared(table) if table.commit(digest.to_owned()).await => Ok(()),
+            _ => Err(FILE_HAS_CHANGED.replace("file", "table")),
+        })
     }
 
-    /// The line of each of these rows in the table's file. Blocks the thread.
-    pub(crate) fn lines(&self, table: &str, rows: &BTreeSet<Vec<u8>>) -> BTreeMap<Vec<u8>, usize> {
-        let mut lines = BTreeMap::new();
-        let Some(table) = self.running().get(table).cloned() else { return lines };
-        let Ok((file, _)) = table.settings.open() else { return lines };
-        let pools = table.source.table().pools().into_iter().map(str::to_owned).collect();
-        // The error ends the search.
-        let _ = read_rows(BufReader::new(file), &pools, |line, key, _| {
-            if rows.contains(key.as_bytes()) {
-                lines.insert(key.as_bytes().to_vec(), line);
-            }
-            match lines.len() == rows.len() {
-                true => Err(TableProblem::Whole(String::new())),
-                false => Ok(()),
-            }
-        });
-        lines
+    /// The line of each of these rows in the table's file. `None`: it has no file. Blocks the thread.
+    pub(crate) fn lines(&self, table: &str, rows: &BTreeSet<Vec<u8>>) -> Option<BTreeMap<Vec<u8>, usize>> {
+        let table = self.running().get(table).cloned()?;
+        let RowSource::File(path) = &table.settings.rows else { return None };
+        Some(file::lines(&table.settings.of_file(path), &table.source().table(), rows))
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningTable>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>) -> TableRules {
+    TableRules { pools: Arc::clone(pools), refuses_unlisted: settings.unlisted == Unlisted::Refuse }
+}
+
 impl RunningTable {
-    fn start(name: &str, settings: TableSettings, pools: &Arc<BTreeSet<String>>) -> (Self, Receiver<()>) {
-        let (source, state) = (TableSource::new(settings.lookup), Arc::default());
-        let follower = Follower::new(
-            name.to_owned(),
-            settings.clone(),
-            Arc::clone(pools),
-            source.clone(),
-            Arc::clone(&state),
-        );
-        let (orders, receiver) = mpsc::channel();
-        let (first_look, first_looks) = mpsc::sync_channel(0);
-        let thread = thread::Builder::new().name("table".to_owned());
-        if let Err(error) = thread.spawn(move || follower.run(&receiver, first_look)) {
-            tracing::error!(table = name, %error, "the table is not read: no thread can be started");
+    fn source(&self) -> &TableSource {
+        match &self.follower {
+            TableFollower::File(table) => &table.source,
+            TableFollower::Shared(table) => table.source(),
+            TableFollower::Directory(table) => table.source(),
         }
-        (Self { settings, source, state, orders }, first_looks)
     }
 
-    /// The problem if another file has less than half of the rows in use. Shards have a row for each key in any file.
-    fn lost_rows(&self, in_use: &Self) -> Option<String> {
-        let (before, after) = (in_use.source.table(), self.source.table());
+    fn status(&self) -> TableStatus {
+        match &self.follower {
+            TableFollower::File(table) => table.status(),
+            TableFollower::Shared(table) => table.status(),
+            TableFollower::Directory(table) => table.status(),
+        }
+    }
+
+    /// Number of rows in use, or of keys whose pool a directory has named.
+    fn rows(&self) -> usize {
+        self.source().directory().map_or_else(|| self.source().table().len(), Directory::known_keys)
+    }
+
+    async fn first_reading(&self) {
+        match &self.follower {
+            TableFollower::File(table) => table.first_reading().await,
+            TableFollower::Shared(table) => table.first_reading().await,
+            TableFollower::Directory(_) => {}
+        }
+    }
+
+    /// Why this table, which has just been started, cannot replace the one in use.
+    fn problem_as_new(&self, in_use: Option<&Self>) -> Option<String> {
+        let (after, source) = (self.source().table(), &self.settings.rows);
+        // The requests that a table holds would get 503 when it is closed.
+        if let Some(TableStatus { problem: None, holds, .. }) = in_use.map(Self::status)
+            && let Some(hold) = holds.first()
+        {
+            return Some(format!("{hold}; reload after that move"));
+        }
+        if self.source().directory().is_some() {
+            return None;
+        }
+        if after.version() == Version::default() {
+            return Some(self.status().problem.unwrap_or_else(|| format!("{source} is not read yet")));
+        }
+        let (before, old_source) = in_use.map(|table| (table.source().table(), &table.settings.rows))?;
         let counts = LoadCounts { before: before.len(), after: after.len(), changed: 0 };
+        // Shards have a row for each key in any source.
         let is_comparable = before.lookup() == after.lookup() && !matches!(after.lookup(), Lookup::Shard(_));
         (is_comparable && counts.has_lost_most()).then(|| {
             format!(
-                "{} has {} rows in place of {}; correct it, or write its rows to {} first and confirm them with `ringway \
-                 commit`",
-                self.settings.file.display(),
-                counts.after,
-                counts.before,
-                in_use.settings.file.display()
+                "{source} has {} rows in place of {}; correct it, or write its rows to {old_source} first and confirm \
+                 them with `ringway commit`",
+                counts.after, counts.before,
             )
         })
     }
 
     fn missing_pool(&self, pools: &BTreeSet<String>) -> Option<String> {
-        let table = self.source.table();
+        let table = self.source().table();
         table.pools().into_iter().find(|pool| !pools.contains(*pool)).map(str::to_owned)
     }
 
     fn view(&self, name: &str) -> TableView {
-        let TableState { read_at, problem, .. } = self.state().clone();
-        let file = std::path::absolute(&self.settings.file).unwrap_or_else(|_| self.settings.file.clone());
-        let table = self.source.table();
+        let TableStatus { read_at, problem, holds, proxies, .. } = self.status();
+        let source = match &self.settings.rows {
+            RowSource::File(path) => {
+                std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string()
+            }
+            other => other.to_string(),
+        };
+        let next = match (&self.follower, read_at) {
+            (TableFollower::File(_), Some(_)) => "the last good file stays in use meanwhile",
+            (TableFollower::File(_), None) => {
+                "correct the file; requests that need the table get 503 meanwhile"
+            }
+            (TableFollower::Shared(_), Some(_)) => "the last good rows stay in use meanwhile",
+            (TableFollower::Shared(_), None) => {
+                "correct that; requests that need the table get 503 meanwhile"
+            }
+            (TableFollower::Directory(_), _) => "repair the directory; new keys get 503 meanwhile",
+        };
         TableView {
             name: name.to_owned(),
-            file: file.display().to_string(),
-            lookup: table.lookup().into(),
+            source,
+            is_directory: self.source().directory().is_some(),
+            lookup: self.settings.lookup.into(),
             unlisted: self.settings.unlisted.clone().into(),
-            rows: table.len(),
-            seconds: read_at.map(|read_at| Clock::now().saturating_sub(read_at).as_secs_f64()),
-            problem: problem.map(|problem| {
-                Problem::new(
-                    problem,
-                    match read_at {
-                        Some(_) => "the last good file stays in use meanwhile",
-                        None => "correct the file; requests that need the table get 503 meanwhile",
-                    },
-                )
-            }),
+            rows: self.rows(),
+            seconds: read_at.map(|read_at| read_at.elapsed().as_secs_f64()),
+            problem: problem.map(|problem| Problem::new(problem, next)),
+            holds,
+            proxies,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, TableState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

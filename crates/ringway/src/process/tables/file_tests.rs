@@ -17,11 +17,8 @@ impl FollowedFile {
     /// A file with these rows, after the first look at it.
     fn new(text: &str) -> Self {
         let dir = TempDir::new().unwrap();
-        let settings = TableSettings {
-            file: dir.path().join("table.csv"),
-            lookup: Lookup::Key,
-            unlisted: Unlisted::Refuse,
-        };
+        let settings =
+            TableFile { file: dir.path().join("table.csv"), lookup: Lookup::Key, unlisted: Unlisted::Refuse };
         let pools = Arc::new(["a", "b"].map(str::to_owned).into());
         let source = TableSource::new(Lookup::Key);
         let follower = Follower::new("shops".to_owned(), settings, pools, source, Arc::default());

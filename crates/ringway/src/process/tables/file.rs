@@ -3,19 +3,24 @@
 //! A file counts as changed when its size, times or inode differ, so an unchanged file costs one system call per look.
 //! File system events would miss a change of a symbolic link's target, as Kubernetes makes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, Seek};
 use std::os::unix::fs::MetadataExt;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 
-use ringway_config::TableSettings;
+use ringway_config::TableFile;
 use ringway_member::clock::Clock;
 use ringway_node::priority::lower_thread_priority;
 use ringway_proxy::{TableSource, Unlisted};
-use ringway_table::{LoadCounts, Table, Version};
+use ringway_table::file::read_rows;
+use ringway_table::{LoadCounts, Table, TableProblem, Version};
+use ringway_table_source::TableStatus;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// Pause between two looks at a file.
@@ -30,25 +35,77 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Why a file is not used that `ringway commit` names.
 pub(super) const FILE_HAS_CHANGED: &str = "the file has changed; see `ringway status`";
 
-/// What status pages and metrics show of a table.
-#[derive(Debug, Clone, Default)]
-pub(super) struct TableState {
-    /// When the rows in use were read.
-    pub(super) read_at: Option<Duration>,
-    /// Number of rows that have changed since the start.
-    pub(super) rows_changed: u64,
-    /// Why the file is not in use, with its line.
-    pub(super) problem: Option<String>,
-    /// Identifies a file that has less than half of the rows, and waits for `ringway commit`.
-    pub(super) waiting: Option<String>,
+/// A table and the thread that follows its file. The thread ends with the last clone.
+#[derive(Clone)]
+pub(super) struct FileTable {
+    pub(super) source: TableSource,
+    state: Arc<Mutex<TableStatus>>,
+    orders: Sender<Order>,
+    /// Its sender is dropped after the first look at the file.
+    first_look: watch::Receiver<()>,
+}
+
+impl FileTable {
+    pub(super) fn start(name: String, settings: TableFile, pools: Arc<BTreeSet<String>>) -> io::Result<Self> {
+        let (source, state) = (TableSource::new(settings.lookup), Arc::default());
+        let follower = Follower::new(name, settings, pools, source.clone(), Arc::clone(&state));
+        let ((orders, receiver), (looking, first_look)) = (mpsc::channel(), watch::channel(()));
+        thread::Builder::new().name("table".to_owned()).spawn(move || follower.run(&receiver, looking))?;
+        Ok(Self { source, state, orders, first_look })
+    }
+
+    pub(super) async fn first_reading(&self) {
+        let _ = self.first_look.clone().changed().await;
+    }
+
+    pub(super) fn configure(&self, settings: TableFile, pools: Arc<BTreeSet<String>>) {
+        // The thread ends with the table only.
+        let _ = self.orders.send(Order::Configure(settings, pools));
+    }
+
+    pub(super) fn status(&self) -> TableStatus {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Uses the file that waits under this digest. The error: the file has changed since then, or is wrong.
+    pub(super) async fn commit(&self, digest: &str) -> Result<(), String> {
+        if self.status().waiting.as_deref() != Some(digest) {
+            return Err(FILE_HAS_CHANGED.to_owned());
+        }
+        let (reply, problem) = oneshot::channel();
+        let _ = self.orders.send(Order::Commit(digest.to_owned(), reply));
+        problem.await.map_err(|error| error.to_string())?.map_or(Ok(()), Err)
+    }
+}
+
+/// The line of each of these rows in a table's file. Blocks the thread.
+pub(super) fn lines(
+    settings: &TableFile,
+    table: &Table,
+    rows: &BTreeSet<Vec<u8>>,
+) -> BTreeMap<Vec<u8>, usize> {
+    let mut lines = BTreeMap::new();
+    let Ok((file, _)) = settings.open() else { return lines };
+    let pools = table.pools().into_iter().map(str::to_owned).collect();
+    // The error ends the search.
+    let _ = read_rows(BufReader::new(file), &pools, |line, key, _| {
+        if rows.contains(key.as_bytes()) {
+            lines.insert(key.as_bytes().to_vec(), line);
+        }
+        match lines.len() == rows.len() {
+            true => Err(TableProblem::Whole(String::new())),
+            false => Ok(()),
+        }
+    });
+    lines
 }
 
 /// What a follower is told.
-pub(super) enum Order {
+enum Order {
     /// The configuration has changed. The file and the lookup are the same.
-    Configure(TableSettings, Arc<BTreeSet<String>>),
+    Configure(TableFile, Arc<BTreeSet<String>>),
     /// Take the file that waits under this digest. The reply is a problem, or nothing.
-    Commit(String, SyncSender<Option<String>>),
+    Commit(String, oneshot::Sender<Option<String>>),
 }
 
 /// Tells whether a file is the same as before.
@@ -96,12 +153,12 @@ struct ChangingFile {
     first_seen: Duration,
 }
 
-pub(super) struct Follower {
-    pub(super) name: String,
-    pub(super) settings: TableSettings,
-    pub(super) pools: Arc<BTreeSet<String>>,
-    pub(super) source: TableSource,
-    pub(super) state: Arc<Mutex<TableState>>,
+struct Follower {
+    name: String,
+    settings: TableFile,
+    pools: Arc<BTreeSet<String>>,
+    source: TableSource,
+    state: Arc<Mutex<TableStatus>>,
     /// The file that was read last, whether it is in use or not.
     read: Option<FileStamp>,
     /// Size of the file in use.
@@ -112,18 +169,18 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(
+    fn new(
         name: String,
-        settings: TableSettings,
+        settings: TableFile,
         pools: Arc<BTreeSet<String>>,
         source: TableSource,
-        state: Arc<Mutex<TableState>>,
+        state: Arc<Mutex<TableStatus>>,
     ) -> Self {
         Self { name, settings, pools, source, state, read: None, bytes: 0, changing: None, replaced: None }
     }
 
     /// Follows the file until all senders of `orders` are gone. `first_look` is dropped after the first look.
-    pub(super) fn run(mut self, orders: &Receiver<Order>, first_look: SyncSender<()>) {
+    fn run(mut self, orders: &Receiver<Order>, first_look: watch::Sender<()>) {
         // The workers that serve requests go first.
         lower_thread_priority();
         self.look(Clock::now());
@@ -158,7 +215,7 @@ impl Follower {
             Ok(metadata) => {
                 let stamp = FileStamp::of(&metadata);
                 if self.read != Some(stamp) && !self.is_being_written(stamp, now) {
-                    self.read_file(stamp, now, false);
+                    self.read_file(stamp, false);
                 }
             }
         }
@@ -185,7 +242,7 @@ impl Follower {
 
     /// Reads the file, and uses its rows unless it is wrong or changes meanwhile. `is_confirmed`: also if less than half
     /// of the rows are left.
-    fn read_file(&mut self, stamp: FileStamp, now: Duration, is_confirmed: bool) {
+    fn read_file(&mut self, stamp: FileStamp, is_confirmed: bool) {
         let is_unchanged = |metadata: &Metadata| FileStamp::of(metadata) == stamp;
         let (file, metadata) = match self.settings.open() {
             Ok(opened) => opened,
@@ -217,11 +274,11 @@ impl Follower {
                 );
                 self.refuse(&problem, Some(digest));
             }
-            (Ok((table, counts)), None) => self.publish(table, counts, stamp, now),
+            (Ok((table, counts)), None) => self.publish(table, counts, stamp),
         }
     }
 
-    fn publish(&mut self, table: Table, counts: LoadCounts, stamp: FileStamp, now: Duration) {
+    fn publish(&mut self, table: Table, counts: LoadCounts, stamp: FileStamp) {
         let LoadCounts { after: rows, changed, .. } = counts;
         let table_name = &self.name;
         tracing::info!(table = table_name, rows, changed, "the table was read");
@@ -229,7 +286,11 @@ impl Follower {
         self.bytes = stamp.bytes;
         self.state(|state| {
             let rows_changed = state.rows_changed + changed as u64;
-            *state = TableState { read_at: Some(now), rows_changed, problem: None, waiting: None };
+            *state = TableStatus {
+                read_at: Some(Instant::now().into_std()),
+                rows_changed,
+                ..TableStatus::default()
+            };
         });
     }
 
@@ -255,7 +316,7 @@ impl Follower {
     fn commit(&mut self, digest: &str) -> Option<String> {
         let is_waiting = self.state(|state| state.waiting.as_deref() == Some(digest));
         if let Some(stamp) = self.read.filter(|_| is_waiting) {
-            self.read_file(stamp, Clock::now(), true);
+            self.read_file(stamp, true);
         }
         // The file still waits if it has changed since it was read.
         self.state(|state| match state.waiting {
@@ -264,11 +325,11 @@ impl Follower {
         })
     }
 
-    fn state<T>(&self, read: impl FnOnce(&mut TableState) -> T) -> T {
+    fn state<T>(&self, read: impl FnOnce(&mut TableStatus) -> T) -> T {
         read(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 #[cfg(test)]
-#[path = "follower_tests.rs"]
+#[path = "file_tests.rs"]
 mod tests;

@@ -1,0 +1,194 @@
+//! What the workers know of a directory: its answers, and the questions that have none yet.
+//!
+//! All workers share the answers, so that a key causes one question. The keys are spread over [`SHARDS`] locks.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ringway_table::{AnswerCache, AnswerLimits, DirectoryAnswer, Key};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+const SHARDS: usize = 64;
+/// Largest number of questions that wait to be sent. Refreshes take half of the places at most.
+const QUESTIONS_MAX: usize = 4_096;
+
+/// The answers of a directory. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Directory {
+    answers: Arc<Answers>,
+    questions: mpsc::Sender<DirectoryQuestion>,
+}
+
+#[derive(Debug)]
+struct Answers {
+    shards: Vec<Mutex<Shard>>,
+    hasher: RandomState,
+    origin: Instant,
+    timeout: Duration,
+}
+
+#[derive(Debug)]
+struct Shard {
+    cache: AnswerCache,
+    /// The keys whose question has no answer yet.
+    asked: HashMap<Key, AnswerReceiver>,
+}
+
+type AnswerReceiver = watch::Receiver<Option<DirectoryAnswer>>;
+
+/// A key for which the directory must be asked. Dropping it counts as [`DirectoryAnswer::Failed`].
+#[derive(Debug)]
+pub struct DirectoryQuestion {
+    key: Key,
+    deadline: Instant,
+    answer: DirectoryAnswer,
+    waiting: watch::Sender<Option<DirectoryAnswer>>,
+    answers: Arc<Answers>,
+}
+
+/// The answer to a question, once it has one.
+#[derive(Debug, Clone)]
+pub(crate) struct PendingAnswer(AnswerReceiver);
+
+impl Directory {
+    /// A directory without answers, and the questions for it. `timeout`: how long a question may take.
+    #[must_use]
+    pub fn new(limits: AnswerLimits, timeout: Duration) -> (Self, mpsc::Receiver<DirectoryQuestion>) {
+        let limits = AnswerLimits { bytes: limits.bytes / SHARDS, ..limits };
+        let shard = |_| Mutex::new(Shard { cache: AnswerCache::new(limits), asked: HashMap::new() });
+        let shards = (0..SHARDS).map(shard).collect();
+        let answers =
+            Arc::new(Answers { shards, hasher: RandomState::new(), origin: Instant::now(), timeout });
+        let (questions, receiver) = mpsc::channel(QUESTIONS_MAX);
+        (Self { answers, questions }, receiver)
+    }
+
+    /// Number of keys whose pool is known.
+    #[must_use]
+    pub fn known_keys(&self) -> usize {
+        self.answers.shards.iter().map(|shard| lock(shard).cache.pool_count()).sum()
+    }
+
+    /// The answer for a key. Asks the directory if there is none.
+    pub async fn answer(&self, key: &[u8]) -> DirectoryAnswer {
+        match self.find(key, Instant::now(), DirectoryAnswer::clone) {
+            Ok(answer) => answer,
+            Err(pending) => pending.wait(self.timeout()).await,
+        }
+    }
+
+    /// The answer for a key, or [`DirectoryAnswer::Failed`] if there is none yet.
+    pub(super) fn known_answer(&self, key: &[u8]) -> DirectoryAnswer {
+        let (mut shard, now) = (self.answers.shard(key), self.answers.origin.elapsed());
+        shard.cache.peek(key, now).cloned().unwrap_or(DirectoryAnswer::Failed)
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.answers.timeout
+    }
+
+    /// Passes the known answer for a key to `read`. A stale answer causes a question, too.
+    pub(super) fn find<T>(
+        &self,
+        key: &[u8],
+        now: Instant,
+        read: impl FnOnce(&DirectoryAnswer) -> T,
+    ) -> Result<T, PendingAnswer> {
+        let mut shard = self.answers.shard(key);
+        let Some(cached) = shard.cache.get(key, now.saturating_duration_since(self.answers.origin)) else {
+            return self.ask(shard, key).map_or_else(|| Ok(read(&DirectoryAnswer::Failed)), Err);
+        };
+        let (result, needs_refresh) = (read(cached.answer), cached.needs_refresh);
+        if needs_refresh && self.questions.capacity() > QUESTIONS_MAX / 2 {
+            self.ask(shard, key);
+        }
+        Ok(result)
+    }
+
+    /// The answer after a server of `pool` has said that it does not have the key.
+    pub(super) async fn answer_again(&self, key: &[u8], pool: &str) -> DirectoryAnswer {
+        let pending = {
+            let mut shard = self.answers.shard(key);
+            match shard.cache.peek(key, self.answers.origin.elapsed()) {
+                Some(DirectoryAnswer::Pool(newer)) if **newer != *pool => {
+                    return DirectoryAnswer::Pool(Arc::clone(newer));
+                }
+                _ => self.ask(shard, key),
+            }
+        };
+        match pending {
+            Some(pending) => pending.wait(self.timeout()).await,
+            None => DirectoryAnswer::Failed,
+        }
+    }
+
+    /// Asks for a key, unless that has been done. `None`: too many questions wait.
+    #[cold]
+    fn ask(&self, mut shard: MutexGuard<'_, Shard>, key: &[u8]) -> Option<PendingAnswer> {
+        if let Some(receiver) = shard.asked.get(key) {
+            return Some(PendingAnswer(receiver.clone()));
+        }
+        let place = self.questions.try_reserve().ok()?;
+        let (waiting, receiver) = watch::channel(None);
+        shard.asked.insert(key.into(), receiver.clone());
+        // A question takes the lock when it is dropped, which the channel may do at once.
+        drop(shard);
+        let (deadline, answers) = (Instant::now() + self.timeout(), Arc::clone(&self.answers));
+        place.send(DirectoryQuestion {
+            key: key.into(),
+            deadline,
+            answer: DirectoryAnswer::Failed,
+            waiting,
+            answers,
+        });
+        Some(PendingAnswer(receiver))
+    }
+}
+
+impl Answers {
+    fn shard(&self, key: &[u8]) -> MutexGuard<'_, Shard> {
+        lock(&self.shards[self.hasher.hash_one(key) as usize % SHARDS])
+    }
+}
+
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl DirectoryQuestion {
+    /// The key.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// When the requests that wait for the answer give up.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Remembers the answer, and wakes the requests that wait for it.
+    pub fn answer(mut self, answer: DirectoryAnswer) {
+        self.answer = answer;
+    }
+}
+
+impl Drop for DirectoryQuestion {
+    fn drop(&mut self) {
+        let mut shard = self.answers.shard(&self.key);
+        shard.cache.insert(&self.key, self.answer.clone(), self.answers.origin.elapsed());
+        shard.asked.remove(&self.key);
+        self.waiting.send_replace(Some(self.answer.clone()));
+    }
+}
+
+impl PendingAnswer {
+    pub(super) async fn wait(mut self, timeout: Duration) -> DirectoryAnswer {
+        let answer = tokio::time::timeout(timeout, self.0.wait_for(Option::is_some)).await;
+        answer.ok().and_then(|answer| answer.ok()?.clone()).unwrap_or(DirectoryAnswer::Failed)
+    }
+}

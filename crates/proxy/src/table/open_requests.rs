@@ -1,0 +1,226 @@
+//! The open requests of a table whose rows can be moved. A move waits until the old pool has answered those of its row.
+//!
+//! A request enters its worker's list *before* it reads the table, and a hold searches the lists *after* it is
+//! published. So each request either sees the hold or is found by it.
+//!
+//! Each list has a lock. Another thread takes it only when a hold begins.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
+
+/// Number of requests that a hold looks at before it lets the worker go on.
+const SEARCH_STEP: usize = 256;
+/// A free slot keeps the memory of a key up to this length.
+const KEPT_KEY_BYTES_MAX: usize = 256;
+
+/// The requests for one row that were open when its hold began, and still are.
+#[derive(Debug, Clone, Default)]
+pub struct HeldRow(Arc<[AtomicUsize; 2]>);
+
+impl HeldRow {
+    /// Number of requests whose clients wait, and number of writes that were given up and have no answer of their server.
+    #[must_use]
+    pub fn open_requests(&self) -> (usize, usize) {
+        // In this order: a request is counted as abandoned before it ends as waiting.
+        let waiting = self.count(false).load(Ordering::SeqCst);
+        (waiting, self.count(true).load(Ordering::SeqCst))
+    }
+
+    fn count(&self, is_abandoned: bool) -> &AtomicUsize {
+        &self.0[usize::from(is_abandoned)]
+    }
+}
+
+/// The lists of all workers that use a table.
+#[derive(Default)]
+pub(super) struct WorkerLists(Mutex<Vec<Weak<OpenRequests>>>);
+
+impl WorkerLists {
+    pub(super) fn add(&self, list: &Arc<OpenRequests>) {
+        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        lists.retain(|list| list.strong_count() > 0);
+        lists.push(Arc::downgrade(list));
+    }
+
+    pub(super) fn hold(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
+        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let row = HeldRow::default();
+        for list in lists.iter().filter_map(Weak::upgrade) {
+            let count = list.slots().all.len();
+            for first in (0..count).step_by(SEARCH_STEP) {
+                let mut slots = list.slots();
+                let open = slots.all[first..].iter_mut().take(SEARCH_STEP).filter(|slot| slot.is_open);
+                for slot in open {
+                    if is_chosen(&slot.key) || slot.main_name.as_deref().is_some_and(&is_chosen) {
+                        slot.hold(&row);
+                    }
+                }
+            }
+        }
+        row
+    }
+}
+
+/// The open requests of one worker.
+#[derive(Debug, Default)]
+pub(super) struct OpenRequests(Mutex<Slots>);
+
+#[derive(Debug, Default)]
+struct Slots {
+    all: Vec<Slot>,
+    free: Vec<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    key: Vec<u8>,
+    /// The row that `key` was another name of. The name may be gone when a hold begins.
+    main_name: Option<Box<[u8]>>,
+    is_open: bool,
+    /// Number of attempts that were given up, and wait for the server's answer.
+    abandoned: usize,
+    /// The client waits, or receives the response.
+    has_client: bool,
+    /// The holds that wait for this request.
+    holds: Vec<HeldRow>,
+    /// The task of a tunnel or an event stream.
+    waker: Option<Waker>,
+}
+
+impl Slot {
+    fn hold(&mut self, row: &HeldRow) {
+        row.count(true).fetch_add(self.abandoned, Ordering::SeqCst);
+        row.count(false).fetch_add(usize::from(self.has_client), Ordering::SeqCst);
+        self.holds.push(row.clone());
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+impl OpenRequests {
+    /// Adds a request until the result is dropped.
+    #[inline]
+    pub(super) fn enter(self: &Arc<Self>, key: &[u8]) -> OpenRequest {
+        let mut slots = self.slots();
+        let at = slots.free.pop().unwrap_or_else(|| {
+            slots.all.push(Slot::default());
+            slots.all.len() - 1
+        });
+        let slot = &mut slots.all[at];
+        slot.key.clear();
+        slot.key.extend_from_slice(key);
+        (slot.is_open, slot.has_client) = (true, true);
+        OpenRequest { list: Arc::clone(self), at: at as u32, is_abandoned: false }
+    }
+
+    #[inline]
+    fn slots(&self) -> MutexGuard<'_, Slots> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts a request as open until it is dropped.
+#[derive(Debug)]
+pub(crate) struct OpenRequest {
+    list: Arc<OpenRequests>,
+    at: u32,
+    is_abandoned: bool,
+}
+
+impl OpenRequest {
+    /// Says that the key of the request is another name of this row.
+    pub(super) fn set_main_name(&self, name: &[u8]) {
+        self.list.slots().all[self.at as usize].main_name = Some(name.into());
+    }
+
+    /// Keeps the request open for an attempt that was given up, until the result is dropped.
+    #[cold]
+    pub(crate) fn abandon(&self) -> Self {
+        let mut slots = self.list.slots();
+        let slot = &mut slots.all[self.at as usize];
+        slot.abandoned += 1;
+        for row in &slot.holds {
+            row.count(true).fetch_add(1, Ordering::SeqCst);
+        }
+        Self { list: Arc::clone(&self.list), at: self.at, is_abandoned: true }
+    }
+
+    /// Ready when a hold waits for this request.
+    pub(crate) fn poll_held(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut slots = self.list.slots();
+        let slot = &mut slots.all[self.at as usize];
+        if !slot.holds.is_empty() {
+            return Poll::Ready(());
+        }
+        if !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            slot.waker = Some(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        let mut slots = self.list.slots();
+        let slot = &mut slots.all[self.at as usize];
+        match self.is_abandoned {
+            true => slot.abandoned -= 1,
+            false => (slot.has_client, slot.waker) = (false, None),
+        }
+        for row in &slot.holds {
+            row.count(self.is_abandoned).fetch_sub(1, Ordering::SeqCst);
+        }
+        if !slot.has_client && slot.abandoned == 0 {
+            (slot.is_open, slot.main_name) = (false, None);
+            if slot.key.capacity() > KEPT_KEY_BYTES_MAX || !slot.holds.is_empty() {
+                *slot = Slot::default();
+            }
+            slots.free.push(self.at as usize);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_counts_only_requests_of_its_row_that_were_open_when_it_began() {
+        let (lists, list) = (WorkerLists::default(), Arc::default());
+        lists.add(&list);
+        let others: Vec<_> = (0..SEARCH_STEP).map(|_| list.enter(b"other")).collect();
+        let (ended, open) = (list.enter(b"baker"), list.enter(b"baker"));
+        drop(ended);
+        let row = lists.hold(|key| key == b"baker");
+        let _later = list.enter(b"baker");
+        assert_eq!(row.open_requests(), (1, 0));
+        let cx = Context::from_waker(Waker::noop());
+        assert!(open.poll_held(&cx).is_ready() && others[0].poll_held(&cx).is_pending());
+        drop(open);
+        assert_eq!(row.open_requests(), (0, 0));
+        assert!(list.enter(b"baker").poll_held(&cx).is_pending(), "a slot forgets the hold");
+    }
+
+    #[test]
+    fn hold_finds_a_request_that_came_under_another_name_of_its_row() {
+        let (lists, list) = (WorkerLists::default(), Arc::default());
+        lists.add(&list);
+        let request = list.enter(b"baker.example");
+        request.set_main_name(b"baker");
+        assert_eq!(lists.hold(|key| key == b"baker").open_requests(), (1, 0));
+    }
+
+    #[test]
+    fn abandoned_write_counts_for_earlier_and_later_holds_until_it_is_answered() {
+        let (lists, list) = (WorkerLists::default(), Arc::default());
+        lists.add(&list);
+        let request = list.enter(b"baker");
+        let earlier = lists.hold(|_| true);
+        let abandoned = request.abandon();
+        drop(request);
+        let later = lists.hold(|_| true);
+        assert_eq!([earlier.open_requests(), later.open_requests()], [(0, 1); 2]);
+        drop(abandoned);
+        assert_eq!([earlier.open_requests(), later.open_requests()], [(0, 0); 2]);
+    }
+}

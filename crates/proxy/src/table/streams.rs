@@ -1,0 +1,132 @@
+//! Requests of a movable table that stay open after the router has responded, or has given up.
+
+use std::cell::Cell;
+use std::mem::ManuallyDrop;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use ringway_http::body::{Body, BodyFollower, BoxError};
+use ringway_http::upstream::{UpstreamCall, UpstreamCallError, UpstreamResponseHead};
+use tokio::runtime::Handle;
+
+use super::open_requests::OpenRequest;
+
+/// Longest wait for the answer to a write that was given up. It frees the connection of a server that never answers.
+const ABANDONED_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// [`UpstreamCall::head`] for a write. Returns the call with its result.
+///
+/// If this future is dropped, or the client's body breaks off, the server may still carry the write out. A task then
+/// waits for the server's answer, and the request stays open meanwhile.
+pub(crate) async fn watched_head(
+    call: UpstreamCall,
+    open: &OpenRequest,
+    sent: &Cell<bool>,
+) -> Result<(UpstreamCall, Result<UpstreamResponseHead, UpstreamCallError>), UpstreamCallError> {
+    let mut write = WatchedWrite { call: None, open, sent };
+    match write.call.insert(call).head(sent).await {
+        Err(error @ UpstreamCallError::RequestBody) => Err(error),
+        head => write.call.take().map(|call| (call, head)).ok_or(UpstreamCallError::NoResponse),
+    }
+}
+
+/// A write on its connection, until it has a result.
+struct WatchedWrite<'a> {
+    call: Option<UpstreamCall>,
+    open: &'a OpenRequest,
+    sent: &'a Cell<bool>,
+}
+
+impl Drop for WatchedWrite<'_> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call.take().filter(|_| self.sent.get()) {
+            keep_open(self.open, call.wait_for_answer());
+        }
+    }
+}
+
+/// Keeps a write open that the router has given up, until its server has answered.
+fn keep_open(open: &OpenRequest, answer: impl Future<Output = ()> + 'static) {
+    // If the worker ends first, the request stays open, and the proxy stays registered.
+    let open = ManuallyDrop::new(open.abandon());
+    if Handle::try_current().is_err() {
+        return;
+    }
+    tokio::task::spawn_local(async move {
+        if tokio::time::timeout(ABANDONED_TIME_MAX, answer).await.is_err() {
+            tracing::warn!(
+                "a server has not answered a write for {} s; moves of its key no longer wait for it",
+                ABANDONED_TIME_MAX.as_secs()
+            );
+        }
+        drop(ManuallyDrop::into_inner(open));
+    });
+}
+
+/// Why a request stays open while the body of its response arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenBody {
+    /// The server may still be writing. The body is read to its end, also if the client leaves.
+    Write,
+    /// The same, but the body is an event stream, which ends with its client.
+    WriteEvents,
+    /// An event stream of a read. It ends when the row is put on hold, so that the client connects again.
+    ReadEvents,
+}
+
+/// Keeps a request open until the body of its response has ended.
+#[cold]
+pub(crate) fn follow_response(response: &mut Response<Body>, open: OpenRequest, kind: OpenBody) {
+    let mut body = std::mem::take(response.body_mut());
+    let unparsed_head = body.unparsed_head_mut().take();
+    let follower = OpenResponse { body, open: Some(open), kind };
+    *response.body_mut() = Body::followed(Box::new(follower), unparsed_head);
+}
+
+struct OpenResponse {
+    body: Body,
+    /// `None` after the end of the body.
+    open: Option<OpenRequest>,
+    kind: OpenBody,
+}
+
+impl Drop for OpenResponse {
+    fn drop(&mut self) {
+        if let Some(open) = self.open.as_ref().filter(|_| self.kind == OpenBody::Write) {
+            let mut body = std::mem::take(&mut self.body);
+            keep_open(open, async move { while let Some(Ok(_)) = body.frame().await {} });
+        }
+    }
+}
+
+impl BodyFollower for OpenResponse {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self.kind == OpenBody::ReadEvents
+            && self.open.as_ref().is_some_and(|open| open.poll_held(cx).is_ready())
+        {
+            self.body = Body::empty();
+        }
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if self.body.is_end_stream() {
+            self.open = None;
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+
+    fn idle_max(&self) -> Option<Duration> {
+        self.body.idle_max()
+    }
+}

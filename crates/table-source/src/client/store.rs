@@ -1,0 +1,159 @@
+//! Rows as one value in ringway's store, with the text of a table's file. The version is the value's position in the log of
+//! its partition, with which its entity tag begins.
+//!
+//! Changes are found by `HEAD` requests. A long poll would count as a slow answer of its node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::request::Builder;
+use http::{HeaderValue, Request, Response, StatusCode};
+use ringway_backends::{ClientTls, HttpConnection};
+use ringway_control::row_move::WriteOutcome;
+use ringway_table::file::{read_rows, write_rows};
+use ringway_table::{Version, shown};
+
+use super::{Part, REGISTRY_ENDING, WatchEnd};
+use crate::options::HttpUrl;
+
+/// Longer than a store takes to replace a primary, and shorter than a router holds a request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Largest value of a store in `claimed` ownership.
+const VALUE_BYTES_MAX: usize = 4 << 20;
+/// The version of a value that does not exist. Every value is newer.
+pub(crate) const ABSENT: Version = Version(0, 1);
+/// Makes the primary ask a majority of the owners before it answers.
+const CONFIRMED: (&str, &str) = ("ringway-reads", "confirmed");
+
+pub(super) struct StoreRows {
+    connection: HttpConnection,
+    url: HttpUrl,
+    /// The value that [`Self::read`] has found.
+    last: Option<StoredValue>,
+}
+
+struct StoredValue {
+    /// `None`: there is no value.
+    tag: Option<HeaderValue>,
+    version: Version,
+    rows: Vec<(String, String)>,
+}
+
+impl StoreRows {
+    pub(super) fn new(url: &HttpUrl, tls: &ClientTls, part: Part) -> Self {
+        let mut url = url.clone();
+        if part == Part::Registry {
+            url.path.push_str(REGISTRY_ENDING);
+        }
+        Self { connection: HttpConnection::new(url.endpoint.clone(), tls.clone()), url, last: None }
+    }
+
+    pub(super) async fn read_all(
+        &mut self,
+        pools: &BTreeSet<String>,
+        mut add: impl FnMut(&[u8], &[u8]),
+    ) -> Result<Version, String> {
+        let value = self.read_value(pools).await?;
+        value.rows.iter().for_each(|(key, text)| add(key.as_bytes(), text.as_bytes()));
+        Ok(value.version)
+    }
+
+    pub(super) async fn read(
+        &mut self,
+        pools: &BTreeSet<String>,
+        key: &str,
+    ) -> Result<(Option<String>, Version), String> {
+        let value = self.read_value(pools).await?;
+        let text = value.rows.iter().find(|(row, _)| row == key).map(|(_, text)| text.clone());
+        Ok((text, self.last.insert(value).version))
+    }
+
+    pub(super) async fn write(
+        &mut self,
+        key: &str,
+        text: Option<&str>,
+        version: Version,
+    ) -> Result<WriteOutcome, String> {
+        let Some(StoredValue { tag, mut rows, .. }) = self.last.take().filter(|last| last.version == version)
+        else {
+            return Ok(WriteOutcome::Conflict);
+        };
+        match (rows.iter().position(|(row, _)| row == key), text) {
+            (Some(at), Some(text)) => text.clone_into(&mut rows[at].1),
+            (Some(at), None) => drop(rows.remove(at)),
+            (None, text) => rows.extend(text.map(|text| (key.to_owned(), text.to_owned()))),
+        }
+        let request = Request::put(&self.url.path).header(CONTENT_TYPE, "text/csv; charset=utf-8");
+        let request = match tag {
+            Some(tag) => request.header(IF_MATCH, tag),
+            None => request.header(IF_NONE_MATCH, "*"),
+        };
+        let response = self.send(request, write_rows(&rows).into()).await?;
+        match response.status() {
+            StatusCode::PRECONDITION_FAILED => Ok(WriteOutcome::Conflict),
+            status if status.is_success() => Ok(WriteOutcome::Written(self.version_of(&response)?)),
+            _ => Err(self.refusal(&response)),
+        }
+    }
+
+    pub(super) async fn watch(
+        &mut self,
+        after: Version,
+        pause: impl Fn() -> Duration,
+    ) -> Result<WatchEnd, String> {
+        loop {
+            tokio::time::sleep(pause()).await;
+            let response = self.send(Request::head(&self.url.path), Bytes::new()).await?;
+            let version = match response.status() {
+                StatusCode::OK => self.version_of(&response)?,
+                StatusCode::NOT_FOUND => ABSENT,
+                _ => return Err(self.refusal(&response)),
+            };
+            if version != after {
+                return Ok(WatchEnd::Outdated);
+            }
+        }
+    }
+
+    async fn read_value(&mut self, pools: &BTreeSet<String>) -> Result<StoredValue, String> {
+        let request = Request::get(&self.url.path).header(CONFIRMED.0, CONFIRMED.1);
+        let response = self.send(request, Bytes::new()).await?;
+        let mut rows = Vec::new();
+        match response.status() {
+            StatusCode::OK => {}
+            // Any other 404 comes from a wrong path.
+            StatusCode::NOT_FOUND if String::from_utf8_lossy(response.body()).contains("no_such_key") => {
+                return Ok(StoredValue { tag: None, version: ABSENT, rows });
+            }
+            _ => return Err(self.refusal(&response)),
+        }
+        let version = self.version_of(&response)?;
+        let read = read_rows(&response.body()[..], pools, |_, key, text| {
+            rows.push((key.to_owned(), text.to_owned()));
+            Ok(())
+        });
+        read.map_err(|problem| format!("the value {}: {problem}", self.url.path))?;
+        Ok(StoredValue { tag: response.headers().get(ETAG).cloned(), version, rows })
+    }
+
+    async fn send(&mut self, request: Builder, body: Bytes) -> Result<Response<Bytes>, String> {
+        let request = request.body(body).map_err(|error| error.to_string())?;
+        self.connection.send(request, RESPONSE_TIMEOUT, VALUE_BYTES_MAX).await
+    }
+
+    /// The first part of an entity tag like `"000000000000012d-9555e8555c62dcfd"`.
+    fn version_of(&self, response: &Response<Bytes>) -> Result<Version, String> {
+        let tag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()?.strip_prefix('"'));
+        let parts = tag.and_then(|tag| tag.split_once('-')).filter(|(version, _)| version.len() == 16);
+        let version = parts.and_then(|(version, _)| u64::from_str_radix(version, 16).ok());
+        let problem =
+            || format!("{} is no value in ringway's store: it has no entity tag with a version", self.url);
+        version.map(|version| Version(version, 1)).ok_or_else(problem)
+    }
+
+    fn refusal(&self, response: &Response<Bytes>) -> String {
+        format!("{} answers {}: {}", self.url, response.status(), shown(response.body().trim_ascii()))
+    }
+}

@@ -1,0 +1,42 @@
+//! Tables that are not in a file: in etcd, in ringway's store, or at a directory.
+//!
+//! | type | source | start reading in |
+//! |---|---|---|
+//! | [`SharedTable`] | etcd, or a value in ringway's store. Its rows can be moved | `shared/mod.rs` |
+//! | [`AskedTable`] | a directory, which is asked over HTTP for each key | `directory.rs` |
+//!
+//! This crate has the connections and the clocks. [`ringway_control::row_move`] decides the steps of a move, and
+//! [`ringway_table`] what a changed or wrong row means. The workers get the result as a
+//! [`TableSource`](ringway_proxy::TableSource).
+
+mod client;
+mod directory;
+mod options;
+mod shared;
+
+pub use directory::AskedTable;
+pub use options::{DirectoryOptions, HttpUrl, SharedSource};
+pub use shared::{HeldMove, MoveOrder, MoveRefusal, PoolCheck, SharedTable, TableContext, TableRules};
+
+use std::time::Instant;
+
+/// What status pages and metrics show of a table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TableStatus {
+    /// When the source last gave rows, or an answer.
+    pub read_at: Option<Instant>,
+    /// Number of rows that have changed since the start.
+    pub rows_changed: u64,
+    /// Why the rows in use may differ from those of the source.
+    pub problem: Option<String>,
+    /// Identifies the removal of most rows, which waits for `ringway commit`.
+    pub waiting: Option<String>,
+    /// The rows that are on hold for a move, in words.
+    pub holds: Vec<String>,
+    /// The names of the registered proxies.
+    pub proxies: Vec<String>,
+    /// Number of questions to the directory since the start.
+    pub questions: u64,
+    /// Number of these questions that got no valid answer.
+    pub failed_questions: u64,
+}

@@ -1,0 +1,357 @@
+//! Carries out the steps that the machines of [`ringway_control::row_move`] name.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use ringway_control::row_move::{
+    HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
+    StoredRow, WriteOutcome,
+};
+use ringway_table::{Move, Target, shown};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::registry::read_registry;
+use super::{Follower, HeldMove, MoveOrder, RETRY_PAUSE, random};
+use crate::client::{ABSENT, Part, RowClient};
+
+/// Longest time for an order that changes one row.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a failure of the source within an order.
+const ORDER_RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A mover reads the registry again after this time, even if no change was reported.
+const REGISTRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// Why an order was not carried out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MoveRefusal {
+    /// A stable word for programs.
+    pub reason: &'static str,
+    /// The problem, for people.
+    pub detail: String,
+    /// The next step.
+    pub next: String,
+}
+
+impl Follower {
+    pub(super) async fn hold(&self, order: MoveOrder) -> Result<HeldMove, MoveRefusal> {
+        let number = random().map_err(|error| MoveRefusal::of_source(&error.to_string()))?;
+        let id = format!("{}.{number:016x}", order.name);
+        let questions = &self.registry.questions;
+        let is_of_other_proxy = |change: &Move| !questions.borrow().contains_key(&change.mover);
+        let other_moves =
+            self.rows.borrow().held.values().filter(|(change, _)| is_of_other_proxy(change)).count();
+        if questions.borrow().len() + other_moves >= MOVES_MAX {
+            let detail = format!("{MOVES_MAX} rows of this table are moving");
+            return Err(MoveRefusal::new("too_many_moves", detail, "try again when some have ended"));
+        }
+        questions.borrow_mut().insert(id.clone(), order.to.clone());
+        self.registry.note_question();
+        self.registry.record_changed.notify_one();
+        let start = HoldStart::new(id.clone(), order.to.clone(), order.limit);
+        let mut start = if order.is_check { start.check() } else { start };
+        let run = async |client: &mut RowClient| self.start_hold(client, &order, &mut start).await;
+        let result = self.with_client(Part::Table, run).await;
+        questions.borrow_mut().remove(&id);
+        self.registry.record_changed.notify_one();
+        if result.is_err() && start.may_hold() {
+            // If this fails, too, the proxies end the hold when it expires.
+            let _ = self.end_hold(&order.row, id, false).await;
+        }
+        result
+    }
+
+    async fn start_hold(
+        &self,
+        client: &mut RowClient,
+        order: &MoveOrder,
+        start: &mut HoldStart,
+    ) -> Result<HeldMove, MoveRefusal> {
+        let mut deadline = Instant::now() + order.limit;
+        let (mut is_holding, mut source_problem) = (false, None);
+        loop {
+            let step = start.step();
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match step {
+                HoldStartStep::Checked(change) => {
+                    return Ok(HeldMove { change, version: 0, remaining: order.limit });
+                }
+                HoldStartStep::Quiet(change, version) => {
+                    return Ok(HeldMove { change, version: version.0, remaining });
+                }
+                HoldStartStep::Failed(error) => return Err(MoveRefusal::of(error, order, source_problem)),
+                HoldStartStep::WriteRow(..) if !is_holding => {
+                    (is_holding, deadline) = (true, Instant::now() + order.limit);
+                }
+                _ => {}
+            }
+            match timeout_at(deadline, self.take_step(client, &order.row, start, step)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(problem)) => {
+                    source_problem = Some(problem);
+                    sleep(ORDER_RETRY_PAUSE).await;
+                }
+                Err(_) => start.handle_timeout(),
+            }
+            if Instant::now() >= deadline {
+                start.handle_timeout();
+            }
+        }
+    }
+
+    async fn take_step(
+        &self,
+        client: &mut RowClient,
+        row: &str,
+        start: &mut HoldStart,
+        step: HoldStartStep,
+    ) -> Result<(), String> {
+        match step {
+            HoldStartStep::ReadRow => start.handle_row(self.read_row(client, row).await?),
+            HoldStartStep::WriteRow(version, target) => {
+                let outcome = client.write(row, Some(&target.to_string()), version).await;
+                start.handle_write(outcome.clone().unwrap_or(WriteOutcome::Unknown));
+                outcome?;
+            }
+            HoldStartStep::ReadRegistry => {
+                let mut changed = pin!(self.registry.seen_changed.notified());
+                changed.as_mut().enable();
+                start.handle_registry(&self.with_client(Part::Registry, read_registry).await?.1);
+                if start.step() == HoldStartStep::ReadRegistry {
+                    let _ = timeout(REGISTRY_PAUSE_MAX, changed).await;
+                }
+            }
+            HoldStartStep::Checked(_) | HoldStartStep::Quiet(..) | HoldStartStep::Failed(_) => {}
+        }
+        Ok(())
+    }
+
+    async fn read_row(&self, client: &mut RowClient, row: &str) -> Result<StoredRow, String> {
+        let (text, version) = client.read(&self.pools(), row).await?;
+        Ok(StoredRow { target: text.and_then(|text| text.parse().ok()), version })
+    }
+
+    /// `mover`: the id of the move, or its name.
+    pub(super) async fn end_hold(
+        &self,
+        row: &str,
+        mover: String,
+        is_switch: bool,
+    ) -> Result<Move, MoveRefusal> {
+        let mut end = if is_switch { HoldEnd::switch(mover) } else { HoldEnd::cancel(mover) };
+        let (mut source_problem, mut may_have_switched) = (None, false);
+        let run = async |client: &mut RowClient| loop {
+            let result = match end.step() {
+                HoldEndStep::ReadRow => self.read_row(client, row).await.map(|row| end.handle_row(row)),
+                HoldEndStep::WriteRow(version, target) => {
+                    let outcome = client.write(row, Some(&target.to_string()), version).await;
+                    end.handle_write(outcome.clone().unwrap_or(WriteOutcome::Unknown));
+                    may_have_switched |= is_switch && outcome.is_err();
+                    outcome.map(drop)
+                }
+                HoldEndStep::Ended(change) => return Ok(change),
+                // Another move may have changed the row since.
+                HoldEndStep::Failed(_) if may_have_switched => {
+                    return Err(MoveRefusal::unknown_outcome(row, source_problem.take()));
+                }
+                HoldEndStep::Failed(target) => return Err(MoveRefusal::hold_ended(row, target)),
+            };
+            if let Err(problem) = result {
+                source_problem = Some(problem);
+                sleep(ORDER_RETRY_PAUSE).await;
+            }
+        };
+        let result = timeout(ORDER_TIMEOUT, self.with_client(Part::Table, run)).await;
+        result.unwrap_or_else(|_| Err(MoveRefusal::unknown_outcome(row, source_problem)))
+    }
+
+    pub(super) async fn end_expired_holds(&self) -> Infallible {
+        loop {
+            let next = self.rows.borrow().follower.next_expiry();
+            tokio::select! {
+                () = sleep_until(self.started + next.unwrap_or_default()), if next.is_some() => {}
+                () = self.holds_changed.notified() => continue,
+            }
+            let expired: Vec<_> = (self.rows.borrow().follower.expired_holds(self.started.elapsed()))
+                .map(|(row, change)| (String::from_utf8_lossy(row).into_owned(), change.mover.clone()))
+                .collect();
+            for (row, id) in expired {
+                // Another proxy may have been first.
+                if self.end_hold(&row, id, false).await.is_ok() {
+                    tracing::warn!(table = self.name, "the hold of {} has expired", shown(row.as_bytes()));
+                }
+            }
+            let _ = timeout(RETRY_PAUSE, self.holds_changed.notified()).await;
+        }
+    }
+
+    pub(super) async fn set_row(&self, row: &str, target: Option<Target>) -> Result<(), MoveRefusal> {
+        let text = target.as_ref().map(Target::to_string);
+        let failed = |problem: String| MoveRefusal::of_source(&problem);
+        let write = async |client: &mut RowClient| loop {
+            if let Some(Target::SameAs(main)) = &target {
+                let of_main = self.read_row(client, main).await.map_err(failed)?.target;
+                if main == row || matches!(of_main, None | Some(Target::SameAs(_))) {
+                    return Err(MoveRefusal::no_main_name(main));
+                }
+            }
+            let stored = self.read_row(client, row).await.map_err(failed)?;
+            // A table with only this row would send all other keys elsewhere.
+            if stored.version == ABSENT && !self.source.table().is_empty() {
+                return Err(failed(format!("{} has been deleted; write all of its rows again", self.origin)));
+            }
+            if let Some(change) = stored.target.and_then(Target::into_move) {
+                return Err(MoveRefusal::on_hold(row, Some(change)));
+            }
+            match client.write(row, text.as_deref(), stored.version).await {
+                Ok(WriteOutcome::Written(_)) => return Ok(()),
+                Ok(_) => {}
+                Err(problem) => return Err(MoveRefusal::unknown_outcome(row, Some(problem))),
+            }
+        };
+        let result = timeout(ORDER_TIMEOUT, self.with_client(Part::Table, write)).await;
+        result.unwrap_or_else(|_| Err(MoveRefusal::unknown_outcome(row, None)))
+    }
+
+    pub(super) async fn forget_proxy(&self, proxy: &str) -> Result<(), MoveRefusal> {
+        let removed = timeout(ORDER_TIMEOUT, self.replace_record(proxy, None)).await;
+        match removed.unwrap_or_else(|_| Err(SILENT.to_owned())) {
+            Ok(Some(_)) => {
+                let text =
+                    format!("an operator has said that the proxy {} has ended", shown(proxy.as_bytes()));
+                self.add_event("proxy_forgotten", proxy.as_bytes(), text);
+                Ok(())
+            }
+            Ok(None) => Ok(()),
+            Err(problem) => Err(MoveRefusal::of_source(&problem)),
+        }
+    }
+}
+
+const SILENT: &str = "the source of the table does not answer";
+
+impl MoveRefusal {
+    fn new(reason: &'static str, detail: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { reason, detail: detail.into(), next: next.into() }
+    }
+
+    pub(super) fn table_closed() -> Self {
+        Self::new("table_closed", "this proxy no longer follows the table", "ask another proxy")
+    }
+
+    fn of_source(problem: &str) -> Self {
+        Self::new("source_failed", problem, "repair the source of the table, or ask another proxy")
+    }
+
+    fn unknown_outcome(row: &str, problem: Option<String>) -> Self {
+        let row = shown(row.as_bytes());
+        let detail =
+            format!("it is unknown whether the row has changed: {}", problem.as_deref().unwrap_or(SILENT));
+        Self::new(
+            "outcome_unknown",
+            detail,
+            format!("when the source works again, see `ringway explain {row}`"),
+        )
+    }
+
+    fn no_main_name(key: &str) -> Self {
+        let detail =
+            format!("after `=` must stand another key whose row names a pool, not {}", shown(key.as_bytes()));
+        Self::new("no_row", detail, "write the row of that key first")
+    }
+
+    fn on_hold(row: &str, change: Option<Move>) -> Self {
+        let row = shown(row.as_bytes());
+        match change {
+            Some(change) => Self::new(
+                "row_on_hold",
+                format!("{} is moving {row} to {}", change.name(), change.to),
+                format!("wait for the end of that move, at most {:?}", change.limit),
+            ),
+            None => Self::new(
+                "row_on_hold",
+                format!("the row of {row} says `hold`"),
+                "write its pool into the row",
+            ),
+        }
+    }
+
+    fn hold_ended(row: &str, target: Option<Target>) -> Self {
+        let now = target.map_or_else(|| "is gone".to_owned(), |target| format!("says `{target}`"));
+        let detail = format!(
+            "{} is not on hold for this move, whose time may be over; the row {now}, and nothing was changed",
+            shown(row.as_bytes())
+        );
+        Self::new("hold_ended", detail, "begin the move again, with more time if the copy needs it")
+    }
+
+    fn of(error: MoveError, order: &MoveOrder, source_problem: Option<String>) -> Self {
+        let (row, to, limit) = (shown(order.row.as_bytes()), &order.to, order.limit);
+        match error {
+            MoveError::NoRow => Self::new(
+                "no_row",
+                format!("{row} has no row that names a pool"),
+                "write a row with its present pool first; docs/TABLES.md says how",
+            ),
+            MoveError::OnHold(change) => Self::on_hold(&order.row, change),
+            MoveError::AlreadyThere => {
+                Self::new("already_there", format!("{row} is in {to}"), "name another pool")
+            }
+            MoveError::MovedMeanwhile(pool) => Self::new(
+                "row_changed",
+                format!("{row} has just been moved to {pool}"),
+                "copy its data from there",
+            ),
+            MoveError::NotReady(proxy, answer) => {
+                let (problem, next) = match answer {
+                    PoolAnswer::Missing => {
+                        (format!("has no pool {to}"), "add the pool there, and run `ringway reload`")
+                    }
+                    PoolAnswer::Down => {
+                        (format!("reaches no server of {to}"), "start the servers of the pool")
+                    }
+                    _ => ("cannot follow the table".to_owned(), "see `ringway status` at that proxy"),
+                };
+                Self::new(
+                    "proxy_not_ready",
+                    format!("the proxy {proxy} {problem}; no request has waited"),
+                    next,
+                )
+            }
+            MoveError::NoAnswer(proxies) => Self::new(
+                "proxy_silent",
+                format!(
+                    "no answer of the proxy {} within {limit:?}; no request has waited",
+                    proxies.join(", ")
+                ),
+                format!(
+                    "let the proxy reach the source of the table; if its process has ended, add `--without {}`",
+                    proxies.join(",")
+                ),
+            ),
+            MoveError::NotQuiet(proxies) => {
+                let states: Vec<_> =
+                    proxies.into_iter().map(|(proxy, open)| busy_state(&proxy, open)).collect();
+                Self::new(
+                    "not_quiet",
+                    format!(
+                        "the move was given up after {limit:?}, and {row} stays where it is: {}",
+                        states.join("; ")
+                    ),
+                    "try again when the old server has answered, or allow more time",
+                )
+            }
+            MoveError::SourceSilent => Self::of_source(source_problem.as_deref().unwrap_or(SILENT)),
+        }
+    }
+}
+
+fn busy_state(proxy: &str, open: Option<OpenRequestCount>) -> String {
+    match open {
+        None => format!("the proxy {proxy} has not reported the hold"),
+        Some(OpenRequestCount { waiting, abandoned }) => format!(
+            "the old pool has not answered the proxy {proxy} (open requests: {waiting}, writes that timed out or lost \
+             their client: {abandoned})"
+        ),
+    }
+}

@@ -1,0 +1,242 @@
+//! Keeps the record of this proxy in the registry, and answers the questions in the records of all proxies.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringway_backends::etcd::KeyChange;
+use ringway_control::row_move::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome};
+use ringway_proxy::HeldRow;
+use ringway_table::{Table, Version};
+use tokio::sync::{Mutex, Notify};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Follower, RETRY_PAUSE, random};
+use crate::client::{CurrentMember, Part, RowClient, WatchEnd};
+
+/// Pause between two looks at the open requests of a hold.
+const QUIET_CHECK_PAUSE: Duration = Duration::from_millis(2);
+/// For this long after a question, a hold may follow.
+const QUESTION_TIME: Duration = Duration::from_secs(2);
+/// Longest pause after another proxy has written first. In ringway's store, all records are in one value.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Longest time for the removal of the own record.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct RegistryState {
+    /// The registry as it was last seen.
+    seen: RefCell<Registry>,
+    pub(super) seen_changed: Notify,
+    /// The questions of this proxy's movers.
+    pub(super) questions: RefCell<BTreeMap<String, String>>,
+    /// `None` while the pool is being checked.
+    answers: RefCell<BTreeMap<String, Option<PoolAnswer>>>,
+    last_question: Cell<Option<Instant>>,
+    /// The own record in the source, and a version of the registry that has it.
+    written: RefCell<Option<(String, Version)>>,
+    writing: Mutex<()>,
+    pub(super) record_changed: Notify,
+}
+
+impl RegistryState {
+    pub(super) fn has_recent_question(&self) -> bool {
+        self.last_question.get().is_some_and(|asked| asked.elapsed() < QUESTION_TIME)
+    }
+
+    pub(super) fn note_question(&self) {
+        self.last_question.set(Some(Instant::now()));
+    }
+}
+
+impl Follower {
+    /// Writes the record whenever it changes.
+    pub(super) async fn keep_record(&self) -> Infallible {
+        loop {
+            let record = self.record();
+            let is_written =
+                self.registry.written.borrow().as_ref().is_some_and(|(text, _)| *text == record.to_string());
+            if !is_written {
+                // `follow_rows` reports a source that fails.
+                if let Err(problem) = self.write_record().await {
+                    tracing::debug!(table = self.name, problem, "the record of this proxy was not written");
+                    sleep(RETRY_PAUSE).await;
+                }
+            } else if record.holds.values().all(|open| open.is_quiet()) {
+                self.registry.record_changed.notified().await;
+            } else {
+                sleep(QUIET_CHECK_PAUSE).await;
+            }
+        }
+    }
+
+    fn record(&self) -> ProxyRecord {
+        let (answers, rows) = (self.registry.answers.borrow(), self.rows.borrow());
+        ProxyRecord {
+            questions: self.registry.questions.borrow().clone(),
+            answers: answers.iter().filter_map(|(id, answer)| Some((id.clone(), (*answer)?))).collect(),
+            holds: rows.held.values().map(|(change, row)| (change.mover.clone(), count_of(row))).collect(),
+        }
+    }
+
+    /// Makes sure that the registry has the present record of this proxy.
+    pub(super) async fn write_record(&self) -> Result<(), String> {
+        let _one_at_a_time = self.registry.writing.lock().await;
+        self.registry.written.take();
+        let text = self.record().to_string();
+        let version = self.replace_record(&self.proxy, Some(&text)).await?;
+        self.registry.written.replace(version.map(|version| (text, version)));
+        self.registry.record_changed.notify_one();
+        Ok(())
+    }
+
+    /// Writes or removes the record of a proxy. Returns a version with this state. `None`: there was no record to remove.
+    pub(super) async fn replace_record(
+        &self,
+        proxy: &str,
+        text: Option<&str>,
+    ) -> Result<Option<Version>, String> {
+        self.with_client(Part::Registry, async |client| replace_at(client, proxy, text).await).await
+    }
+
+    pub(super) async fn follow_registry(self: &Rc<Self>) -> Infallible {
+        let mut client = self.new_client(Part::Registry);
+        loop {
+            if let Err(problem) = self.watch_registry(&mut client).await {
+                tracing::debug!(table = self.name, problem, "the registry of proxies was not read");
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Reads the registry and follows it, until it must be read again.
+    async fn watch_registry(self: &Rc<Self>, client: &mut RowClient) -> Result<(), String> {
+        let (mut version, all) = read_registry(client).await?;
+        self.registry.seen.replace(all);
+        self.handle_registry(version);
+        loop {
+            let after = version;
+            let on_change = |changed: Version, changes: Vec<KeyChange>| {
+                for KeyChange { key, value } in changes {
+                    let mut seen = self.registry.seen.borrow_mut();
+                    match value {
+                        Some(value) => add_record(&mut seen, &key, &value),
+                        None => drop(seen.remove(&*String::from_utf8_lossy(&key))),
+                    }
+                }
+                version = changed;
+                self.handle_registry(changed);
+            };
+            if client.watch(after, || self.look_pause(), on_change).await? == WatchEnd::Outdated {
+                return Ok(());
+            }
+        }
+    }
+
+    fn handle_registry(self: &Rc<Self>, version: Version) {
+        let RegistryState { seen, answers, written, .. } = &self.registry;
+        let seen = seen.borrow();
+        // A registry without any record may be a new one with a lower version.
+        let is_newer = |(_, at): &mut (String, Version)| *at < version || seen.is_empty();
+        if !seen.contains_key(&self.proxy) && written.borrow_mut().take_if(is_newer).is_some() {
+            tracing::debug!(
+                table = self.name,
+                proxy = self.proxy,
+                "the registry lacks this proxy, which registers again"
+            );
+        }
+        let questions: BTreeMap<_, _> = seen.values().flat_map(|record| &record.questions).collect();
+        let mut answers = answers.borrow_mut();
+        answers.retain(|id, _| questions.contains_key(id));
+        for (id, pool) in questions {
+            answers.entry(id.clone()).or_insert_with(|| {
+                self.registry.note_question();
+                spawn_local(Rc::clone(self).answer(id.clone(), pool.clone()));
+                None
+            });
+        }
+        self.status.send_modify(|status| status.proxies = seen.keys().cloned().collect());
+        self.registry.record_changed.notify_one();
+        self.registry.seen_changed.notify_waiters();
+    }
+
+    async fn answer(self: Rc<Self>, id: String, pool: String) {
+        let is_following = self.rows.borrow().is_following();
+        let answer =
+            if is_following { (self.context.check_pool)(pool).await } else { PoolAnswer::TableStale };
+        if let Some(place) = self.registry.answers.borrow_mut().get_mut(&id) {
+            *place = Some(answer);
+        }
+        self.registry.record_changed.notify_one();
+    }
+
+    /// Closes the table, and removes the record once the servers have answered all requests. A record that stays stops all
+    /// moves until an operator removes it.
+    pub(super) async fn leave_registry(&self, wait_max: Duration) {
+        drop(self.source.publish(Table::new(self.source.table().lookup())));
+        let open = self.source.hold_requests(|_| true);
+        let quiet = async {
+            while !count_of(&open).is_quiet() {
+                sleep(QUIET_CHECK_PAUSE * 10).await;
+            }
+        };
+        let problem = match timeout(wait_max, quiet).await {
+            Err(_) => "servers have not answered all of its requests".to_owned(),
+            Ok(()) if self.leave_through_successor().await => return,
+            Ok(()) => match timeout(LEAVE_TIMEOUT, self.replace_record(&self.proxy, None)).await {
+                Ok(Ok(_)) => return,
+                Ok(Err(problem)) => problem,
+                Err(_) => format!("{} does not answer", self.origin),
+            },
+        };
+        let (table, proxy) = (&self.name, &self.proxy);
+        tracing::warn!(
+            table,
+            "this proxy may stay registered: {problem}; the next move then needs `--without {proxy}`"
+        );
+    }
+
+    /// `false`: the successor does not have the record, or does not answer.
+    async fn leave_through_successor(&self) -> bool {
+        let Some(source) = self.successor.take() else { return false };
+        let mut client = RowClient::new(&source, Part::Registry, CurrentMember::default());
+        matches!(timeout(LEAVE_TIMEOUT, replace_at(&mut client, &self.proxy, None)).await, Ok(Ok(Some(_))))
+    }
+}
+
+async fn replace_at(
+    client: &mut RowClient,
+    proxy: &str,
+    text: Option<&str>,
+) -> Result<Option<Version>, String> {
+    loop {
+        let (stored, version) = client.read(&BTreeSet::new(), proxy).await?;
+        if stored.as_deref() == text {
+            return Ok(stored.map(|_| version));
+        }
+        if let WriteOutcome::Written(version) = client.write(proxy, text, version).await? {
+            return Ok(Some(version));
+        }
+        sleep(CONFLICT_PAUSE_MAX.mul_f64(random().unwrap_or(0) as f64 / u64::MAX as f64)).await;
+    }
+}
+
+/// The newest registry.
+pub(super) async fn read_registry(client: &mut RowClient) -> Result<(Version, Registry), String> {
+    client.read_all(&BTreeSet::new(), add_record).await
+}
+
+fn add_record(registry: &mut Registry, proxy: &[u8], text: &[u8]) {
+    registry.insert(
+        String::from_utf8_lossy(proxy).into_owned(),
+        ProxyRecord::parse(&String::from_utf8_lossy(text)),
+    );
+}
+
+fn count_of(row: &HeldRow) -> OpenRequestCount {
+    let (waiting, abandoned) = row.open_requests();
+    OpenRequestCount { waiting, abandoned }
+}

@@ -1,0 +1,266 @@
+//! Follows the rows of a table, and publishes them to the workers.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use ringway_backends::etcd::KeyChange;
+use ringway_control::row_move::{FollowerStep, RowFollower};
+use ringway_proxy::HeldRow;
+use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
+use tokio::time::{Instant, sleep};
+
+use super::{Follower, RETRY_PAUSE};
+use crate::client::{Part, RowClient, WatchEnd};
+
+/// A watch ends when its member stops, and another member may work. This many failures in a row are a problem.
+const WATCH_FAILURES_REPORTED: u32 = 3;
+const WORKING_WATCH_TIME: Duration = Duration::from_secs(2);
+
+/// What a proxy knows of the rows.
+#[derive(Default)]
+pub(super) struct RowsState {
+    pub(super) follower: RowFollower,
+    changes: TableChanges,
+    /// The holds in use, and the requests that each waits for.
+    pub(super) held: BTreeMap<Key, (Move, HeldRow)>,
+    /// Why the source cannot be read.
+    source_problem: Option<String>,
+    /// Number of watches in a row that failed soon, and the last problem.
+    watch_failures: Option<(u32, String)>,
+    /// Why the rows of the source are no table.
+    table_problem: Option<String>,
+}
+
+impl RowsState {
+    /// Whether a hold in the source would come into use.
+    pub(super) fn is_following(&self) -> bool {
+        self.follow_problem().is_none()
+    }
+
+    fn follow_problem(&self) -> Option<&String> {
+        let of_watch = self.watch_failures.as_ref().filter(|(count, _)| *count >= WATCH_FAILURES_REPORTED);
+        self.source_problem.as_ref().or(of_watch.map(|(_, problem)| problem)).or(self.table_problem.as_ref())
+    }
+
+    /// Returns the pause before the next attempt.
+    fn handle_failure(&mut self, step: FollowerStep, problem: String) -> Duration {
+        self.follower.handle_interruption();
+        if step != FollowerStep::Watch {
+            (self.source_problem, self.watch_failures) = (Some(problem), None);
+            return RETRY_PAUSE;
+        }
+        let count = self.watch_failures.take().map_or(1, |(count, _)| count.saturating_add(1));
+        self.watch_failures = Some((count, problem));
+        if count < WATCH_FAILURES_REPORTED { RETRY_PAUSE / 10 } else { RETRY_PAUSE }
+    }
+}
+
+impl Follower {
+    pub(super) async fn follow_rows(&self) -> Infallible {
+        let mut client = self.new_client(Part::Table);
+        loop {
+            let step = self.rows.borrow().follower.step();
+            let result = match step {
+                FollowerStep::Register => {
+                    self.write_record().await.map(|()| self.rows.borrow_mut().follower.handle_registered())
+                }
+                FollowerStep::ReadNewest => self.read_rows(&mut client).await,
+                FollowerStep::Watch => tokio::select! {
+                    result = self.watch_rows(&mut client) => result,
+                    never = self.forget_watch_failures() => match never {},
+                },
+            };
+            let Err(problem) = result else { continue };
+            let pause = self.rows.borrow_mut().handle_failure(step, problem);
+            self.report(0);
+            sleep(pause).await;
+        }
+    }
+
+    /// A watch that lasts for a while works.
+    async fn forget_watch_failures(&self) -> Infallible {
+        sleep(WORKING_WATCH_TIME).await;
+        self.rows.borrow_mut().watch_failures = None;
+        self.report(0);
+        std::future::pending().await
+    }
+
+    async fn read_rows(&self, client: &mut RowClient) -> Result<(), String> {
+        let (version, all) = client.read_all(&self.pools(), SourceRows::add).await?;
+        {
+            let mut rows = self.rows.borrow_mut();
+            if !rows.follower.handle_rows(version) {
+                return Err(format!(
+                    "{} has no rows, or older ones than this proxy; write them again, or restart the proxy if a backup \
+                     was restored",
+                    self.origin
+                ));
+            }
+            rows.changes.set_rows(&self.source.table(), all).map_err(|problem| problem.to_string())?;
+            rows.source_problem = None;
+        }
+        self.apply_changes(false);
+        Ok(())
+    }
+
+    async fn watch_rows(&self, client: &mut RowClient) -> Result<(), String> {
+        let on_change = |version, changes: Vec<KeyChange>| {
+            let mut rows = self.rows.borrow_mut();
+            if rows.follower.handle_rows(version) {
+                changes.iter().for_each(|KeyChange { key, value }| rows.changes.add(key, value.as_deref()));
+                drop(rows);
+                self.apply_changes(false);
+            }
+        };
+        let version = self.rows.borrow().follower.version();
+        let end = client.watch(version, || self.look_pause(), on_change).await?;
+        self.rows.borrow_mut().watch_failures = None;
+        match end {
+            WatchEnd::Silent => Ok(()),
+            WatchEnd::Outdated => self.read_rows(client).await,
+        }
+    }
+
+    /// Publishes the changes that can be used. `is_confirmed`: also the removal of most rows.
+    pub(super) fn apply_changes(&self, is_confirmed: bool) {
+        let (in_use, mut rows) = (self.source.table(), self.rows.borrow_mut());
+        let (Version(major, minor), newest) = (in_use.version(), rows.follower.version());
+        if newest == Version::default() {
+            return;
+        }
+        let is_first = in_use.version() == Version::default();
+        let mut changed_rows = 0;
+        rows.table_problem =
+            match rows.changes.apply(&in_use, newest.max(Version(major, minor + 1)), is_confirmed) {
+                Err(problem) => Some(format!("{}: {problem}", self.origin)),
+                Ok((table, _)) if is_first && table.is_empty() && self.rules.borrow().refuses_unlisted => {
+                    Some(format!("{} has no rows, so all keys would be refused", self.origin))
+                }
+                Ok((_, 0)) if !is_first => None,
+                Ok((table, changed)) => {
+                    changed_rows = changed;
+                    drop(self.source.publish(table));
+                    self.apply_holds(&mut rows);
+                    None
+                }
+            };
+        drop(rows);
+        self.report(changed_rows);
+    }
+
+    /// Finds the open requests of new holds. The table with these holds is published.
+    fn apply_holds(&self, rows: &mut RowsState) {
+        let (table, holds) = (self.source.table(), rows.changes.holds());
+        rows.follower.handle_holds(holds, self.started.elapsed());
+        rows.held.retain(|row, (change, _)| {
+            let is_held = holds.get(row) == Some(change);
+            if !is_held {
+                self.add_end_event(row, change, &table);
+            }
+            is_held
+        });
+        for (row, change) in holds {
+            rows.held.entry(row.clone()).or_insert_with(|| {
+                self.add_event("row_held", row, describe_hold(row, change));
+                let is_of_row = |key: &[u8]| table.find(key).is_some_and(|found| found.row == &**row);
+                (change.clone(), self.source.hold_requests(is_of_row))
+            });
+        }
+        self.holds_changed.notify_one();
+        self.registry.record_changed.notify_one();
+    }
+
+    fn add_end_event(&self, row: &[u8], change: &Move, table: &Table) {
+        let (key, name, Move { from, to, .. }) = (shown(row), change.name(), change);
+        // A second move may have begun since.
+        let pool = target_of_row(table, row).and_then(|target| match target {
+            Target::Pool(pool) => Some(pool),
+            other => Some(other.into_move()?.from),
+        });
+        match pool.as_ref() == Some(to) {
+            true => {
+                self.add_event("row_moved", row, format!("{key} was moved from {from} to {to} by {name}"))
+            }
+            false => {
+                let text = format!("the move of {key} to {to} by {name} was given up");
+                self.add_event("row_move_cancelled", row, text);
+            }
+        }
+    }
+
+    pub(super) fn add_event(&self, kind: &'static str, subject: &[u8], text: String) {
+        tracing::info!(table = self.name, "{text}");
+        (self.context.add_event)(kind, shown(subject), format!("table {}: {text}", self.name));
+    }
+
+    /// Updates the status, and logs a new problem.
+    fn report(&self, changed_rows: usize) {
+        let (table, rows) = (self.source.table(), self.rows.borrow());
+        let unconfirmed = rows.changes.unconfirmed(&table);
+        let digest = unconfirmed.map(|_| format!("{}-{:016x}", self.name, rows.changes.digest()));
+        let lost_rows = unconfirmed.zip(digest.as_ref()).map(|(LoadCounts { before, after, .. }, digest)| {
+            format!(
+                "{} has {after} rows in place of {before}; correct it, or run `ringway commit {digest}` to use it",
+                self.origin
+            )
+        });
+        let problem = (rows.follow_problem().cloned())
+            .or(lost_rows)
+            .or_else(|| Some(format!("{}: {}", self.origin, rows.changes.invalid_row()?)))
+            .or_else(|| self.missing_pool(&table));
+        self.status.send_modify(|status| {
+            if let Some(problem) = problem.as_ref().filter(|_| problem != status.problem) {
+                tracing::error!(table = self.name, "the table differs from its source: {problem}");
+            }
+            let is_read = table.version() != Version::default();
+            if is_read && (changed_rows > 0 || status.read_at.is_none()) {
+                status.read_at = Some(Instant::now().into_std());
+            }
+            status.rows_changed += changed_rows as u64;
+            status.holds = rows.held.iter().map(|(row, (change, _))| describe_hold(row, change)).collect();
+            (status.problem, status.waiting) = (problem, digest);
+        });
+    }
+
+    fn missing_pool(&self, table: &Table) -> Option<String> {
+        let pools = self.pools();
+        // The targets are few, but rows need not have all of them.
+        table.targets().iter().filter_map(Target::pool).find(|pool| !pools.contains(*pool))?;
+        let missing = table.pools().into_iter().find(|pool| !pools.contains(*pool))?;
+        Some(format!(
+            "{}: rows name the pool `{missing}`, which this proxy lacks, so their keys get 503",
+            self.origin
+        ))
+    }
+}
+
+/// What a row says. The name of a row of shards, such as `0-7`, is no key.
+fn target_of_row(table: &Table, row: &[u8]) -> Option<Target> {
+    match table.lookup() {
+        Lookup::Shard(_) => {
+            table.page(0, usize::MAX).iter().find(|(name, _)| name.as_bytes() == row)?.1.parse().ok()
+        }
+        Lookup::Key | Lookup::Order => table.row(row).map(|(_, target)| target),
+    }
+}
+
+fn describe_hold(row: &[u8], change: &Move) -> String {
+    let Move { from, to, limit, .. } = change;
+    format!("{} is on hold for at most {limit:?}: {} moves it from {from} to {to}", shown(row), change.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_that_fails_again_and_again_is_reported_although_reads_work() {
+        let mut rows = RowsState::default();
+        rows.handle_failure(FollowerStep::Watch, "403".to_owned());
+        assert!(rows.is_following(), "a single failure is the end of one member");
+        rows.handle_failure(FollowerStep::Watch, "403".to_owned());
+        assert_eq!(rows.handle_failure(FollowerStep::Watch, "403".to_owned()), RETRY_PAUSE);
+        assert_eq!(rows.follow_problem().unwrap(), "403");
+    }
+}

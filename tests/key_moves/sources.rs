@@ -1,0 +1,134 @@
+//! Rows that change in etcd and in ringway's store.
+
+use std::fs;
+
+use super::firms::{FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome};
+use crate::support::alerts::Targets;
+use crate::support::relay::Relay;
+use crate::support::{Client, addr_of, eventually, pause, refused, run, run_ok};
+
+fn commit_waiting_rows(proxy: &FirmProxy) {
+    let status = proxy.wait_for_status("ringway commit ");
+    let digest = status.split("ringway commit ").nth(1).unwrap().split('`').next().unwrap();
+    refused(&["commit", "firms-0", "--admin", &proxy.proxy.admin]);
+    run_ok(&["commit", digest, "--admin", &proxy.proxy.admin]);
+}
+
+#[test]
+fn table_in_etcd_follows_its_keys_and_survives_wrong_rows_and_outages() {
+    let firms = Firms::in_etcd();
+    let row = |key: &str, value: Option<&str>| (format!("/firms/{key}"), value.map(str::to_owned));
+    // More rows than one response has. A transaction has at most 128 changes.
+    for hundred in 0..30 {
+        let rows: Vec<_> = (0..100).map(|n| row(&format!("f-{hundred}-{n}"), Some("south\n"))).collect();
+        firms.etcd().change(&rows);
+    }
+    let proxy = firms.proxy("one");
+    proxy.wait_for_metric("ringway_table_rows{table=\"firms\"} 3002");
+    assert_eq!([proxy.server_of("f-9-99"), proxy.server_of("new")], ["south", "404 unlisted_key"]);
+
+    firms.etcd().change(&[row(FIRM, Some("no rth")), row("new", Some("south"))]);
+    proxy.wait_for_server("new", "south");
+    proxy.wait_for_status("etcd /firms/: the row of `baker-17`: `no rth` is no name of a pool");
+    assert_eq!(proxy.server_of(FIRM), "north");
+    firms.etcd().change(&[row(FIRM, Some("west"))]);
+    proxy.wait_for_status("rows name the pool `west`");
+    assert_eq!(proxy.server_of(FIRM), "503 pool_missing");
+    let explained = run_ok(&["explain", FIRM, "--admin", &proxy.proxy.admin]);
+    assert!(explained.contains("baker-17,west\n") && explained.contains("has no pool `west`"), "{explained}");
+
+    // The changes of an outage arrive together.
+    proxy.relay.cut();
+    proxy.wait_for_metric("ringway_table_readable{table=\"firms\"} 0");
+    Targets(&[("proxy", &proxy.proxy.admin)]).assert_alerts(&["RingwayTableUnreadable"], pause);
+    for hundred in 0..30 {
+        let rows: Vec<_> = (0..100).map(|n| row(&format!("f-{hundred}-{n}"), None)).collect();
+        firms.etcd().change(&rows);
+    }
+    firms.etcd().change(&[row(FIRM, Some("south"))]);
+    assert_eq!(proxy.server_of(NEIGHBOUR), "north");
+    proxy.relay.mend();
+    proxy.wait_for_server(FIRM, "south");
+    proxy.wait_for_status("has 3 rows in place of 3003");
+    assert_eq!(proxy.server_of("f-9-99"), "south");
+    commit_waiting_rows(&proxy);
+    assert_eq!(proxy.server_of("f-9-99"), "404 unlisted_key");
+    proxy.wait_for_metric("ringway_table_readable{table=\"firms\"} 1");
+}
+
+#[test]
+fn table_in_the_store_follows_its_value_and_takes_single_rows() {
+    let firms = Firms::in_store();
+    let TableHome::Store(cluster) = &firms.home else { unreachable!() };
+    let (url, client) = (format!("{}/kv/firms", cluster.proxy.url), Client::new());
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    one.call_ok("set", "key=a%2Cb&to=south");
+    one.call_ok("set", "key=other-name&to=%3Da%2Cb");
+    two.wait_for_server("other-name", "south");
+    for main in ["a%2Cb", "other-name", "nobody"] {
+        assert_eq!(one.call("set", &format!("key=a%2Cb&to=%3D{main}")).reason(), "no_row");
+    }
+    let stored = format!("Key,Pool\n{FIRM},north\n{NEIGHBOUR},north\n\"a,b\",south\nother-name,\"=a,b\"\n");
+    assert_eq!(client.get(&url).text(), stored);
+    two.call_ok("remove", "key=other-name");
+    one.wait_for_server("other-name", "404 unlisted_key");
+
+    client.put(&url, b"baker-17,south\nsmith-3\n");
+    one.wait_for_status("the value /kv/firms: line 2: `smith-3` names no pool");
+    client.send("DELETE", &url, &[], b"");
+    one.wait_for_status("store /kv/firms has no rows");
+    assert!(one.call("set", "key=new&to=north").text().contains("has been deleted"));
+    assert_eq!(one.server_of(FIRM), "north");
+    client.put(&url, b"baker-17,south\n");
+    one.wait_for_server(FIRM, "south");
+    assert_eq!(one.server_of(NEIGHBOUR), "north");
+    commit_waiting_rows(&one);
+    assert_eq!(one.server_of(NEIGHBOUR), "404 unlisted_key");
+}
+
+#[test]
+fn proxy_leaves_the_registry_when_a_reload_replaces_its_table() {
+    let firms = Firms::in_etcd();
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    let name = format!(":{}-", two.proxy.process.id());
+    one.wait_for_status(&name);
+    let [rows, file] = ["rows.csv", "two/proxy.yaml"].map(|name| firms.dir.path().join(name));
+    fs::write(&rows, format!("{FIRM},south\n{NEIGHBOUR},north\n")).unwrap();
+    let table = format!("tables: {{ firms: {{ file: '{}' }} }}", rows.display());
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace(text.lines().find(|line| line.starts_with("tables")).unwrap(), &table))
+        .unwrap();
+    run_ok(&["reload", "--admin", &two.proxy.admin]);
+    assert_eq!(two.server_of(FIRM), "south");
+    eventually("one registered proxy", || (!one.status().contains(&name)).then_some(()));
+    assert_eq!(two.call("check", "key=baker-17&to=north").reason(), "table_not_shared");
+}
+
+#[test]
+fn key_moves_after_a_reload_to_other_members_although_one_of_them_is_frozen() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let (direct, file) = (firms.etcd().url.clone(), firms.dir.path().join("one/proxy.yaml"));
+    let member = Relay::start(addr_of(&direct));
+    let members = format!("{}', '{direct}", member.address);
+    let old_member = format!("{}'", proxy.relay.address);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old_member, &format!("{members}'")))
+        .unwrap();
+    let reload = ["reload", "--admin", &proxy.proxy.admin];
+    proxy.call_ok("hold", TO_SOUTH);
+    let refusal = String::from_utf8(run(&reload).stderr).unwrap();
+    assert!(refusal.contains("reload after that move"), "{refusal}");
+    proxy.call_ok("cancel", TO_SOUTH);
+    assert_eq!(proxy.server_of(FIRM), "north");
+
+    // Only the new members can take the old record out of the registry.
+    proxy.relay.cut();
+    eventually("the reload", || run(&reload).status.success().then_some(()));
+    let name = format!(":{}-", proxy.proxy.process.id());
+    eventually("one record", || (proxy.status().matches(&name).count() == 1).then_some(()));
+
+    proxy.call_ok("hold", TO_SOUTH);
+    member.freeze();
+    proxy.call_ok("switch", TO_SOUTH);
+    assert_eq!(proxy.server_of(FIRM), "south");
+}

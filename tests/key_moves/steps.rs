@@ -1,0 +1,295 @@
+//! What each step of a move does when something fails.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+
+use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, outcome};
+use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run_ok, succeed};
+
+fn write(proxy: &FirmProxy, path: &str, entry: &str) -> String {
+    let url = format!("{}{path}", proxy.proxy.url);
+    outcome(&Client::new().send("POST", &url, &[("x-firm", FIRM)], entry.as_bytes()))
+}
+
+/// Repeats a call with a short `hold_max` until it is refused for this reason. On a busy machine, an earlier step can take
+/// all of the time. Returns the text of the refusal.
+fn wait_for_refusal(proxy: &FirmProxy, verb: &str, reason: &str, detail: &str) -> String {
+    let refusal = || {
+        let answer = proxy.call(verb, "key=baker-17&to=south&mover=short&hold_max=1s");
+        assert_eq!(answer.status, 409, "{}", answer.text());
+        Some(answer.text()).filter(|text| answer.reason() == reason && text.contains(detail))
+    };
+    eventually(reason, refusal).0
+}
+
+#[test]
+fn held_requests_go_to_the_new_pool_and_other_keys_do_not_wait() {
+    let firms = Firms::in_etcd();
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    firms.etcd().change(&[("/firms/baker.example".to_owned(), Some(format!("={FIRM}")))]);
+    [&one, &two].iter().for_each(|proxy| proxy.wait_for_server("baker.example", "north"));
+    let held = one.call("hold", &TO_SOUTH.replace(FIRM, "baker.example")).json();
+    assert_eq!((&held["row"], &held["from"], &held["to"]), (&FIRM.into(), &"north".into(), &"south".into()));
+
+    // A proxy that starts now holds the requests, too.
+    let three = firms.proxy("three");
+    std::thread::scope(|scope| {
+        let writes = [&one, &two, &three].map(|proxy| scope.spawn(move || write(proxy, "/", "entry")));
+        for proxy in [&one, &two, &three] {
+            proxy.wait_for_metric("ringway_held_requests 1");
+            assert_eq!(proxy.server_of(NEIGHBOUR), "north");
+        }
+        two.wait_for_status("baker-17 is on hold for at most 300s: test moves it from north to south");
+        let second = two.call("hold", &TO_SOUTH.replace("=test", "=second"));
+        assert!(
+            second.reason() == "row_on_hold" && second.text().contains("test is moving"),
+            "{}",
+            second.text()
+        );
+        assert_eq!(two.call("switch", "key=baker-17&mover=second").reason(), "hold_ended");
+        assert_eq!(two.call("set", "key=baker-17&to=north").reason(), "row_on_hold");
+        two.call_ok("switch", TO_SOUTH);
+        assert_eq!(writes.map(|write| write.join().unwrap()), ["south"; 3]);
+    });
+    assert_eq!((firms.north.entries(FIRM).len(), firms.south.entries(FIRM).len()), (0, 3));
+    let events = run_ok(&["events", "--admin", &three.proxy.admin]);
+    assert!(events.contains("table firms: baker-17 was moved from north to south by test"), "{events}");
+}
+
+#[test]
+fn failed_slow_or_interrupted_command_leaves_the_key_in_its_old_pool() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let (code, printed) = firms.run_mover(&proxy, "south", &[], "echo no space left >&2; exit 3");
+    assert_eq!(code, 1, "{printed}");
+    assert!(
+        printed.contains("no space left") && printed.contains("status: 3; baker-17 was not moved"),
+        "{printed}"
+    );
+    assert_eq!(proxy.server_of(FIRM), "north");
+
+    // The output ends only when the command's child has been ended, too.
+    eventually("a command that takes too long", || {
+        let (code, printed) = firms.run_mover(&proxy, "south", &["--hold-max", "1s"], "sleep 600 & wait");
+        assert_eq!(proxy.server_of(FIRM), "north");
+        (code == 1 && printed.contains("was ended, because requests may wait for 1s")).then_some(())
+    });
+    eventually("the end of the hold", || (proxy.call("check", TO_SOUTH).status == 200).then_some(()));
+    let (code, printed) = firms.run_mover(&proxy, "south", &[], "kill -INT $PPID; sleep 600");
+    assert!(code == 1 && printed.contains("was ended after SIGINT"), "{printed}");
+    assert_eq!(proxy.server_of(FIRM), "north");
+
+    // The same holds for the command of a mover that is killed.
+    let killed = finish(firms.mover(&proxy, "south", &[], "kill -KILL $PPID; sleep 600"));
+    assert_eq!(killed.status.code(), None);
+}
+
+#[test]
+fn mover_that_wakes_after_its_hold_has_expired_changes_nothing() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    assert_eq!(write(&proxy, "/", "first"), "north");
+    let file = |name: &str| firms.dir.path().join(name);
+    // The mover sleeps while its command runs, and the command before its copy.
+    let script = format!(
+        "kill -STOP $PPID; touch asleep; until [ -e awake ]; do sleep 0.02; done; {COPY}; echo $? >copied"
+    );
+    let (mut sleeper, _) = eventually("a mover that sleeps", || {
+        let mover = firms.mover(&proxy, "south", &["--hold-max", "2s"], &script);
+        let mover = Process::start_without_ready_file(mover, firms.dir.path(), "sleeper", &[]);
+        let is_asleep = || file("asleep").exists();
+        eventually("its command", || (is_asleep() || !mover.log().is_empty()).then_some(()));
+        fs::write(file("sleeper.log"), "").unwrap();
+        is_asleep().then_some(mover)
+    });
+    assert_eq!(write(&proxy, "/", "second"), "north", "the hold expires");
+
+    let (code, printed) = firms.run_mover(&proxy, "south", &[], COPY);
+    assert_eq!(code, 0, "{printed}");
+    assert_eq!(write(&proxy, "/", "third"), "south");
+    fs::write(file("awake"), "").unwrap();
+    let (copied, _) =
+        eventually("the late copy", || fs::read_to_string(file("copied")).ok()?.trim().parse::<u8>().ok());
+    assert_ne!(copied, 0, "the new server refuses the version of the earlier hold");
+    proxy.call_ok("set", "key=baker-17&to=north");
+    sleeper.signal("CONT");
+    assert!(!sleeper.wait().success());
+    assert_eq!(firms.south.entries(FIRM), ["first", "second", "third"]);
+    let row = proxy.call("check", TO_SOUTH).json();
+    assert_eq!(row["from"], "north", "the late switch is refused: {}", sleeper.log());
+}
+
+#[test]
+fn move_is_refused_before_any_hold_unless_every_proxy_is_ready() {
+    let firms = Firms::in_etcd();
+    let (one, mut two, mut three) = (firms.proxy("one"), firms.proxy("two"), firms.proxy("three"));
+    let (code, printed) = firms.run_mover(&one, "south", &["--check"], "touch ran");
+    assert!(code == 0 && printed.contains("ready to move baker-17 from north to south"), "{printed}");
+    for (query, reason) in [
+        ("key=baker-17&to=closed&hold_max=2m", "proxy_not_ready"),
+        ("key=baker-17&to=north", "already_there"),
+        ("key=baker-17&to=west", "unknown_pool"),
+        ("key=baker-18&to=south", "no_row"),
+        ("key=baker-17&to=south&hold_max=1h", "bad_hold_max"),
+        ("key=baker-17&to=south&mover=a%20b", "bad_query"),
+        ("key=baker-17&pool=south", "bad_query"),
+    ] {
+        assert_eq!(one.call("check", query).reason(), reason, "{query}");
+    }
+
+    let name = format!(":{}-", two.proxy.process.id());
+    two.relay.cut();
+    wait_for_refusal(&one, "hold", "proxy_silent", &name);
+    // A proxy that stops leaves the registry, and one that is killed stays in it.
+    three.proxy.process.stop();
+    two.proxy.process.kill();
+    let events = run_ok(&["events", "--admin", &one.proxy.admin]);
+    assert!(!events.contains("on hold") && !firms.dir.path().join("ran").exists(), "{events}");
+    let status = one.status();
+    let names = status.lines().find_map(|line| line.strip_prefix("proxies of firms: ")).unwrap();
+    let dead = names.split(", ").find(|proxy| proxy.contains(&name)).unwrap();
+    let (code, printed) = firms.run_mover(&one, "south", &["--without", dead], COPY);
+    assert_eq!(code, 0, "{printed}");
+}
+
+#[test]
+fn proxy_that_loses_the_table_during_a_hold_answers_503_until_it_knows_the_pool() {
+    let firms = Firms::in_etcd();
+    let (one, two) = (firms.proxy("one"), firms.proxy_with("two", "hold: { time: 1s }\n"));
+    one.call_ok("hold", TO_SOUTH);
+    two.relay.cut();
+    one.call_ok("switch", TO_SOUTH);
+    assert_eq!(write(&one, "/", "entry"), "south");
+    assert_eq!(write(&two, "/", "entry"), "503 hold_expired");
+    assert_eq!(two.server_of(NEIGHBOUR), "north");
+    two.relay.mend();
+    two.wait_for_server(FIRM, "south");
+    assert_eq!(firms.north.entries(FIRM), [""; 0]);
+}
+
+#[test]
+fn move_waits_for_the_answer_to_a_write_that_has_timed_out() {
+    let firms = Firms::in_etcd();
+    let (one, mut two) = (firms.proxy("one"), firms.proxy("two"));
+    eventually("a write that times out at the server", || {
+        assert!(write(&two, "/slow", "late").starts_with("504"));
+        (firms.north.gate.waiting() > 0).then_some(())
+    });
+    wait_for_refusal(&one, "hold", "not_quiet", "(open requests: 0, writes that timed out");
+    assert_eq!(one.server_of(FIRM), "north");
+
+    eventually("the end of the hold", || (one.call("check", TO_SOUTH).status == 200).then_some(()));
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| firms.run_mover(&one, "south", &[], COPY));
+        two.wait_for_metric("ringway_table_holds{table=\"firms\"} 1");
+        firms.north.gate.open();
+        let (code, printed) = mover.join().unwrap();
+        assert_eq!(code, 0, "{printed}");
+    });
+    assert!(
+        firms.south.entries(FIRM).contains(&"late".to_owned()),
+        "the copy has the write that nobody acknowledged"
+    );
+
+    // A proxy that stops cannot wait for the answer, so it stays registered.
+    eventually("a write that times out at the server", || {
+        assert!(write(&two, "/slow", "later").starts_with("504"));
+        (firms.south.gate.waiting() > 0).then_some(())
+    });
+    two.proxy.process.stop();
+    assert!(two.proxy.process.log().contains("this proxy may stay registered: servers have not answered"));
+}
+
+#[test]
+fn move_waits_for_the_end_of_a_streamed_answer_to_a_write_whose_client_has_left() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let mut stream = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
+    write!(stream, "POST /events HTTP/1.1\r\nhost: a\r\nx-firm: {FIRM}\r\ncontent-length: 0\r\n\r\n")
+        .unwrap();
+    // With unread bytes, the connection ends in a reset.
+    stream.read_exact(&mut [0; 1]).unwrap();
+    drop(stream);
+    wait_for_refusal(&proxy, "hold", "not_quiet", "lost their client: 1)");
+}
+
+#[test]
+fn key_of_a_hashed_shard_moves_with_its_whole_row() {
+    let mut firms = Firms::in_etcd();
+    firms.table_settings = ", key: { hash: murmur2, mod: 16 }";
+    let shards = (0..16).map(|shard| (format!("/firms/{shard}"), Some("north".to_owned())));
+    let names = [FIRM, NEIGHBOUR].map(|firm| (format!("/firms/{firm}"), None));
+    firms.etcd().change(&shards.chain(names).collect::<Vec<_>>());
+    let proxy = firms.proxy("one");
+    let (code, printed) = firms.run_mover(&proxy, "south", &[], "true");
+    assert_eq!((code, proxy.server_of(FIRM)), (0, "south".to_owned()), "{printed}");
+    let events = || run_ok(&["events", "--admin", &proxy.proxy.admin]);
+    eventually("the event", || events().contains("was moved from north to south").then_some(()));
+}
+
+#[test]
+fn hold_ends_the_websockets_and_event_streams_of_its_key_only() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let open = |path: &str, firm: &str, server: &str| {
+        let fields = match path {
+            "/socket" => "connection: upgrade\r\nupgrade: websocket",
+            _ => "accept: text/event-stream\r\nconnection: close",
+        };
+        let mut stream = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nx-firm: {firm}\r\n{fields}\r\n\r\n").unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(server.as_bytes()) {
+            let mut byte = [0];
+            stream.read_exact(&mut byte).unwrap();
+            received.push(byte[0]);
+        }
+        stream
+    };
+    let streams = ["/socket", "/events"].map(|path| open(path, FIRM, "north"));
+    let mut other = open("/socket", NEIGHBOUR, "north");
+    let (code, printed) = firms.run_mover(&proxy, "south", &[], COPY);
+    assert_eq!(code, 0, "{printed}");
+    for mut stream in streams {
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+    open("/socket", FIRM, "south");
+    other.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    other.read_exact(&mut [0; 12]).unwrap();
+}
+
+/// Ghostferry posts `{"Payload": …}` to a fixed URL, which may have a password, and accepts only 200.
+#[test]
+fn callbacks_in_the_form_of_ghostferry_move_a_key() {
+    const TOKEN: &str = "0123456789abcdef";
+    let firms = Firms::in_etcd();
+    let token = firms.dir.path().join("token");
+    fs::write(&token, TOKEN).unwrap();
+    let settings = format!("admin: {{ token_file: '{}' }}\nhold: {{ time: 10m }}\n", token.display());
+    let proxy = firms.proxy_with("one", &settings);
+    let callback = |verb: &str| {
+        let admin = proxy.proxy.admin.replace("://", &format!("://ghostferry:{TOKEN}@"));
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-s",
+            "-w",
+            "%{http_code}",
+            "-H",
+            "Content-Type: application/json",
+            "-d",
+            "{\"Payload\":\"\"}\n",
+        ]);
+        curl.arg(format!("{admin}/v1/tables/firms/{verb}?{TO_SOUTH}"));
+        let printed = succeed(curl);
+        assert!(printed.ends_with("\n200"), "{verb}: {printed}");
+    };
+    callback("hold");
+    callback("cancel");
+    assert_eq!(proxy.server_of(FIRM), "north");
+    callback("hold");
+    callback("switch");
+    assert_eq!(proxy.server_of(FIRM), "south");
+}
