@@ -185,7 +185,9 @@ impl SharedTable {
     /// Names the source that replaces this one. It may be the same with other addresses or another password, and then only it
     /// can take this table's record out of the registry.
     pub fn set_successor(&self, source: SharedSource) {
-        self.send(move |follower| drop(follower.successor.replace(Some(source))));
+        self.send(move |follower| {
+            follower.successor.replace(Some(source).filter(|source| *source != follower.origin));
+        });
     }
 
     /// Removes the rows whose removal waits under this digest. `false`: no such removal waits.
