@@ -48,7 +48,7 @@ impl Scale {
     pub(crate) fn chosen() -> Self {
         match std::env::var("RINGWAY_CHAOS").as_deref() {
             // Records of 1 KiB, as in YCSB. 172 MB, three copies on five nodes: 103 MB each.
-            Ok("full") => Self { rate: 2_000, keys: 168_000, value_bytes: 1_024, seconds: 60, runs: 3 },
+            Ok("full") => Self { rate: full_rate(), keys: 168_000, value_bytes: 1_024, seconds: 60, runs: 3 },
             Ok(other) => panic!("RINGWAY_CHAOS={other}: say `full`, or nothing"),
             Err(_) => Self { rate: 200, keys: 1_000, value_bytes: 512, seconds: 8, runs: 1 },
         }
@@ -227,6 +227,12 @@ impl ChaosCluster {
     fn seeds(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.gossip.clone()).collect()
     }
+}
+
+/// Requests per second at full scale. A machine that cannot serve 2,000 sets `RINGWAY_CHAOS_RATE`.
+fn full_rate() -> u32 {
+    std::env::var("RINGWAY_CHAOS_RATE")
+        .map_or(2_000, |rate| rate.parse().expect("RINGWAY_CHAOS_RATE is a number"))
 }
 
 /// The partition of a key in this cluster.
