@@ -98,6 +98,12 @@ impl CheckConnector {
         Self(Arc::new(connect))
     }
 
+    /// Starts TLS on a connection to this backend, if requests use TLS.
+    #[must_use]
+    pub fn connect(&self, order: &CheckOrder, socket: TcpStream) -> ConnectFuture {
+        (self.0)(order, socket)
+    }
+
     /// A connector that never uses TLS.
     #[must_use]
     pub fn plain() -> Self {
@@ -118,9 +124,10 @@ impl HealthOptions {
         let check = async {
             let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;
             let mut stream: Box<dyn CheckStream> = match self.tls {
-                true => {
-                    (connector.0)(order, socket).await.map_err(|problem| format!("{address}: {problem}"))?
-                }
+                true => connector
+                    .connect(order, socket)
+                    .await
+                    .map_err(|problem| format!("{address}: {problem}"))?,
                 false => Box::new(socket),
             };
             match &self.probe {

@@ -77,6 +77,10 @@ pub struct BackendsOptions {
     pub seed: u64,
 }
 
+/// Stands between a source and the map. It is called for each new source, with the source's lists and with the channel for
+/// the lists that maps are made of.
+pub type ListFilter = Arc<dyn Fn(mpsc::Receiver<Observation>, mpsc::Sender<Observation>) + Send + Sync>;
+
 /// The backends of a router. A task follows their list and health, and ends when this value is dropped.
 #[derive(Debug)]
 pub struct Backends {
@@ -102,6 +106,12 @@ impl Backends {
     /// Does the same as [`Self::start`]. `section` is the one of the configuration that names the source, for messages.
     #[must_use]
     pub fn start_section(section: String, options: BackendsOptions) -> Self {
+        Self::start_filtered(section, options, None)
+    }
+
+    /// Does the same as [`Self::start_section`], but all lists pass the filter.
+    #[must_use]
+    pub fn start_filtered(section: String, options: BackendsOptions, filter: Option<ListFilter>) -> Self {
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
         let BackendSettings { source, ring_name, hold_removed, health } = backends.clone();
         let snapshot = SnapshotCell::new(Map::empty(Arc::new(settings.clone())));
@@ -133,7 +143,8 @@ impl Backends {
             health: Arc::new(health.unwrap_or_default()),
             connector,
             checks: JoinSet::new(),
-            observations: follow(source, &additions),
+            observations: follow(source, &additions, filter.as_ref()),
+            filter,
             settings: settings_sender,
             additions,
             changes,
@@ -259,10 +270,17 @@ impl BackendsReloader {
 }
 
 /// Starts to read a source. Reading ends when the receiver is dropped.
-fn follow(source: Source, additions: &ListAdditions) -> mpsc::Receiver<Observation> {
+fn follow(
+    source: Source,
+    additions: &ListAdditions,
+    filter: Option<&ListFilter>,
+) -> mpsc::Receiver<Observation> {
     let (sender, observations) = mpsc::channel(OBSERVATIONS_MAX);
     tokio::spawn(source.run_with(additions.clone(), sender));
-    observations
+    let Some(filter) = filter else { return observations };
+    let (sender, filtered) = mpsc::channel(OBSERVATIONS_MAX);
+    filter(observations, sender);
+    filtered
 }
 
 /// Waits for the end of the driver, and reports a panic.
@@ -283,6 +301,7 @@ struct Driver {
     connector: CheckConnector,
     checks: JoinSet<(CheckOrder, Result<(), String>)>,
     observations: mpsc::Receiver<Observation>,
+    filter: Option<ListFilter>,
     /// The settings in use.
     settings: watch::Sender<BackendSettings>,
     /// What the task that reads the source shares with this one.
@@ -350,7 +369,7 @@ impl Driver {
             // The task of the previous source may still write its own.
             self.additions.unresolved = UnresolvedBackends::default();
             self.additions.ring_name = ring_name;
-            self.observations = follow(source, &self.additions);
+            self.observations = follow(source, &self.additions, self.filter.as_ref());
         }
         self.replies.push(reply);
         self.is_view_stale = true;

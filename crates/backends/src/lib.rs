@@ -76,7 +76,7 @@ pub mod zookeeper;
 pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpProbe, Probe};
 pub use consul::ConsulOptions;
 pub use dns::{DnsOptions, DnsRecords};
-pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader};
+pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListFilter};
 pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
 pub use file::{FileOptions, ParseList};

@@ -13,7 +13,7 @@ use ringway_route::{HealthView, NodeLoads, OutlierDetector, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 
 use crate::metrics::worker::EJECTED_FAILING;
-use crate::metrics::{NodeMetrics, WorkerMetrics};
+use crate::metrics::{NodeMetrics, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::PublishedPool;
 
@@ -209,6 +209,17 @@ impl Node {
     #[cold]
     pub(crate) fn tried_though_dead(&self, now: Duration, has_answered: bool) {
         self.answered_though_dead.set(has_answered.then_some(now));
+    }
+
+    /// Counts a response to a request that only this node can serve, so that it needs no choice and no outliers.
+    #[inline]
+    pub fn count_answer(&self, status: StatusClass, elapsed: Duration) {
+        self.metrics.answer(status, elapsed);
+    }
+
+    /// Counts such a request that got no response.
+    pub fn count_failure(&self, elapsed: Duration) {
+        self.metrics.failure(elapsed);
     }
 
     /// Counts a request to the node as outstanding. Reads the clock only for a node that is ejected or being probed.

@@ -82,17 +82,36 @@ struct SharedPool {
     samplers: Mutex<Vec<Weak<KeySampler>>>,
     /// Each open tunnel has a clone.
     tunnels: Arc<()>,
+    has_own_listener: bool,
 }
 
 impl PoolSource {
     /// A source that has not been used.
     #[must_use]
     pub fn new(feed: impl Into<MapFeed>) -> Self {
-        let feed = feed.into();
+        Self::build(feed.into(), false)
+    }
+
+    /// The source of a pool whose clients come to a listener of its own, with a protocol of its own.
+    #[must_use]
+    pub fn with_own_listener(feed: impl Into<MapFeed>) -> Self {
+        Self::build(feed.into(), true)
+    }
+
+    fn build(feed: MapFeed, has_own_listener: bool) -> Self {
         let owner_history = Arc::new(OwnerHistory::new());
         let (origin, used_ms, map_wanted) = (Instant::now(), AtomicU64::new(0), Notify::new());
         let (samplers, tunnels) = (Mutex::default(), Arc::default());
-        Self(Arc::new(SharedPool { feed, owner_history, origin, used_ms, map_wanted, samplers, tunnels }))
+        Self(Arc::new(SharedPool {
+            feed,
+            owner_history,
+            origin,
+            used_ms,
+            map_wanted,
+            samplers,
+            tunnels,
+            has_own_listener,
+        }))
     }
 
     /// The request rate per key of this pool over the last minute, like [`Metrics::key_rates`](crate::metrics::Metrics).
@@ -284,6 +303,15 @@ impl Pool {
         read(map, stamp, health)
     }
 
+    /// The current map, for a protocol that routes many requests by one map. [`Self::nodes`] are those of this map.
+    #[must_use]
+    pub fn map(&self) -> Arc<Map> {
+        let mut reader = self.reader.borrow_mut();
+        let map = reader.load();
+        self.nodes.set_map(map);
+        Arc::clone(map)
+    }
+
     /// The partition and the hash of a key.
     #[inline]
     pub fn locate(&self, key: &[u8]) -> (Partition, u64) {
@@ -299,6 +327,12 @@ impl Pool {
             self.ready.set((self.source.feed().ready)());
         }
         self.ready.get()
+    }
+
+    /// Whether the pool has a protocol of its own ([`PoolSource::with_own_listener`]), so that no key of a route may choose it.
+    #[must_use]
+    pub fn has_own_listener(&self) -> bool {
+        self.source.0.has_own_listener
     }
 
     /// The servers that owned partitions before.
@@ -359,7 +393,7 @@ impl Pool {
 
     /// Counts a request for the key with this hash.
     #[inline]
-    pub(crate) fn count_key(&self, hash: u64, metrics: &WorkerMetrics) {
+    pub fn count_key(&self, hash: u64, metrics: &WorkerMetrics) {
         match &self.sampler {
             Some(sampler) => sampler.request(hash),
             None => metrics.routed(hash),

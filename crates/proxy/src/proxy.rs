@@ -42,7 +42,7 @@ pub enum ReloadError {
 pub struct ProxyReloader {
     routers: Routers,
     metrics: Metrics,
-    tls: Option<TlsCell>,
+    tls: Vec<TlsCell>,
 }
 
 impl ProxyReloader {
@@ -53,8 +53,8 @@ impl ProxyReloader {
     /// [`ReloadError`]; nothing has changed.
     pub fn reload(&self, routing: RoutingOptions, tls: Option<&TlsOptions>) -> Result<(), ReloadError> {
         routing.check()?;
-        if let (Some(cell), Some(tls)) = (&self.tls, tls) {
-            cell.reload(tls)?;
+        if let Some(tls) = tls {
+            self.tls.iter().try_for_each(|cell| cell.reload(tls))?;
         }
         self.routers.reload(routing)?;
         show_routes(&self.metrics, &self.routers);
@@ -119,6 +119,11 @@ impl Proxy {
         self.edge.addrs()
     }
 
+    /// The bound addresses of each listener that [`Proxy::start_with`] got.
+    pub fn other_addrs(&self) -> impl Iterator<Item = &[SocketAddr]> {
+        self.edge.workers().listeners()[1..].iter().map(|listener| listener.addresses.as_slice())
+    }
+
     /// The name in `Via` and `Proxy-Status`.
     #[must_use]
     pub fn pseudonym(&self) -> &str {
@@ -129,7 +134,7 @@ impl Proxy {
     #[must_use]
     pub fn reloader(&self) -> ProxyReloader {
         let (routers, metrics) = (self.routers.clone(), self.metrics.clone());
-        ProxyReloader { routers, metrics, tls: self.edge.tls().cloned() }
+        ProxyReloader { routers, metrics, tls: self.edge.tls_of_listeners().cloned().collect() }
     }
 
     /// Becomes `Some` when a worker dies.

@@ -279,7 +279,13 @@ impl Edge {
     /// # Errors
     /// [`TlsError`]; the current certificates stay in use.
     pub fn reload_tls(&self, options: &TlsOptions) -> Result<(), TlsError> {
-        self.tls().map_or(Err(TlsError::NotTls), |tls| tls.reload(options))
+        self.tls().ok_or(TlsError::NotTls)?;
+        self.tls_of_listeners().try_for_each(|tls| tls.reload(options))
+    }
+
+    /// The certificates of each listener that speaks TLS. All listeners use the same files.
+    pub fn tls_of_listeners(&self) -> impl Iterator<Item = &TlsCell> {
+        self.workers.listeners().iter().filter_map(|listener| listener.tls.as_ref())
     }
 
     /// Makes health checks at [`EdgeOptions::health_path`] fail, so that load balancers send new requests elsewhere

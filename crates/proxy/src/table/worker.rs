@@ -193,10 +193,11 @@ impl NoPool {
     }
 }
 
-/// The position of a pool. All but the first one have names, and are sorted by them.
+/// The position of a pool that takes HTTP. All but the first one have names, and are sorted by them.
 fn position_of(pools: &[Pool], name: &str) -> Option<usize> {
     let named = pools.get(1..).unwrap_or_default();
-    named.binary_search_by(|pool| pool.name.as_deref().cmp(&Some(name))).ok().map(|position| position + 1)
+    let position = named.binary_search_by(|pool| pool.name.as_deref().cmp(&Some(name))).ok()?;
+    (!named[position].has_own_listener()).then_some(position + 1)
 }
 
 /// The limits of a route whose pool depends on the key.
