@@ -109,6 +109,22 @@ groups:
           summary: "{{ $labels.instance }} does not follow the source of the table {{ $labels.table }}"
           next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
 
+      - alert: RingwayRedisUnusable
+        expr: ringway_redis_problems > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Commands for Redis fail at {{ $labels.instance }}, in the pool {{ $labels.pool }}"
+          next: Type `ringway status --admin URL` with the admin listener of this proxy. It names the server and the next step.
+
+      - alert: RingwayRedisWarning
+        expr: ringway_redis_warnings > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The pool {{ $labels.pool }} at {{ $labels.instance }} has a change that is not in force, or may lose keys"
+          next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
+
       - alert: RingwayBackendUnresolved
         expr: ringway_backend_unresolved == 1
         for: 5m

@@ -227,11 +227,13 @@ impl Report {
 }
 
 /// Quotes a part of the file for a message: short, on one line, and hidden if it looks like a key that was pasted in
-/// place of a file name.
+/// place of a file name. The login in a URL is hidden, too.
 pub(crate) fn echo(text: &str) -> String {
     if looks_secret(text) {
         return "(hidden: it looks like a key)".to_owned();
     }
+    let login = text.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+    let text = login.map_or_else(|| text.to_owned(), |(scheme, host)| format!("{scheme}://(hidden)@{host}"));
     let mut out: String = text.chars().take(ECHO_CHARS_MAX).flat_map(visible).collect();
     if text.chars().nth(ECHO_CHARS_MAX).is_some() {
         out.push('…');

@@ -16,6 +16,7 @@ use ringway_proxy::{
     BudgetOptions, FailureLimits, HostPattern, KeyPart, OutlierOptions, PoolOptions, PoolSource,
     ProxyOptions, RoutingOptions, Unlisted,
 };
+use ringway_redis::RedisOptions;
 use ringway_table::Lookup;
 use ringway_table_source::{DirectoryOptions, SharedSource};
 use ringway_topology::{ClusterSettings, NodeId, Weight, ZoneName};
@@ -130,6 +131,8 @@ pub struct PoolSettings {
     /// Whether the pool may have no map and no health checks while it gets no requests. The first request then waits for
     /// the map.
     pub may_sleep: bool,
+    /// The servers are Redis or Valkey. `None`: they speak HTTP.
+    pub redis: Option<RedisOptions>,
 }
 
 impl PoolSettings {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use ringway_backends::BackendAddress;
 use ringway_load::{OptionsError, Target};
 use ringway_topology::ClusterName;
 
@@ -273,9 +272,10 @@ pub(crate) struct ProxyArgs {
     /// The YAML file, given with a flag.
     #[arg(long, short, value_name = "FILE", conflicts_with = "file")]
     pub config: Option<PathBuf>,
-    /// A server to send requests to, instead of a file. Repeat it for each server, or separate them by commas.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = addresses::server)]
-    pub to: Vec<BackendAddress>,
+    /// A server to send requests to, instead of a file; redis://HOST:PORT for Redis or Valkey. Repeat it for each server,
+    /// or separate them by commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = addresses::target)]
+    pub to: Vec<addresses::Target>,
     /// With --to: the part of a request that is its key. Requests with the same key go to the same server.
     #[arg(
         long,
@@ -284,15 +284,9 @@ pub(crate) struct ProxyArgs {
         requires = "to"
     )]
     pub key: KeyPlace,
-    /// With --to: the address for clients.
-    #[arg(
-        long,
-        value_name = "ADDR",
-        default_value = "127.0.0.1:8080",
-        requires = "to",
-        value_parser = addresses::listen
-    )]
-    pub listen: SocketAddr,
+    /// With --to: the address for clients. Default: 127.0.0.1:8080, or 127.0.0.1:6379 for Redis.
+    #[arg(long, value_name = "ADDR", requires = "to", value_parser = addresses::listen)]
+    pub listen: Option<SocketAddr>,
     /// With --to: the address of the admin listener (`ringway status`, metrics).
     #[arg(
         long,

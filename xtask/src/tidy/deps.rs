@@ -69,6 +69,7 @@ const RULES: &[Rule] = &[
     pure("ringway-linearizability", &[], &[]),
     pure("ringway-reason", &[], &[]),
     pure("ringway-table", &[], &[ERRORS, HASH, SNAPSHOT]),
+    pure("ringway-resp", &["ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure("ringway-route", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure(
         "ringway-control",
@@ -113,6 +114,19 @@ const RULES: &[Rule] = &[
     shell("ringway-kv", &["ringway-codec", "ringway-node", "ringway-topology"]),
     // `ringway-table-source` uses the clients of `ringway-backends` for HTTP and etcd.
     shell("ringway-table-source", &["ringway-backends", "ringway-control", "ringway-proxy", "ringway-table"]),
+    // `ringway-redis` knows no HTTP. It stands between the lists of `ringway-backends` and their maps.
+    shell(
+        "ringway-redis",
+        &[
+            "ringway-backends",
+            "ringway-control",
+            "ringway-dispatch",
+            "ringway-net",
+            "ringway-resp",
+            "ringway-route",
+            "ringway-topology",
+        ],
+    ),
     shell("ringway-load", &["ringway-linearizability"]),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
@@ -124,6 +138,7 @@ const RULES: &[Rule] = &[
             "ringway-kv",
             "ringway-node",
             "ringway-proxy",
+            "ringway-redis",
             "ringway-table",
             "ringway-table-source",
             "ringway-topology",
@@ -141,6 +156,7 @@ const RULES: &[Rule] = &[
             "ringway-member",
             "ringway-node",
             "ringway-proxy",
+            "ringway-redis",
             "ringway-route",
             // For `ringway sim`. It is pure, and brings no package that the binary does not already contain.
             "ringway-sim",

@@ -185,7 +185,7 @@ fn warn_of_own_address(parent: &Section<'_>, place: &str, network: &Network, lis
 }
 
 /// Whether connections from this machine to `address` reach the listener at `own`.
-fn is_reached_at(own: SocketAddr, address: &BackendAddress) -> bool {
+pub(super) fn is_reached_at(own: SocketAddr, address: &BackendAddress) -> bool {
     match address {
         BackendAddress::Ip(address) if own.ip().is_unspecified() => {
             own.port() == address.port() && (address.ip().is_loopback() || address.ip().is_unspecified())
@@ -414,6 +414,10 @@ pub(super) fn address(field: &Field<'_>) -> Option<BackendAddress> {
             let remedy = match (without_scheme("http://"), without_scheme("https://")) {
                 (Some(address), _) => format!("write `{address}`"),
                 (_, Some(address)) => format!("write `{address}`, and `upstream: {{ tls: {{}} }}`"),
+                _ if text.starts_with("redis") && text.contains("://") => {
+                    "write HOST:PORT alone, in a pool with `redis`; a password goes into `redis.password`"
+                        .to_owned()
+                }
                 _ => match in_brackets(text, 8080) {
                     Some(address) => format!("write `{address}`"),
                     None => "write it like `10.0.0.11:8080` or `web-1.example:8080`".to_owned(),

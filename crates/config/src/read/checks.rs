@@ -56,6 +56,18 @@ fn ports(root: &Section<'_>, network: &Network, admin: &AdminSettings) {
                 .remedy("write another port");
         }
     }
+    for (index, (pool, address)) in network.of_pools.iter().enumerate() {
+        let own = addresses.iter().map(|(section, name, other)| (format!("`{section}.{name}`"), *other));
+        let earlier = network.of_pools[..index].iter();
+        let earlier = earlier.filter(|(of, other)| of != pool || other.is_ipv4() == address.is_ipv4());
+        let mut others = own.chain(earlier.map(|(pool, other)| (format!("the pool `{pool}`"), *other)));
+        if let Some((name, _)) = others.find(|(_, other)| use_same_port(*other, *address)) {
+            root.refuse_in("pools", pool, format!("`{address}` is the port of {name} too"))
+                .accepted("a port of its own for each listener; port 0 takes any free one")
+                .because("the second bind would fail at the start")
+                .remedy("write another port into `redis.listen`");
+        }
+    }
 }
 
 fn use_same_port(a: SocketAddr, b: SocketAddr) -> bool {

@@ -12,6 +12,7 @@ mod network;
 mod ownership;
 mod policy;
 mod pools;
+mod redis;
 mod routes;
 mod routing;
 mod sources;
@@ -137,7 +138,14 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
         None => cluster.as_ref()?.algorithm.ring(),
     };
     let tables = tables::read(root);
-    routes::routes(root, &mut routing, &former_proxy);
+    let has_only_redis = has_pools_only && pools::are_all_redis(root);
+    if !has_only_redis || root.has("", "routes") {
+        routes::routes(root, &mut routing, &former_proxy);
+    } else if !root.has("listen", "data") {
+        // No client speaks HTTP, so this listener must not take a port that something else needs.
+        network.listen.data.set_port(0);
+    }
+    pools::check_redis(root, &mut pools, &mut network, &edge, (&routing, &tables));
     pools::check_routes(root, &pools, &routing);
     tables::check(root, &tables, &routing);
     pools::drop_removed_at_once(&mut pools, &routing);

@@ -51,6 +51,8 @@ pub(super) struct Network {
     pub(super) listen: ListenAddresses,
     /// The addresses in `listen.data` after the first one.
     pub(super) more_data: Vec<SocketAddr>,
+    /// The addresses of pools of Redis servers, each with its pool.
+    pub(super) of_pools: Vec<(String, SocketAddr)>,
     pub(super) admin_hosts: Vec<HostPattern>,
     pub(super) advertise: Option<String>,
     pub(super) gossip: GossipSettings,
@@ -72,8 +74,14 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
         gossip: loopback(GOSSIP_DEFAULT),
     };
     let gossip = gossip(root);
-    let mut network =
-        Network { listen, more_data: Vec::new(), admin_hosts: Vec::new(), advertise: None, gossip };
+    let mut network = Network {
+        listen,
+        more_data: Vec::new(),
+        of_pools: Vec::new(),
+        admin_hosts: Vec::new(),
+        advertise: None,
+        gossip,
+    };
     let keys: &[&str] = match is_node {
         true => &["data", "admin", "admin_hosts", "peer", "gossip", "advertise"],
         false => &["data", "admin", "admin_hosts", "gossip", "advertise"],
@@ -111,7 +119,7 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
 }
 
 /// Reads `listen.data`: an address, or a list of addresses.
-fn data_addresses(field: &Field<'_>) -> Vec<SocketAddr> {
+pub(super) fn data_addresses(field: &Field<'_>) -> Vec<SocketAddr> {
     let because = "without an address, no client can connect";
     let written: Vec<SocketAddr> = match field.is_list() {
         true => field.non_empty_items(ADDRESSES_MAX, because).iter().filter_map(address).collect(),

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringway_backends::{ListedBackend, Source};
+use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::options::ROUTES_MAX;
-use ringway_proxy::{HoldOptions, KeySource, RoutePolicy, RoutingOptions};
+use ringway_proxy::{HoldOptions, KeySource, RoutePolicy, RoutingOptions, Unlisted};
 use ringway_topology::ClusterName;
 
 use super::network::Network;
-use super::{backends, cluster, routing};
+use super::{backends, cluster, redis, routing};
 use crate::problem::echo;
 use crate::section::{Field, Section};
-use crate::settings::{BackendSettings, PoolSettings};
+use crate::settings::{BackendSettings, PoolSettings, TableSettings};
 use crate::suggest::nearest;
 
 /// Largest number of pools.
@@ -52,7 +53,8 @@ pub(super) fn read(
 
 fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Option<PoolSettings> {
     let placement = cluster::PLACEMENT_KEYS;
-    let keys = [&backends::keys()[..], &placement, &["upstream", "retry_budget", "outlier"]].concat();
+    let keys =
+        [&backends::keys()[..], &placement, &["upstream", "retry_budget", "outlier", "redis"]].concat();
     let source = if field.is_list() { Some(Source::List(addresses(field))) } else { None };
     let section = match &source {
         Some(_) => field.empty_section(&keys),
@@ -67,9 +69,14 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         Some(source) => Some(BackendSettings::new(source)),
         None => backends::of_section(&section, &mut routing),
     };
-    let (cluster, backends) = (cluster?, backends?);
+    let mut redis = redis::read(&section, cluster.as_ref());
+    let (mut cluster, mut backends) = (cluster?, backends?);
+    if let Some(options) = &mut redis {
+        options.hold_time = routing.hold.time;
+        redis::fit_pool(&section, options, &mut cluster, &mut backends);
+    }
     backends::check_servers(&section, ("", ""), &cluster, network, &backends);
-    let may_sleep = backends.source.is_fixed() && may_wait(&routing);
+    let may_sleep = backends.source.is_fixed() && may_wait(&routing) && redis.is_none();
     Some(PoolSettings {
         cluster,
         backends,
@@ -82,6 +89,7 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         ask_former_owner: routing.ask_former_owner,
         failures: routing.failures,
         may_sleep,
+        redis,
     })
 }
 
@@ -122,6 +130,13 @@ fn addresses(field: &Field<'_>) -> Vec<ListedBackend> {
 /// Whether all servers of the file are in pools, so that every route has to name one.
 pub(super) fn are_all(root: &Section<'_>) -> bool {
     root.has("", "pools") && !root.has("", "backends") && !root.has("", "gossip")
+}
+
+/// Whether each pool has `redis`, valid or not.
+pub(super) fn are_all_redis(root: &Section<'_>) -> bool {
+    let pools =
+        root.field("pools").filter(Field::is_mapping).map(|pools| pools.entries(POOLS_MAX, POOL_LINES));
+    pools.is_some_and(|pools| !pools.is_empty() && pools.iter().all(|pool| pool.value.has_key("redis")))
 }
 
 /// Whether requests of a route can reach a pool.
@@ -173,7 +188,9 @@ pub(super) fn check_routes(
         // A refused route may have meant any pool.
         return;
     }
-    let is_used = |name: &str| routing.routes.iter().any(|route| reaches(routing, &route.name, name));
+    let is_used = |name: &str| {
+        pools[name].redis.is_some() || routing.routes.iter().any(|route| reaches(routing, &route.name, name))
+    };
     for entry in section.entries(POOLS_MAX, POOL_LINES) {
         let Some(name) = entry.name.text().filter(|name| pools.contains_key(*name) && !is_used(name)) else {
             continue;
@@ -187,12 +204,61 @@ pub(super) fn check_routes(
     }
 }
 
+/// Compares the pools of Redis servers with the rest of the file, and adds their addresses to `network`.
+pub(super) fn check_redis(
+    root: &Section<'_>,
+    pools: &mut BTreeMap<String, PoolSettings>,
+    network: &mut Network,
+    edge: &EdgeOptions,
+    (routing, tables): (&RoutingOptions, &BTreeMap<String, TableSettings>),
+) {
+    for (name, pool) in pools {
+        let Some(options) = &mut pool.redis else { continue };
+        options.drain_time = edge.drain_time;
+        network.of_pools.extend(options.addresses().into_iter().map(|address| (name.clone(), address)));
+        let is_in_route = routing.policies.values().any(|policy| policy.pool.as_ref() == Some(name));
+        let is_in_table = tables.values().any(|table| match &table.unlisted {
+            Unlisted::Pool(pool) => pool == name,
+            Unlisted::Hash(pools) => pools.contains(name),
+            _ => false,
+        });
+        if is_in_route || is_in_table {
+            root.refuse(
+                if is_in_route { "routes" } else { "tables" },
+                format!("`{name}` is a pool of Redis servers"),
+            )
+            .accepted("pools without `redis`")
+            .because("routes and tables are for HTTP, and clients of Redis come to `redis.listen`")
+            .remedy("name another pool");
+        }
+        if options.has_tls && !root.has("", "tls") {
+            root.refuse_in("pools", name, "`redis.tls` is set, and the file has no certificates")
+                .accepted("`tls: [{ certificate: …, key: … }]` at the top of the file")
+                .because("clients that speak TLS need a certificate")
+                .remedy("add `tls`; for TLS to the servers, write `upstream: { tls: {} }` in the pool");
+        }
+        let Source::List(list) = &pool.backends.source else { continue };
+        let is_own = |server: &&ListedBackend| {
+            options.addresses().iter().any(|own| backends::is_reached_at(*own, &server.address))
+        };
+        if let Some(ListedBackend { id, address, .. }) = list.iter().find(is_own) {
+            root.refuse_in("pools", name, format!("`{id}` is this proxy: `{address}` is its `redis.listen`"))
+                .accepted("addresses of other processes")
+                .because("the proxy and a server cannot listen on the same port")
+                .remedy("let the proxy listen on another port, such as 6380");
+        }
+    }
+}
+
 /// Lets a server go at once when it is taken out of a list in the file, if no route of its pool has a key. Other removed
 /// servers keep their keys for a while, because they are often missing by mistake.
 pub(super) fn drop_removed_at_once(pools: &mut BTreeMap<String, PoolSettings>, routing: &RoutingOptions) {
     for (name, pool) in pools {
         let mut routes = routing.routes.iter().filter(|route| reaches(routing, &route.name, name));
-        if pool.backends.source.is_fixed() && routes.all(|route| route.key == KeySource::Unkeyed) {
+        if pool.redis.is_none()
+            && pool.backends.source.is_fixed()
+            && routes.all(|route| route.key == KeySource::Unkeyed)
+        {
             pool.backends.hold_removed = Duration::ZERO;
         }
     }

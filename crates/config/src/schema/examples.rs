@@ -21,6 +21,8 @@ impl FileKind {
             [
                 POOL,
                 SHORT_POOL,
+                REDIS_POOL,
+                REDIS_POOL_WITH_FILES,
                 TABLE_BY_NUMBER,
                 TABLE_IN_ORDER,
                 TABLE_BEFORE_ANOTHER,
@@ -95,6 +97,18 @@ pools:
     { list: { any-name: a }, retry_budget: {}, outlier: {},
       upstream: { tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null, name: a } } }";
 const SHORT_POOL: &str = "pools: { any-name: [a] }\nroutes: [{ pool: any-name }]";
+const REDIS_POOL: &str = "
+pools:
+  any-name:
+    list: { any-name: 'a:1' }
+    redis: { listen: a, cluster_listen: [a], advertise: a, users: { any-name: a }, password: a, together: [a],
+             databases: { any-name: a }, replicas: { any-name: [a] }, sentinels: [a], sentinel_password: a }";
+const REDIS_POOL_WITH_FILES: &str = "
+pools:
+  any-name:
+    list: { any-name: 'a:1' }
+    redis: { listen: [a], users: { any-name: { file: /dev/null } }, password: { file: /dev/null }, together: [[a]],
+             sentinel_password: { file: /dev/null } }";
 const TABLE_BY_NUMBER: &str = "
 pools: { any-name: [a] }
 tables: { any-name: { file: /dev/null, key: { mod: 1 }, unlisted: any-name } }

@@ -23,8 +23,14 @@ use crate::problem::Report;
 #[must_use]
 pub fn json_schema() -> Value {
     let descriptions = Descriptions::of_page();
-    let [node, backends, gossip] = [FileKind::Node, FileKind::ProxyWithBackends, FileKind::ProxyWithGossip]
-        .map(|kind| recorded(kind).schema(&descriptions, kind == FileKind::Node));
+    let [node, mut backends, gossip] =
+        [FileKind::Node, FileKind::ProxyWithBackends, FileKind::ProxyWithGossip]
+            .map(|kind| recorded(kind).schema(&descriptions, kind == FileKind::Node));
+    // Only a file whose pools all have `redis` needs no routes.
+    let only_redis = json!({ "additionalProperties": { "type": "object", "required": ["redis"] } });
+    backends["if"] =
+        json!({ "required": ["pools"], "properties": { "pools": only_redis, "backends": false } });
+    backends["else"] = json!({ "required": ["routes"] });
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
         "title": "A configuration file of ringway",

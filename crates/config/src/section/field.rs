@@ -148,6 +148,11 @@ impl<'t> Field<'t> {
         matches!(self.node.kind, Kind::Mapping(_))
     }
 
+    /// Whether the value is a mapping with this key.
+    pub(crate) fn has_key(&self, key: &str) -> bool {
+        matches!(&self.node.kind, Kind::Mapping(entries) if entries.iter().any(|entry| entry.key == key))
+    }
+
     /// The entries of a mapping with at most `max` keys, which the user chooses. Refuses other values, and returns no
     /// entries for them.
     pub(crate) fn entries(&self, max: usize, accepted: &str) -> Vec<NamedEntry<'t>> {

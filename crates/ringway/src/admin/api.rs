@@ -626,6 +626,9 @@ pub(crate) struct BackendsView {
     /// Faults in the answers that clients get.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub answers: Vec<Problem>,
+    /// The servers are Redis. Then `answers` has the problem of each server that is down.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_redis: bool,
 }
 
 /// One member of the gossip group.

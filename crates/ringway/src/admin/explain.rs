@@ -166,9 +166,14 @@ pub(super) fn explain(
     key: &[u8],
 ) -> Explanation {
     let hashed = route.map_or(key, |route| route.hashed(key));
-    let location = map.locate(hashed);
-    let owners = location.owners;
-    let (choice, why) = choose(map, location.partition, owners.as_slice(), state, false);
+    at_hash(map, state, key, hashed, map.locate(hashed).hash)
+}
+
+/// Like [`explain`], for a key that has this hash because of the text `hashed`.
+pub(super) fn at_hash(map: &Map, state: &RoutingState, key: &[u8], hashed: &[u8], hash: u64) -> Explanation {
+    let partition = map.settings().partitions.partition_of(hash);
+    let owners = map.owners(partition);
+    let (choice, why) = choose(map, partition, owners.as_slice(), state, false);
     let owner = |(position, index): (usize, &NodeIndex)| {
         let node = map.node(*index)?;
         Some(OwnerView {
@@ -190,10 +195,10 @@ pub(super) fn explain(
     Explanation {
         key: percent_encode(key),
         hashed: (hashed != key).then(|| percent_encode(hashed)),
-        hash: format!("{:016x}", location.hash),
+        hash: format!("{hash:016x}"),
         hashed_by: map.settings().algorithm.key_hash_name().to_owned(),
-        partition: location.partition.0,
-        epoch: location.epoch.0,
+        partition: partition.0,
+        epoch: map.epoch(partition).0,
         owners: owners.as_slice().iter().enumerate().filter_map(owner).collect(),
         choice,
         why,

@@ -28,6 +28,7 @@ mod plans;
 mod pools;
 pub(crate) mod problems;
 mod ready;
+mod redis;
 pub(crate) mod reports;
 mod tables;
 mod tls;
@@ -144,6 +145,8 @@ pub(crate) struct AdminSources {
     pub demo: Option<DemoHandle>,
     /// The pools of a proxy, if it has any.
     pub pools: Option<Arc<Pools>>,
+    /// In the sources of a pool of Redis servers: that pool.
+    pub redis: Option<ringway_redis::Service>,
     /// The tables of a proxy.
     pub tables: Arc<Tables>,
     /// Whether all servers are in pools, so that this cluster is empty.
@@ -175,6 +178,7 @@ impl AdminSources {
             store: None,
             demo: None,
             pools: None,
+            redis: None,
             tables: Arc::default(),
             has_pools_only: false,
         }

@@ -70,6 +70,12 @@ pub(super) async fn answer(
         return not_from_an_operator().into_response();
     }
     match pools::state_for(state, pool, &page).await {
+        Ok(state)
+            if state.sources.redis.is_some()
+                && matches!(page, AdminPage::Plans | AdminPage::Order(..) | AdminPage::Commit(_)) =>
+        {
+            super::redis::no_moves().into_response()
+        }
         Ok(state) if page.changes() => change(&state, &page, peer, request).await,
         Ok(of_page) if page == AdminPage::Explain => explain(state, of_page, pool, request).await,
         Ok(state) => show(&state, &page, request).await,
@@ -112,7 +118,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
             let unusual_nodes = state.overview.unusual_nodes(&map, &view);
             let warnings = own_warnings(state, &map, &view, &unusual_nodes);
             let mut members = views::members(&sources.id, &map, &view);
-            state.overview.add_answer_problems(&mut members);
+            state.overview.add_answer_problems(sources, &mut members);
             json(&MembersView { health_ignored: is_ignored, warnings, ..members })
         }
         AdminPage::Overview => overview::overview(state).await,
@@ -175,7 +181,10 @@ async fn change(
     match page {
         AdminPage::Commit(digest) => match tables::commit(sources, digest, &by).await {
             Some(result) => json_or_refusal(result),
-            None => json_or_refusal(plans::commit(sources, &map, digest, &by).await),
+            None => json_or_refusal(match super::redis::of_digest(sources, digest) {
+                Some(service) => super::redis::commit(service, digest, &by).await,
+                None => plans::commit(sources, &map, digest, &by).await,
+            }),
         },
         AdminPage::Order(id, verb) => json_or_refusal(orders::order(sources, &map, id, *verb, &by).await),
         AdminPage::Force => match force::parse(&body) {
@@ -415,6 +424,8 @@ async fn explain(
     }
     let state = match pool {
         Some(_) => of_page,
+        // The only pool of a proxy without routes.
+        None if route.is_none() => of_page,
         None => match pools::of_route(state, &options, route).await {
             Ok(state) => state,
             Err(refusal) => return refusal.into_response(),
@@ -422,7 +433,10 @@ async fn explain(
     };
     let map = state.sources.snapshot.load();
     let routing_state = state.routing_state(&map);
-    let explain_key = |key: &[u8]| explain::explain(&map, &routing_state, route, key);
+    let explain_key = |key: &[u8]| match &state.sources.redis {
+        Some(service) => super::redis::explain(service, &map, &routing_state, key),
+        None => explain::explain(&map, &routing_state, route, key),
+    };
     match &question {
         Some(question) => question.key().map_or_else(bad_key, |key| json(&explain_key(key))),
         None if keys.is_empty() => query.key().map_or_else(bad_key, |key| json(&explain_key(&key))),

@@ -15,7 +15,7 @@ use super::api::{OverviewView, PoolView};
 use super::overview::{self, Overview};
 use super::page::AdminPage;
 use super::problems::Problem;
-use super::{AdminSources, AdminState, BackgroundTask, Routing};
+use super::{AdminSources, AdminState, BackgroundTask, Routing, redis};
 use crate::process::ClusterSources;
 use crate::process::pools::SharedTraffic;
 
@@ -34,10 +34,12 @@ impl PoolState {
         source: PoolSource,
         traffic: SharedTraffic,
         routing: Routing,
+        redis: Option<ringway_redis::Service>,
     ) -> Self {
         let name = name.to_owned();
         // The metrics are those of the process.
         let mut sources = AdminSources::new(id, cluster, Registry::new(), routing.clone());
+        sources.redis = redis;
         sources.key_rates = Arc::new(move || source.key_rates());
         sources.traffic = Arc::new(move || traffic_of(&name, &routing(), &traffic.totals()));
         let overview = Overview::new(sources.events.life());
@@ -173,9 +175,12 @@ pub(super) async fn state_for(
     page: &AdminPage<'_>,
 ) -> Result<Arc<AdminState>, AdminRefusal> {
     let pools = state.sources.pools.as_ref();
-    let is_of_table = matches!(page, AdminPage::Commit(digest) if state.sources.tables.has_digest(digest));
+    let is_known = |digest| {
+        state.sources.tables.has_digest(digest) || redis::of_digest(&state.sources, digest).is_some()
+    };
+    let has_known_digest = matches!(page, AdminPage::Commit(digest) if is_known(digest));
     // The route of a request says which pool it is about.
-    if page.is_of_process() || is_of_table || *page == AdminPage::ExplainRequest {
+    if page.is_of_process() || has_known_digest || *page == AdminPage::ExplainRequest {
         return Ok(Arc::clone(state));
     }
     let names = pools.map(|pools| pools.names()).unwrap_or_default();

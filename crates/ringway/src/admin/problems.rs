@@ -107,7 +107,8 @@ pub(crate) fn problems(members: &MembersView, map: &MapView) -> Vec<Problem> {
     // A drained or evicted node that owns nothing is not a problem.
     let is_unavailable =
         |node: &&NodeView| node.health != "alive" && (node.owned > 0 || node.phase == "active");
-    for node in map.nodes.iter().filter(is_unavailable) {
+    let is_redis = members.backends.as_ref().is_some_and(|backends| backends.is_redis);
+    for node in map.nodes.iter().filter(is_unavailable).filter(|_| !is_redis) {
         let state = format!("{} {}", node.id, text::state_of(&node.health));
         let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
         let fault = match (are_plain, map.cluster.replicas) {

@@ -285,6 +285,7 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         backend.check_problem.as_ref().map(|problem| (backend.id.to_string(), problem.clone()))
     });
     BackendsView {
+        is_redis: false,
         source: listed.source.clone(),
         is_former_list: listed.is_former_list,
         problem: listed.problem.clone(),

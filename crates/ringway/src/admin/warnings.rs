@@ -53,6 +53,7 @@ pub(super) fn own_warnings(
     let sources = &state.sources;
     let mut warnings: Vec<Problem> = unusual_nodes.iter().flat_map(UnusualNode::warnings).collect();
     warnings.extend(state.overview.answer_warnings());
+    warnings.extend(super::redis::problems(sources, true));
     let has_copies = map.settings().ownership == Ownership::Claimed && map.settings().replicas > 1;
     warnings.extend(hot::view(&(sources.key_rates)(), map).warning(has_copies));
     warnings.extend(if view.backends.is_some() { drained_servers(map) } else { draining_nodes(map, view) });

@@ -4,6 +4,31 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use ringway_backends::BackendAddress;
 
+/// A server in `--to`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) address: BackendAddress,
+    pub(crate) is_redis: bool,
+}
+
+/// Parses a [`server`], or `redis://HOST:PORT`.
+pub(crate) fn target(text: &str) -> Result<Target, String> {
+    let Some((scheme @ ("redis" | "valkey" | "rediss" | "valkeys"), rest)) = text.split_once("://") else {
+        return Ok(Target { address: server(text)?, is_redis: false });
+    };
+    if scheme.ends_with("ss") || scheme == "valkeys" || rest.contains('@') {
+        return Err(
+            "servers with TLS or a password need a file; config/redis.yaml is one to start from".to_owned()
+        );
+    }
+    let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
+    if !matches!(database, "" | "0") {
+        return Err(format!("each client chooses its database itself; write `redis://{authority}`"));
+    }
+    let with_port = |problem: &str| format!("{authority}:6379").parse().map_err(|_| problem.to_owned());
+    Ok(Target { address: authority.parse().or_else(with_port)?, is_redis: true })
+}
+
 /// Parses a server to send requests to. A port alone is a port of this machine.
 pub(crate) fn server(text: &str) -> Result<BackendAddress, String> {
     if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u16>() {

@@ -25,7 +25,7 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
                 "name a YAML file, or your servers; for example `ringway proxy --to 127.0.0.1:3000`",
             ));
         }
-        (None, servers) => (config_for_servers(servers, &args.key, args.listen, args.admin_listen)?, None),
+        (None, _) => (config_for_command_line(args)?, None),
         (Some(path), []) => match load_with_settings(path)? {
             (Config::Proxy(config), settings) => (*config, Some(ConfigFile { path: path.clone(), settings })),
             (Config::Kv(_), _) => {
@@ -51,7 +51,11 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
     };
     let greet = |addresses: &Addresses| {
         // The proxy serves also if nobody can read the greeting.
-        if !is_from_file && let Err(error) = print(&greeting(addresses, args.to.len(), &args.key)) {
+        let greeting = match addresses.redis.values().flatten().next() {
+            Some(url) => redis_greeting(url, &addresses.admin, args.to.len()),
+            None => greeting(addresses, args.to.len(), &args.key),
+        };
+        if !is_from_file && let Err(error) = print(&greeting) {
             tracing::warn!(%error, "standard output cannot be written");
         }
     };
@@ -60,8 +64,6 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
 
 /// The first lines that a proxy without a file prints: its addresses, and commands to try.
 fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
-    // A listener on all addresses is reached at loopback, too.
-    let reached = |url: &str| url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:");
     let [url, admin] = [&addresses.url, &addresses.admin].map(|url| reached(url));
     let (kept, request) = match key {
         KeyPlace::Path => {
@@ -79,8 +81,7 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
             },
         ),
     };
-    let servers = if servers == 1 { "1 server".to_owned() } else { format!("{servers} servers") };
-    let admin_option = admin_option(&admin);
+    let (servers, admin_option) = (count_of_servers(servers), admin_option(&admin));
     // Other keys are not in a URL.
     let explain = match key {
         KeyPlace::Path => format!("  ringway explain --request {url}/users/7{admin_option}\n"),
@@ -94,10 +95,37 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
     )
 }
 
+/// The same for a proxy in front of Redis servers.
+fn redis_greeting(url: &str, admin: &str, servers: usize) -> String {
+    let [url, admin] = [url, admin].map(reached);
+    let (servers, admin_option) = (count_of_servers(servers), admin_option(&admin));
+    format!(
+        "The proxy runs, in front of {servers}.\nDatabase 0 is spread over the servers. Each other database lives on one.\n\n  \
+         clients  {url}\n  page     {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
+         ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\n\
+         Ctrl-C ends the proxy. docs/REDIS.md has the settings for a file.\n"
+    )
+}
+
+/// A listener on all addresses is reached at loopback, too.
+fn reached(url: &str) -> String {
+    url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:")
+}
+
+fn count_of_servers(count: usize) -> String {
+    if count == 1 { "1 server".to_owned() } else { format!("{count} servers") }
+}
+
+/// The address for clients of a proxy without a file.
+fn listen_address(args: &ProxyArgs) -> SocketAddr {
+    let port = if args.to.iter().any(|target| target.is_redis) { 6379 } else { 8080 };
+    args.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], port)))
+}
+
 /// Adds the option that changes the address on which the proxy cannot listen.
 fn name_listen_option(error: anyhow::Error, args: &ProxyArgs) -> anyhow::Error {
     let message = format!("{error:#}");
-    let options = [("--admin-listen", args.admin_listen), ("--listen", args.listen)];
+    let options = [("--admin-listen", args.admin_listen), ("--listen", listen_address(args))];
     match options.into_iter().find(|(_, address)| message.contains(&address.to_string())) {
         Some((option, address)) => {
             anyhow::anyhow!("{message}; choose another address with `{option} {}:PORT`", address.ip())
@@ -135,15 +163,30 @@ impl FromStr for KeyPlace {
 /// The configuration for `--to`. It is written as YAML and loaded like a file, so that the same checks apply.
 ///
 /// # Errors
-/// A server is named twice, or the key's place has no valid name.
-fn config_for_servers(
-    servers: &[BackendAddress],
-    key: &KeyPlace,
-    listen: SocketAddr,
-    admin: SocketAddr,
-) -> Result<ProxyConfig, Failure> {
-    let text = config_text(servers, key, listen, admin);
-    let loaded = ringway_config::load_str("the command line", &text)
+/// A server is named twice, the servers speak different protocols, or the key's place has no valid name.
+fn config_for_command_line(args: &ProxyArgs) -> Result<ProxyConfig, Failure> {
+    let servers: Vec<BackendAddress> = args.to.iter().map(|target| target.address.clone()).collect();
+    let (listen, admin) = (listen_address(args), args.admin_listen);
+    match args.to.iter().filter(|target| target.is_redis).count() {
+        0 => load_text(&config_text(&servers, &args.key, listen, admin)),
+        count if count < servers.len() => Err(Failure::bad_input(
+            "--to names servers of Redis and of HTTP; write redis:// before all of them, or use a file with two pools",
+        )),
+        _ if args.key != KeyPlace::Path => {
+            Err(Failure::bad_input("--key is for HTTP; a command of Redis names its keys itself"))
+        }
+        _ => {
+            let list: String =
+                servers.iter().map(|server| format!("      {}: \"{server}\"\n", name_of(server))).collect();
+            load_text(&format!(
+                "pools:\n  redis:\n    redis: {{ listen: \"{listen}\" }}\n    list:\n{list}listen: {{ admin: \"{admin}\" }}\n"
+            ))
+        }
+    }
+}
+
+fn load_text(text: &str) -> Result<ProxyConfig, Failure> {
+    let loaded = ringway_config::load_str("the command line", text)
         .map_err(|problems| Failure::bad_input(format!("the command line cannot be used:\n{problems}")))?;
     match loaded.config {
         Config::Proxy(config) => Ok(*config),
@@ -186,7 +229,7 @@ mod tests {
     fn parse_command_line(servers: &[&str], key: &str) -> Result<ProxyConfig, Failure> {
         let servers: Vec<BackendAddress> = servers.iter().map(|server| server.parse().unwrap()).collect();
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        config_for_servers(&servers, &key.parse().unwrap(), any, any)
+        load_text(&config_text(&servers, &key.parse().unwrap(), any, any))
     }
 
     #[test]

@@ -15,12 +15,14 @@ pub(crate) mod pools;
 mod process_metrics;
 pub(crate) mod proxy;
 pub(crate) mod ready_file;
+pub(crate) mod redis;
 pub(crate) mod reload;
 mod reload_counts;
 mod service_manager;
 mod store;
 pub(crate) mod tables;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -151,6 +153,9 @@ pub(crate) struct Addresses {
     /// The address of the peer listener. Only in `claimed` ownership.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
+    /// The URLs of each pool of Redis servers. Those of `redis.cluster_listen` come last.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub redis: BTreeMap<String, Vec<String>>,
 }
 
 impl Addresses {
@@ -170,6 +175,7 @@ impl Addresses {
             probes: admin.probes.map(|address| format!("http://{address}")),
             gossip: member.map(Member::advertised_addr),
             peer: None,
+            redis: BTreeMap::new(),
         }
     }
 }

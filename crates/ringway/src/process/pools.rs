@@ -4,7 +4,7 @@
 //! it has no map and no health checks. So hundreds of idle pools cost next to nothing. Other pools are always awake
 //! ([`PoolSettings::may_sleep`]), because a list that cannot be read at the first request would fail that request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use ringway_control::row_move::PoolAnswer;
 use ringway_member::clock::Clock;
 use ringway_proxy::metrics::{Metrics, TrafficTotals};
 use ringway_proxy::{ClaimHints, ClusterFeed, FailureLimits, PoolOptions, PoolSource};
+use ringway_redis::Service;
 use ringway_topology::{Map, NodeId, SnapshotCell};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
@@ -23,6 +24,7 @@ use tokio::time::{interval, timeout};
 
 use super::check_tls::{self, DataPlane};
 use super::control_metrics::ObservedList;
+use super::redis::RedisPools;
 use super::{ClusterSources, VERSION};
 use crate::admin::api::PoolView;
 use crate::admin::{PoolState, pool_routing};
@@ -48,6 +50,7 @@ pub(super) struct PoolContext {
     pub(super) traffic: SharedTraffic,
     pub(super) events: EventLog,
     pub(super) data_plane: DataPlane,
+    pub(super) redis: RedisPools,
 }
 
 /// The traffic of all pools, added up once for all of them. Clones share it.
@@ -152,6 +155,11 @@ impl Pools {
         replies
     }
 
+    /// The pools of Redis servers.
+    pub(crate) fn redis(&self) -> &RedisPools {
+        &self.context.redis
+    }
+
     /// The names of all pools.
     pub(crate) fn names(&self) -> Vec<String> {
         self.running().keys().cloned().collect()
@@ -182,7 +190,9 @@ impl Pools {
     /// Wakes a pool, and says whether it can get the requests of a key that moves. Waits for the first health checks.
     pub(super) async fn check(&self, name: &str) -> PoolAnswer {
         let settings = self.running().get(name).and_then(|pool| pool.settings.clone());
-        let Some(settings) = settings else { return PoolAnswer::Missing };
+        let Some(settings) = settings.filter(|settings| settings.redis.is_none()) else {
+            return PoolAnswer::Missing;
+        };
         let Some(pool) = self.wake(name).await else { return PoolAnswer::Down };
         let is_checked = settings.backends.health.is_some();
         let answer = |view: &ClusterView| {
@@ -237,6 +247,11 @@ pub(super) async fn first_lists_read(replies: Vec<(String, PoolReply)>) {
     let _ = timeout(FIRST_LISTS_TIMEOUT, all_read).await;
 }
 
+/// The pools that the rows of a table can name.
+pub(super) fn names_for_http(pools: &BTreeMap<String, PoolSettings>) -> BTreeSet<String> {
+    pools.iter().filter(|(_, pool)| pool.redis.is_none()).map(|(name, _)| name.clone()).collect()
+}
+
 /// The section of the configuration that describes a pool.
 fn section(name: &str) -> String {
     format!("pools.{name}")
@@ -248,7 +263,8 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
     let map = snapshot.clone();
     let ready = Arc::new(move || !map.load().nodes().is_empty());
     let feed = ClusterFeed { snapshot: snapshot.clone(), changed, ready, hints: ClaimHints::default() };
-    let source = PoolSource::new(feed);
+    let source =
+        if settings.redis.is_some() { PoolSource::with_own_listener(feed) } else { PoolSource::new(feed) };
     let (awake_sender, awake) = watch::channel(None);
     let (changes, change_receiver) = mpsc::unbounded_channel();
     let follower = PoolFollower {
@@ -256,7 +272,9 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
         settings: settings.clone(),
         context: Arc::clone(context),
         source: source.clone(),
-        connector: check_tls::connector(&context.data_plane, Some(name), settings.tls.clone()),
+        connector: context
+            .redis
+            .checking(name, check_tls::connector(&context.data_plane, Some(name), settings.tls.clone())),
         failures: watch::Sender::new(settings.failures),
         snapshot,
         maps,
@@ -329,7 +347,8 @@ impl PoolFollower {
 
     fn wake(&self) -> anyhow::Result<AwakePool> {
         let seed = getrandom::u64().map_err(|error| anyhow::anyhow!("no random bytes: {error}"))?;
-        let PoolContext { id, admin, traffic, events, data_plane } = &*self.context;
+        let PoolContext { id, admin, traffic, events, data_plane, redis } = &*self.context;
+        let redis = redis.get(&self.name).cloned();
         let options = BackendsOptions {
             settings: self.settings.cluster.clone(),
             id: id.clone(),
@@ -340,11 +359,12 @@ impl PoolFollower {
             seed,
         };
         let span = tracing::info_span!("pool", name = self.name);
-        let backends = span.in_scope(|| Backends::start_section(section(&self.name), options));
+        let filter = redis.as_ref().map(Service::list_filter);
+        let backends = span.in_scope(|| Backends::start_filtered(section(&self.name), options, filter));
         let sources = ClusterSources::of_backends(&backends, events.of_pool(&self.name));
         let routing = pool_routing(self.name.clone(), Arc::clone(data_plane), self.failures.subscribe());
         let (id, source) = (id.to_string(), self.source.clone());
-        let state = PoolState::start(&self.name, id, sources, source, traffic.clone(), routing);
+        let state = PoolState::start(&self.name, id, sources, source, traffic.clone(), routing, redis);
         Ok(AwakePool { backends, state })
     }
 
@@ -403,6 +423,9 @@ impl PoolFollower {
 
     fn accept(&mut self, settings: PoolSettings) {
         self.failures.send_replace(settings.failures);
+        if let Some((service, options)) = self.context.redis.get(&self.name).zip(settings.redis.clone()) {
+            service.configure(options);
+        }
         self.settings = settings;
     }
 

@@ -18,7 +18,8 @@ use super::certificates::Certificates;
 use super::check_tls::{self, DataPlane};
 use super::cluster::{FollowedCluster, RouterIdentity};
 use super::control_metrics::{self, ObservedList};
-use super::pools::{PoolContext, Pools, SharedTraffic, first_lists_read};
+use super::pools::{PoolContext, Pools, SharedTraffic, first_lists_read, names_for_http};
+use super::redis::RedisPools;
 use super::reload::{ConfigFile, ReloadableParts, Reloader};
 use super::tables::Tables;
 use super::{
@@ -40,6 +41,7 @@ pub(crate) struct RunningProxy {
     certificates: Arc<Certificates>,
     cluster: FollowedCluster,
     tables: Arc<Tables>,
+    redis: RedisPools,
     admin: Admin,
 }
 
@@ -72,6 +74,9 @@ pub(crate) async fn start(
     // Before it joins the cluster, which would otherwise remember a member that never served a request.
     proxy.edge.listen = listen.data;
     check_addresses(&proxy.edge.addresses(), proxy.edge.purpose).context("the data listener")?;
+    for (name, redis) in pools.iter().filter_map(|(name, pool)| Some((name, pool.redis.as_ref()?))) {
+        check_addresses(&redis.addresses(), "Redis").with_context(|| format!("the pool `{name}`"))?;
+    }
     // Without a file, all limits are defaults, and a warning about them helps nobody.
     if file.is_some() {
         limits::check_open_files(&proxy.edge, &proxy.routing.upstream);
@@ -95,16 +100,19 @@ pub(crate) async fn start(
     cluster.observe(&metrics, &unserved)?;
     process_metrics::observe(metrics.registry())?;
     let events = cluster.sources();
+    let redis = RedisPools::start(&pools, &data_plane);
+    redis.observe(&metrics)?;
     let followed_pools = Arc::new(Pools::new(PoolContext {
         id: id.clone(),
         admin: admin.addr(),
         traffic: SharedTraffic::new(&metrics),
         events: events.events.clone(),
         data_plane: Arc::clone(&data_plane),
+        redis: redis.clone(),
     }));
     let followed_tables = Arc::new(Tables::new(table_context(&followed_pools, events.events.clone())));
     followed_tables.observe(&metrics)?;
-    let pool_names = pools.keys().cloned().collect();
+    let pool_names = names_for_http(&pools);
     proxy.routing.pools = followed_pools.options(&pools);
     first_lists_read(followed_pools.set(pools)).await;
     observe_lists(&metrics, &cluster, &followed_pools)?;
@@ -118,13 +126,15 @@ pub(crate) async fn start(
     let tables = tokio::task::spawn_blocking(move || followed.prepare(tables, pool_names)).await?;
     proxy.routing.tables = tables.options();
     followed_tables.set(tables);
-    let proxy = match Proxy::start(proxy, cluster.feed(hints), &metrics) {
+    let listeners = redis.listeners(&proxy.edge);
+    let proxy = match Proxy::start_with(proxy, cluster.feed(hints), &metrics, listeners) {
         Ok(proxy) => proxy,
         Err(error) => {
             followed_tables.stop().await;
             return Err(error).context("the data listener");
         }
     };
+    redis.set_addresses(&proxy);
     let reloader = proxy.reloader();
     // Nothing else sets it.
     let _ = data_plane.set(reloader.clone());
@@ -161,6 +171,7 @@ pub(crate) async fn start(
         certificates,
         cluster,
         tables: followed_tables,
+        redis,
         admin,
     })
 }
@@ -242,7 +253,9 @@ impl RunningProxy {
 
 impl RunningProcess for RunningProxy {
     fn addresses(&self) -> Addresses {
-        Addresses::new(&self.id, self.scheme, self.proxy.addrs(), self.admin.addresses(), self.member())
+        let of_http =
+            Addresses::new(&self.id, self.scheme, self.proxy.addrs(), self.admin.addresses(), self.member());
+        Addresses { redis: self.redis.urls(), ..of_http }
     }
 
     fn readiness(&self) -> watch::Receiver<Readiness> {

@@ -11,7 +11,7 @@ use ringway_topology::Algorithm;
 use tokio::runtime::Handle;
 
 use super::certificates::Certificates;
-use super::pools::{PoolReply, Pools};
+use super::pools::{PoolReply, Pools, names_for_http};
 use super::reload_counts::ReloadCounts;
 use super::tables::Tables;
 use crate::admin::api::ReloadView;
@@ -205,6 +205,10 @@ impl Reloader {
         let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         let differing = current.changed(&settings);
         let deferred = match has_pools_only == self.parts.has_pools_only {
+            true if self.parts.pools.redis().need_restart(&pools) => DeferredSections::all(
+                "a pool of Redis servers is new or gone, or has another placement, `listen`, `tls` or `cache`: nothing of \
+                 the file is in force before a restart",
+            ),
             true => self.deferred_sections(cluster.algorithm, backends.as_ref(), proxy.edge.tls.is_some()),
             false => DeferredSections::all(
                 "servers outside `pools` were added or taken out: nothing of it is in force before a restart",
@@ -232,7 +236,7 @@ impl Reloader {
             if let Some(at) = changed.iter().position(|name| name == "routes") {
                 changed.splice(at..=at, routes_changed(&before, &proxy.routing));
             }
-            let tables = self.parts.tables.prepare(tables, pools.keys().cloned().collect());
+            let tables = self.parts.tables.prepare(tables, names_for_http(&pools));
             if !tables.problems.is_empty() {
                 return Err(Refusal::Tables(tables.problems.join("\n")));
             }
@@ -245,6 +249,7 @@ impl Reloader {
             if let Some(tls) = proxy.edge.tls {
                 self.parts.certificates.set_files(tls);
             }
+            self.parts.pools.redis().describe_reload(&pools, &mut changed, &mut warnings);
             // The lists come last: a new server that speaks TLS must get no request in clear text.
             let replies = self.parts.pools.set(pools);
             warnings.extend(replies.into_iter().filter_map(pool_warning));

@@ -32,7 +32,7 @@ use super::api::{AwaitedView, MembersView};
 use super::problems::{Problem, lagging_nodes, unserved_partitions};
 use super::reports::{NodeReports, fetch_reports};
 use super::warnings::{disk_warnings, own_warnings};
-use super::{AdminState, desired, orders, pages, views};
+use super::{AdminSources, AdminState, desired, orders, pages, views};
 use crate::events::EventLog;
 
 /// Returns the traffic of this process since its start.
@@ -138,9 +138,16 @@ impl Overview {
     }
 
     /// Adds the faults that clients of ordinary servers notice.
-    pub(super) fn add_answer_problems(&self, members: &mut MembersView) {
+    pub(super) fn add_answer_problems(&self, sources: &AdminSources, members: &mut MembersView) {
         if let Some(backends) = &mut members.backends {
             backends.answers = self.answer_problems();
+            if sources.redis.is_some() {
+                // The usual advice is to restart a server or to take it out of the list. Both can lose keys.
+                let next = "the log of the proxy has the cause of each error that it has answered itself";
+                backends.answers.iter_mut().for_each(|problem| problem.next = Some(next.to_owned()));
+                backends.answers.splice(..0, super::redis::problems(sources, false));
+                backends.is_redis = true;
+            }
         }
     }
 

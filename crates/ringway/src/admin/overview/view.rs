@@ -33,7 +33,7 @@ pub(super) fn overview(state: &AdminState) -> OverviewView {
         warnings: own_warnings(state, &map, &view, &unusual_nodes),
         ..views::members(&sources.id, &map, &view)
     };
-    overview.add_answer_problems(&mut members);
+    overview.add_answer_problems(sources, &mut members);
     let reports = overview.reports();
     let mut problems = problems(&members, &map_view);
     problems.extend(reports.problems(&map_view));

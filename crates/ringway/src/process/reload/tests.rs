@@ -183,6 +183,7 @@ impl ReloadFixture {
             proxy: proxy.reloader(),
             backends: Some(cluster.reloader()),
             pools: Arc::new(Pools::new(PoolContext {
+                redis: crate::process::redis::RedisPools::default(),
                 id: "proxy".parse().unwrap(),
                 admin: ([127, 0, 0, 1], 1).into(),
                 traffic: SharedTraffic::new(&metrics),

@@ -1,0 +1,273 @@
+//! `redis:` in a pool: the pool's servers are Redis or Valkey, and clients reach it at a listener of its own.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ringway_backends::{BackendAddress, BackendSettings, Probe, Source};
+use ringway_proxy::edge::ADDRESSES_MAX;
+use ringway_redis::{DATABASES, KeyHash, Login, Password, RedisOptions, SLOTS};
+use ringway_topology::{ClusterSettings, NodeId};
+
+use super::{backends, cluster, network};
+use crate::problem::echo;
+use crate::section::{Field, Section};
+
+/// Largest number of users, of groups in `together`, of patterns in a group, and of sentinels or replicas.
+const ITEMS_MAX: usize = 256;
+const MIB: u64 = 1 << 20;
+
+const KEYS: [&str; 17] = [
+    "listen",
+    "cluster_listen",
+    "tls",
+    "advertise",
+    "users",
+    "user",
+    "password",
+    "hash",
+    "together",
+    "databases",
+    "transactions",
+    "cache",
+    "replicas",
+    "sentinels",
+    "sentinel_password",
+    "unread_max",
+    "clients_memory_max",
+];
+
+/// Reads `redis:` of a pool. `None` if the pool has no such section.
+pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Option<RedisOptions> {
+    if pool.is_left_empty("redis") {
+        pool.refuse("redis", "has no value")
+            .accepted("`redis: {}`, or settings like `redis: { listen: \"0.0.0.0:6379\" }`")
+            .because("without a value, the servers of the pool would get HTTP")
+            .remedy("write `redis: {}` for the defaults");
+    }
+    let section = pool.section("redis", &KEYS)?;
+    let mut options = RedisOptions::default();
+    listeners(&section, &mut options);
+    logins(&section, &mut options);
+    let has_ring = settings.is_some_and(|settings| settings.algorithm.ring().is_some());
+    key_rules(&section, &mut options, has_ring);
+    let because = "`split` makes the commands for each server one transaction; `strict` refuses keys of several partitions";
+    let is_strict = section.choice("transactions", &[("split", false), ("strict", true)], because);
+    options.has_strict_transactions = is_strict.unwrap_or_default();
+    let because = "a cache follows a changed list, and the keys that change their server are not found";
+    section.flag("cache", &mut options.is_cache, because);
+    leaders(&section, &mut options);
+    let because =
+        "clients write a whole pipeline before they read; a client with more unread replies is closed";
+    section.size("unread_max", &mut options.unread_bytes_max, MIB..=MIB << 16, because);
+    let because = "if all clients together need more memory, the one with the most is closed";
+    section.size("clients_memory_max", &mut options.clients_bytes_max, MIB..=MIB << 20, because);
+    Some(options)
+}
+
+fn listeners(section: &Section<'_>, options: &mut RedisOptions) {
+    if let Some(field) = section.field("listen") {
+        options.listen = network::data_addresses(&field);
+    }
+    let because = "clients of a Redis Cluster see each address as a node";
+    let items = section.field("cluster_listen").map(|field| field.non_empty_items(ADDRESSES_MAX, because));
+    options.cluster_listen = items.iter().flatten().filter_map(network::address).collect();
+    let ports: Vec<u16> = options.listen.iter().map(SocketAddr::port).collect();
+    if let Some(address) =
+        options.cluster_listen.iter().find(|address| address.port() != 0 && ports.contains(&address.port()))
+    {
+        section
+            .refuse("cluster_listen", format!("`{address}` has a port of `listen`"))
+            .accepted("ports of their own")
+            .because("the port tells the two kinds of clients apart")
+            .remedy("write another port");
+    }
+    section.flag(
+        "tls",
+        &mut options.has_tls,
+        "clients then speak TLS, with the certificates in `tls` at the top of the file",
+    );
+    options.advertise = section.field("advertise").and_then(|field| backends::address(&field));
+}
+
+fn logins(section: &Section<'_>, options: &mut RedisOptions) {
+    let users = section.field("users").map(|field| field.entries(ITEMS_MAX, "`USER: PASSWORD` lines"));
+    for entry in users.iter().flatten() {
+        // In `{ app:secret }`, the name has the password.
+        if entry.value.is_null() {
+            section
+                .refuse("users", "a user has no password")
+                .accepted("`USER: PASSWORD`, with a space after the colon")
+                .because("clients log in with both")
+                .remedy("add the password, or the space");
+            continue;
+        }
+        let (Some(name), Some(password)) = (entry.name.text(), password(&entry.value)) else { continue };
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+            entry
+                .name
+                .refuse(format!("`{}` is no name of a user", echo(name)))
+                .accepted("ASCII letters, digits and punctuation")
+                .because("`CLIENT LIST` shows the name between spaces")
+                .remedy("write another name; clients that send only a password are the user `default`");
+        }
+        options.users.insert(name.to_owned(), password);
+    }
+    let login = |key: &str, user| Some(Login { user, password: password(&section.field(key)?)? });
+    let user = section.text("user").map(|(user, _)| user.to_owned());
+    if user.is_some() && !section.has("", "password") {
+        section
+            .refuse("user", "has no `password`")
+            .accepted("`user` beside `password`")
+            .because("the proxy logs in at the servers with both")
+            .remedy("add the password; the users of clients go into `users`");
+    }
+    (options.login, options.sentinel_login) = (login("password", user), login("sentinel_password", None));
+    let exposed = options.addresses().into_iter().find(|address| !address.ip().is_loopback());
+    if let Some(address) = exposed.filter(|_| users.is_none_or(|users| users.is_empty())) {
+        section
+            .warn("listen", format!("`{address}` is not loopback, and there are no `users`"))
+            .accepted("`users` with passwords, or a loopback address")
+            .because("every client that can connect there can read and delete all keys")
+            .remedy("write `users: { default: { file: PATH } }`, with a password in that file");
+    }
+}
+
+/// Reads a password, or `{ file: PATH }`.
+fn password(field: &Field<'_>) -> Option<Password> {
+    let accepted = "a file with the password in one line";
+    let text = match field.is_mapping() {
+        false => field.text()?.to_owned(),
+        true => {
+            let file = field.section(&["file"])?.required("file", accepted, "it holds the password")?;
+            let text = network::secret_file(&file, file.path()?, accepted, "whoever reads it can log in")?;
+            text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
+        }
+    };
+    if text.is_empty() || text.contains(['\r', '\n']) {
+        field
+            .refuse("the password is empty, or has several lines")
+            .accepted("one line of text, or `{ file: PATH }`")
+            .because("this is more often a wrong file or a missing variable than a password")
+            .remedy("write the password alone into the file or the variable");
+        return None;
+    }
+    Some(Password(text))
+}
+
+fn key_rules(section: &Section<'_>, options: &mut RedisOptions, has_ring: bool) {
+    let because =
+        "`redis` makes a partition a slot of Redis Cluster; `placement` hashes a key as routes over HTTP do";
+    let hash =
+        section.choice("hash", &[("redis", KeyHash::Redis), ("placement", KeyHash::Placement)], because);
+    options.keys.hash = hash.unwrap_or(if has_ring { KeyHash::Placement } else { KeyHash::Redis });
+    let groups = section.field("together").map(|field| field.items(ITEMS_MAX));
+    for group in groups.iter().flatten() {
+        let patterns: Vec<String> = match group.is_list() {
+            true => group
+                .non_empty_items(ITEMS_MAX, "the keys of a group stay together")
+                .iter()
+                .filter_map(pattern)
+                .collect(),
+            false => pattern(group).into_iter().collect(),
+        };
+        options.keys.together.extend((!patterns.is_empty()).then_some(patterns));
+    }
+    let databases =
+        section.field("databases").map(|field| field.entries(DATABASES.into(), "`NUMBER: spread` lines"));
+    for entry in databases.iter().flatten() {
+        let (Some(name), Some(value)) = (entry.name.text(), entry.value.text()) else { continue };
+        let spread = name.parse::<usize>().ok().and_then(|database| options.keys.spread.get_mut(database));
+        match (spread, value) {
+            (Some(is_spread), "spread" | "whole") => *is_spread = value == "spread",
+            _ => entry
+                .value
+                .refuse(format!("`{}: {}` is no rule for a database", echo(name), echo(value)))
+                .accepted("a number from 0 to 15, and `spread` or `whole`")
+                .because("a database is spread over the servers, or lives whole on one")
+                .remedy("write for example `databases: { 1: spread }`"),
+        }
+    }
+}
+
+fn pattern(field: &Field<'_>) -> Option<String> {
+    let text = field.text()?;
+    if text.is_empty() || text.contains(['[', '\\']) {
+        field
+            .refuse(format!("`{}` is no pattern", echo(text)))
+            .accepted("a text in which `*` stands for any bytes and `?` for one")
+            .because("brackets and backslashes do not have the meaning that they have in `KEYS`")
+            .remedy("write `?` in their place, or several patterns in one group");
+        return None;
+    }
+    Some(text.to_owned())
+}
+
+fn leaders(section: &Section<'_>, options: &mut RedisOptions) {
+    let addresses = |field: &Field<'_>| -> Vec<BackendAddress> {
+        field
+            .non_empty_items(ITEMS_MAX, "they are asked for the leader")
+            .iter()
+            .filter_map(backends::address)
+            .collect()
+    };
+    let entries = section.field("replicas").map(|field| field.entries(ITEMS_MAX, "`NAME: [ADDRESS]` lines"));
+    let replicas = entries.iter().flatten().filter_map(|entry| {
+        let name: NodeId = cluster::name(&entry.name, "it is the name of a listed server")?;
+        Some((name, addresses(&entry.value)))
+    });
+    options.replicas = replicas.collect::<BTreeMap<_, _>>();
+    options.sentinels = section.field("sentinels").map(|field| addresses(&field)).unwrap_or_default();
+    if !options.sentinels.is_empty() && !options.replicas.is_empty() {
+        section
+            .refuse("replicas", "has no effect beside `sentinels`")
+            .accepted("one of `replicas` and `sentinels`")
+            .because("the sentinels name the leaders")
+            .remedy("take `replicas` out");
+    }
+}
+
+/// Refuses the settings of a pool that have no meaning for Redis, and sets those that have only one value.
+pub(super) fn fit_pool(
+    pool: &Section<'_>,
+    options: &RedisOptions,
+    settings: &mut ClusterSettings,
+    backends: &mut BackendSettings,
+) {
+    let has_http_check =
+        backends.health.as_ref().is_some_and(|health| matches!(health.probe, Probe::Http(_)));
+    let is_set = |key: &&str| {
+        pool.has("", key)
+            && (*key != "health" || has_http_check)
+            && (*key != "hold_removed" || !options.is_cache)
+    };
+    for key in
+        ["replicas", "misses", "outlier", "retry_budget", "health", "hold_removed"].into_iter().filter(is_set)
+    {
+        pool.refuse(key, "has no effect beside `redis`")
+            .accepted("the settings that docs/REDIS.md names")
+            .because("each key has one server, which speaks the protocol of Redis; no other server stands in for it")
+            .remedy(if key == "replicas" { "take the line out; replicas of servers go into `redis.replicas`" } else { "take the line out" });
+    }
+    settings.replicas = 1;
+    if !options.is_cache {
+        // The servers' record keeps a missing server, until an operator decides.
+        backends.hold_removed = Duration::ZERO;
+    }
+    if options.keys.hash == KeyHash::Redis && settings.partitions.get() > SLOTS {
+        pool.refuse(
+            "partitions",
+            format!("{} are more than the {SLOTS} slots of `hash: redis`", settings.partitions.get()),
+        )
+        .accepted(format!("at most {SLOTS}"))
+        .because("most partitions would get no key")
+        .remedy("write fewer, or `hash: placement` in `redis`");
+    }
+    let Source::List(list) = &backends.source else { return };
+    if let Some(name) = options.replicas.keys().find(|name| !list.iter().any(|server| server.id == **name)) {
+        pool.refuse_in("redis", "replicas", format!("there is no server `{name}`"))
+            .accepted(list.iter().map(|server| format!("`{}`", server.id)).collect::<Vec<_>>().join(", "))
+            .because("replicas belong to a listed server")
+            .remedy("write the name that the server has in `list`");
+    }
+}

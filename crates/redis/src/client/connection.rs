@@ -1,0 +1,236 @@
+//! The socket of a client: reads commands for the session, and writes the replies.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Buf as _;
+use ringway_net::buffers::PooledBuffer;
+use ringway_net::counters::ConnectionEnd;
+use ringway_net::edge::{ClientStream, Connection, DrainWatch, Transport as _};
+use ringway_resp::request::RequestParser;
+use ringway_resp::write;
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
+use tokio::time::{Sleep, sleep, timeout};
+
+use super::Client;
+use crate::session::{Progress, Session};
+use crate::worker::Worker;
+
+/// Room for a read, and room for a read while a long request arrives.
+const READ_BYTES: usize = 4 << 10;
+const READ_BYTES_LONG: usize = 64 << 10;
+/// The socket is not read while this many bytes of commands wait for their turn.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Longest request of a client that has not logged in.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// A client that needs a password must send it within this time.
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(60);
+/// After the last reply, the client's input is dropped for at most this long. A reset could destroy that reply.
+const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Serves a client until it leaves or the worker stops.
+pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> ConnectionEnd {
+    let Connection { mut stream, peer, local, drain, lacks_tls } = connection;
+    if lacks_tls {
+        let refusal = write::error("ERR ringway: this port accepts only TLS; use rediss:// or --tls");
+        let _ = stream.write_all(&refusal).await;
+        Box::pin(linger(&mut stream)).await;
+        return ConnectionEnd::Protocol;
+    }
+    stream.watch_client();
+    let client = Rc::new(Client::new(Arc::clone(&worker.shared), worker.counters(), peer, local));
+    let session = Session::new(worker, Rc::clone(&client));
+    let mut connection = ClientConnection {
+        login_deadline: (!session.is_logged_in()).then(|| Box::pin(sleep(LOGIN_TIME_MAX))),
+        stream,
+        drain,
+        client,
+        session,
+        input: PooledBuffer::none(),
+        parser: RequestParser::default(),
+        is_stalled: false,
+        state: State::Open,
+    };
+    poll_fn(|cx| {
+        connection.client.waker.replace(Some(cx.waker().clone()));
+        connection.client.entry.waker.register(cx.waker());
+        Poll::Ready(())
+    })
+    .await;
+    let end = poll_fn(|cx| connection.poll(cx)).await;
+    connection.session.end();
+    if matches!(connection.state, State::Closing(_)) && connection.client.entry.end.get().is_none() {
+        Box::pin(linger(&mut connection.stream)).await;
+    }
+    end
+}
+
+async fn linger(stream: &mut ClientStream) {
+    let close = async {
+        stream.shutdown().await?;
+        tokio::io::copy(stream, &mut tokio::io::sink()).await
+    };
+    let _ = timeout(LINGER_TIME_MAX, close).await;
+}
+
+struct ClientConnection {
+    stream: ClientStream,
+    drain: DrainWatch,
+    client: Rc<Client>,
+    session: Session,
+    input: PooledBuffer,
+    parser: RequestParser,
+    /// The next command is complete, and waits for the replies to earlier ones.
+    is_stalled: bool,
+    login_deadline: Option<Pin<Box<Sleep>>>,
+    state: State,
+}
+
+enum State {
+    Open,
+    /// The worker stops, and the client has been told to connect anew. It is served until then, or until the timer ends.
+    Moving(Pin<Box<Sleep>>),
+    /// Nothing more is read. The connection ends when the commands that have arrived are answered.
+    Closing(ConnectionEnd),
+}
+
+impl Drop for ClientConnection {
+    fn drop(&mut self) {
+        self.client.end();
+    }
+}
+
+impl ClientConnection {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        if let Some(end) = self.client.entry.end.get() {
+            return Poll::Ready(*end);
+        }
+        if self.read(cx).is_err() {
+            return Poll::Ready(ConnectionEnd::Broken);
+        }
+        self.execute();
+        self.follow_state(cx);
+        // The next element of a list must go to a client that still waits.
+        if self.session.is_blocked() && matches!(self.state, State::Closing(_)) {
+            self.session.end();
+        }
+        let written = self.write(cx);
+        self.client.input_bytes.set(self.input.len() + self.session.queued_bytes());
+        self.client.may_grow(&self.client.replies.borrow(), 0);
+        match (ready!(written), &self.state) {
+            (Err(_), _) => Poll::Ready(ConnectionEnd::Broken),
+            (Ok(()), State::Closing(end)) if self.session.is_idle() => Poll::Ready(*end),
+            (Ok(()), _) => Poll::Pending,
+        }
+    }
+
+    /// Reads until the socket is empty. After a long read, other tasks run first.
+    fn read(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let is_full = self.is_stalled && self.input.len() >= WAITING_BYTES_MAX;
+        if is_full || matches!(self.state, State::Closing(_)) {
+            return Ok(());
+        }
+        let before = self.input.len();
+        while self.stream.poll_readable(cx)?.is_ready() {
+            if self.input.len() - before >= READ_BYTES_LONG {
+                cx.waker().wake_by_ref();
+                break;
+            }
+            self.input.ensure(if self.input.len() < READ_BYTES { READ_BYTES } else { READ_BYTES_LONG });
+            match pin!(self.stream.read_buf(&mut *self.input)).poll(cx) {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Pending => break,
+                // Many clients close TLS without its closing message.
+                Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+                Poll::Ready(_) => {
+                    self.client.has_left.set(true);
+                    self.state = State::Closing(ConnectionEnd::Finished);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes complete commands to the session until one has to wait.
+    fn execute(&mut self) {
+        let was_full = self.is_stalled && self.input.len() >= WAITING_BYTES_MAX;
+        self.session.resume();
+        self.is_stalled = false;
+        if !self.input.is_empty() {
+            let (view, mut done) = (self.session.view(), 0);
+            let problem = loop {
+                let rest = &self.input[done..];
+                let length = match self.parser.parse(rest) {
+                    Ok(Some(length)) => length,
+                    Ok(None) if rest.len() > LOGIN_BYTES_MAX && !self.session.is_logged_in() => {
+                        break Some("unauthenticated bulk length".to_owned());
+                    }
+                    Ok(None) => break None,
+                    Err(error) => break Some(error.to_string()),
+                };
+                match self.session.execute(&view, self.parser.request(rest)) {
+                    Progress::Done => done += length,
+                    Progress::Later => {
+                        self.is_stalled = true;
+                        break None;
+                    }
+                    Progress::Quit => {
+                        (done, self.state) = (self.input.len(), State::Closing(ConnectionEnd::Finished));
+                    }
+                }
+                self.parser.reset();
+            };
+            self.input.advance(done);
+            if let Some(problem) = problem {
+                self.session.refuse_input(&problem);
+                self.input.clear();
+                self.state = State::Closing(ConnectionEnd::Protocol);
+            }
+        }
+        self.input.release_if_empty();
+        if was_full && !(self.is_stalled && self.input.len() >= WAITING_BYTES_MAX) {
+            // The socket was not read, so nothing else would wake this task.
+            self.client.wake();
+        }
+    }
+
+    /// Follows the timers and the worker's drain.
+    fn follow_state(&mut self, cx: &mut Context<'_>) {
+        self.session.poll_subscriptions(cx);
+        self.login_deadline.take_if(|_| self.session.is_logged_in());
+        if self.login_deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
+            self.state = State::Closing(ConnectionEnd::HeaderTimeout);
+        }
+        if matches!(self.state, State::Open) && self.drain.is_draining(cx) {
+            self.state = match self.session.announce_move() {
+                Some(time) => State::Moving(Box::pin(sleep(time))),
+                None => State::Closing(ConnectionEnd::Finished),
+            };
+        }
+        if let State::Moving(timer) = &mut self.state
+            && timer.as_mut().poll(cx).is_ready()
+        {
+            self.state = State::Closing(ConnectionEnd::Finished);
+        }
+    }
+
+    /// Ready when all replies that have arrived are written.
+    fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let output = &mut self.client.replies.borrow_mut().output;
+        while !output.is_empty() {
+            let written = match self.stream.write_last(output) {
+                Some(written) => written?,
+                None => ready!(Pin::new(&mut self.stream).poll_write(cx, output))?,
+            };
+            output.advance(written);
+        }
+        output.release_if_empty();
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+}

@@ -1,0 +1,108 @@
+//! The settings of a pool of Redis servers.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ringway_backends::BackendAddress;
+use ringway_resp::keys::KeyRules;
+use ringway_topology::NodeId;
+use subtle::ConstantTimeEq as _;
+
+/// The user of clients that name none.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// The settings of a pool of Redis servers, besides those that every pool has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RedisOptions {
+    /// The addresses for ordinary clients.
+    pub listen: Vec<SocketAddr>,
+    /// The addresses for clients of a Redis Cluster. Each stands for a server, and takes every key.
+    pub cluster_listen: Vec<SocketAddr>,
+    /// Whether clients speak TLS.
+    pub has_tls: bool,
+    /// The address that clients connect to, if a balancer or a name stands before the proxy.
+    pub advertise: Option<BackendAddress>,
+    /// The passwords of clients, by user. Empty: clients need no password.
+    pub users: BTreeMap<String, Password>,
+    /// How the proxy logs in at the servers.
+    pub login: Option<Login>,
+    /// How keys get their partitions.
+    pub keys: KeyRules,
+    /// Whether a transaction with keys in several partitions is refused. Otherwise each server's part is a transaction.
+    pub has_strict_transactions: bool,
+    /// Whether keys may be lost. Then a change of the list needs no commit, and servers keep no record.
+    pub is_cache: bool,
+    /// Further addresses of a listed server. The one that is the leader gets the commands.
+    pub replicas: BTreeMap<NodeId, Vec<BackendAddress>>,
+    /// Sentinels that know the leader of each listed server by its name.
+    pub sentinels: Vec<BackendAddress>,
+    /// How the proxy logs in at the sentinels.
+    pub sentinel_login: Option<Login>,
+    /// A client with more bytes of unread replies is closed.
+    pub unread_bytes_max: usize,
+    /// Bytes of requests and replies of all clients. Above this, the client with the most is closed.
+    pub clients_bytes_max: usize,
+    /// How long commands wait for a server that cannot be used.
+    pub hold_time: Duration,
+    /// How long the proxy serves its clients after the order to stop.
+    pub drain_time: Duration,
+}
+
+impl Default for RedisOptions {
+    fn default() -> Self {
+        Self {
+            listen: vec![SocketAddr::from(([127, 0, 0, 1], 6379))],
+            cluster_listen: Vec::new(),
+            has_tls: false,
+            advertise: None,
+            users: BTreeMap::new(),
+            login: None,
+            keys: KeyRules::default(),
+            has_strict_transactions: false,
+            is_cache: false,
+            replicas: BTreeMap::new(),
+            sentinels: Vec::new(),
+            sentinel_login: None,
+            unread_bytes_max: 256 << 20,
+            clients_bytes_max: 1 << 30,
+            hold_time: Duration::from_secs(10),
+            drain_time: Duration::from_secs(15),
+        }
+    }
+}
+
+impl RedisOptions {
+    /// All addresses to listen on. Those for ordinary clients come first.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        [self.listen.as_slice(), &self.cluster_listen].concat()
+    }
+}
+
+/// A user and its password at a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Login {
+    /// `None`: the default user.
+    pub user: Option<String>,
+    /// The user's password.
+    pub password: Password,
+}
+
+/// A password, which no log shows.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(pub String);
+
+impl Password {
+    /// Compares in a time that does not tell how much of the text is right.
+    pub(crate) fn is(&self, text: &[u8]) -> bool {
+        self.0.as_bytes().ct_eq(text).into()
+    }
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password(…)")
+    }
+}

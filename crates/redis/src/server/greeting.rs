@@ -1,0 +1,143 @@
+//! The first commands on a connection to a server: they log in, and check that the server is the right one.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use ringway_dispatch::Node;
+use ringway_net::buffers::PooledBuffer;
+use ringway_net::upstream::ConnectionLease;
+use ringway_resp::reply::{Reply, ReplyScanner};
+use ringway_resp::{Version, write};
+use ringway_route::Reason;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::timeout;
+
+use super::link::Dialect;
+use crate::options::{DEFAULT_USER, Login};
+use crate::supervisor::record;
+use crate::view::View;
+
+/// Longest time for the replies to the first commands.
+const GREETING_TIME_MAX: Duration = Duration::from_secs(2);
+/// Longest reply to a first command. The record of 4,096 servers fits.
+const REPLY_BYTES_MAX: usize = 4 << 20;
+
+/// Why a server cannot be used. It got no command of a client.
+#[derive(Debug)]
+pub(super) struct Unusable {
+    pub(super) reason: Reason,
+    pub(super) problem: String,
+}
+
+/// `HELLO`, which logs in and tells the server's role.
+pub(crate) fn hello(version: Version, login: Option<&Login>) -> Vec<u8> {
+    let version = version.number().to_string();
+    let mut words = vec!["HELLO", &version];
+    if let Some(Login { user, password }) = login {
+        words.extend(["AUTH", user.as_deref().unwrap_or(DEFAULT_USER), &password.0]);
+    }
+    write::command(words)
+}
+
+/// Why the server that sent this reply to `HELLO` must get no commands.
+pub(crate) fn check_hello(reply: Reply<'_>) -> Result<(), String> {
+    let field = |name| reply.field(name).and_then(Reply::text).unwrap_or_default();
+    let error = reply.text().unwrap_or_default();
+    Err(match (field("mode"), field("role")) {
+        (b"standalone", b"master") => return Ok(()),
+        (b"standalone", _) => "it is a replica".to_owned(),
+        (b"cluster", _) => "it is a node of a Redis Cluster, and only plain servers can be listed".to_owned(),
+        (b"sentinel", _) => "it is a sentinel, which belongs in `redis.sentinels`".to_owned(),
+        _ if error.starts_with(b"NOAUTH") => {
+            "it needs a password, and `redis.password` is not set".to_owned()
+        }
+        _ if error.starts_with(b"WRONGPASS") => "it refuses `redis.user` or `redis.password`".to_owned(),
+        // This error repeats the words of the command, and so the password.
+        _ if error.starts_with(b"ERR unknown command") => "it is older than Redis 6".to_owned(),
+        _ => format!("it answers `{}`", write::echo(error)),
+    })
+}
+
+/// Opens a connection. With `is_checked`, the server must be a leader with the pool's record, and not busy.
+pub(super) async fn connect(
+    view: &View,
+    node: &Node,
+    dialect: Dialect,
+    is_checked: bool,
+) -> Result<ConnectionLease, Unusable> {
+    let lease = view.dispatcher().connections.lease(&node.pool).await;
+    let mut lease = lease.map_err(|reason| {
+        let problem = node.pool.detail(reason).unwrap_or(match reason {
+            Reason::UpstreamRefused => "it refuses connections",
+            _ => "it cannot be reached",
+        });
+        Unusable { reason, problem: problem.to_owned() }
+    })?;
+    lease.leave_pool();
+    match timeout(GREETING_TIME_MAX, greet(view, node, &mut lease, dialect, is_checked)).await {
+        Ok(Ok(())) => Ok(lease),
+        Ok(Err(problem)) => Err(Unusable { reason: Reason::NoLiveOwner, problem }),
+        Err(_) => Err(Unusable { reason: Reason::UpstreamTimeout, problem: "it does not answer".to_owned() }),
+    }
+}
+
+async fn greet(
+    view: &View,
+    node: &Node,
+    lease: &mut ConnectionLease,
+    dialect: Dialect,
+    is_checked: bool,
+) -> Result<(), String> {
+    let facts = view.keyspace(dialect.database)?.facts.servers.get(&node.id);
+    if facts.is_some_and(|facts| facts.leader != Some(node.addr)) {
+        return Err("it is not known to be the leader; see `ringway status`".to_owned());
+    }
+    let expected = facts.and_then(|facts| facts.record.as_ref()).filter(|_| is_checked);
+    if expected.is_none() && is_checked && !view.options.is_cache {
+        return Err("the record of the pool does not name it".to_owned());
+    }
+    let mut commands = vec![hello(dialect.version, view.options.login.as_ref())];
+    if is_checked {
+        commands.push(write::command(["CLIENT", "SETNAME", "ringway"]));
+        commands.extend(expected.into_iter().flat_map(|_| record::read_commands()));
+        // A server that loads its data refuses this command.
+        commands.push(write::command(["EXISTS", record::KEY]));
+        commands.push(write::command(["SELECT", &dialect.database.to_string()]));
+    }
+    let replies = exchange(lease, &commands).await?;
+    let replies: Vec<Reply<'_>> = replies.iter().map(|reply| Reply(reply)).collect();
+    check_hello(replies[0])?;
+    let is_problem = |reply: &&Reply<'_>| reply.is_server_error();
+    let selected = replies.last().filter(|reply| reply.is_error() && dialect.database != 0);
+    if let Some(error) = replies.iter().find(is_problem).or(selected) {
+        return Err(format!("it answers `{}`", write::echo(error.text().unwrap_or_default())));
+    }
+    let has_text = |start: &str| {
+        replies.iter().any(|reply| reply.text().is_some_and(|text| text.starts_with(start.as_bytes())))
+    };
+    match expected {
+        Some(record) if !has_text(&record.first_line) => {
+            Err("it has lost its data, or is another server; see `ringway status`".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn exchange(lease: &mut ConnectionLease, commands: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+    let broken = |error: std::io::Error| format!("the connection broke: {error}");
+    lease.write_all(&commands.concat()).await.map_err(broken)?;
+    lease.flush().await.map_err(broken)?;
+    let (mut input, mut scanner, mut replies) = (PooledBuffer::none(), ReplyScanner::default(), Vec::new());
+    while replies.len() < commands.len() {
+        if let Some(length) = scanner.scan(&input).map_err(|error| error.to_string())? {
+            replies.push(input.split_to(length).to_vec());
+        } else if input.len() > REPLY_BYTES_MAX {
+            return Err("its answer does not end".to_owned());
+        } else if poll_fn(|cx| lease.poll_receive(cx, &mut input)).await.map_err(broken)? == 0 {
+            // A server with too many clients says so, and closes the connection.
+            replies.first().map_or(Ok(()), |reply| check_hello(Reply(reply)))?;
+            return Err("it closes the connection".to_owned());
+        }
+    }
+    Ok(replies)
+}

@@ -1,0 +1,454 @@
+//! The state of a client's connection, and the way of a command from there to the servers.
+//!
+//! Most commands go to a shared link at once. A command that needs another link waits until all earlier ones are answered,
+//! and later commands wait for its reply.
+
+mod client_commands;
+mod cluster;
+mod subscriptions;
+mod transaction;
+
+use std::rc::Rc;
+
+use ringway_dispatch::metrics::RequestClass;
+use ringway_net::clock;
+use ringway_resp::action::{Action, ServerCommand, SessionCommand};
+use ringway_resp::command::{Command, has_block_option};
+use ringway_resp::request::Request;
+use ringway_resp::{Version, merge, write};
+use ringway_route::Reason;
+
+use self::client_commands::MoveNotice;
+use self::subscriptions::Subscriptions;
+use self::transaction::{Transaction, Watch};
+use crate::client::gather::{Merge, Recipient, unless_error};
+use crate::client::{Client, OpenCommand};
+use crate::log_line::push_text;
+use crate::options::DEFAULT_USER;
+use crate::plan::{ClusterPort, Part, Plan, Planner};
+use crate::server::link::{Dialect, Link, Purpose};
+use crate::server::{OwnLink, Sending};
+use crate::view::View;
+use crate::worker::Worker;
+
+/// A longer command gets a link of its own, so that other clients' commands do not wait behind it.
+const SHARED_BYTES_MAX: usize = 64 << 10;
+
+/// What became of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// It has a place among the replies.
+    Done,
+    /// Nothing has happened. Offer it again after the next reply.
+    Later,
+    /// The connection ends after its reply.
+    Quit,
+}
+
+/// What the next command waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    Nothing,
+    Replies,
+    /// The reply to a command that may wait for any time.
+    BlockingCommand,
+    /// The connection is ending.
+    Forever,
+}
+
+/// The links that a command takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Shared,
+    /// Shared links, while no other command of this client is open.
+    Alone,
+    Own,
+    Blocking,
+    Rescue,
+}
+
+/// A command with what is needed to execute it.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    planner: Planner<'a>,
+    command: &'a Command,
+    request: Request<'a>,
+}
+
+/// The state of a client's connection.
+pub(crate) struct Session {
+    worker: Rc<Worker>,
+    client: Rc<Client>,
+    /// Set if the client came to an address for clients of a Redis Cluster.
+    cluster_port: Option<ClusterPort>,
+    is_logged_in: bool,
+    dialect: Dialect,
+    wait: Wait,
+    /// The links of the command that [`Self::wait`] is for.
+    borrowed: Vec<OwnLink>,
+    transaction: Option<Transaction>,
+    watch: Option<Watch>,
+    subscriptions: Option<Box<Subscriptions>>,
+    /// A bit for each server that got a write since the last `WAIT`, by its index modulo 64.
+    written: u64,
+    /// The place of the next command, if the last one was `PUBLISH`.
+    after_publish: Option<u64>,
+    move_notice: Option<MoveNotice>,
+}
+
+impl Session {
+    pub(crate) fn new(worker: Rc<Worker>, client: Rc<Client>) -> Self {
+        DEFAULT_USER.clone_into(&mut client.entry.details().user);
+        let options = &worker.view().options;
+        let ports = cluster::ports(&worker.shared, options);
+        let position = ports.iter().position(|port| *port == client.entry.local.port());
+        Self {
+            cluster_port: position.map(|position| ClusterPort { position, count: ports.len() }),
+            is_logged_in: options.users.is_empty(),
+            worker,
+            client,
+            dialect: Dialect { database: 0, version: Version::Resp2 },
+            wait: Wait::Nothing,
+            borrowed: Vec::new(),
+            transaction: None,
+            watch: None,
+            subscriptions: None,
+            written: 0,
+            after_publish: None,
+            move_notice: None,
+        }
+    }
+
+    pub(crate) fn view(&self) -> Rc<View> {
+        self.worker.view()
+    }
+
+    pub(crate) fn is_logged_in(&self) -> bool {
+        self.is_logged_in
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.wait == Wait::BlockingCommand
+    }
+
+    /// Whether no reply will follow.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.wait == Wait::Forever || self.client.is_answered()
+    }
+
+    /// Bytes of the commands between `MULTI` and `EXEC`, and of the subscriptions.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.transaction.as_ref().map_or(0, Transaction::bytes)
+            + self.subscriptions.as_ref().map_or(0, |all| all.bytes())
+    }
+
+    /// Lets commands go on if the replies that they waited for have arrived.
+    #[inline]
+    pub(crate) fn resume(&mut self) {
+        if matches!(self.wait, Wait::Replies | Wait::BlockingCommand) && self.client.is_answered() {
+            self.wait = Wait::Nothing;
+            self.borrowed.drain(..).for_each(OwnLink::give_back);
+        }
+    }
+
+    /// Closes the links of this client, so that no server waits or watches for it.
+    pub(crate) fn end(&mut self) {
+        (self.wait, self.watch, self.subscriptions) = (Wait::Forever, None, None);
+        self.borrowed.clear();
+    }
+
+    /// Answers input that is no command.
+    pub(crate) fn refuse_input(&mut self, problem: &str) {
+        self.client.counters.metrics.error(Reason::MalformedRequest.label());
+        self.answer(None, &write::error(&format!("ERR Protocol error: {problem}")));
+    }
+
+    /// Answers a command, or sends it to its servers.
+    #[inline]
+    pub(crate) fn execute(&mut self, view: &Rc<View>, request: Request<'_>) -> Progress {
+        if self.wait != Wait::Nothing || !self.client.has_room() {
+            return Progress::Later;
+        }
+        if request.word_count() == 0 {
+            return Progress::Done;
+        }
+        let keys = match view.keyspace(self.dialect.database) {
+            Ok(keys) => keys,
+            Err(problem) => {
+                let problem = if self.is_logged_in { problem } else { "see `ringway status`" };
+                return self
+                    .refuse(None, &view.failure(Reason::NotReady, None, &format!("not ready: {problem}")));
+            }
+        };
+        let Some(command) = keys.facts.commands.table.find(request) else {
+            return self.refuse(None, &unknown_command(request));
+        };
+        let planner = Planner { view, keys, version: self.dialect.version, cluster_port: self.cluster_port };
+        let call = Call { planner, command, request };
+        if !command.has_arity(request) {
+            return self.refuse(Some(call), &write::wrong_arity(&command.name));
+        }
+        let is_special = !self.is_logged_in || self.transaction.is_some() || self.subscriptions.is_some();
+        if is_special && let Some(progress) = self.intercept(call) {
+            return progress;
+        }
+        match command.action {
+            Action::Session(kind) => self.execute_own(kind, call),
+            _ => self.forward(call),
+        }
+    }
+
+    /// Handles a command that means something else before the login, in a transaction, or with subscriptions.
+    #[cold]
+    fn intercept(&mut self, call: Call<'_>) -> Option<Progress> {
+        use SessionCommand::{
+            Auth, Discard, Exec, Hello, Multi, Ping, Quit, Reset, Subscribe, Unsubscribe, Watch,
+        };
+        let kind = if let Action::Session(kind) = call.command.action { Some(kind) } else { None };
+        let is_subscribed = self.subscriptions.is_some() && self.dialect.version == Version::Resp2;
+        let refusal = match kind {
+            Some(Quit | Reset) => return None,
+            Some(Auth | Hello) if !self.is_logged_in => return None,
+            _ if !self.is_logged_in => "NOAUTH Authentication required.".to_owned(),
+            Some(Discard | Exec | Multi | Watch) if !is_subscribed => return None,
+            _ if self.transaction.is_some() => return Some(self.queue(call)),
+            Some(Ping | Subscribe(_) | Unsubscribe(_)) => return None,
+            _ if !is_subscribed => return None,
+            _ => format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context",
+                call.command.name
+            ),
+        };
+        Some(self.answer(Some(call), &write::error(&refusal)))
+    }
+
+    /// Executes a command about the connection itself.
+    fn execute_own(&mut self, kind: SessionCommand, call: Call<'_>) -> Progress {
+        use SessionCommand::{Hello, Reset, Subscribe, Unsubscribe, Watch};
+        // The commands after these take other links.
+        if matches!(kind, Hello | Reset | Subscribe(_) | Unsubscribe(_) | Watch) && !self.client.is_answered()
+        {
+            return Progress::Later;
+        }
+        match kind {
+            SessionCommand::Multi => self.multi(call),
+            SessionCommand::Exec => self.exec(call),
+            SessionCommand::Discard => self.discard(call),
+            Watch => self.watch(call),
+            Subscribe(kind) => self.subscribe(kind, call),
+            Unsubscribe(kind) => self.unsubscribe(kind, call),
+            SessionCommand::Quit => {
+                self.answer(Some(call), write::OK);
+                Progress::Quit
+            }
+            _ => {
+                let reply = self.own_reply(kind, call);
+                self.answer(Some(call), &reply)
+            }
+        }
+    }
+
+    #[inline]
+    fn forward(&mut self, call: Call<'_>) -> Progress {
+        let Call { planner, command, request } = call;
+        let lane = self.lane(call);
+        if lane != Lane::Shared && !self.client.is_answered() {
+            return Progress::Later;
+        }
+        match (planner.plan(command, request), command.action) {
+            (Plan::Reply(reply), _) => return self.answer(Some(call), &reply),
+            (_, Action::Servers(ServerCommand::Wait)) => self.wait_for_replicas(call),
+            (Plan::Server(server) | Plan::Anywhere(server), Action::ByKey | Action::Split(_))
+                if lane == Lane::Shared =>
+            {
+                let (place, sending) = self.open(call, Some(server), lane);
+                self.written |= u64::from(!command.is_read) << (server % 64);
+                let link = planner.view.servers[server].shared_link(&self.worker, self.dialect);
+                link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
+            }
+            (Plan::Server(server) | Plan::Anywhere(server), _) => {
+                let (place, sending) = self.open(call, Some(server), lane);
+                let link = self.link(call, server, lane);
+                self.prepare_script(&link, call);
+                link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
+                self.after_publish = (command.action == Action::Publish).then_some(place + 1);
+            }
+            (Plan::Parts(parts, merge), _) => {
+                self.follow_script_command(request);
+                self.send_parts(call, parts, merge, lane, 0);
+            }
+        }
+        Progress::Done
+    }
+
+    #[inline]
+    fn lane(&self, Call { planner, command, request }: Call<'_>) -> Lane {
+        match command.action {
+            Action::Blocking | Action::Servers(ServerCommand::Wait) => Lane::Blocking,
+            Action::ReadStreams if has_block_option(request) => Lane::Blocking,
+            _ if request.bytes().len() > SHARED_BYTES_MAX => Lane::Own,
+            // It concerns the links of all databases.
+            Action::Servers(ServerCommand::FlushAll) => Lane::Alone,
+            Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "KILL") => Lane::Rescue,
+            // A subscriber must find what the client has written before, also on other servers.
+            Action::Publish if planner.keys.servers().len() > 1 && !self.may_publish() => Lane::Alone,
+            _ => Lane::Shared,
+        }
+    }
+
+    /// Whether the client has no open command but `PUBLISH`.
+    fn may_publish(&self) -> bool {
+        self.client.is_answered() || self.after_publish == Some(self.client.next_place())
+    }
+
+    /// Sends the parts of a command. Each part's last reply counts, after `dropped_replies` others.
+    fn send_parts(
+        &mut self,
+        call: Call<'_>,
+        parts: Vec<Part<'_>>,
+        merge: Merge,
+        lane: Lane,
+        dropped_replies: u32,
+    ) {
+        let (place, sending) = self.open(call, None, lane);
+        let recipients = Recipient::parts(&self.client, place, parts.len(), merge);
+        for (part, recipient) in parts.into_iter().zip(recipients) {
+            let link = self.link(call, part.server, lane);
+            link.send(&part.command, Sending { dropped_replies, ..sending }, recipient);
+            if part.deletes_record {
+                restore_record(call.planner.view, part.server, &link, sending);
+            }
+        }
+    }
+
+    /// `WAIT` at the servers that the client has written to. A server waits only for the writes of the same connection, so
+    /// a `PUBLISH`, which replicas get, comes first.
+    fn wait_for_replicas(&mut self, call: Call<'_>) {
+        let written = std::mem::take(&mut self.written);
+        let servers: Vec<usize> = match written {
+            0 => call.planner.keys.servers().collect(),
+            _ => (0..call.planner.view.servers.len())
+                .filter(|server| written >> (server % 64) & 1 == 1)
+                .collect(),
+        };
+        let commands = [&write::command(["PUBLISH", "ringway:wait", ""]), call.request.bytes()].concat();
+        let servers = if servers.is_empty() { vec![0] } else { servers };
+        let parts = servers.into_iter().map(|server| Part::new(server, commands.as_slice())).collect();
+        self.send_parts(call, parts, unless_error(merge::minimum), Lane::Blocking, 1);
+        self.written = 0;
+    }
+
+    /// The link to a server for a command in this lane.
+    fn link(&mut self, call: Call<'_>, server: usize, lane: Lane) -> Rc<Link> {
+        self.written |= u64::from(!call.command.is_read) << (server % 64);
+        let server = &call.planner.view.servers[server];
+        let purpose = match lane {
+            Lane::Shared | Lane::Alone => return Rc::clone(server.shared_link(&self.worker, self.dialect)),
+            Lane::Own | Lane::Blocking => Purpose::Commands,
+            Lane::Rescue => Purpose::Rescue,
+        };
+        let own = server.borrow_link(&self.worker, self.dialect, purpose);
+        let link = Rc::clone(&own);
+        self.borrowed.push(own);
+        link
+    }
+
+    /// Remembers the script of `EVAL`, and loads that of `EVALSHA` if the server may lack it.
+    fn prepare_script(&self, link: &Link, Call { command, request, .. }: Call<'_>) {
+        match command.action {
+            Action::Script => self.worker.scripts.borrow_mut().remember(request.word(1)),
+            Action::ScriptByDigest => {
+                if let Some((name, load)) = self.worker.scripts.borrow().find(request.word(1)) {
+                    link.load_script(name, load, clock::now());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn follow_script_command(&self, request: Request<'_>) {
+        if request.has_word(0, "SCRIPT") && request.has_word(1, "LOAD") {
+            self.worker.scripts.borrow_mut().remember(request.word(2));
+        } else if request.has_word(0, "SCRIPT") && request.has_word(1, "FLUSH") {
+            self.worker.scripts.take();
+        }
+    }
+
+    /// Reserves the place for the reply to a command that servers get. Later commands wait if its lane is not shared.
+    #[inline]
+    fn open(&mut self, call: Call<'_>, server: Option<usize>, lane: Lane) -> (u64, Sending) {
+        let (started, is_read, is_blocking) = (clock::now(), call.command.is_read, lane == Lane::Blocking);
+        if lane != Lane::Shared {
+            self.wait = if is_blocking { Wait::BlockingCommand } else { Wait::Replies };
+        }
+        let place = self.client.open(OpenCommand {
+            started,
+            class: if is_read { RequestClass::Read } else { RequestClass::Write },
+            is_blocking,
+            database: self.dialect.database,
+            bytes: call.request.bytes().len(),
+            log_texts: self.log_texts(Some(call), server),
+        });
+        // A second `XREAD` from the stream's end would miss entries.
+        (place, Sending { started, is_read: is_read && !is_blocking, is_blocking, dropped_replies: 0 })
+    }
+
+    /// Answers a command in the proxy.
+    fn answer(&mut self, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
+        let place = self.client.open(OpenCommand {
+            started: clock::now(),
+            class: RequestClass::Other,
+            is_blocking: false,
+            database: self.dialect.database,
+            bytes: 0,
+            log_texts: self.log_texts(call, None),
+        });
+        if reply == write::CROSSSLOT {
+            self.client.counters.metrics.error("crossslot");
+        }
+        self.client.deliver(place, reply);
+        Progress::Done
+    }
+
+    /// Answers with an error after which an open transaction is not executed.
+    #[cold]
+    fn refuse(&mut self, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.abort();
+        }
+        self.answer(call, reply)
+    }
+
+    #[inline]
+    fn log_texts(&self, call: Option<Call<'_>>, server: Option<usize>) -> Option<Vec<u8>> {
+        let mut texts = self.client.counters.access_log.as_ref()?.text_buffer();
+        push_text(&mut texts, self.client.entry.peer.ip().to_canonical().to_string().as_bytes());
+        push_text(&mut texts, self.worker.shared.pool.as_bytes());
+        push_text(&mut texts, call.map_or(&[], |call| call.command.name.as_bytes()));
+        let mut key = None;
+        call.inspect(|call| call.command.for_each_key(call.request, |next| key = key.or(Some(next))));
+        push_text(&mut texts, key.unwrap_or_default());
+        let node = call.zip(server).map(|(call, server)| call.planner.view.servers[server].node());
+        push_text(&mut texts, node.as_ref().map_or("", |node| node.id.as_str()).as_bytes());
+        Some(texts)
+    }
+}
+
+/// Writes a server's record again, right behind a command that may delete it.
+fn restore_record(view: &View, server: usize, link: &Link, sending: Sending) {
+    if let Some(record) = view.facts_of(&view.servers[server]).and_then(|facts| facts.record.as_ref()) {
+        link.send(&record.write_command, Sending { dropped_replies: 0, ..sending }, Recipient::Nobody);
+    }
+}
+
+/// Clients look for the words `ERR` and `unknown`.
+#[cold]
+fn unknown_command(request: Request<'_>) -> Vec<u8> {
+    let words: String =
+        request.words_from(1).take(4).map(|word| format!("'{}' ", write::echo(word))).collect();
+    write::error(&format!(
+        "ERR unknown command '{}', with args beginning with: {words}",
+        write::echo(request.word(0))
+    ))
+}

@@ -1,0 +1,177 @@
+//! Publish and subscribe. A client subscribes at every server, on links of its own, because scripts, transactions and
+//! keyspace notifications publish wherever their keys are.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
+
+use ringway_net::clock;
+use ringway_resp::action::Subscription;
+use ringway_resp::reply::Reply;
+use ringway_resp::{Version, write};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::{Call, Lane, Progress, Session};
+use crate::client::gather::{Recipient, unless_all_fail};
+use crate::server::link::{Dialect, Link, Purpose};
+use crate::server::{OwnLink, Sending};
+use crate::view::View;
+
+/// Pause between two looks for servers that lack the subscriptions: new ones, and those that were down.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Memory of a subscription besides its name, roughly.
+const NAME_OVERHEAD_BYTES: usize = 64;
+
+/// The subscriptions of a client that has at least one.
+pub(super) struct Subscriptions {
+    /// The channels or patterns of each kind.
+    names: [BTreeSet<Vec<u8>>; 3],
+    bytes: usize,
+    links: Vec<OwnLink>,
+    renewal: Pin<Box<Sleep>>,
+}
+
+impl Subscriptions {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn set_version(&self, version: Version) {
+        for link in &self.links {
+            if let Purpose::Messages(_, of_client) = &link.purpose {
+                of_client.set(version);
+            }
+        }
+    }
+
+    /// Begins or ends a subscription. Returns the number in its confirmation.
+    fn change(&mut self, kind: Subscription, name: &[u8], is_added: bool) -> usize {
+        let (names, bytes) = (&mut self.names[kind as usize], name.len() + NAME_OVERHEAD_BYTES);
+        if is_added && names.insert(name.to_vec()) {
+            self.bytes += bytes;
+        } else if !is_added && names.remove(name) {
+            self.bytes -= bytes;
+        }
+        let [channels, patterns, shard_channels] = self.counts();
+        if kind == Subscription::ShardChannel { shard_channels } else { channels + patterns }
+    }
+
+    fn counts(&self) -> [usize; 3] {
+        self.names.each_ref().map(BTreeSet::len)
+    }
+}
+
+impl Session {
+    pub(super) fn subscribe(&mut self, kind: Subscription, call: Call<'_>) -> Progress {
+        self.subscriptions.get_or_insert_with(|| {
+            let renewal = Box::pin(sleep(RENEWAL_INTERVAL));
+            Box::new(Subscriptions { names: Default::default(), bytes: 0, links: Vec::new(), renewal })
+        });
+        self.renew_links(call.planner.view);
+        self.change_subscriptions(kind, call, call.request.words_from(1).map(<[u8]>::to_vec).collect(), true)
+    }
+
+    pub(super) fn unsubscribe(&mut self, kind: Subscription, call: Call<'_>) -> Progress {
+        let names = match (&self.subscriptions, call.request.word_count()) {
+            (Some(subscriptions), 1) => subscriptions.names[kind as usize].iter().cloned().collect(),
+            _ => call.request.words_from(1).map(<[u8]>::to_vec).collect(),
+        };
+        self.change_subscriptions(kind, call, names, false)
+    }
+
+    /// Sends the command to all servers, and confirms it when all have answered.
+    fn change_subscriptions(
+        &mut self,
+        kind: Subscription,
+        call: Call<'_>,
+        names: Vec<Vec<u8>>,
+        is_added: bool,
+    ) -> Progress {
+        let version = self.dialect.version;
+        let event = write::string(kind.commands()[usize::from(!is_added)]);
+        let mut confirm = |name: Option<&[u8]>| {
+            let count = self.subscriptions.as_mut().map_or(0, |all| match name {
+                Some(name) => all.change(kind, name, is_added),
+                // There is no subscription of this kind, so nothing changes.
+                None => all.change(kind, b"", false),
+            });
+            let name = name.map_or_else(|| write::null(version), write::string);
+            write::push(version, &[event.clone(), name, write::integer(count)])
+        };
+        let confirmations = match names.is_empty() {
+            true => confirm(None),
+            false => names.iter().flat_map(|name| confirm(Some(name))).collect(),
+        };
+        let Some(subscriptions) = &mut self.subscriptions else {
+            return self.answer(Some(call), &confirmations);
+        };
+        subscriptions.links.retain(|link| !link.is_closed());
+        let links: Vec<Rc<Link>> = subscriptions.links.iter().map(|link| Rc::clone(link)).collect();
+        let counts = subscriptions.counts();
+        self.client.entry.details().subscriptions = counts;
+        self.client.are_messages_queued.set(is_added);
+        if counts == [0; 3] {
+            // The links are closed after the servers have confirmed, so that no server counts this client any more.
+            self.borrowed.extend(self.subscriptions.take().into_iter().flat_map(|all| all.links));
+        }
+        if links.is_empty() {
+            self.borrowed.clear();
+            return self.answer(Some(call), &confirmations);
+        }
+        let (place, sending) = self.open(call, None, Lane::Own);
+        let merge = match is_added {
+            true => unless_all_fail(|_| confirmations),
+            false => Box::new(|_: &[Reply<'_>]| confirmations),
+        };
+        for (link, recipient) in links.iter().zip(Recipient::parts(&self.client, place, links.len(), merge)) {
+            send_confirmed(link, call.request.bytes(), sending, recipient);
+        }
+        Progress::Done
+    }
+
+    /// Subscribes at servers that have come back or are new, every second.
+    #[inline]
+    pub(crate) fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
+        while let Some(subscriptions) = &mut self.subscriptions
+            && subscriptions.renewal.as_mut().poll(cx).is_ready()
+        {
+            subscriptions.renewal.as_mut().reset(Instant::now() + RENEWAL_INTERVAL);
+            self.renew_links(&self.view());
+        }
+    }
+
+    /// Opens a link with all subscriptions to each server that is up and has none.
+    fn renew_links(&mut self, view: &View) {
+        let Some(subscriptions) = &mut self.subscriptions else { return };
+        subscriptions.links.retain(|link| !link.is_closed());
+        for server in view.servers_up().into_iter().map(|index| &view.servers[index]) {
+            if subscriptions.links.iter().any(|link| link.is_to(server)) {
+                continue;
+            }
+            let purpose = Purpose::Messages(Rc::clone(&self.client), Cell::new(self.dialect.version));
+            let link =
+                server.borrow_link(&self.worker, Dialect { database: 0, version: Version::Resp3 }, purpose);
+            let sending =
+                Sending { started: clock::now(), is_read: false, is_blocking: false, dropped_replies: 0 };
+            for (kind, names) in
+                Subscription::ALL.into_iter().zip(&subscriptions.names).filter(|(_, names)| !names.is_empty())
+            {
+                let words: Vec<&[u8]> = [kind.commands()[0].as_bytes()]
+                    .into_iter()
+                    .chain(names.iter().map(Vec::as_slice))
+                    .collect();
+                send_confirmed(&link, &write::command(words), sending, Recipient::Nobody);
+            }
+            subscriptions.links.push(link);
+        }
+    }
+}
+
+/// Sends a command that a server confirms with pushed messages only, and a `PING` whose reply stands for it. If the server
+/// refuses the command, its error takes the place of that reply, and the surplus reply ends the link and its client.
+fn send_confirmed(link: &Link, command: &[u8], sending: Sending, recipient: Recipient) {
+    link.send(&[command, &write::command(["PING"])].concat(), sending, recipient);
+}

@@ -1,0 +1,328 @@
+//! `MULTI`, `EXEC` and `WATCH`. The proxy keeps a transaction until `EXEC`, and then sends each server its part in one
+//! piece. So a shared link never has an open transaction.
+
+use std::rc::Rc;
+
+use ringway_net::clock;
+use ringway_resp::action::{Action, SessionCommand};
+use ringway_resp::reply::Reply;
+use ringway_resp::request::OwnedRequest;
+use ringway_resp::{Version, write};
+use ringway_topology::Partition;
+
+use super::{Call, Lane, Progress, SHARED_BYTES_MAX, Session, restore_record};
+use crate::client::gather::{Merge, Recipient};
+use crate::plan::{Part, Partitions, Plan};
+use crate::server::link::Purpose;
+use crate::server::{OwnLink, Sending};
+
+/// Memory of a queued command besides its bytes, roughly.
+const QUEUED_OVERHEAD_BYTES: usize = 96;
+
+/// The commands since `MULTI`.
+#[derive(Default)]
+pub(super) struct Transaction {
+    commands: Vec<OwnedRequest>,
+    bytes: usize,
+    partitions: Partitions,
+    has_publish: bool,
+    is_aborted: bool,
+}
+
+/// The keys that a client watches.
+pub(super) enum Watch {
+    /// The server of this partition watches them for this link.
+    At(Partition, OwnLink),
+    /// Some keys are not watched, so the next transaction must not be executed.
+    Failed,
+}
+
+/// The commands of a transaction for one server.
+struct Block<'a> {
+    server: usize,
+    bytes: Vec<u8>,
+    count: usize,
+    deletes_record: bool,
+    scripts: Vec<Call<'a>>,
+}
+
+/// Where the result of a queued command comes from. A pair is a block and a position in it.
+enum Outcome {
+    Known(Vec<u8>),
+    One((usize, usize)),
+    Merged(Vec<(usize, usize)>, Merge),
+}
+
+impl Transaction {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + self.commands.len() * QUEUED_OVERHEAD_BYTES
+    }
+
+    pub(super) fn abort(&mut self) {
+        *self = Self { is_aborted: true, ..Self::default() };
+    }
+}
+
+impl Session {
+    pub(super) fn multi(&mut self, call: Call<'_>) -> Progress {
+        if self.transaction.is_some() {
+            return self.answer(Some(call), &write::error("ERR MULTI calls can not be nested"));
+        }
+        self.transaction = Some(Transaction::default());
+        self.answer(Some(call), write::OK)
+    }
+
+    pub(super) fn discard(&mut self, call: Call<'_>) -> Progress {
+        if self.transaction.take().is_none() {
+            return self.answer(Some(call), &write::error("ERR DISCARD without MULTI"));
+        }
+        self.unwatch();
+        self.answer(Some(call), write::OK)
+    }
+
+    pub(super) fn queue(&mut self, call: Call<'_>) -> Progress {
+        use SessionCommand::{Client, Echo, Ping, Role, Unwatch};
+        let Call { planner, command, request } = call;
+        let (own, _) = planner.partitions(command, request);
+        let watched = if let Some(Watch::At(partition, _)) = self.watch {
+            Partitions::One(partition)
+        } else {
+            Partitions::None
+        };
+        let Some(transaction) = &mut self.transaction else { return Progress::Done };
+        let all = transaction.partitions.and(own).and(watched);
+        let needs_one_partition = self.watch.is_some() || planner.view.options.has_strict_transactions;
+        let refusal = match command.action {
+            Action::Refuse => Some(write::not_possible(&command.name)),
+            Action::Session(Client | Echo | Ping | Role | Unwatch) | Action::Publish => None,
+            Action::Session(_) => Some(write::error("ERR Command not allowed inside a transaction")),
+            _ if needs_one_partition && all == Partitions::Several => Some(write::CROSSSLOT.to_vec()),
+            Action::Split(_) => None,
+            _ => (own == Partitions::Several).then(|| write::CROSSSLOT.to_vec()),
+        };
+        if let Some(refusal) = refusal {
+            return self.refuse(Some(call), &refusal);
+        }
+        if command.action == Action::Publish {
+            transaction.has_publish = true;
+        } else {
+            transaction.partitions = all;
+        }
+        transaction.bytes += request.bytes().len();
+        transaction.commands.push(request.to_owned());
+        self.answer(Some(call), b"+QUEUED\r\n")
+    }
+
+    pub(super) fn exec(&mut self, call: Call<'_>) -> Progress {
+        let Some(transaction) = &self.transaction else {
+            return self.answer(Some(call), &write::error("ERR EXEC without MULTI"));
+        };
+        let lane = match transaction.bytes > SHARED_BYTES_MAX || self.watch.is_some() {
+            true => Lane::Own,
+            false if transaction.has_publish && !self.client.is_answered() => Lane::Alone,
+            false => Lane::Shared,
+        };
+        if lane != Lane::Shared && !self.client.is_answered() {
+            return Progress::Later;
+        }
+        let transaction = self.transaction.take().unwrap_or_default();
+        if transaction.is_aborted {
+            self.unwatch();
+            let refusal = write::error("EXECABORT Transaction discarded because of previous errors.");
+            return self.answer(Some(call), &refusal);
+        }
+        let view = call.planner.view;
+        let watched = match self.watch.take() {
+            None => None,
+            Some(Watch::At(partition, link))
+                if !link.is_closed() && link.is_to(&view.servers[view.owner(partition)]) =>
+            {
+                Some((view.owner(partition), link))
+            }
+            // The keys may have changed while no server watched them.
+            Some(_) => return self.answer(Some(call), &write::null_array(self.dialect.version)),
+        };
+        let first_server = match transaction.partitions {
+            Partitions::One(partition) => Some(view.owner(partition)),
+            _ => None,
+        };
+        let watched_server = watched.as_ref().map(|(server, _)| *server);
+        let (mut blocks, outcomes) =
+            self.divide(call, &transaction.commands, watched_server.or(first_server));
+        if let Some(server) = watched_server {
+            block_of(&mut blocks, server);
+            if blocks.len() > 1 {
+                return self.answer(Some(call), write::CROSSSLOT);
+            }
+        }
+        if blocks.is_empty() {
+            return self.answer(Some(call), &assemble(outcomes, &[]));
+        }
+        self.send_blocks(call, blocks, outcomes, lane, watched.map(|(_, link)| link));
+        Progress::Done
+    }
+
+    /// Divides the commands among the servers. A command without keys goes to the server of the command before it, or to
+    /// `server`.
+    fn divide<'a>(
+        &mut self,
+        exec: Call<'a>,
+        commands: &'a [OwnedRequest],
+        mut server: Option<usize>,
+    ) -> (Vec<Block<'a>>, Vec<Outcome>) {
+        let (mut blocks, mut outcomes) = (Vec::new(), Vec::new());
+        for request in commands.iter().map(OwnedRequest::request) {
+            let Some(command) = exec.planner.keys.facts.commands.table.find(request) else {
+                outcomes.push(Outcome::Known(super::unknown_command(request)));
+                continue;
+            };
+            let call = Call { command, request, ..exec };
+            let plan = match command.action {
+                Action::Session(kind) => Plan::Reply(self.own_reply(kind, call)),
+                _ => call.planner.plan(command, request),
+            };
+            self.follow_script_command(request);
+            let mut add = |part: Part<'_>| add_part(&mut blocks, call, &part);
+            outcomes.push(match plan {
+                Plan::Reply(reply) => Outcome::Known(reply),
+                Plan::Server(own) => Outcome::One(add(Part::new(*server.insert(own), request.bytes()))),
+                Plan::Anywhere(any) => Outcome::One(add(Part::new(server.unwrap_or(any), request.bytes()))),
+                Plan::Parts(parts, merge) => Outcome::Merged(parts.into_iter().map(add).collect(), merge),
+            });
+        }
+        (blocks, outcomes)
+    }
+
+    fn send_blocks(
+        &mut self,
+        call: Call<'_>,
+        blocks: Vec<Block<'_>>,
+        outcomes: Vec<Outcome>,
+        lane: Lane,
+        watching: Option<OwnLink>,
+    ) {
+        let (place, sending) = self.open(call, (blocks.len() == 1).then(|| blocks[0].server), lane);
+        let merge = Box::new(move |replies: &[Reply<'_>]| assemble(outcomes, replies));
+        let recipients = Recipient::parts(&self.client, place, blocks.len(), merge);
+        for (mut block, recipient) in blocks.into_iter().zip(recipients) {
+            self.written |= 1 << (block.server % 64);
+            let link =
+                watching.as_ref().map_or_else(|| self.link(call, block.server, lane), |own| Rc::clone(own));
+            block.scripts.iter().for_each(|script| self.prepare_script(&link, *script));
+            block.bytes.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
+            link.send(
+                &block.bytes,
+                Sending { dropped_replies: block.count as u32 + 1, ..sending },
+                recipient,
+            );
+            if block.deletes_record {
+                restore_record(call.planner.view, block.server, &link, sending);
+            }
+        }
+        self.borrowed.extend(watching);
+    }
+
+    pub(super) fn watch(&mut self, call: Call<'_>) -> Progress {
+        if self.transaction.is_some() {
+            return self.answer(Some(call), &write::error("ERR WATCH inside MULTI is not allowed"));
+        }
+        let view = call.planner.view;
+        let (partition, link) =
+            match (call.planner.partitions(call.command, call.request).0, self.watch.take()) {
+                (Partitions::One(partition), None) => {
+                    let server = &view.servers[view.owner(partition)];
+                    (partition, server.borrow_link(&self.worker, self.dialect, Purpose::Commands))
+                }
+                (Partitions::One(partition), Some(Watch::At(watched, link)))
+                    if partition == watched && !link.is_closed() =>
+                {
+                    (partition, link)
+                }
+                (partitions, watch) => {
+                    let has_failed_before = match watch {
+                        Some(Watch::At(_, link)) => link.is_closed(),
+                        watch => watch.is_some(),
+                    };
+                    self.watch = Some(Watch::Failed);
+                    let is_fine = has_failed_before && partitions != Partitions::Several;
+                    return self.answer(Some(call), if is_fine { write::OK } else { write::CROSSSLOT });
+                }
+            };
+        let (place, sending) = self.open(call, Some(view.owner(partition)), Lane::Own);
+        link.has_state.set(true);
+        let watching = Rc::downgrade(&link);
+        let merge = Box::new(move |replies: &[Reply<'_>]| {
+            if let Some(link) = watching.upgrade().filter(|_| replies[0].is_error()) {
+                link.close();
+            }
+            replies[0].0.to_vec()
+        });
+        for recipient in Recipient::parts(&self.client, place, 1, merge) {
+            link.send(call.request.bytes(), sending, recipient);
+        }
+        self.watch = Some(Watch::At(partition, link));
+        Progress::Done
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        if let Some(Watch::At(_, link)) = self.watch.take()
+            && !link.is_closed()
+        {
+            let sending =
+                Sending { started: clock::now(), is_read: true, is_blocking: false, dropped_replies: 0 };
+            link.send(&write::command(["UNWATCH"]), sending, Recipient::Nobody);
+            link.give_back();
+        }
+    }
+
+    /// Changes the database or the version of the protocol. Watched keys belong to a link with the former ones.
+    pub(super) fn set_dialect(&mut self, database: u8, version: Version) {
+        if (database, version) != (self.dialect.database, self.dialect.version) && self.watch.is_some() {
+            self.watch = Some(Watch::Failed);
+        }
+        (self.dialect.database, self.dialect.version) = (database, version);
+        self.subscriptions.iter().for_each(|subscriptions| subscriptions.set_version(version));
+        let mut details = self.client.entry.details();
+        (details.database, details.version) = (database, version);
+    }
+}
+
+/// The position of a server's block, which is added if it is missing.
+fn block_of(blocks: &mut Vec<Block<'_>>, server: usize) -> usize {
+    blocks.iter().position(|block| block.server == server).unwrap_or_else(|| {
+        let bytes = write::command(["MULTI"]);
+        blocks.push(Block { server, bytes, count: 0, deletes_record: false, scripts: Vec::new() });
+        blocks.len() - 1
+    })
+}
+
+fn add_part<'a>(blocks: &mut Vec<Block<'a>>, call: Call<'a>, part: &Part<'_>) -> (usize, usize) {
+    let index = block_of(blocks, part.server);
+    let block = &mut blocks[index];
+    block.bytes.extend_from_slice(&part.command);
+    block.count += 1;
+    block.deletes_record |= part.deletes_record;
+    if matches!(call.command.action, Action::Script | Action::ScriptByDigest) {
+        block.scripts.push(call);
+    }
+    (index, block.count - 1)
+}
+
+/// The reply to `EXEC`, of the replies to the `EXEC` of each block. If some blocks have failed, each of their commands gets
+/// that error.
+fn assemble(outcomes: Vec<Outcome>, replies: &[Reply<'_>]) -> Vec<u8> {
+    let is_executed = |reply: &Reply<'_>| reply.0.starts_with(b"*") && !reply.0.starts_with(b"*-");
+    if let Some(first) = replies.first().filter(|_| !replies.iter().any(is_executed)) {
+        // `EXECABORT` promises that nothing was done.
+        return replies.iter().find(|reply| !reply.0.starts_with(b"-EXECABORT")).unwrap_or(first).0.to_vec();
+    }
+    let results: Vec<Vec<Reply<'_>>> = replies.iter().map(|reply| reply.items().collect()).collect();
+    let result =
+        |(block, position): (usize, usize)| results[block].get(position).copied().unwrap_or(replies[block]);
+    let values = outcomes.into_iter().map(|outcome| match outcome {
+        Outcome::Known(reply) => reply,
+        Outcome::One(source) => result(source).0.to_vec(),
+        Outcome::Merged(sources, merge) => merge(&sources.into_iter().map(result).collect::<Vec<_>>()),
+    });
+    write::array(&values.collect::<Vec<_>>())
+}

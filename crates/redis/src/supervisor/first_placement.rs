@@ -1,0 +1,95 @@
+//! The first start on servers that hold keys already: would the settings find these keys, and which settings would?
+
+use std::time::Duration;
+
+use ringway_backends::{Backend, Observation, RING_NAME_LABEL};
+use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
+use ringway_resp::keys::{KeyHash, KeyRules};
+use ringway_resp::write;
+use ringway_topology::{Algorithm, ClusterSettings, KeyHasher, NodeId, PartitionCount, ProxyRing};
+
+/// A key that a server holds.
+#[derive(Debug)]
+pub(super) struct SampledKey {
+    pub(super) server: NodeId,
+    pub(super) database: u8,
+    pub(super) key: Vec<u8>,
+}
+
+/// Settings that might have placed the keys.
+#[derive(Clone)]
+pub(super) struct Candidate {
+    pub(super) settings: ClusterSettings,
+    pub(super) rules: KeyRules,
+    pub(super) servers: Vec<Backend>,
+}
+
+/// Says which keys the configured settings would not find, and names settings that would. `None` if all are found.
+///
+/// *Cost*: some tenths of a second if keys are misplaced.
+pub(super) fn describe_misplaced(configured: &Candidate, sample: &[SampledKey]) -> Option<String> {
+    let misplaced = configured.misplaced(sample);
+    let SampledKey { server, database, key } = misplaced.first()?;
+    let mut text = format!(
+        "{} of {} examined keys are on another server than their place, such as `{}` in database {database} of {server}",
+        misplaced.len(),
+        sample.len(),
+        write::echo(key).escape_debug()
+    );
+    let counted = alternatives(configured, sample)
+        .into_iter()
+        .map(|(name, other)| (other.misplaced(sample).len(), name));
+    // The partitions of a ring follow its points closely, but not exactly.
+    if let Some((count, name)) =
+        counted.min().filter(|(count, _)| *count < misplaced.len() && count * 100 <= sample.len())
+    {
+        text += &format!("; with {name}, {count} would be");
+    }
+    Some(text)
+}
+
+fn alternatives(configured: &Candidate, sample: &[SampledKey]) -> [(&'static str, Candidate); 3] {
+    let mut spread = configured.clone();
+    sample.iter().for_each(|key| spread.rules.spread[usize::from(key.database)] = true);
+    let mut by_address = spread.clone();
+    by_address.settings.algorithm = Algorithm::Ring(ProxyRing::Ketama);
+    by_address.settings.partitions =
+        PartitionCount::new(ProxyRing::PARTITIONS_DEFAULT).expect("a power of two");
+    (by_address.rules.hash, by_address.rules.together) = (KeyHash::Placement, Vec::new());
+    by_address.servers.iter_mut().for_each(|server| server.metadata.clear());
+    let mut by_name = by_address.clone();
+    for server in &mut by_name.servers {
+        server.metadata.insert(RING_NAME_LABEL.to_owned(), server.id.to_string());
+    }
+    [
+        ("all these databases spread, by `redis.databases`", spread),
+        ("`placement: ketama`, as in twemproxy", by_address),
+        ("`placement: ketama` and `ring_name: \"{id}\"`, as in twemproxy with named servers", by_name),
+    ]
+}
+
+impl Candidate {
+    fn misplaced<'s>(&self, sample: &'s [SampledKey]) -> Vec<&'s SampledKey> {
+        let Some(first) = sample.first() else { return Vec::new() };
+        let options = BackendPlaneOptions {
+            settings: self.settings.clone(),
+            id: first.server.clone(),
+            admin: None,
+            version: String::new(),
+            source: String::new(),
+            is_fixed: true,
+            hold_removed: Duration::ZERO,
+            checks: None,
+            seed: 0,
+        };
+        let mut plane = BackendPlane::new(options, Duration::ZERO);
+        plane.handle_observation(Duration::ZERO, Observation::Backends(self.servers.clone()));
+        let (map, hasher) = (plane.poll_publish(), KeyHasher::new(&self.settings));
+        let is_placed = |SampledKey { server, database, key }: &SampledKey| {
+            let partition = hasher.partition_of(self.rules.hash(&hasher, *database, key));
+            let owner = map.as_ref().and_then(|map| map.node(map.owners(partition).primary()?));
+            owner.is_some_and(|owner| owner.id == *server)
+        };
+        sample.iter().filter(|key| !is_placed(key)).collect()
+    }
+}

@@ -1,0 +1,115 @@
+//! One worker's part of a pool: its view of the servers, and the task that keeps the view current.
+
+use std::cell::{OnceCell, RefCell};
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_dispatch::Dispatcher;
+use ringway_dispatch::access_log::{AccessLog, WorkerAccessLog};
+use ringway_dispatch::metrics::WorkerMetrics;
+use ringway_net::counters::ConnectionEnd;
+use ringway_net::edge::tasks::Tasks;
+use ringway_net::edge::{Accepted, Protocol};
+use ringway_net::tls::Alpn;
+use tokio::time::{Instant, sleep};
+
+use crate::client::connection;
+use crate::log_line::LogLine;
+use crate::scripts::Scripts;
+use crate::service::Shared;
+use crate::view::View;
+
+/// Pause between two searches for connections that are idle or whose server hangs.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// A worker's dispatcher under one set of options.
+pub type SharedDispatcher = Rc<dyn Deref<Target = Dispatcher>>;
+
+/// What Redis shares with the other protocols of a worker.
+pub struct WorkerParts {
+    /// Returns the dispatcher of the newest options.
+    pub dispatcher: Box<dyn Fn() -> SharedDispatcher>,
+    /// The access log, if there is one.
+    pub access_log: Option<AccessLog>,
+}
+
+/// Serves the connections of one worker to one pool.
+pub(crate) struct Worker {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) tasks: Tasks,
+    pub(crate) scripts: RefCell<Scripts>,
+    parts: WorkerParts,
+    /// Empty until the first client, so that a worker without clients runs no task.
+    running: OnceCell<Running>,
+}
+
+struct Running {
+    view: RefCell<Rc<View>>,
+    counters: Rc<Counters>,
+}
+
+/// Where answered commands are counted and logged.
+pub(crate) struct Counters {
+    pub(crate) metrics: WorkerMetrics,
+    pub(crate) access_log: Option<Rc<WorkerAccessLog<LogLine>>>,
+}
+
+impl Protocol for Worker {
+    const ALPN: Alpn = &[];
+
+    async fn serve(self: Rc<Self>, connection: Accepted) -> ConnectionEnd {
+        match connection.open(|first| first != TLS_HANDSHAKE).await {
+            Ok(connection) => connection::serve(self, connection).await,
+            Err(end) => end,
+        }
+    }
+}
+
+impl Worker {
+    pub(crate) fn new(shared: Arc<Shared>, tasks: Tasks, parts: WorkerParts) -> Self {
+        Self { shared, tasks, scripts: RefCell::default(), parts, running: OnceCell::new() }
+    }
+
+    /// The map, the servers and the options of this moment.
+    #[inline]
+    pub(crate) fn view(self: &Rc<Self>) -> Rc<View> {
+        Rc::clone(&self.running().view.borrow())
+    }
+
+    pub(crate) fn counters(self: &Rc<Self>) -> Rc<Counters> {
+        Rc::clone(&self.running().counters)
+    }
+
+    #[inline]
+    fn running(self: &Rc<Self>) -> &Running {
+        self.running.get_or_init(|| {
+            let view = View::new(&self.shared, (self.parts.dispatcher)(), None);
+            let metrics = view.dispatcher().metrics.clone();
+            let access_log =
+                self.parts.access_log.as_ref().map(|log| Rc::new(WorkerAccessLog::new(log, &metrics)));
+            self.tasks.spawn(Rc::clone(self).follow());
+            Running { view: RefCell::new(Rc::new(view)), counters: Rc::new(Counters { metrics, access_log }) }
+        })
+    }
+
+    /// Renews the view when its sources change, and ends connections that are idle or hang.
+    async fn follow(self: Rc<Self>) {
+        let mut maps = self.view().pool().map_changes.clone();
+        let (mut facts, mut options) = (self.shared.facts.subscribe(), self.shared.options.subscribe());
+        loop {
+            let view = View::new(&self.shared, (self.parts.dispatcher)(), Some(&self.view()));
+            view.sweep(Instant::now());
+            self.running().view.replace(Rc::new(view));
+            tokio::select! {
+                Ok(()) = maps.changed() => {}
+                Ok(()) = facts.changed() => {}
+                Ok(()) = options.changed() => {}
+                () = sleep(SWEEP_INTERVAL) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! The commands that a server has, from its reply to `COMMAND`. So commands of modules and of later versions need no
+//! change here.
+
+use crate::action::{Action, SessionCommand};
+use crate::parse_integer;
+use crate::reply::Reply;
+use crate::request::Request;
+
+/// The commands of a server, by name.
+#[derive(Debug)]
+pub struct CommandTable {
+    /// Open addressing. The length is a power of two, and at least half of the places are empty.
+    places: Vec<Option<Box<Command>>>,
+}
+
+/// What a server says about a command.
+#[derive(Debug)]
+pub struct Command {
+    /// In lower case. A subcommand has a name like `object|encoding`.
+    pub name: String,
+    /// What the proxy does with the command.
+    pub action: Action,
+    /// The command changes nothing, so it may be sent twice.
+    pub is_read: bool,
+    /// The options of the command can name keys that the server does not describe: `COPY` and `SORT`.
+    pub has_hidden_keys: bool,
+    /// The number of words. If negative, their minimum.
+    arity: i64,
+    keys: Vec<KeySpec>,
+    subcommands: Vec<Command>,
+}
+
+/// Where some keys of a command are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct KeySpec {
+    start: KeyStart,
+    count: KeyCount,
+    /// Distance between two keys, at least 1.
+    step: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum KeyStart {
+    At(usize),
+    /// After the first such word from this position on.
+    After(String, usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyCount {
+    /// The last key is this far from the start.
+    Span(usize),
+    /// The keys go on until the end, less `spared` words. With `share` above 1, only that part of the words are keys.
+    Rest { spared: usize, share: usize },
+    /// The word at `number` says how many keys begin at `first`. Both are distances from the start.
+    Given { number: usize, first: usize },
+}
+
+impl CommandTable {
+    /// Reads the reply to `COMMAND`. `None` if the reply names no command.
+    #[must_use]
+    pub fn from_reply(reply: Reply<'_>) -> Option<Self> {
+        let mut commands: Vec<Command> = reply.items().filter_map(Command::from_reply).collect();
+        if commands.is_empty() {
+            return None;
+        }
+        // Redis 6 knows this command and does not list it.
+        commands.push(Command {
+            name: "quit".to_owned(),
+            action: Action::Session(SessionCommand::Quit),
+            is_read: false,
+            has_hidden_keys: false,
+            arity: -1,
+            keys: Vec::new(),
+            subcommands: Vec::new(),
+        });
+        let mut table = Self { places: Vec::new() };
+        table.places.resize_with((commands.len() * 2).next_power_of_two(), || None);
+        for command in commands {
+            let place = table.place(command.name.as_bytes());
+            table.places[place].get_or_insert(Box::new(command));
+        }
+        Some(table)
+    }
+
+    /// Number of commands, without subcommands.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.places.iter().flatten().count()
+    }
+
+    /// The command of a request. If the keys depend on a subcommand that the server knows, that subcommand.
+    #[inline]
+    #[must_use]
+    pub fn find(&self, request: Request<'_>) -> Option<&Command> {
+        let command = self.places[self.place(request.word(0))].as_deref()?;
+        let is_named = |subcommand: &&Command| {
+            subcommand.name.split_once('|').is_some_and(|(_, name)| request.has_word(1, name))
+        };
+        Some(command.subcommands.iter().find(is_named).unwrap_or(command))
+    }
+
+    /// The place of the command with this name, or the empty place where it belongs.
+    #[inline]
+    fn place(&self, name: &[u8]) -> usize {
+        let mask = self.places.len() - 1;
+        let lower_case = name.iter().take(32).map(|byte| usize::from(byte | 0x20));
+        let mut place =
+            lower_case.fold(0, |hash: usize, byte| hash.wrapping_mul(31).wrapping_add(byte)) & mask;
+        while self.places[place]
+            .as_ref()
+            .is_some_and(|other| !name.eq_ignore_ascii_case(other.name.as_bytes()))
+        {
+            place = (place + 1) & mask;
+        }
+        place
+    }
+}
+
+impl Command {
+    fn from_reply(reply: Reply<'_>) -> Option<Self> {
+        let fields: Vec<Reply<'_>> = reply.items().collect();
+        let [name, arity, flags, first, last, step, more @ ..] = fields.as_slice() else { return None };
+        let name = String::from_utf8_lossy(name.text()?).to_ascii_lowercase();
+        let specs = more.get(2).into_iter().flat_map(|specs| specs.items());
+        let mut keys: Vec<KeySpec> = specs.filter_map(KeySpec::from_reply).collect();
+        if keys.is_empty() {
+            keys.extend(KeySpec::from_positions(first.integer()?, last.integer()?, step.integer()?));
+            keys.extend(KeySpec::of_redis_6(&name));
+        }
+        let own_action = Action::of_name(&name);
+        let subcommands =
+            more.get(3).filter(|_| own_action.is_none()).into_iter().flat_map(|all| all.items());
+        let subcommands: Vec<Self> =
+            subcommands.filter_map(Self::from_reply).filter(|command| !command.keys.is_empty()).collect();
+        let action = own_action.unwrap_or(match flags.contains("blocking") {
+            // A command without keys may change the state of a connection that clients share.
+            _ if keys.is_empty() && subcommands.is_empty() => Action::Refuse,
+            true => Action::Blocking,
+            false => Action::ByKey,
+        });
+        // A script may publish messages, even if it only reads keys.
+        let is_read = flags.contains("readonly") && !flags.contains("noscript");
+        let has_hidden_keys = matches!(name.as_str(), "copy" | "sort" | "sort_ro");
+        Some(Self { name, action, is_read, has_hidden_keys, arity: arity.integer()?, keys, subcommands })
+    }
+
+    /// Whether a request has as many words as the command needs.
+    #[inline]
+    #[must_use]
+    pub fn has_arity(&self, request: Request<'_>) -> bool {
+        let count = request.word_count() as i64;
+        count == self.arity || (self.arity < 0 && count >= -self.arity)
+    }
+
+    /// Calls `visit` with each key of a request. A request with invalid options may have none; a server refuses it.
+    #[inline]
+    pub fn for_each_key<'a>(&self, request: Request<'a>, mut visit: impl FnMut(&'a [u8])) {
+        for spec in &self.keys {
+            let Some((mut position, end)) = spec.positions(request) else { continue };
+            while position < end {
+                visit(request.word(position));
+                position += spec.step;
+            }
+        }
+    }
+}
+
+impl KeySpec {
+    /// Reads a key specification of Redis 7 and later. `None` if the server cannot describe these keys.
+    fn from_reply(reply: Reply<'_>) -> Option<Self> {
+        let (begin, find) =
+            (reply.field("begin_search")?.field("spec")?, reply.field("find_keys")?.field("spec")?);
+        let number = |of: Reply<'_>, name: &str| usize::try_from(of.field(name)?.integer()?).ok();
+        let start = match begin.field("keyword").and_then(Reply::text) {
+            Some(word) => {
+                KeyStart::After(String::from_utf8_lossy(word).into_owned(), number(begin, "startfrom")?)
+            }
+            None => KeyStart::At(number(begin, "index")?),
+        };
+        let count = match find.field("lastkey").and_then(Reply::integer) {
+            Some(last) => KeyCount::until(last, number(find, "limit")?),
+            None => KeyCount::Given { number: number(find, "keynumidx")?, first: number(find, "firstkey")? },
+        };
+        Some(Self { start, count, step: number(find, "keystep")?.max(1) })
+    }
+
+    /// The keys from `first` to `last`, which counts from the end if it is negative.
+    fn from_positions(first: i64, last: i64, step: i64) -> Option<Self> {
+        let count = KeyCount::until(if last < 0 { last } else { last.saturating_sub(first) }, 0);
+        (first > 0).then(|| Self { start: KeyStart::At(first as usize), count, step: step.max(1) as usize })
+    }
+
+    /// The keys that Redis 6 does not describe.
+    fn of_redis_6(name: &str) -> Vec<Self> {
+        let spec = |start, count| Self { start, count, step: 1 };
+        let numbered = |at| spec(KeyStart::At(at), KeyCount::Given { number: 0, first: 1 });
+        let after = |word: &str, from, count| spec(KeyStart::After(word.to_owned(), from), count);
+        let stored = |from| ["STORE", "STOREDIST"].map(|word| after(word, from, KeyCount::Span(0))).to_vec();
+        match name {
+            "eval" | "evalsha" | "zdiffstore" | "zinterstore" | "zunionstore" => vec![numbered(2)],
+            "zdiff" | "zinter" | "zunion" => vec![numbered(1)],
+            "xread" => vec![after("STREAMS", 1, KeyCount::until(-1, 2))],
+            "xreadgroup" => vec![after("STREAMS", 4, KeyCount::until(-1, 2))],
+            "georadius" => stored(6),
+            "georadiusbymember" => stored(5),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The position of the first key, and the position after the last one.
+    #[inline]
+    fn positions(&self, request: Request<'_>) -> Option<(usize, usize)> {
+        let words = request.word_count();
+        let start = match &self.start {
+            KeyStart::At(position) => *position,
+            KeyStart::After(word, from) => (*from..words).find(|at| request.has_word(*at, word))? + 1,
+        };
+        let (first, end) = match self.count {
+            KeyCount::Span(span) => (start, start.checked_add(span)?.checked_add(1)?),
+            KeyCount::Rest { spared, share } => {
+                (start, (start + words.checked_sub(start)? / share).checked_sub(spared)?)
+            }
+            KeyCount::Given { number, first } => {
+                let keys = usize::try_from(parse_integer(request.word(start.checked_add(number)?))?).ok()?;
+                let first = start.checked_add(first)?;
+                (first, keys.checked_mul(self.step)?.checked_add(first)?)
+            }
+        };
+        Some((first, end.min(words)))
+    }
+}
+
+impl KeyCount {
+    fn until(last: i64, limit: usize) -> Self {
+        match usize::try_from(last) {
+            Ok(span) => Self::Span(span),
+            Err(_) => Self::Rest { spared: (-1 - last) as usize, share: limit.max(1) },
+        }
+    }
+}
+
+/// Whether `XREAD` or `XREADGROUP` has the option `BLOCK`.
+#[must_use]
+pub fn has_block_option(request: Request<'_>) -> bool {
+    let mut position = 1;
+    while position < request.word_count() && !request.has_word(position, "STREAMS") {
+        if request.has_word(position, "BLOCK") {
+            return true;
+        }
+        // A group and its consumer may have any name.
+        position += if request.has_word(position, "GROUP") { 3 } else { 1 };
+    }
+    false
+}
+
+/// A word of `SORT` that stands for further keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SortKey<'a> {
+    /// The key after `STORE`.
+    Stored(&'a [u8]),
+    /// The text before the `*` in a pattern after `BY` or `GET`.
+    Prefix(&'a [u8]),
+}
+
+/// The keys of `SORT` besides the sorted one. Servers do not describe them.
+#[must_use]
+pub fn sort_keys(request: Request<'_>) -> Vec<SortKey<'_>> {
+    let (mut keys, mut position) = (Vec::new(), 2);
+    while position + 1 < request.word_count() {
+        let value = request.word(position + 1);
+        if request.has_word(position, "STORE") {
+            keys.push(SortKey::Stored(value));
+        } else if request.has_word(position, "BY") || request.has_word(position, "GET") {
+            keys.extend(value.iter().position(|byte| *byte == b'*').map(|at| SortKey::Prefix(&value[..at])));
+        } else {
+            position += 1;
+            continue;
+        }
+        position += 2;
+    }
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::OwnedRequest;
+    use crate::write::{array, command, integer, string};
+
+    /// A table as Redis 6 describes it. The tests with real servers compare the keys of later versions.
+    fn table() -> CommandTable {
+        let describe = |(name, flag, [arity, first, last, step]): (&str, &str, [i64; 4])| {
+            array(&[
+                string(name),
+                integer(arity),
+                command([flag]),
+                integer(first),
+                integer(last),
+                integer(step),
+            ])
+        };
+        let commands = [
+            ("get", "readonly", [2, 1, 1, 1]),
+            ("mset", "write", [-3, 1, -1, 2]),
+            ("blpop", "write", [-3, 1, -2, 1]),
+            ("eval", "noscript", [-3, 0, 0, 0]),
+            ("zunionstore", "write", [-4, 1, 1, 1]),
+            ("xreadgroup", "write", [-7, 0, 0, 0]),
+            ("monitor", "admin", [1, 0, 0, 0]),
+        ];
+        CommandTable::from_reply(Reply(&array(&commands.map(describe)))).unwrap()
+    }
+
+    fn request(line: &str) -> OwnedRequest {
+        OwnedRequest::new(line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn keys_are_found_by_position_number_and_keyword() {
+        for (line, expected) in [
+            ("GeT a", "a"),
+            ("mset a 1 b 2", "a b"),
+            ("blpop a b 0", "a b"),
+            ("eval text 2 a b c", "a b"),
+            ("eval text 0 a", ""),
+            ("eval text 9223372036854775807 a", "a"),
+            ("eval text -1 a", ""),
+            ("zunionstore a 2 b c WEIGHTS 1 2", "a b c"),
+            ("xreadgroup group streams c streams a b > >", "a b"),
+        ] {
+            let (request, mut keys) = (request(line), Vec::new());
+            table().find(request.request()).unwrap().for_each_key(request.request(), |key| keys.push(key));
+            assert_eq!(keys.join(&b' '), expected.as_bytes(), "{line}");
+        }
+    }
+
+    #[test]
+    fn command_without_keys_is_refused_unless_the_proxy_knows_it() {
+        let action = |line| table().find(request(line).request()).map(|command| command.action);
+        assert_eq!(action("monitor"), Some(Action::Refuse));
+        assert_eq!(action("QUIT"), Some(Action::Session(SessionCommand::Quit)));
+        assert_eq!(action("gets"), None);
+    }
+
+    #[test]
+    fn name_of_a_group_or_stream_is_no_block_option() {
+        let blocks = |line| has_block_option(request(line).request());
+        assert!(blocks("XREADGROUP GROUP streams c COUNT 1 block 0 STREAMS a >"));
+        assert!(!blocks("XREADGROUP GROUP block block STREAMS block >"));
+    }
+
+    #[test]
+    fn sort_names_its_stored_key_and_its_patterns() {
+        let request = request("SORT a BY nosort GET # GET w_*->f DESC STORE get");
+        assert_eq!(sort_keys(request.request()), [SortKey::Prefix(b"w_"), SortKey::Stored(b"get")]);
+    }
+}

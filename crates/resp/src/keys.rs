@@ -1,0 +1,231 @@
+//! Maps a key to its hash, whose top bits are its partition. A change here would lose stored keys.
+
+use std::fmt;
+
+use ringway_topology::{KeyHasher, PartitionCount};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Number of databases.
+pub const DATABASES: u8 = 16;
+/// Number of slots of a Redis Cluster.
+pub const SLOTS: u32 = 1 << SLOT_BITS;
+const SLOT_BITS: u32 = 14;
+
+/// The texts that are hashed for the keys of a database that lives whole on one server.
+const DATABASE_NAMES: [&str; DATABASES as usize] = [
+    "db0", "db1", "db2", "db3", "db4", "db5", "db6", "db7", "db8", "db9", "db10", "db11", "db12", "db13",
+    "db14", "db15",
+];
+
+/// The function that hashes keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyHash {
+    /// CRC16, as in a Redis Cluster. With 16,384 partitions, a partition is a slot.
+    Redis,
+    /// The hash of the pool's placement, as for requests over HTTP.
+    Placement,
+}
+
+/// The rules by which keys get their hashes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyRules {
+    /// The hash function.
+    pub hash: KeyHash,
+    /// Groups of patterns. All keys that match a pattern of one group are in one partition. No group is empty.
+    pub together: Vec<Vec<String>>,
+    /// Whether the keys of each database are spread over the servers. Other databases live whole on one server.
+    pub spread: [bool; DATABASES as usize],
+}
+
+impl Default for KeyRules {
+    fn default() -> Self {
+        Self {
+            hash: KeyHash::Redis,
+            together: Vec::new(),
+            spread: std::array::from_fn(|database| database == 0),
+        }
+    }
+}
+
+impl KeyRules {
+    /// The text whose hash determines the partition of a key.
+    ///
+    /// ```
+    /// use ringway_resp::keys::KeyRules;
+    ///
+    /// let rules = KeyRules { together: vec![vec!["bull:*".to_owned()]], ..KeyRules::default() };
+    /// assert_eq!(rules.hashed(0, b"cart:{user7}:items"), b"user7");
+    /// assert_eq!(rules.hashed(0, b"bull:mail:wait"), b"bull:*");
+    /// assert_eq!(rules.hashed(1, b"any"), b"db1");
+    /// ```
+    #[inline]
+    #[must_use]
+    pub fn hashed<'a>(&'a self, database: u8, key: &'a [u8]) -> &'a [u8] {
+        if !self.is_spread(database) {
+            return DATABASE_NAMES[usize::from(database)].as_bytes();
+        }
+        let has_key = |group: &&Vec<String>| group.iter().any(|pattern| matches(pattern.as_bytes(), key));
+        match self.together.iter().find(has_key) {
+            Some(group) => group[0].as_bytes(),
+            None => hash_tag(key).unwrap_or(key),
+        }
+    }
+
+    /// The hash of a key. The bits below those of the partition differ between keys, so that hot keys can be told apart.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> u64 {
+        const OWN_BITS: u64 = u64::MAX >> PartitionCount::LOG2_MAX;
+        let hashed = self.hashed(database, key);
+        let place = match self.hash {
+            KeyHash::Redis => u64::from(crc16(hashed)) << (u64::BITS - SLOT_BITS),
+            KeyHash::Placement => hasher.hash(hashed),
+        };
+        place & !OWN_BITS | xxh3_64(key) & OWN_BITS
+    }
+
+    /// Whether the keys of a database are spread over the servers.
+    #[inline]
+    #[must_use]
+    pub fn is_spread(&self, database: u8) -> bool {
+        self.spread[usize::from(database)]
+    }
+
+    /// Whether all keys that begin with this text are in the partition of the text itself.
+    #[must_use]
+    pub fn is_partition_fixed_by(&self, database: u8, prefix: &[u8]) -> bool {
+        if !self.is_spread(database) {
+            return true;
+        }
+        for group in &self.together {
+            let patterns = || group.iter().map(String::as_bytes);
+            if patterns().any(|pattern| pattern.ends_with(b"*") && matches(pattern, prefix)) {
+                return true;
+            }
+            let may_match = |pattern: &[u8]| {
+                let literal = pattern.iter().take_while(|byte| !b"*?".contains(byte));
+                literal.zip(prefix).all(|(own, other)| own == other)
+            };
+            if patterns().any(may_match) {
+                return false;
+            }
+        }
+        hash_tag(prefix).is_some()
+    }
+}
+
+impl fmt::Display for KeyHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Redis { "redis" } else { "placement" })
+    }
+}
+
+/// The slot of a key in a Redis Cluster.
+#[must_use]
+pub fn slot(key: &[u8]) -> u32 {
+    u32::from(crc16(hash_tag(key).unwrap_or(key))) % SLOTS
+}
+
+/// The text between the first `{` and the next `}`, unless it is empty.
+#[inline]
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
+}
+
+/// CRC-16/XMODEM. *Source*: the Redis Cluster specification.
+#[inline]
+fn crc16(text: &[u8]) -> u16 {
+    const TABLE: [u16; 256] = {
+        let (mut table, mut step) = ([0_u16; 256], 0);
+        while step < 256 * 8 {
+            let crc = if step % 8 == 0 { (step as u16 / 8) << 8 } else { table[step / 8] };
+            table[step / 8] = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+            step += 1;
+        }
+        table
+    };
+    text.iter().fold(0, |crc, byte| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+}
+
+/// Whether a key matches a pattern, in which `*` stands for any bytes and `?` for one byte.
+///
+/// *Cost*: at most the product of both lengths.
+fn matches(pattern: &[u8], key: &[u8]) -> bool {
+    let (mut in_pattern, mut in_key) = (0, 0);
+    // The positions after the last `*` and after the bytes that it has taken.
+    let mut star = None;
+    while in_key < key.len() {
+        match (pattern.get(in_pattern), star) {
+            (Some(b'*'), _) if in_pattern + 1 == pattern.len() => return true,
+            (Some(b'*'), _) => {
+                in_pattern += 1;
+                star = Some((in_pattern, in_key));
+            }
+            (Some(byte), _) if *byte == b'?' || *byte == key[in_key] => {
+                (in_pattern, in_key) = (in_pattern + 1, in_key + 1);
+            }
+            (_, Some((after_star, taken))) => {
+                (in_pattern, in_key) = (after_star, taken + 1);
+                star = Some((in_pattern, in_key));
+            }
+            (_, None) => return false,
+        }
+    }
+    pattern[in_pattern..].iter().all(|byte| *byte == b'*')
+}
+
+#[cfg(test)]
+mod tests {
+    use ringway_topology::ClusterSettings;
+
+    use super::*;
+
+    fn hasher() -> KeyHasher {
+        KeyHasher::new(&ClusterSettings::new("a".parse().unwrap(), PartitionCount::new(SLOTS).unwrap()))
+    }
+
+    fn with_groups(groups: &[&[&str]]) -> KeyRules {
+        let together = groups.iter().map(|group| group.iter().map(ToString::to_string).collect());
+        KeyRules { together: together.collect(), ..KeyRules::default() }
+    }
+
+    #[test]
+    fn partition_is_the_slot_of_a_redis_cluster() {
+        for (key, expected) in [("123456789", 0x31c3), ("hello", 866), ("a{hello}{b}", 866), ("", 0)] {
+            let hash = KeyRules::default().hash(&hasher(), 0, key.as_bytes());
+            assert_eq!((slot(key.as_bytes()), hasher().partition_of(hash).0), (expected, expected), "{key}");
+        }
+        for key in ["{}{a}", "}a{", "{a"] {
+            assert_eq!(hash_tag(key.as_bytes()), None, "{key}");
+        }
+    }
+
+    #[test]
+    fn hash_of_the_placement_gives_the_partition_of_a_request_over_http() {
+        let (rules, hasher) = (KeyRules { hash: KeyHash::Placement, ..KeyRules::default() }, hasher());
+        let partition = hasher.partition_of(rules.hash(&hasher, 0, b"user7"));
+        assert_eq!(partition, hasher.partition_of(hasher.hash(b"user7")));
+    }
+
+    #[test]
+    fn keys_of_a_group_share_a_partition_and_keep_their_own_hashes() {
+        let rules = with_groups(&[&["celery*", "*.pidbox*", "q?"]]);
+        let hashes = ["celery", "a.b.pidbox{x}", "q1"].map(|key| rules.hash(&hasher(), 0, key.as_bytes()));
+        assert_eq!(hashes.map(|hash| hasher().partition_of(hash).0), [slot(b"celery*"); 3]);
+        assert!(hashes[0] != hashes[1] && hashes[1] != hashes[2]);
+        for key in ["celer", "a.pidbo", "q", "q12"].map(str::as_bytes) {
+            assert_eq!(rules.hashed(0, key), key);
+        }
+    }
+
+    #[test]
+    fn prefix_fixes_the_partition_only_by_a_tag_a_group_or_a_whole_database() {
+        let rules = with_groups(&[&["{t}x:*"], &["job:*"]]);
+        for (database, prefix, expected) in
+            [(0, "{u}w_", true), (0, "job:w_", true), (1, "", true), (0, "w_", false), (0, "{t}", false)]
+        {
+            assert_eq!(rules.is_partition_fixed_by(database, prefix.as_bytes()), expected, "{prefix}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! RESP, the protocol of Redis and Valkey, without sockets.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`request`] | reads the commands of clients |
+//! | [`reply`] | finds the end of a server's reply, and takes replies apart |
+//! | [`write`](mod@write) | writes commands and replies |
+//! | [`command`] | knows the commands that the servers have, and where their keys are |
+//! | [`action`] | says what a proxy does with each command |
+//! | [`keys`] | maps a key to its hash |
+//! | [`merge`] | makes one reply of the replies of several servers |
+//!
+//! # Invariants
+//!
+//! - A server reads each accepted request exactly as [`request::RequestParser`] does. So a request can be forwarded
+//!   unchanged on a connection that clients share.
+//! - Parsers continue where they stopped. Input that arrives in pieces is read once.
+
+pub mod action;
+pub mod command;
+mod inline;
+pub mod keys;
+pub mod merge;
+mod number;
+pub mod reply;
+pub mod request;
+pub mod write;
+
+pub use number::parse_integer;
+
+/// The version of the protocol that a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Version {
+    /// Every connection begins with this version.
+    #[default]
+    Resp2,
+    /// After `HELLO 3`. It has maps, doubles, one null, and pushed messages.
+    Resp3,
+}
+
+impl Version {
+    /// The number in `HELLO`.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+}

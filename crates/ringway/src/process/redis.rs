@@ -1,0 +1,181 @@
+//! The pools of Redis servers in a proxy: their listeners and their metrics. A reload cannot add or remove one.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringway_backends::CheckConnector;
+use ringway_config::PoolSettings;
+use ringway_proxy::edge::{EdgeOptions, EdgeWorker, Listener, ListenerOptions};
+use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::{Proxy, Router};
+use ringway_redis::{RedisOptions, Service, WorkerParts};
+
+use super::check_tls::{self, DataPlane};
+
+/// The value of a metric.
+type Value = fn(&Service) -> usize;
+
+const fn gauge(name: &'static str, help: &'static str) -> Family {
+    Family { name, help, kind: Kind::Gauge, label: Some("pool") }
+}
+
+const METRICS: [(Family, Value); 4] = [
+    (gauge("redis_clients", "Connected clients of each pool of Redis servers."), |service| {
+        service.clients().0
+    }),
+    (
+        gauge(
+            "redis_clients_bytes",
+            "Bytes of the clients' commands and unread replies, in steps of 64 KiB per client.",
+        ),
+        |service| service.clients().1,
+    ),
+    (
+        gauge(
+            "redis_problems",
+            "Problems of each pool of Redis servers that make commands fail. `ringway status` names them.",
+        ),
+        |service| service.problems().iter().filter(|problem| !problem.is_warning).count(),
+    ),
+    (
+        gauge(
+            "redis_warnings",
+            "Warnings about each pool of Redis servers, such as a changed list that is not in force.",
+        ),
+        |service| service.problems().iter().filter(|problem| problem.is_warning).count(),
+    ),
+];
+
+/// The pools of Redis servers, by name, each with its settings at the start.
+#[derive(Clone, Default)]
+pub(crate) struct RedisPools(BTreeMap<String, (Service, PoolSettings)>);
+
+impl RedisPools {
+    /// Starts to watch the servers of each pool that has `redis`.
+    pub(super) fn start(pools: &BTreeMap<String, PoolSettings>, data_plane: &DataPlane) -> Self {
+        let start = |(name, pool): (&String, &PoolSettings)| {
+            let connector = check_tls::connector(data_plane, Some(name), pool.tls.clone());
+            let service = Service::start(name, pool.redis.clone()?, pool.cluster.clone(), connector);
+            Some((name.clone(), (service, pool.clone())))
+        };
+        Self(pools.iter().filter_map(start).collect())
+    }
+
+    pub(crate) fn get(&self, pool: &str) -> Option<&Service> {
+        self.0.get(pool).map(|(service, _)| service)
+    }
+
+    /// Lets the health checks of a pool fail also for servers that accept connections and get no commands.
+    pub(super) fn checking(&self, pool: &str, connector: CheckConnector) -> CheckConnector {
+        let Some(service) = self.get(pool).cloned() else { return connector };
+        CheckConnector::new(move |order, socket| match service.why_unusable(&order.id) {
+            Some(problem) => Box::pin(std::future::ready(Err(problem))),
+            None => connector.connect(order, socket),
+        })
+    }
+
+    /// Adds to the report of a reload with these pools: the changed passwords, whose files may have changed
+    /// while the settings stayed, and a warning if a change waits for a commit.
+    pub(super) fn describe_reload(
+        &self,
+        pools: &BTreeMap<String, PoolSettings>,
+        changed: &mut Vec<String>,
+        warnings: &mut Vec<String>,
+    ) {
+        for (name, (service, _)) in &self.0 {
+            let Some(new) = pools.get(name).and_then(|pool| pool.redis.as_ref()) else { continue };
+            let (old, section) = (service.options(), format!("pools.{name}."));
+            let is_of_list = |setting: &String| {
+                setting.strip_prefix(&section).is_some_and(|rest| rest.starts_with("list"))
+            };
+            if !new.is_cache && (new.keys != old.keys || changed.iter().any(is_of_list)) {
+                warnings.push(format!(
+                    "the pool `{name}` takes new addresses at once; changes that give keys another server wait for a commit, \
+                     which `ringway status` names"
+                ));
+            }
+            if (&new.users, &new.login, &new.sentinel_login) != (&old.users, &old.login, &old.sentinel_login)
+            {
+                changed.push(format!("{section}redis: users or passwords"));
+            }
+        }
+    }
+
+    /// The pool that offers a change under this digest.
+    pub(crate) fn of_digest(&self, digest: &str) -> Option<&Service> {
+        self.get(digest.rsplit_once('-')?.0)
+    }
+
+    fn with_options(&self) -> impl Iterator<Item = (&String, &Service, &RedisOptions)> {
+        self.0.iter().filter_map(|(name, (service, pool))| Some((name, service, pool.redis.as_ref()?)))
+    }
+
+    /// A listener for each pool. It shares certificates and PROXY headers with the listener for HTTP.
+    pub(super) fn listeners(&self, edge: &EdgeOptions) -> Vec<Listener<EdgeWorker<Router>>> {
+        let listener = |(_, service, redis): (&String, &Service, &RedisOptions)| {
+            let options = ListenerOptions {
+                addresses: redis.addresses(),
+                tls: edge.tls.clone().filter(|_| redis.has_tls),
+                proxy_protocol: edge.proxy_protocol.clone(),
+                proxy_header_timeout: edge.header_timeout,
+            };
+            service.listener(options, |worker: &Rc<EdgeWorker<Router>>| {
+                let router = Rc::clone(&worker.service);
+                let access_log = router.access_log().cloned();
+                WorkerParts { dispatcher: Box::new(move || Rc::new(router.dispatcher())), access_log }
+            })
+        };
+        self.with_options().map(listener).collect()
+    }
+
+    /// Tells each pool the addresses of the listener that [`Self::listeners`] made for it.
+    pub(super) fn set_addresses(&self, proxy: &Proxy) {
+        for ((name, service, _), addresses) in self.with_options().zip(proxy.other_addrs()) {
+            tracing::info!(pool = name, ?addresses, "listening for clients of Redis");
+            service.set_addresses(addresses.to_vec());
+        }
+    }
+
+    /// The URLs of each pool's listener.
+    pub(super) fn urls(&self) -> BTreeMap<String, Vec<String>> {
+        let urls = |(name, service, redis): (&String, &Service, &RedisOptions)| {
+            let scheme = if redis.has_tls { "rediss" } else { "redis" };
+            (
+                name.clone(),
+                service.addresses().iter().map(|address| format!("{scheme}://{address}")).collect(),
+            )
+        };
+        self.with_options().map(urls).collect()
+    }
+
+    /// Whether these pools differ from the running ones in a way that a reload cannot apply.
+    pub(super) fn need_restart(&self, pools: &BTreeMap<String, PoolSettings>) -> bool {
+        let fixed = |(name, pool): (&String, &PoolSettings)| {
+            let RedisOptions { listen, cluster_listen, has_tls, is_cache, .. } = pool.redis.clone()?;
+            Some((name.clone(), pool.cluster.clone(), listen, cluster_listen, has_tls, is_cache))
+        };
+        let running = self.0.iter().map(|(name, (_, pool))| (name, pool));
+        !running.filter_map(fixed).eq(pools.iter().filter_map(fixed))
+    }
+
+    /// Registers the metrics, if there is a pool of Redis servers.
+    ///
+    /// # Errors
+    /// They are already registered.
+    pub(super) fn observe(&self, metrics: &Metrics) -> Result<(), RegisterError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let pools = self.clone();
+        metrics.observe(METRICS.map(|(family, _)| family).into(), move || {
+            let points = |(_, value): (Family, Value)| {
+                let point = |(name, service, _): (&String, &Service, _)| Point {
+                    label: name.clone(),
+                    value: value(service) as f64,
+                };
+                pools.with_options().map(point).collect()
+            };
+            METRICS.map(points).into()
+        })
+    }
+}
