@@ -36,6 +36,7 @@ mod overview;
 mod page;
 mod pools;
 mod public_names;
+mod redis;
 mod reload;
 mod replicas;
 mod routes;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use crate::half_broken;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
+use crate::redis;
 use crate::run::{self, check, root};
 use crate::scale;
 use crate::sim::{self, LINK_SETS, MIXED_LINKS_SEEDS, SCENARIO_SEEDS};
@@ -52,6 +53,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "cuts" => cuts(),
         "lists" => lists(),
         "key-moves" => key_moves(),
+        "redis-servers" => redis_servers(),
+        "redis-applications" => redis_applications(),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
         "seeds" => sim::seeds("mixture-small", CLUSTERS),
@@ -92,6 +95,8 @@ fn unknown(problem: &str) -> Result<()> {
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
+         redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
+         redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          mutants      removes each rule of the ownership protocol in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
@@ -179,6 +184,22 @@ fn key_moves() -> Result<()> {
     let (options, count) =
         (["key_moves::under_load", "--nocapture", "--test-threads", "1"], KEY_MOVES.to_string());
     run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_MOVES", &count)))
+}
+
+/// Runs the end-to-end tests of Redis with each further server.
+fn redis_servers() -> Result<()> {
+    tools::test_tools()?;
+    redis::OTHER_SERVERS.iter().try_for_each(|package| {
+        let program = redis::install_other_server(package)?;
+        run_tests("test", &ALL_PROCESSES, &["redis::"], Some(("RINGWAY_REDIS_SERVER", &program)))
+    })
+}
+
+/// Runs the end-to-end tests with applications' libraries.
+fn redis_applications() -> Result<()> {
+    tools::test_tools()?;
+    let (dir, options) = (redis::install_libraries()?, ["redis::applications", "--ignored", "--nocapture"]);
+    run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_REDIS_LIBRARIES", &dir)))
 }
 
 /// Runs tests of a package in a profile. `selection` is the package and its test binaries, and `options` go to these

@@ -19,6 +19,7 @@ mod peers;
 mod processes;
 mod profiles;
 mod proxies;
+mod redis;
 mod run;
 mod scale;
 mod shipped;

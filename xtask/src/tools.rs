@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use crate::run::{self, root, target_dir};
-use crate::{browser, package, proxies};
+use crate::{browser, package, proxies, redis};
 
 /// A program from crates.io, built once into `target/tools` and left there.
 pub(crate) struct CargoTool {
@@ -129,8 +129,8 @@ pub(crate) fn cargo_tool(tool: &CargoTool) -> Result<()> {
     fs::write(&stamp, "").with_context(|| format!("writing {}", stamp.display()))
 }
 
-/// Installs everything that the tests call: [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, a browser, the
-/// proxies whose hash rings ringway can follow, and the programs that check `packaging/`.
+/// Installs everything that the tests call: [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, Redis, a browser,
+/// the proxies whose hash rings ringway can follow, and the programs that check `packaging/`.
 pub(crate) fn test_tools() -> Result<()> {
     install_missing(&TESTS)?;
     if working_python().is_none() {
@@ -140,6 +140,7 @@ pub(crate) fn test_tools() -> Result<()> {
     unpacked("promtool", "prometheus")?;
     unpacked("prometheus", "prometheus")?;
     unpacked("etcd", "etcd-server")?;
+    redis::install_server()?;
     package::install_checkers()?;
     browser::install()?;
     proxies::install_ring_proxies()

@@ -1,0 +1,80 @@
+//! Real applications' libraries, unchanged. `cargo xtask long redis-applications` installs them and runs these tests.
+
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::servers::{PATIENT, RedisProxy, config, three_servers};
+use crate::support::{Process, eventually, finish_with, free_port, wait_for};
+
+/// The keys that the libraries use together in one command or transaction. docs/REDIS.md has the same line.
+const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "queues:*", "asgi*", "dramatiq*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
+
+fn script(name: &str) -> Command {
+    let mut command = Command::new("python3");
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/clients/redis").join(name));
+    command.arg(std::env::var("RINGWAY_REDIS_LIBRARIES").expect("the directory of the libraries"));
+    command
+}
+
+#[test]
+#[ignore = "needs the libraries: cargo xtask long redis-applications"]
+fn twelve_libraries_work_in_a_whole_database_and_in_a_spread_one() {
+    for (database, settings) in [("1", ""), ("0", TOGETHER)] {
+        let servers = three_servers();
+        let proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
+        let mut command = script("applications.py");
+        command.args([&proxy.addresses[0].to_string(), database]);
+        let output = finish_with(command, Duration::from_secs(1_800), b"");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        eprintln!("database {database}:\n{text}");
+        assert!(output.status.success() && text.contains("12 of 12 work"), "database {database}");
+    }
+}
+
+#[test]
+#[ignore = "needs the libraries: cargo xtask long redis-applications"]
+fn rolling_restart_of_two_proxies_behind_a_balancer_fails_no_command() {
+    let (servers, dir) = (three_servers(), tempfile::tempdir().unwrap());
+    let [balancer, one, other] = [(); 3].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+    let start = |address: SocketAddr| {
+        let text = config(&servers, &format!("advertise: \"{balancer}\""), PATIENT);
+        RedisProxy::start(
+            &text.replace("redis: { listen: \"127.0.0.1:0\"", &format!("redis: {{ listen: \"{address}\"")),
+        )
+    };
+    let mut proxies = [one, other].map(start);
+    let file = dir.path().join("haproxy.cfg");
+    let timeouts =
+        "timeout connect 100ms\n  timeout client 1h\n  timeout server 1h\n  retries 5\n  option redispatch 1";
+    fs::write(
+        &file,
+        format!(
+            "listen redis\n  bind {balancer}\n  {timeouts}\n  server one {one}\n  server other {other}\n"
+        ),
+    )
+    .unwrap();
+    let _haproxy = Process::start_without_ready_file(
+        Command::new("haproxy"),
+        dir.path(),
+        "haproxy",
+        &["-db", "-f", file.to_str().unwrap()],
+    );
+    eventually("the balancer listens", || TcpStream::connect(balancer).ok());
+
+    let arguments = [&balancer.to_string(), "90"];
+    let mut clients =
+        Process::start_without_ready_file(script("rolling_restart.py"), dir.path(), "clients", &arguments);
+    clients.wait_for_output("started");
+    for position in [0, 1, 0, 1] {
+        proxies[position].process.stop();
+        proxies[position] = start([one, other][position]);
+        wait_for(Duration::from_secs(2));
+    }
+    assert!(!clients.stdout().contains("failed"), "the clients have ended before the restarts");
+    let status = clients.wait();
+    eprintln!("{}", clients.stdout());
+    assert!(status.success(), "{}", clients.log());
+}

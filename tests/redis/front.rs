@@ -1,0 +1,179 @@
+//! The listener: logins, TLS, clients of a Redis Cluster, the stop, and what operators see.
+
+use std::fs;
+use std::process::Command;
+
+use ringway_resp::reply::Reply;
+
+use super::client::{RedisClient, assert_has};
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
+use crate::support::plain::Server;
+use crate::support::{Client, eventually, free_port, succeed};
+
+#[test]
+fn clients_log_in_as_users_of_the_proxy_and_the_proxy_as_a_user_of_the_servers() {
+    let servers = [RedisServer::with("user default off\nuser proxy on >inner ~* &* +@all")];
+    let settings =
+        |password: &str| format!("user: proxy, password: inner, users: {{ default: one, app: {password} }}");
+    let proxy = RedisProxy::start_unready(&config(&servers, &settings("two"), PATIENT));
+    proxy.wait_until_serving();
+    let mut client = proxy.client();
+    for refused in ["GET a", "MULTI", "SUBSCRIBE a", "HELLO 3", "CLIENT LIST"] {
+        assert_has(&client.call(refused), "-NOAUTH");
+    }
+    for wrong in ["AUTH two", "AUTH app one", "AUTH proxy inner", "HELLO 3 AUTH app on"] {
+        assert_has(&client.call(wrong), "-WRONGPASS");
+    }
+    assert_has(&client.call("AUTH one; SET a 1; RESET; GET a"), "OK; OK; RESET; -NOAUTH");
+    assert!(
+        client.call("HELLO 3 AUTH app two SETNAME shop; ACL WHOAMI; GET a").ends_with("modules []]; app; 1")
+    );
+    let mut stranger = proxy.client();
+    stranger.send(&format!("SET a {}", "x".repeat(200_000)));
+    assert_has(&stranger.read(), "-ERR Protocol error: unauthenticated");
+    assert_has(&proxy.reload(&config(&servers, &settings("three"), PATIENT)), "users or passwords");
+    eventually("the new password is in force", || {
+        (proxy.client().call("AUTH app three") == "OK").then_some(())
+    });
+    assert!(!proxy.process.log().contains("inner"));
+}
+
+#[test]
+fn config_get_hides_the_passwords_of_the_servers() {
+    let servers = [RedisServer::with("requirepass inner\nmasterauth inner")];
+    let proxy = RedisProxy::start(&config(&servers, "password: inner", PATIENT));
+    let replies = proxy.client().call("CONFIG GET *; MULTI; CONFIG GET REQUIREPASS; EXEC");
+    assert!(replies.contains("databases 16") && !replies.contains("inner"), "{replies}");
+}
+
+#[test]
+fn clients_and_servers_speak_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let generated = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+    let [certificate, key] =
+        ["certificate.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
+    fs::write(&certificate, generated.cert.pem()).unwrap();
+    fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+    let port = free_port();
+    let mut server = RedisServer::with(&format!(
+        "tls-port {port}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-auth-clients no"
+    ));
+    let mut direct = server.client();
+    server.address.set_port(port);
+    let more = format!(
+        "    upstream: {{ tls: {{ ca: {certificate} }} }}\ntls: [{{ certificate: {certificate}, key: {key} }}]"
+    );
+    let proxy = RedisProxy::start_unready(&config([&server], "tls: true", &more));
+    assert_has(&proxy.client().call("PING"), "this port accepts only TLS");
+    eventually("a write over TLS is done", || {
+        let mut cli = Command::new("redis-cli");
+        cli.args([
+            "--tls",
+            "--cacert",
+            &certificate,
+            "-p",
+            &proxy.addresses[0].port().to_string(),
+            "SETRANGE",
+            "a",
+            "99999",
+            "x",
+        ]);
+        (succeed(cli).trim() == "100000").then_some(())
+    });
+    assert_eq!(direct.call("STRLEN a"), "100000");
+}
+
+#[test]
+fn cluster_clients_see_a_port_for_each_server_and_every_port_takes_every_key() {
+    let servers = three_servers();
+    let settings = "cluster_listen: [\"127.0.0.1:0\", \"127.0.0.1:0\", \"127.0.0.1:0\"]";
+    let proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
+    assert_has(&proxy.client().call("CLUSTER SLOTS"), "cluster support disabled");
+    let mut client = RedisClient::connect(proxy.addresses[1]);
+    client.fill(100);
+    client.send("CLUSTER SLOTS");
+    let reply = client.read_bytes().unwrap();
+    let mut ports = vec![None; 16_384];
+    for range in Reply(&reply).items() {
+        let [first, last, node] = range.items().collect::<Vec<_>>()[..] else { panic!("three items") };
+        let slots = &mut ports[first.integer().unwrap() as usize..=last.integer().unwrap() as usize];
+        slots
+            .iter_mut()
+            .for_each(|port| assert_eq!(port.replace(node.items().nth(1).unwrap().integer().unwrap()), None));
+    }
+    assert!(ports.iter().all(Option::is_some), "a slot has no node");
+    for (server, address) in servers.iter().zip(&proxy.addresses[1..]) {
+        let slot: usize = client.call(&format!("CLUSTER KEYSLOT {}", key_on(server))).parse().unwrap();
+        assert_eq!(ports[slot], Some(address.port().into()));
+        let mut client = RedisClient::connect(*address);
+        assert_eq!(client.found(100), 100);
+        let own_keys = server.client().call("KEYS k*").split(' ').count();
+        assert_eq!(client.call("DBSIZE"), own_keys.to_string(), "a port lists the keys of its own server");
+        assert_eq!(client.call("SCAN 0 COUNT 999").matches('k').count(), own_keys);
+    }
+    assert_eq!(
+        (client.info("cluster_enabled"), client.call("CLUSTER NODES").lines().count()),
+        ("1".to_owned(), 3)
+    );
+}
+
+#[test]
+fn stop_tells_clients_that_asked_to_move_and_serves_them_meanwhile() {
+    let servers = [RedisServer::start()];
+    let more = "edge: { drain_time: 15s }";
+    let mut proxy = RedisProxy::start(&config(&servers, "advertise: \"redis.example:6379\"", more));
+    let [mut with_address, mut without_address, mut ordinary, mut blocked] =
+        std::array::from_fn(|_| proxy.client());
+    for (client, kind) in [(&mut with_address, "internal-ip"), (&mut without_address, "none")] {
+        assert!(
+            client
+                .call(&format!("HELLO 3; CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type {kind}"))
+                .ends_with("; OK")
+        );
+    }
+    assert_has(&ordinary.call("CLIENT MAINT_NOTIFICATIONS ON"), "-ERR unknown subcommand");
+    blocked.send("PING; BLPOP jobs 0");
+    blocked.read();
+    proxy.process.signal("TERM");
+    assert!(with_address.read().ends_with(" 14 redis.example:6379]"));
+    assert_eq!(with_address.call("INCR a"), "1");
+    assert!(without_address.read().ends_with(" 14 nil]"));
+    assert_eq!([ordinary.read(), blocked.read()], ["closed", "closed"]);
+    drop((with_address, without_address, ordinary, blocked));
+    assert!(proxy.process.wait().success());
+}
+
+#[test]
+fn commands_appear_in_metrics_and_in_the_access_log_without_their_values() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "", "access_log: { to: ./access.log }"));
+    proxy.client().call("SET 'user\n7' secret; INCR 'user\n7'; AUTH default secret; SUNION a b");
+    let read = || {
+        fs::read_to_string(proxy.file("access.log"))
+            .ok()
+            .filter(|log| log.contains("incr") && log.ends_with('\n'))
+    };
+    let (log, _) = eventually("the lines are written", read);
+    assert!(!log.contains("secret"), "{log}");
+    let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let line = lines.iter().find(|line| line["command"] == "incr").unwrap();
+    let fields = ["protocol", "pool", "key", "node", "status", "error"].map(|name| line[name].to_string());
+    assert_eq!(fields.join(" "), r#""redis" "main" "user\n7" "r1" 400 "ERR""#);
+    assert_eq!(proxy.metric("ringway_upstream_answers_total{node=\"r1\",pool=\"main\",status=\"2xx\"}"), 1.0);
+    assert_eq!(proxy.metric("ringway_errors_total{reason=\"crossslot\"}"), 1.0);
+}
+
+#[test]
+fn request_over_http_is_served_beside_redis_and_never_reaches_a_redis_server() {
+    let (servers, web, port) = ([RedisServer::start()], Server::start("web"), free_port());
+    let more = format!(
+        "  maple: [\"{}\"]\nroutes: [{{ key: {{ header: x-pool }}, pool: \"ma{{key}}\" }}]",
+        web.address
+    );
+    let text = config(&servers, "", &more)
+        .replace("listen: { admin", &format!("listen: {{ data: \"127.0.0.1:{port}\", admin"));
+    let proxy = RedisProxy::start(&text);
+    let status =
+        |key| Client::new().send("GET", &format!("http://127.0.0.1:{port}/"), &[("x-pool", key)], b"").status;
+    assert_eq!((status("ple"), status("in"), proxy.client().call("INCR a")), (200, 404, "1".to_owned()));
+}

@@ -1,0 +1,107 @@
+//! Broken input, and clients that read too slowly.
+
+use std::io::Write as _;
+
+use super::client::assert_has;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use crate::support::eventually;
+
+#[test]
+fn broken_request_is_refused_after_earlier_replies_and_harms_no_other_client() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut other = proxy.client();
+    for input in ["*x\r\n", "*1\r\n$99999999999\r\n", "*2\r\n$3\r\nGET\r\n$01\r\na\r\n", "GET 'a\r\n"] {
+        let mut client = proxy.client();
+        client.socket.write_all(format!("\r\nset a 'b c'\r\n*0\r\n{input}").as_bytes()).unwrap();
+        assert_eq!(client.read(), "OK");
+        assert_has(&client.read(), "-ERR Protocol error: ");
+        assert_eq!((client.read(), other.call("GET a")), ("closed".to_owned(), "b c".to_owned()));
+    }
+}
+
+#[test]
+fn commands_before_the_end_of_the_input_are_answered_and_half_a_command_is_not() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    client.socket.write_all(b"INCR a\r\n*2\r\n$4\r\nINCR\r\n$1\r\na").unwrap();
+    client.socket.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!([client.read(), client.read()], ["1", "closed"]);
+    let mut client = proxy.client();
+    assert_eq!(client.call("INCR a; QUIT; INCR a"), "2; OK; closed");
+    assert_eq!(proxy.client().call("GET a"), "2");
+}
+
+#[test]
+fn million_commands_that_are_written_before_any_read_are_all_answered() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    let commands = ["a", "b", "c", "d"].map(|key| ringway_resp::write::command(["INCR", key])).concat();
+    client.socket.write_all(&commands.repeat(250_000)).unwrap();
+    client.socket.shutdown(std::net::Shutdown::Write).unwrap();
+    let replies = std::io::read_to_string(&client.socket).unwrap();
+    assert_eq!(replies.lines().count(), 1_000_000);
+    assert!(replies.ends_with(&":250000\r\n".repeat(4)));
+}
+
+#[test]
+fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients() {
+    let servers = [RedisServer::start()];
+    for (settings, name) in
+        [("unread_max: 8MiB", "unread_max"), ("clients_memory_max: 8MiB", "clients_memory_max")]
+    {
+        let mut proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
+        let (mut slow, mut other) = (proxy.client(), proxy.client());
+        other.call("SETRANGE large 1000000 x");
+        slow.send(&["GET large"; 60].join(";"));
+        proxy.process.wait_for_output(&format!("more memory than `redis.{name}` allows"));
+        assert!(std::iter::from_fn(|| slow.read_bytes()).count() < 60);
+        assert_eq!(other.call("STRLEN large"), "1000001");
+        assert_eq!(proxy.metric("ringway_errors_total{reason=\"client_memory\"}"), 1.0);
+        eventually("its memory is free", || {
+            (proxy.metric("ringway_redis_clients_bytes{pool=\"main\"}") == 0.0).then_some(())
+        });
+    }
+}
+
+/// Resident memory of the proxy: its highest value so far, in MiB.
+fn peak_memory(proxy: &RedisProxy) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.id())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+}
+
+#[test]
+fn ten_thousand_clients_with_200_slow_readers_keep_the_proxy_within_its_bounds() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    let servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 64MiB", PATIENT));
+    let mut other = proxy.client();
+    other.fill(100);
+    other.call_each(0..10, "SETRANGE large# 100000 x");
+    let before = peak_memory(&proxy);
+    let mut clients: Vec<_> = (0..10_000).map(|_| proxy.client()).collect();
+    clients.iter_mut().for_each(|client| assert_eq!(client.call("GET k7"), "7"));
+    let idle = peak_memory(&proxy);
+    let large_reads: Vec<String> = (0..80).map(|step| format!("GET large{}", step % 10)).collect();
+    for slow in &mut clients[..200] {
+        slow.send(&large_reads.join(";"));
+        assert_eq!(other.found(100), 100);
+    }
+    let closed = proxy.metric("ringway_errors_total{reason=\"client_memory\"}");
+    clients[200..].iter_mut().for_each(|client| assert_eq!(client.call("GET k7"), "7"));
+    let peak = peak_memory(&proxy);
+    eprintln!(
+        "{before} MiB at the start, {idle} MiB with 10,000 clients, {peak} MiB with slow readers, {closed} closed"
+    );
+    assert!(idle - before < 40, "10,000 idle clients take {} MiB", idle - before);
+    assert!(
+        closed > 0.0 && peak - idle < 4 * 64,
+        "slow readers take {} MiB, and {closed} were closed",
+        peak - idle
+    );
+}

@@ -1,0 +1,14 @@
+//! Redis behind ringway, with real servers. `cargo xtask long redis-servers` runs these tests with other versions and with
+//! Valkey, by `RINGWAY_REDIS_SERVER`.
+
+#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
+
+mod applications;
+mod client;
+mod commands;
+mod front;
+mod leaders;
+mod limits;
+mod placement;
+mod servers;
+mod sessions;

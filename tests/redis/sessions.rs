@@ -1,0 +1,183 @@
+//! Commands that give a connection state: transactions, blocking commands and subscriptions.
+
+use super::client::assert_has;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
+use crate::support::eventually;
+
+fn wait_for_blocked_clients(proxy: &RedisProxy, count: usize) {
+    let mut client = proxy.client();
+    eventually("clients are blocked", || (client.info("blocked_clients") == count.to_string()).then_some(()));
+}
+
+#[test]
+fn transaction_over_partitions_is_split_unless_it_is_strict_or_watched() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    let commands = "MULTI; INCR a; INCR b; INCR c; EXEC; MGET a b c";
+    assert_eq!(client.call(commands), "OK; QUEUED; QUEUED; QUEUED; [1 1 1]; [1 1 1]");
+    let watched = client.call(&format!("WATCH a; {commands}"));
+    let strict =
+        RedisProxy::start(&config(&servers, "transactions: strict", PATIENT)).client().call(commands);
+    for replies in [watched, strict] {
+        assert_has(&replies, "QUEUED; -CROSSSLOT");
+        assert!(replies.contains("-EXECABORT") && replies.ends_with("[1 1 1]"), "{replies}");
+    }
+}
+
+#[test]
+fn clients_that_add_by_watch_lose_no_update() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    proxy.client().call("SET sum 0");
+    std::thread::scope(|scope| {
+        for mut client in (0..5).map(|_| proxy.client()) {
+            scope.spawn(move || {
+                for _ in 0..20 {
+                    eventually("a transaction counts", || {
+                        let sum: u32 =
+                            client.call("WATCH sum; GET sum").strip_prefix("OK; ").unwrap().parse().unwrap();
+                        client
+                            .call(&format!("MULTI; SET sum {}; EXEC", sum + 1))
+                            .ends_with("[OK]")
+                            .then_some(())
+                    });
+                }
+            });
+        }
+    });
+    assert_eq!(proxy.client().call("GET sum"), "100");
+}
+
+#[test]
+fn transaction_is_not_executed_if_its_keys_were_not_watched_all_the_time() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    client.call("WATCH a");
+    servers[0].client().call("CLIENT KILL TYPE normal");
+    assert!(!client.call("MULTI; SET a 1; EXEC").ends_with("[OK]"));
+    assert!(client.call("WATCH a b; MULTI; SET a 1; EXEC").ends_with("; nil"));
+    assert!(client.call("WATCH a; SELECT 1; SELECT 0; MULTI; SET a 1; EXEC").ends_with("; nil"));
+    assert_eq!(client.call("GET a"), "nil");
+}
+
+#[test]
+fn watch_of_one_client_does_not_fail_the_transaction_of_the_next() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    for end in ["UNWATCH", "MULTI; DISCARD", "MULTI; GET; EXEC", "RESET"] {
+        client.call(&format!("WATCH a; {end}; INCR a"));
+        assert_eq!(client.call("WATCH b; MULTI; SET b 1; EXEC"), "OK; OK; QUEUED; [OK]", "after {end}");
+    }
+}
+
+#[test]
+fn blocked_clients_hold_up_nobody_and_each_gets_its_element() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut workers: Vec<_> = (0..100).map(|_| proxy.client()).collect();
+    (0..).zip(&mut workers).for_each(|(number, worker)| worker.send(&format!("BLPOP q{number} 0; PING")));
+    wait_for_blocked_clients(&proxy, 100);
+    proxy.client().fill(500);
+    proxy.client().call_each(0..100, "RPUSH q# job#");
+    for (number, worker) in workers.iter_mut().enumerate() {
+        assert_eq!([worker.read(), worker.read()], [format!("[q{number} job{number}]"), "PONG".to_owned()]);
+    }
+}
+
+#[test]
+fn client_that_leaves_while_it_is_blocked_takes_no_element() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut worker = proxy.client();
+    worker.send("BLPOP jobs 0");
+    wait_for_blocked_clients(&proxy, 1);
+    drop(worker);
+    wait_for_blocked_clients(&proxy, 0);
+    assert_eq!(proxy.client().call("RPUSH jobs a; LLEN jobs"), "1; 1");
+}
+
+#[test]
+fn subscribers_get_each_message_once_and_in_order_in_both_protocols() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    for (version, push, pong) in [(2, "", "[pong ]"), (3, "push", "PONG")] {
+        let (mut subscriber, mut publisher) = (proxy.client(), proxy.client());
+        subscriber.call(&format!("HELLO {version}"));
+        let confirmed = subscriber.call("SUBSCRIBE news; PSUBSCRIBE c*; PING");
+        assert_eq!(confirmed, format!("{push}[subscribe news 1]; {push}[psubscribe c* 2]; {pong}"));
+        assert_eq!(subscriber.call("GET a").starts_with("-ERR Can't execute 'get'"), version == 2);
+        assert_eq!(publisher.call_each(0..300, "PUBLISH news #"), ["1"; 300]);
+        (0..300).for_each(|number| assert_eq!(subscriber.read(), format!("{push}[message news {number}]")));
+        for number in 0..20 {
+            assert_eq!(
+                publisher.call(&format!("EVAL 'return redis.call(\"PUBLISH\", \"c\", 1)' 1 k{number}")),
+                "1"
+            );
+            assert_eq!(subscriber.read(), format!("{push}[pmessage c* c 1]"));
+        }
+        let ended = subscriber.call("UNSUBSCRIBE; PUNSUBSCRIBE; GET a");
+        assert_eq!(ended, format!("{push}[unsubscribe news 1]; {push}[punsubscribe c* 0]; nil"));
+        assert_eq!(publisher.call("PUBLISH news late"), "0");
+    }
+}
+
+#[test]
+fn message_is_published_after_earlier_writes_to_other_servers() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut subscriber, mut publisher) = (proxy.client(), proxy.client());
+    publisher.fill(50);
+    let (key, channel) = (key_on(&servers[0]), key_on(&servers[1]));
+    subscriber.call(&format!("SUBSCRIBE {channel}"));
+    servers[0].client().call("CLIENT PAUSE 500 WRITE");
+    publisher.send(&format!("SET {key} new; PUBLISH {channel} written"));
+    assert_has(&subscriber.read(), "written");
+    assert_eq!(servers[0].client().call(&format!("GET {key}")), "new");
+}
+
+#[test]
+fn keyspace_notifications_come_from_all_servers() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut subscriber, mut client) = (proxy.client(), proxy.client());
+    assert_eq!(client.call("CONFIG SET notify-keyspace-events Ex"), "OK");
+    subscriber.call("SUBSCRIBE __keyevent@0__:expired");
+    client.call_each(0..30, "SET k# 1 PX 20");
+    let keys: std::collections::BTreeSet<String> = (0..30).map(|_| subscriber.read()).collect();
+    assert_eq!(keys.len(), 30, "{keys:?}");
+}
+
+#[test]
+fn subscriber_is_closed_when_a_server_ends_and_hears_it_again_after_its_return() {
+    let mut servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut subscriber = proxy.client();
+    subscriber.call("SUBSCRIBE news");
+    assert_eq!(servers[1].client().call("SHUTDOWN SAVE"), "closed");
+    assert_eq!(subscriber.read(), "closed");
+    let mut subscriber = proxy.client();
+    assert_eq!(subscriber.call("SUBSCRIBE news"), "[subscribe news 1]");
+    servers[1].start_again();
+    eventually("the subscription is renewed", || {
+        (servers[1].client().call("PUBLISH news back") == "1").then_some(())
+    });
+    assert_eq!(subscriber.read(), "[message news back]");
+}
+
+#[test]
+fn client_reply_drops_replies_and_client_kill_closes_another_client() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut client, mut other) = (proxy.client(), proxy.client());
+    client.send("CLIENT REPLY OFF; INCR a; CLIENT REPLY ON; CLIENT REPLY SKIP; INCR a; INCR a");
+    assert_eq!([client.read(), client.read()], ["OK", "3"]);
+    let id = other.call("CLIENT SETNAME worker; CLIENT ID").replace("OK; ", "");
+    assert_has(&client.call(&format!("CLIENT LIST ID {id}")), " name=worker ");
+    assert_eq!(
+        (client.call(&format!("CLIENT KILL ID {id}")), other.read()),
+        ("1".to_owned(), "closed".to_owned())
+    );
+}
