@@ -96,8 +96,7 @@ pub(crate) async fn start(
     let names = proxy.routing.routes.iter().map(|route| route.name.clone()).collect();
     let metrics = Metrics::new(VERSION, names)?;
     log::register_metrics(metrics.registry())?;
-    let unserved = super::UnservedPartitions::default();
-    cluster.observe(&metrics, &unserved)?;
+    cluster.observe(&metrics)?;
     process_metrics::observe(metrics.registry())?;
     let events = cluster.sources();
     let redis = RedisPools::start(&pools, &data_plane);
@@ -153,7 +152,7 @@ pub(crate) async fn start(
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
     sources.reloader = reload.transpose()?.map(Arc::new);
-    (sources.demo, sources.unserved) = (demo, unserved);
+    sources.demo = demo;
     sources.certificates = certificates.reader();
     sources.hosts = admin_hosts;
     sources.key_rates = hot::observe(&metrics, partitions)?;

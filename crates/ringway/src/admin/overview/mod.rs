@@ -327,11 +327,6 @@ impl Past {
     }
 }
 
-/// Asks the nodes for their reports, so that the next scrape has the partitions that no node serves.
-pub(super) fn ask_nodes_once(state: &Arc<AdminState>) {
-    begin_reports(state, state.overview.steps.load(Ordering::Relaxed));
-}
-
 /// Begins to ask all nodes for their reports, unless a round is running or the last one was a moment ago.
 fn begin_reports(state: &Arc<AdminState>, step: u64) {
     let map = state.sources.snapshot.load();
@@ -348,9 +343,7 @@ fn begin_reports(state: &Arc<AdminState>, step: u64) {
         let reports = fetch_reports(&members, own_report).await;
         let pause = REPORT_STEPS_MIN.max(map.nodes().len() as u64 / REPORTS_PER_STEP);
         let next_step = state.overview.steps.load(Ordering::Relaxed) + pause;
-        let mut known = state.overview.reports();
-        known.finish(reports, map.settings().partitions.get(), next_step);
-        sources.unserved.store(known.unserved.len() as u64, Ordering::Relaxed);
+        state.overview.reports().finish(reports, map.settings().partitions.get(), next_step);
     });
 }
 
