@@ -293,6 +293,7 @@ impl Supervisor {
             if is_member(id) {
                 server.write_record(&record, version > 1).await?;
             } else if Standing::of(server, &record) == Standing::Outdated {
+                // The server leaves the pool. If this fails, the newer record of the members still counts.
                 let _ = server.write_record(&record, true).await;
             }
         }
