@@ -15,7 +15,7 @@ use crate::tools;
 /// The example program that is counted. It forwards requests.
 pub(crate) const EXAMPLE: &str = "forward_requests";
 /// The kinds of request that the example can run.
-const CASES: [&str; 9] = [
+const CASES: [&str; 10] = [
     "get-128",
     "get-16k",
     "put-128",
@@ -23,6 +23,7 @@ const CASES: [&str; 9] = [
     "tls-get-128",
     "h2-get-128",
     "h2-put-128",
+    "pool-get-128",
     "table-get-128",
     "movable-get-128",
 ];

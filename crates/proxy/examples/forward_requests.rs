@@ -54,8 +54,17 @@ struct Case {
     upload: usize,
     download: usize,
     front: CaseProtocol,
-    /// Makes the source of a table of [`KEYS`] rows, which names the pool of each key.
-    table: Option<fn(Lookup) -> TableSource>,
+    servers: CaseServers,
+}
+
+/// How the route finds its servers.
+#[derive(Clone, Copy)]
+enum CaseServers {
+    Cluster,
+    /// The route names a pool.
+    Pool,
+    /// A table of [`KEYS`] rows names this pool. The function makes the table's source.
+    Table(fn(Lookup) -> TableSource),
 }
 
 /// The protocol that the client speaks.
@@ -68,14 +77,14 @@ enum CaseProtocol {
     Http2,
 }
 
-const CASES: [Case; 9] = [
+const CASES: [Case; 10] = [
     Case {
         name: "get-128",
         method: "GET",
         upload: 0,
         download: 128,
         front: CaseProtocol::Http1,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "get-16k",
@@ -83,7 +92,7 @@ const CASES: [Case; 9] = [
         upload: 0,
         download: 16 << 10,
         front: CaseProtocol::Http1,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "put-128",
@@ -91,7 +100,7 @@ const CASES: [Case; 9] = [
         upload: 128,
         download: 0,
         front: CaseProtocol::Http1,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "put-16k",
@@ -99,7 +108,7 @@ const CASES: [Case; 9] = [
         upload: 16 << 10,
         download: 0,
         front: CaseProtocol::Http1,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "tls-get-128",
@@ -107,7 +116,7 @@ const CASES: [Case; 9] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Tls,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "h2-get-128",
@@ -115,7 +124,7 @@ const CASES: [Case; 9] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Http2,
-        table: None,
+        servers: CaseServers::Cluster,
     },
     Case {
         name: "h2-put-128",
@@ -123,7 +132,15 @@ const CASES: [Case; 9] = [
         upload: 128,
         download: 0,
         front: CaseProtocol::Http2,
-        table: None,
+        servers: CaseServers::Cluster,
+    },
+    Case {
+        name: "pool-get-128",
+        method: "GET",
+        upload: 0,
+        download: 128,
+        front: CaseProtocol::Http1,
+        servers: CaseServers::Pool,
     },
     Case {
         name: "table-get-128",
@@ -131,7 +148,7 @@ const CASES: [Case; 9] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Http1,
-        table: Some(TableSource::new),
+        servers: CaseServers::Table(TableSource::new),
     },
     Case {
         name: "movable-get-128",
@@ -139,7 +156,7 @@ const CASES: [Case; 9] = [
         upload: 0,
         download: 128,
         front: CaseProtocol::Http1,
-        table: Some(TableSource::movable),
+        servers: CaseServers::Table(TableSource::movable),
     },
 ];
 
@@ -202,8 +219,15 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     };
     let routes = vec![RouteOptions::path(ROUTE, "key")?];
     let mut routing = RoutingOptions { routes, ..RoutingOptions::default() };
-    if let Some(source) = case.table {
-        add_table(&mut routing, &feed, &source(Lookup::Key))?;
+    let policy = match case.servers {
+        CaseServers::Cluster => None,
+        CaseServers::Pool => Some(RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() }),
+        CaseServers::Table(source) => Some(add_table(&mut routing, &source(Lookup::Key))?),
+    };
+    if let Some(policy) = policy {
+        let pool = PoolOptions::new(PoolSource::new(feed.clone()), &routing);
+        routing.pools.insert(POOL.to_owned(), pool);
+        routing.policies.insert(ROUTE.to_owned(), policy);
     }
     let edge = EdgeOptions { workers: 1, tls, ..EdgeOptions::default() };
     let options = ProxyOptions { edge, routing };
@@ -218,21 +242,18 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     send_requests(&mut connections, case, arguments.requests)
 }
 
-/// Lets a table name the pool of each key. The pool has the nodes of the feed.
-fn add_table(routing: &mut RoutingOptions, feed: &ClusterFeed, source: &TableSource) -> Result<(), Failure> {
+/// Adds a table that names the pool of each key. Returns the policy of a route that uses it.
+fn add_table(routing: &mut RoutingOptions, source: &TableSource) -> Result<RoutePolicy, Failure> {
     let mut rows = Rows::default();
     for number in 0..KEYS {
         rows.add(format!("key-{number:04}").as_bytes(), POOL)?;
     }
     drop(source.publish(Table::of_rows(Lookup::Key, Version(1, 0), rows)?));
-    let pool = PoolOptions::new(PoolSource::new(feed.clone()), routing);
-    routing.pools.insert(POOL.to_owned(), pool);
     routing
         .tables
         .insert(TABLE.to_owned(), TableOptions { source: source.clone(), unlisted: Unlisted::Refuse });
     let pool_by_key = Some(PoolByKey::Table(TABLE.to_owned()));
-    routing.policies.insert(ROUTE.to_owned(), RoutePolicy { pool_by_key, ..RoutePolicy::default() });
-    Ok(())
+    Ok(RoutePolicy { pool_by_key, ..RoutePolicy::default() })
 }
 
 type Certificate = (Option<TlsOptions>, Option<CertificateDer<'static>>);

@@ -129,14 +129,23 @@ impl Rows {
     /// The row at this position of the text, and the position of the next one.
     #[inline]
     pub(crate) fn row_at(&self, at: usize) -> (Row<'_>, usize) {
-        let word = |at: usize| u16::from_le_bytes([self.text[at], self.text[at + 1]]);
-        let key_end = at + 4 + usize::from(word(at));
-        let (key, code) = (&self.text[at + 4..key_end], word(at + 2));
+        let (key, code) = self.key_at(at);
+        let key_end = at + 4 + key.len();
         if code != SAME_AS {
             return (Row { key, code, same_as: &[] }, key_end);
         }
-        let end = key_end + 2 + usize::from(word(key_end));
+        let length = u16::from_le_bytes([self.text[key_end], self.text[key_end + 1]]);
+        let end = key_end + 2 + usize::from(length);
         (Row { key, code, same_as: &self.text[key_end + 2..end] }, end)
+    }
+
+    /// The key and the code of the row at this position of the text.
+    #[inline]
+    fn key_at(&self, at: usize) -> (&[u8], u16) {
+        let (&[length_low, length_high, code_low, code_high], rest) =
+            self.text[at..].split_first_chunk().expect("a row begins there");
+        let length = u16::from_le_bytes([length_low, length_high]);
+        (&rest[..usize::from(length)], u16::from_le_bytes([code_low, code_high]))
     }
 
     /// All rows with their positions.
@@ -217,6 +226,12 @@ fn slot_word(position: usize, hash: u64) -> u64 {
     (hash << POSITION_BITS) | (position as u64 + 1)
 }
 
+#[inline]
+fn position_in(slot: u64) -> usize {
+    (slot & ((1 << POSITION_BITS) - 1)) as usize - 1
+}
+
+#[inline]
 pub(crate) fn hash_of(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
@@ -241,9 +256,9 @@ impl KeyedRows {
         Ok(keyed)
     }
 
-    /// The slot and the row of this key, or the free slot in which it would be.
-    #[inline]
-    fn slot(&self, hash: u64, key: &[u8]) -> Result<(usize, Row<'_>), usize> {
+    /// The slot of this key and the code of its row, or the free slot in which it would be.
+    #[inline(always)]
+    fn slot(&self, hash: u64, key: &[u8]) -> Result<(usize, u16), usize> {
         let start = (u128::from(hash) * self.slots.len() as u128) >> 64;
         let mut at = start as usize;
         loop {
@@ -253,9 +268,9 @@ impl KeyedRows {
             }
             let has_same_bits = slot >> POSITION_BITS == (hash << POSITION_BITS) >> POSITION_BITS;
             if has_same_bits {
-                let row = self.row_in(slot);
-                if row.key == key {
-                    return Ok((at, row));
+                let (stored, code) = self.rows.key_at(position_in(slot));
+                if stored == key {
+                    return Ok((at, code));
                 }
             }
             at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
@@ -264,8 +279,16 @@ impl KeyedRows {
 
     #[inline]
     fn row_in(&self, slot: u64) -> Row<'_> {
-        let position = (slot & ((1 << POSITION_BITS) - 1)) - 1;
-        self.rows.row_at(position as usize).0
+        self.rows.row_at(position_in(slot)).0
+    }
+
+    /// The code of the row of a key with this hash.
+    #[inline(always)]
+    pub(crate) fn find_code(&self, hash: u64, key: &[u8]) -> Option<u16> {
+        if self.slots.is_empty() {
+            return None;
+        }
+        self.slot(hash, key).ok().map(|(_, code)| code)
     }
 
     /// The row of a key with this hash.
@@ -280,7 +303,7 @@ impl KeyedRows {
         if self.slots.is_empty() {
             return None;
         }
-        self.slot(hash, key).ok()
+        self.slot(hash, key).ok().map(|(at, _)| (at, self.row_in(self.slots[at])))
     }
 
     /// All rows with their slots, in the order of the slots.

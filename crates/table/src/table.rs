@@ -252,6 +252,20 @@ impl Table {
         }
     }
 
+    /// The [code](Found::code) of a key's row, which is cheaper to find than all of [`Self::find`]. `None` if the key has no
+    /// row. A key that is another name gets a code without a target.
+    #[inline]
+    #[must_use]
+    pub fn find_code(&self, key: &[u8]) -> Option<u16> {
+        let Index::Keys { base, beside } = &self.index else { return Some(self.find_range(key)?.code) };
+        let hash = hash_of(key);
+        let code = match beside.find_code(hash, key) {
+            Some(code) => code,
+            None => base.find_code(hash, key)?,
+        };
+        (code != REMOVED).then_some(code)
+    }
+
     #[inline]
     fn found<'t>(&'t self, row: Row<'t>, row_hash: u64) -> Option<Found<'t>> {
         let target = self.targets().get(usize::from(row.code))?;

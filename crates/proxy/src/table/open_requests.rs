@@ -52,8 +52,9 @@ impl WorkerLists {
                 let mut slots = list.slots();
                 let open = slots.all[first..].iter_mut().take(SEARCH_STEP).filter(|slot| slot.is_open);
                 for slot in open {
-                    if is_chosen(&slot.key) || slot.main_name.as_deref().is_some_and(&is_chosen) {
-                        slot.hold(&row);
+                    let main_name = slot.details.as_ref().and_then(|details| details.main_name.as_deref());
+                    if is_chosen(&slot.key) || main_name.is_some_and(&is_chosen) {
+                        slot.details().hold(&row);
                     }
                 }
             }
@@ -69,29 +70,69 @@ pub(super) struct OpenRequests(Mutex<Slots>);
 #[derive(Debug, Default)]
 struct Slots {
     all: Vec<Slot>,
-    free: Vec<usize>,
+    /// The first free slot, or the number of slots.
+    first_free: usize,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
     key: Vec<u8>,
-    /// The row that `key` was another name of. The name may be gone when a hold begins.
-    main_name: Option<Box<[u8]>>,
     is_open: bool,
+    /// If this slot is free: the next free one, or the number of slots.
+    next_free: usize,
+    details: Option<Box<SlotDetails>>,
+}
+
+/// What few requests need.
+#[derive(Debug, Default)]
+struct SlotDetails {
+    /// The row that the key was another name of. The name may be gone when a hold begins.
+    main_name: Option<Box<[u8]>>,
     /// Number of attempts that were given up, and wait for the server's answer.
     abandoned: usize,
-    /// The client waits, or receives the response.
-    has_client: bool,
+    /// The client has its response, or has left.
+    is_client_done: bool,
     /// The holds that wait for this request.
     holds: Vec<HeldRow>,
     /// The task of a tunnel or an event stream.
     waker: Option<Waker>,
 }
 
+impl Slots {
+    #[cold]
+    fn add_free_slot(&mut self) {
+        self.all.push(Slot { next_free: self.all.len() + 1, ..Slot::default() });
+    }
+}
+
 impl Slot {
+    fn details(&mut self) -> &mut SlotDetails {
+        self.details.get_or_insert_default()
+    }
+
+    /// Ends the client's part of the request, or an attempt that was given up. Returns whether the slot is free now.
+    #[cold]
+    fn end_part(&mut self, is_abandoned: bool) -> bool {
+        let details = self.details();
+        match is_abandoned {
+            true => details.abandoned -= 1,
+            false => (details.is_client_done, details.waker) = (true, None),
+        }
+        for row in &details.holds {
+            row.count(is_abandoned).fetch_sub(1, Ordering::SeqCst);
+        }
+        let is_free = details.is_client_done && details.abandoned == 0;
+        if is_free {
+            *self = Self::default();
+        }
+        is_free
+    }
+}
+
+impl SlotDetails {
     fn hold(&mut self, row: &HeldRow) {
         row.count(true).fetch_add(self.abandoned, Ordering::SeqCst);
-        row.count(false).fetch_add(usize::from(self.has_client), Ordering::SeqCst);
+        row.count(false).fetch_add(usize::from(!self.is_client_done), Ordering::SeqCst);
         self.holds.push(row.clone());
         self.waker.take().into_iter().for_each(Waker::wake);
     }
@@ -101,15 +142,15 @@ impl OpenRequests {
     /// Adds a request until the result is dropped.
     #[inline]
     pub(super) fn enter(self: &Arc<Self>, key: &[u8]) -> OpenRequest {
-        let mut slots = self.slots();
-        let at = slots.free.pop().unwrap_or_else(|| {
-            slots.all.push(Slot::default());
-            slots.all.len() - 1
-        });
+        let slots = &mut *self.slots();
+        let at = slots.first_free;
+        if at >= slots.all.len() {
+            slots.add_free_slot();
+        }
         let slot = &mut slots.all[at];
         slot.key.clear();
         slot.key.extend_from_slice(key);
-        (slot.is_open, slot.has_client) = (true, true);
+        (slot.is_open, slots.first_free) = (true, slot.next_free);
         OpenRequest { list: Arc::clone(self), at: at as u32, is_abandoned: false }
     }
 
@@ -130,16 +171,16 @@ pub(crate) struct OpenRequest {
 impl OpenRequest {
     /// Says that the key of the request is another name of this row.
     pub(super) fn set_main_name(&self, name: &[u8]) {
-        self.list.slots().all[self.at as usize].main_name = Some(name.into());
+        self.list.slots().all[self.at as usize].details().main_name = Some(name.into());
     }
 
     /// Keeps the request open for an attempt that was given up, until the result is dropped.
     #[cold]
     pub(crate) fn abandon(&self) -> Self {
         let mut slots = self.list.slots();
-        let slot = &mut slots.all[self.at as usize];
-        slot.abandoned += 1;
-        for row in &slot.holds {
+        let details = slots.all[self.at as usize].details();
+        details.abandoned += 1;
+        for row in &details.holds {
             row.count(true).fetch_add(1, Ordering::SeqCst);
         }
         Self { list: Arc::clone(&self.list), at: self.at, is_abandoned: true }
@@ -148,34 +189,25 @@ impl OpenRequest {
     /// Ready when a hold waits for this request.
     pub(crate) fn poll_held(&self, cx: &Context<'_>) -> Poll<()> {
         let mut slots = self.list.slots();
-        let slot = &mut slots.all[self.at as usize];
-        if !slot.holds.is_empty() {
+        let details = slots.all[self.at as usize].details();
+        if !details.holds.is_empty() {
             return Poll::Ready(());
         }
-        if !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            slot.waker = Some(cx.waker().clone());
+        if !details.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            details.waker = Some(cx.waker().clone());
         }
         Poll::Pending
     }
 }
 
 impl Drop for OpenRequest {
+    #[inline]
     fn drop(&mut self) {
-        let mut slots = self.list.slots();
-        let slot = &mut slots.all[self.at as usize];
-        match self.is_abandoned {
-            true => slot.abandoned -= 1,
-            false => (slot.has_client, slot.waker) = (false, None),
-        }
-        for row in &slot.holds {
-            row.count(self.is_abandoned).fetch_sub(1, Ordering::SeqCst);
-        }
-        if !slot.has_client && slot.abandoned == 0 {
-            (slot.is_open, slot.main_name) = (false, None);
-            if slot.key.capacity() > KEPT_KEY_BYTES_MAX || !slot.holds.is_empty() {
-                *slot = Slot::default();
-            }
-            slots.free.push(self.at as usize);
+        let (slots, at) = (&mut *self.list.slots(), self.at as usize);
+        let slot = &mut slots.all[at];
+        let is_ordinary = slot.details.is_none() && slot.key.capacity() <= KEPT_KEY_BYTES_MAX;
+        if is_ordinary || slot.end_part(self.is_abandoned) {
+            (slot.is_open, slot.next_free, slots.first_free) = (false, slots.first_free, at);
         }
     }
 }
@@ -199,6 +231,17 @@ mod tests {
         drop(open);
         assert_eq!(row.open_requests(), (0, 0));
         assert!(list.enter(b"baker").poll_held(&cx).is_pending(), "a slot forgets the hold");
+    }
+
+    #[test]
+    fn slots_of_ended_requests_are_used_again_and_long_keys_are_freed() {
+        let list = Arc::<OpenRequests>::default();
+        for key in [&[0; 4096][..], b"baker", b"miller"] {
+            drop([list.enter(key), list.enter(key), list.enter(key)]);
+            let slots = list.slots();
+            assert_eq!(slots.all.len(), 3);
+            assert!(slots.all.iter().all(|slot| !slot.is_open && slot.key.capacity() <= KEPT_KEY_BYTES_MAX));
+        }
     }
 
     #[test]

@@ -40,6 +40,15 @@ struct PoolsByCode {
     positions: Vec<Option<usize>>,
 }
 
+/// What the short lookup of a key finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KnownPool {
+    At(usize),
+    Unlisted,
+    /// The whole lookup is needed.
+    Unknown,
+}
+
 impl WorkerTable {
     /// The tables of a worker, in the order of their names.
     pub(crate) fn of_all(options: &RoutingOptions) -> Vec<Self> {
@@ -72,8 +81,22 @@ impl WorkerTable {
         options.tables.iter().map(of_table).collect()
     }
 
-    /// The position of the pool that this table names for a key. `None` if the key has no row.
+    /// The position of the pool for a key whose row names a pool that an earlier request has looked up.
     #[inline]
+    fn find_known(&self, key: &[u8]) -> KnownPool {
+        let table = self.source.0.cell.load();
+        let Some(code) = table.find_code(key) else {
+            let is_final = self.source.0.directory.is_none() && table.version() != Version::default();
+            return if is_final { KnownPool::Unlisted } else { KnownPool::Unknown };
+        };
+        let known = self.pools.borrow();
+        match known.positions.get(usize::from(code)) {
+            Some(Some(position)) if known.version == table.version() => KnownPool::At(*position),
+            _ => KnownPool::Unknown,
+        }
+    }
+
+    /// The position of the pool that this table names for a key. `None` if the key has no row.
     fn find(&self, key: &[u8], pools: &[Pool], details: &mut KeyDetails) -> Result<Option<usize>, NoPool> {
         let table = self.source.0.cell.load();
         let Some(found) = table.find(key) else {
@@ -240,33 +263,56 @@ impl LimitsByKey {
         open: &mut Option<OpenRequest>,
         details: &mut KeyDetails,
     ) -> Result<&RouteLimits, NoPool> {
-        let unlisted = || NoPool::Refused(Reason::UnlistedKey);
-        let position = match &self.by_key {
-            WorkerPoolByKey::Pattern(pattern) => {
-                pattern.pool(key).and_then(|name| position_of(pools, &name)).ok_or_else(unlisted)?
+        let mut known = KnownPool::Unknown;
+        if let WorkerPoolByKey::Table(table) = self.by_key {
+            let table = &tables[table];
+            if let Some(list) = &table.open_requests {
+                open.get_or_insert_with(|| list.enter(key));
             }
-            WorkerPoolByKey::Table(table) => {
-                // `RoutingOptions::check` refuses circles.
-                let mut table = &tables[*table];
-                if let Some(list) = &table.open_requests {
-                    *open = Some(list.enter(key));
+            known = table.find_known(key);
+        }
+        let position = match known {
+            KnownPool::At(position) => position,
+            _ => self.find_position(key, known, (tables, pools), open.as_ref(), details)?,
+        };
+        Ok(&self.limits[position])
+    }
+
+    /// The position of a key's pool, if the short lookup in the route's table has not found it.
+    #[inline(never)]
+    fn find_position(
+        &self,
+        key: &[u8],
+        mut known: KnownPool,
+        (tables, pools): (&[WorkerTable], &[Pool]),
+        open: Option<&OpenRequest>,
+        details: &mut KeyDetails,
+    ) -> Result<usize, NoPool> {
+        let unlisted = || NoPool::Refused(Reason::UnlistedKey);
+        let mut table = match &self.by_key {
+            WorkerPoolByKey::Pattern(pattern) => {
+                return pattern.pool(key).and_then(|name| position_of(pools, &name)).ok_or_else(unlisted);
+            }
+            WorkerPoolByKey::Table(table) => &tables[*table],
+        };
+        // `RoutingOptions::check` refuses circles.
+        let position = loop {
+            let found = if known == KnownPool::Unlisted { None } else { table.find(key, pools, details)? };
+            match (found, &table.unlisted) {
+                (Some(position), _) | (None, &WorkerUnlisted::Pool(position)) => break position,
+                (None, WorkerUnlisted::Refuse) => return Err(unlisted()),
+                (None, WorkerUnlisted::Hash(choices)) => {
+                    break choose_by_hash(choices, key).ok_or_else(unlisted)?;
                 }
-                loop {
-                    match (table.find(key, pools, details)?, &table.unlisted) {
-                        (Some(position), _) | (None, &WorkerUnlisted::Pool(position)) => break position,
-                        (None, WorkerUnlisted::Refuse) => return Err(unlisted()),
-                        (None, WorkerUnlisted::Hash(choices)) => {
-                            break choose_by_hash(choices, key).ok_or_else(unlisted)?;
-                        }
-                        (None, WorkerUnlisted::Table(other)) => table = &tables[*other],
-                    }
+                (None, WorkerUnlisted::Table(other)) => {
+                    (table, known) = (&tables[*other], KnownPool::Unknown)
                 }
             }
         };
         if let (Some(name), Some(open)) = (&details.main_name, open) {
             open.set_main_name(name);
         }
-        self.limits.get(position).ok_or(NoPool::Refused(Reason::Internal))
+        Ok(position)
     }
 
     /// The first directory among the route's tables.
