@@ -87,6 +87,11 @@ impl ConnectionClock {
         self.wait_state.set(WaitState::Idle(now));
     }
 
+    /// Since when the connection waits for the first byte of a further request.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        if let WaitState::Idle(since) = self.wait_state.get() { Some(since) } else { None }
+    }
+
     /// The connection's next deadline, and how the connection ends at it.
     pub(crate) fn next_timeout(&self, limits: &ConnectionTimeouts) -> Option<(Instant, ConnectionEnd)> {
         let request = match self.wait_state.get() {

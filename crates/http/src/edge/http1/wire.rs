@@ -17,7 +17,7 @@ use bytes::Buf as _;
 use ringway_net::edge::tasks::register_waker;
 use ringway_net::edge::{SILENT_GRACE, Transport};
 use tokio::io::AsyncReadExt as _;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::body::Http1Upload;
 use super::half_closed::{HalfClosedClient, NextOutput};
@@ -30,6 +30,10 @@ use crate::edge::timing::ConnectionClock;
 use crate::http1::buffers::PooledBuffer;
 use crate::http1::head::HeadScan;
 use crate::http1::unparsed_head::InspectedHeaders;
+
+/// When a worker drains, a connection stays open for this long after its last response. A busy client may have sent its
+/// next request already, and could not tell whether a connection that just closes has carried it out.
+const BUSY_CLIENT_GRACE: Duration = Duration::from_millis(500);
 
 /// The options that concern a client's behaviour.
 #[derive(Debug, Clone, Copy)]
@@ -205,7 +209,10 @@ impl<T: Transport> Http1Wire<T> {
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(_)) => return Poll::Ready(NextHead::Over(ConnectionEnd::Broken)),
                 Poll::Pending if state.input.is_empty() => {
-                    return state.poll_drain_end(self.is_finishing.get(), cx);
+                    return match self.is_finishing.get() {
+                        true => state.poll_drain_end(self.clock.idle_since(), cx),
+                        false => Poll::Pending,
+                    };
                 }
                 Poll::Pending => {
                     self.clock.bytes_read();
@@ -450,16 +457,12 @@ impl<T: Transport> Http1WireState<T> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_shutdown(cx))
     }
 
-    /// Ends a draining connection without input. A connection that has served a request ends immediately, others after
-    /// [`SILENT_GRACE`].
-    fn poll_drain_end(&mut self, is_finishing: bool, cx: &mut Context<'_>) -> Poll<NextHead> {
-        if !is_finishing {
-            return Poll::Pending;
-        }
-        if self.request == 0 {
-            let grace = self.scan.grace.get_or_insert_with(|| Box::pin(tokio::time::sleep(SILENT_GRACE)));
-            ready!(grace.as_mut().poll(cx));
-        }
+    /// Ends a draining connection without input: [`BUSY_CLIENT_GRACE`] after its last response, or after [`SILENT_GRACE`]
+    /// if it has had none.
+    #[cold]
+    fn poll_drain_end(&mut self, idle_since: Option<Instant>, cx: &mut Context<'_>) -> Poll<NextHead> {
+        let end = idle_since.map_or_else(|| Instant::now() + SILENT_GRACE, |since| since + BUSY_CLIENT_GRACE);
+        ready!(self.scan.grace.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(cx));
         Poll::Ready(NextHead::Over(ConnectionEnd::Finished))
     }
 }

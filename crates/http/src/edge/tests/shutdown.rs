@@ -133,6 +133,27 @@ async fn drain_answers_requests_sent_just_before_the_shutdown() {
 }
 
 #[tokio::test]
+async fn drain_answers_the_next_request_of_a_busy_client_and_tells_it_to_close() {
+    const REQUEST: &[u8] = b"GET /x HTTP/1.1\r\nhost: x\r\n\r\n";
+    // A machine that stalls makes the client look idle, so one answer in several tries is enough.
+    for _ in 0..20 {
+        let bed = Bed::start(|_| {});
+        let (mut busy, mut silent) = (bed.connect().await, bed.connect().await);
+        busy.write_all(REQUEST).await.unwrap();
+        read_response(&mut busy).await;
+        bed.until("connections_accepted_total", 2).await;
+        let _drained = shutdown(bed.edge, SOON);
+        assert_eq!(read_to_end(&mut silent).await, "");
+        let _ = busy.write_all(REQUEST).await;
+        let response = read_to_end(&mut busy).await.to_lowercase();
+        if response.ends_with("get /x") {
+            return assert!(response.contains("connection: close"), "{response}");
+        }
+    }
+    panic!("the connection was closed each time");
+}
+
+#[tokio::test]
 async fn dropped_listener_stops_immediately() {
     let bed = Bed::start(|_| {});
     let addr = bed.addr();
