@@ -4,15 +4,19 @@
 //! Five nodes hold three copies of every key, with two proxies in front. A third proxy, of this build, treats these two
 //! proxies as ordinary servers. It stands for the load balancer that hides a proxy's restart from clients: it receives
 //! the load, and forwards each request to one of the two proxies that is running.
+//!
+//! A proxy of the first release closes idle connections at once when it stops, also while a request is on its way. So the
+//! balancer drains such a proxy first.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use crate::first_release;
-use crate::processes::{LoggedProcess, new_dir};
+use crate::processes::{LoggedProcess, new_dir, sleep};
 use crate::profiles::SHIPPED;
 use crate::run;
 
@@ -25,9 +29,12 @@ const DATA: u16 = 7101;
 const ADMIN: u16 = 7102;
 const GOSSIP: u16 = 7103;
 const PEER: u16 = 7104;
+const ROUTES: &str = "routes: [{ match: { path: \"/kv/{key}\" }, key: { path: key } }]\n";
 
 /// Time limit of `ringway status --wait`: longer than a busy machine takes to restore three copies.
 const SETTLE_MAX: &str = "5m";
+/// Time for the balancer's requests to reach a proxy that it has drained.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Duration of the load: longer than all replacements take. A load that ends by itself has missed some of them.
 const LOAD_MAX: &str = "2h";
 
@@ -43,6 +50,8 @@ pub(crate) fn run() -> Result<()> {
     for (name, build) in &builds {
         for (member, _) in NODES.into_iter().chain(PROXIES) {
             println!("{member} is replaced by {name}");
+            let is_drained = build == this_build && PROXIES.iter().any(|(proxy, _)| *proxy == member);
+            cluster.drain_at_balancer(is_drained.then_some(member))?;
             cluster.replace(member, build)?;
         }
     }
@@ -73,9 +82,8 @@ impl Cluster {
             cluster.write(name, &proxy_file(host))?;
             cluster.start_member(name, build)?;
         }
-        let [one, other] = PROXIES.map(|(_, host)| format!("{host}:{DATA}"));
-        let (listen, admin) = (format!("{BALANCER}:{DATA}"), format!("{BALANCER}:{ADMIN}"));
-        let args = ["proxy", "--to", &one, "--to", &other, "--listen", &listen, "--admin-listen", &admin];
+        cluster.write("balancer", &balancer_file(None))?;
+        let args = ["proxy", "balancer.yaml"];
         cluster
             .running
             .insert("balancer", LoggedProcess::start(&cluster.dir, "balancer", this_build, &args)?);
@@ -92,6 +100,17 @@ impl Cluster {
         let command = if NODES.iter().any(|(node, _)| *node == name) { "kv" } else { "proxy" };
         let process = LoggedProcess::start(&self.dir, name, build, &[command, &format!("{name}.yaml")])?;
         self.running.insert(name, process);
+        Ok(())
+    }
+
+    /// Lets the balancer send requests to all proxies but this one.
+    fn drain_at_balancer(&self, drained: Option<&str>) -> Result<()> {
+        self.write("balancer", &balancer_file(drained))?;
+        let admin = format!("http://{BALANCER}:{ADMIN}");
+        run::capture(&self.this_build.to_string_lossy(), &["reload", "--admin", &admin])?;
+        if drained.is_some() {
+            sleep(DRAIN_TIME);
+        }
         Ok(())
     }
 
@@ -144,5 +163,15 @@ fn node_file(name: &str, host: &str) -> String {
 }
 
 fn proxy_file(host: &str) -> String {
-    format!("{} }}\nroutes: [{{ match: {{ path: \"/kv/{{key}}\" }}, key: {{ path: key }} }}]\n", shared(host))
+    format!("{} }}\n{ROUTES}", shared(host))
+}
+
+fn balancer_file(drained: Option<&str>) -> String {
+    let list = PROXIES.map(|(name, host)| {
+        format!("{name}: {{ address: \"{host}:{DATA}\", drain: {} }}", drained == Some(name))
+    });
+    format!(
+        "listen: {{ data: \"{BALANCER}:{DATA}\", admin: \"{BALANCER}:{ADMIN}\" }}\nbackends: {{ list: {{ {} }} }}\n{ROUTES}",
+        list.join(", ")
+    )
 }
