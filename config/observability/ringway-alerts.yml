@@ -4,8 +4,8 @@ groups:
   - name: ringway
     rules:
       - alert: RingwayPartitionsNotServed
-        # The second part finds partitions whose owners are alive, but that no node leads. It needs the figures of every
-        # live member.
+        # The second part finds partitions that no node leads also if the members cannot ask each other. It needs the
+        # figures of every live member.
         expr: >-
           max by (cluster, state) (ringway_partitions{state!="served"}) > 0
           or label_replace(

@@ -113,6 +113,8 @@ pub(crate) struct AdminSources {
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// The metrics of this process.
     pub registry: Registry,
+    /// What the nodes have last reported, for the metrics.
+    pub unserved: crate::process::UnservedPartitions,
     /// The routing options of the data listener, for `/v1/explain`.
     pub routing: Routing,
     /// Request rates by key, from a sample of the last minute.
@@ -160,6 +162,7 @@ impl AdminSources {
             snapshot,
             views,
             registry,
+            unserved: Arc::default(),
             routing,
             key_rates: Arc::new(BTreeMap::new),
             traffic: Arc::new(TrafficTotals::default),

@@ -107,7 +107,10 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Operators => html_page(page::document()),
         AdminPage::Livez => text(StatusCode::OK, "ok\n"),
         AdminPage::Readyz => ready::readyz(state).await,
-        AdminPage::Metrics => metrics(&sources.registry),
+        AdminPage::Metrics => {
+            overview::ask_nodes_after_scrape(state);
+            metrics(&sources.registry)
+        }
         AdminPage::Map => shown_map(state, &map, &request).await,
         AdminPage::Members => {
             let is_ignored = sources.health_view(&map) == HealthView::Ignored;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::links::pass_hints;
-use super::{VERSION, control_metrics, failure_of};
+use super::{UnservedPartitions, VERSION, control_metrics, failure_of};
 use crate::events::{self, EventLog};
 
 /// The cluster that a proxy routes to.
@@ -188,9 +188,13 @@ impl FollowedCluster {
     }
 
     /// Registers the metrics of the cluster.
-    pub(super) fn observe(&self, metrics: &Metrics) -> Result<(), RegisterError> {
+    pub(super) fn observe(
+        &self,
+        metrics: &Metrics,
+        unserved: &UnservedPartitions,
+    ) -> Result<(), RegisterError> {
         match self {
-            Self::Group { member, .. } => control_metrics::observe(metrics, member),
+            Self::Group { member, .. } => control_metrics::observe(metrics, member, Arc::clone(unserved)),
             Self::Listed(backends) => {
                 control_metrics::observe_backends(metrics, backends.snapshot(), backends.views())
             }

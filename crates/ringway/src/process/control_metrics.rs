@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringway_control::MemberKind;
 use ringway_member::clock::Clock;
@@ -145,13 +146,25 @@ const KEYRING_UNCONFIRMED: Family = Family {
     label: None,
 };
 
+/// The number of partitions that no node serves according to the nodes themselves, as `ringway status` has it. Gossip does
+/// not know of owners that are alive and have no primary. The admin listener asks the nodes after a scrape.
+pub(crate) type UnservedPartitions = Arc<AtomicU64>;
+
 /// Registers the metrics of a member of a gossip group.
 ///
 /// # Errors
 /// The metrics are already registered. A process can have only one control plane.
-pub(crate) fn observe(metrics: &Metrics, member: &Member) -> Result<(), RegisterError> {
+pub(crate) fn observe(
+    metrics: &Metrics,
+    member: &Member,
+    unserved: UnservedPartitions,
+) -> Result<(), RegisterError> {
     let (snapshot, views) = (member.snapshot(), member.views());
-    metrics.observe_control(move || sample(&snapshot.load(), &views.borrow()))?;
+    metrics.observe_control(move || {
+        let mut sample = sample(&snapshot.load(), &views.borrow());
+        count_without_primary(&mut sample.partitions, unserved.load(Ordering::Relaxed));
+        sample
+    })?;
     let snapshot = member.snapshot();
     metrics.observe(vec![SHORT_OF_COPIES], move || {
         vec![single(snapshot.load().service_counts().short_of_copies)]
@@ -278,4 +291,27 @@ fn sample(map: &Map, view: &ClusterView) -> ControlSample {
 fn partitions(map: &Map) -> BTreeMap<&'static str, u64> {
     let counts = map.service_counts();
     ServiceState::ALL.into_iter().map(|state| (state.as_str(), counts.of(state))).collect()
+}
+
+/// Takes those of the `unserved` partitions out of the served ones that no other state explains.
+fn count_without_primary(partitions: &mut BTreeMap<&'static str, u64>, unserved: u64) {
+    let all: u64 = partitions.values().sum();
+    let served = partitions.entry(ServiceState::Served.as_str()).or_default();
+    let without_primary = served.saturating_sub(all.saturating_sub(unserved));
+    *served -= without_primary;
+    partitions.insert("no_primary", without_primary);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_that_no_node_reports_as_served_do_not_count_as_served() {
+        for (unserved, served, no_primary) in [(0, 60, 0), (4, 60, 0), (10, 54, 6), (64, 0, 60)] {
+            let mut partitions = BTreeMap::from([("served", 60), ("no_majority", 4)]);
+            count_without_primary(&mut partitions, unserved);
+            assert_eq!((partitions["served"], partitions["no_primary"]), (served, no_primary), "{unserved}");
+        }
+    }
 }

@@ -105,7 +105,8 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     let identity = Arc::new(Mutex::new(identity));
     let links = links::connect(&member, data.owner(), hints, identity, early_crashes.clone());
 
-    observe(&metrics, &member)?;
+    let unserved = super::UnservedPartitions::default();
+    observe(&metrics, &member, Arc::clone(&unserved))?;
     let id = me.node.to_string();
     let routing = Arc::new(RoutingOptions { routes: vec![route], ..RoutingOptions::default() });
     let mut sources = AdminSources::new(
@@ -114,6 +115,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
         metrics.registry().clone(),
         Arc::new(move || Arc::clone(&routing)),
     );
+    sources.unserved = unserved;
     sources.hosts = hosts;
     sources.key_rates = hot::observe(&metrics, partitions)?;
     sources.traffic = Arc::new(metrics.traffic());

@@ -42,7 +42,7 @@ use crate::exit::Failure;
 use ready_file::ReadyFile;
 
 pub(crate) use cluster::ClusterSources;
-pub(crate) use control_metrics::observe;
+pub(crate) use control_metrics::{UnservedPartitions, observe};
 pub(crate) use kv::NodeSources;
 
 /// This program's version. The other members and the metric `ringway_build_info` show it.

@@ -96,7 +96,8 @@ pub(crate) async fn start(
     let names = proxy.routing.routes.iter().map(|route| route.name.clone()).collect();
     let metrics = Metrics::new(VERSION, names)?;
     log::register_metrics(metrics.registry())?;
-    cluster.observe(&metrics)?;
+    let unserved = super::UnservedPartitions::default();
+    cluster.observe(&metrics, &unserved)?;
     process_metrics::observe(metrics.registry())?;
     let events = cluster.sources();
     let redis = RedisPools::start(&pools, &data_plane);
@@ -152,7 +153,7 @@ pub(crate) async fn start(
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
     sources.reloader = reload.transpose()?.map(Arc::new);
-    sources.demo = demo;
+    (sources.demo, sources.unserved) = (demo, unserved);
     sources.certificates = certificates.reader();
     sources.hosts = admin_hosts;
     sources.key_rates = hot::observe(&metrics, partitions)?;

@@ -44,6 +44,8 @@ const PACE_STEPS: usize = 15;
 const WATCHED_STEPS: u64 = 10;
 /// Smallest number of steps between two rounds of reports.
 const REPORT_STEPS_MIN: u64 = 2;
+/// Smallest number of steps between two rounds of reports that scrapes of the metrics cause.
+const SCRAPE_REPORT_STEPS: u64 = 10;
 /// Number of steps between two looks at the warnings.
 const WARNING_STEPS: u64 = 5;
 /// A warning that returns within this time has not ended. Otherwise a value near its limit would cause many events.
@@ -59,6 +61,8 @@ pub(super) struct Overview {
     steps: AtomicU64,
     /// The last step in which the nodes are asked for their reports. Each request for the overview postpones it.
     watched_until: AtomicU64,
+    /// The first step in which a scrape of the metrics causes a round of reports.
+    scrape_reports_due: AtomicU64,
     past: Mutex<Past>,
     reports: Mutex<Reports>,
     /// The last response, with its step.
@@ -84,8 +88,8 @@ struct Departure {
     owned_then: u64,
 }
 
-/// The nodes' own reports. They are fetched only while a client asks for the overview, or for the map while partitions
-/// have to move.
+/// The nodes' own reports. They are fetched only while a client asks for the overview or the metrics, or for the map
+/// while partitions have to move.
 #[derive(Default)]
 struct Reports {
     last: Option<NodeReports>,
@@ -114,6 +118,7 @@ impl Overview {
             life,
             steps: AtomicU64::new(0),
             watched_until: AtomicU64::new(0),
+            scrape_reports_due: AtomicU64::new(0),
             past: Mutex::new(past),
             reports: Mutex::new(Reports { next_step: Some(0), ..Reports::default() }),
             response: tokio::sync::Mutex::new(None),
@@ -327,6 +332,15 @@ impl Past {
     }
 }
 
+/// Asks the nodes for their reports, so that later scrapes have the partitions that no node serves.
+pub(super) fn ask_nodes_after_scrape(state: &Arc<AdminState>) {
+    let step = state.overview.steps.load(Ordering::Relaxed);
+    let next = |due| (step >= due).then_some(step + SCRAPE_REPORT_STEPS);
+    if state.overview.scrape_reports_due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok() {
+        begin_reports(state, step);
+    }
+}
+
 /// Begins to ask all nodes for their reports, unless a round is running or the last one was a moment ago.
 fn begin_reports(state: &Arc<AdminState>, step: u64) {
     let map = state.sources.snapshot.load();
@@ -343,7 +357,9 @@ fn begin_reports(state: &Arc<AdminState>, step: u64) {
         let reports = fetch_reports(&members, own_report).await;
         let pause = REPORT_STEPS_MIN.max(map.nodes().len() as u64 / REPORTS_PER_STEP);
         let next_step = state.overview.steps.load(Ordering::Relaxed) + pause;
-        state.overview.reports().finish(reports, map.settings().partitions.get(), next_step);
+        let mut known = state.overview.reports();
+        known.finish(reports, map.settings().partitions.get(), next_step);
+        sources.unserved.store(known.unserved.len() as u64, Ordering::Relaxed);
     });
 }
 
