@@ -44,7 +44,7 @@ cargo xtask COMMAND
   sweep             simulate clusters with every kind of fault: [--seeds N]
   instructions      count a request's instructions and compare them with benches/instructions.txt;
                     --write records them there
-  peers             compare our proxy with HAProxy, nginx, Envoy, Pingora and a bare forwarder, on one core each:
+  peers             compare our proxy with HAProxy, nginx, Envoy, Pingora, twemproxy and a bare forwarder:
                     [--rounds N] [--seconds S] [--only ROW,ROW] [--peers NAME,NAME] [--before FILE]
   long NAME         start a long run; without NAME, list them";
 

@@ -36,7 +36,7 @@ pub(crate) fn haproxy() -> Result<()> {
 }
 
 /// Installs Debian's twemproxy, whose program is `nutcracker`.
-fn twemproxy() -> Result<()> {
+pub(crate) fn twemproxy() -> Result<()> {
     install_unpacked("nutcracker", &["-V"])
 }
 

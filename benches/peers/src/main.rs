@@ -1,8 +1,8 @@
 //! The small programs that `cargo xtask peers` needs, in one binary, so that one build makes all of them.
 //!
 //! `bench-peer backend` answers requests. `bench-peer load` sends requests and checks the answers. `bench-peer floor`
-//! is a proxy that does nothing but forward, and shows the lowest possible cost. All share [`poll`] (epoll without a
-//! runtime), [`http`] and [`websocket`] (the parts of these protocols that they need) and [`arguments`].
+//! and `redis-floor` are proxies that do nothing but forward, and show the lowest possible cost. All share [`poll`] (epoll
+//! without a runtime), [`http`] and [`websocket`] (the parts of these protocols that they need) and [`arguments`].
 
 mod arguments;
 mod backend;
@@ -10,6 +10,7 @@ mod floor;
 mod http;
 mod load;
 mod poll;
+mod redis_floor;
 mod stream;
 mod websocket;
 
@@ -19,8 +20,9 @@ const USAGE: &str = "\
 bench-peer backend --listen A,B,C [--tls-listen D,E,F --certificate FILE --key FILE]
                 answers requests on each address
 bench-peer floor --listen A --backends A,B,C  forwards requests and does nothing else
-bench-peer load closed|rate|messages|handshakes|hold --target A --seconds S [--connections N]
-                [--rate R] [--body 128|16384] [--certificate FILE]";
+bench-peer redis-floor --listen A --backends A,B,C  the same for Redis
+bench-peer load closed|rate|messages|commands|handshakes|hold --target A --seconds S [--connections N]
+                [--rate R] [--body 128|16384] [--pipeline N] [--certificate FILE]";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     let outcome = match words.as_slice() {
         ["backend", rest @ ..] => backend::run(rest),
         ["floor", rest @ ..] => floor::run(rest),
+        ["redis-floor", rest @ ..] => redis_floor::run(rest),
         ["load", kind, rest @ ..] => load::run(kind, rest),
         _ => {
             eprintln!("{USAGE}");

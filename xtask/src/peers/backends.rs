@@ -1,4 +1,4 @@
-//! The backends behind every proxy. One process serves them all.
+//! The backends behind every proxy. One process serves all those of HTTP.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use super::install::Programs;
 use super::peer::free_port;
 use super::process::{Machine, ProcessTree};
+use crate::run;
 
 /// Number of backends behind every proxy.
 pub(super) const BACKENDS: usize = 3;
@@ -20,6 +21,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Backends {
     pub(super) plain: [SocketAddr; BACKENDS],
     pub(super) tls: [SocketAddr; BACKENDS],
+    pub(super) redis: [SocketAddr; BACKENDS],
     pub(super) many: Vec<SocketAddr>,
 }
 
@@ -30,7 +32,8 @@ impl Backends {
         let port = free_port();
         let many =
             (0..MANY).map(|at| SocketAddr::from(([127, 9, (at / 250) as u8, (at % 250 + 1) as u8], port)));
-        Self { plain: [(); BACKENDS].map(address), tls: [(); BACKENDS].map(address), many: many.collect() }
+        let [plain, tls, redis] = [(); 3].map(|()| [(); BACKENDS].map(address));
+        Self { plain, tls, redis, many: many.collect() }
     }
 
     /// Starts the process on the core of the load. It needs the certificate `ecdsa`. Fails if it does not start.
@@ -55,6 +58,22 @@ impl Backends {
         // It opens its listeners in this order.
         process.wait_for("listening", START_TIMEOUT, || TcpStream::connect(self.tls[BACKENDS - 1]).ok())?;
         Ok(process)
+    }
+
+    /// Starts the servers of Redis on the core of the load. Each gets all keys that the load reads, so that every
+    /// placement finds them. Fails if a server does not start.
+    pub(super) fn start_redis(&self, machine: &Machine) -> Result<Vec<ProcessTree>> {
+        const FILL: &str = "for n = 0, 999 do redis.call('SET', 'key-' .. n, string.rep('v', 64)) end";
+        let start = |address: &SocketAddr| {
+            let port = address.port().to_string();
+            let words = ["redis-server", "--bind", "127.0.0.1", "--port", &port, "--save", ""];
+            let command = machine.pinned(machine.load_core, &words.map(str::to_owned));
+            let mut process = ProcessTree::start(machine, &format!("redis-{port}"), command)?;
+            process.wait_for("listening", START_TIMEOUT, || TcpStream::connect(address).ok())?;
+            run::capture("redis-cli", &["-e", "-p", &port, "EVAL", FILL, "0"])?;
+            Ok(process)
+        };
+        self.redis.iter().map(start).collect()
     }
 
     /// Number of requests that the backends have answered, with earlier calls of this function.

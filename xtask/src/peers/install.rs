@@ -9,10 +9,11 @@ use anyhow::{Context, Result};
 
 use super::peer::Peer;
 use super::row::Row;
+use super::variant::Variant;
 use crate::profiles::SHIPPED;
 use crate::run::{self, root, target_dir};
 use crate::shipped;
-use crate::{proxies, tools};
+use crate::{proxies, redis, tools};
 
 /// The paths of the programs, and their versions.
 pub(super) struct Programs {
@@ -34,6 +35,10 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
     if wants(Row::Http2) {
         tools::install_missing(&[("h2load", &["--version"], &["nghttp2-client"])])?;
     }
+    let has_redis = rows.iter().any(|row| row.variant() == Variant::Redis);
+    if has_redis {
+        redis::install_server()?;
+    }
     if peers.contains(&Peer::Pingora) {
         // Pingora's compression library needs both to build.
         tools::install_missing(&[("cmake", &["--version"], &["cmake"]), ("c++", &["--version"], &["g++"])])?;
@@ -48,6 +53,9 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
     if wants(Row::Http2) {
         note("h2load", run::capture("h2load", &["--version"])?);
     }
+    if has_redis {
+        note("redis", run::capture("redis-cli", &["--version"])?.replace("redis-cli", "Redis"));
+    }
     for peer in peers {
         let name = peer.name();
         install(*peer)
@@ -57,6 +65,9 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
             // nginx prints its version on stderr.
             Peer::Nginx => note(name, run::capture("sh", &["-c", "nginx -v 2>&1"])?),
             Peer::Envoy => note(name, run::capture("envoy", &["--version"])?.trim().to_owned()),
+            Peer::Twemproxy => {
+                note(name, run::capture("sh", &["-c", "nutcracker -V 2>&1"])?.replace("This is ", ""))
+            }
             Peer::Pingora => note(name, locked_version("benches/peers/pingora/Cargo.lock", "pingora")?),
             Peer::Before => {
                 let build = before.context("there is no other build of ringway: --before")?;
@@ -83,6 +94,7 @@ fn install(peer: Peer) -> Result<()> {
         Peer::HaProxy => proxies::haproxy(),
         Peer::Nginx => proxies::nginx(),
         Peer::Envoy => proxies::envoy(),
+        Peer::Twemproxy => proxies::twemproxy(),
         Peer::Pingora => build_separately("benches/peers/pingora/Cargo.toml", &pingora_target()),
         Peer::Ringway => shipped::rebuild().map(drop),
         Peer::Floor | Peer::Before => Ok(()),

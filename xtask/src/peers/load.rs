@@ -46,7 +46,7 @@ impl Sample {
 /// Loads a proxy as a row says. Fails if an answer was wrong or missing.
 pub(super) fn run(setup: &BenchSetup<'_>, proxy: &Proxy, row: Row, seconds: f64) -> Result<Sample> {
     match row.load() {
-        Load::BenchPeer { .. } => run_bench_peer(setup, proxy, row, seconds),
+        Load::BenchPeer { .. } | Load::Commands { .. } => run_bench_peer(setup, proxy, row, seconds),
         Load::Http2 => http2(setup.machine, proxy, seconds),
         Load::Checks | Load::NotInRounds => bail!("{} has another load", row.name()),
     }
@@ -60,16 +60,21 @@ fn bench_peer_command(
     variant: Variant,
     seconds: f64,
 ) -> Result<Vec<String>> {
-    let Load::BenchPeer { kind, connections, body, rate } = load else { bail!("not a load of bench-peer") };
+    let (kind, connections, more) = match load {
+        Load::BenchPeer { kind, connections, body, rate } => {
+            (kind, connections, [("body", Some(body)), ("rate", rate.map(|rate| rate as usize))].to_vec())
+        }
+        Load::Commands { clients, pipeline } => ("commands", clients, vec![("pipeline", Some(pipeline))]),
+        _ => bail!("not a load of bench-peer"),
+    };
     let program = setup.programs.bench_peer.to_string_lossy().into_owned();
     let mut words = vec![program, "load".to_owned(), kind.to_owned()];
     let mut push = |name: &str, value: String| words.extend([format!("--{name}"), value]);
     push("target", target.to_string());
     push("connections", connections.to_string());
-    push("body", body.to_string());
     push("seconds", seconds.to_string());
-    if let Some(rate) = rate {
-        push("rate", rate.to_string());
+    for (name, value) in more {
+        value.inspect(|value| push(name, value.to_string()));
     }
     if let Some(certificate) = variant.certificate() {
         push(

@@ -36,10 +36,10 @@ pub(super) struct Results {
 pub(super) fn all(setup: &BenchSetup<'_>, options: &Options) -> Result<Results> {
     let mut results = Results::default();
     if options.rows.contains(&Row::Memory) {
-        for peer in &options.peers {
+        for peer in peers_of(options, Row::Memory) {
             progress(&format!("memory: {}", peer.name()));
-            let found = memory(setup, *peer).with_context(|| format!("memory of {}", peer.name()))?;
-            results.memory.insert(*peer, found);
+            let found = memory(setup, peer).with_context(|| format!("memory of {}", peer.name()))?;
+            results.memory.insert(peer, found);
         }
     }
     let mut shuffler = Shuffler::new();
@@ -116,7 +116,7 @@ impl Results {
     /// Prints a sample and keeps it.
     fn add(&mut self, row: Row, peer: Peer, sample: Sample) {
         progress(&format!(
-            "  {:<13} {:<8} {:>8.2} µs of processor time per request ({:.2} user), {:>7.0} requests/s",
+            "  {:<13} {:<9} {:>8.2} µs of processor time per request ({:.2} user), {:>7.0} requests/s",
             row.name(),
             peer.name(),
             sample.cpu(),

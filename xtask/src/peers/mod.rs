@@ -61,7 +61,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     let options = Options::read(args)?;
     let machine = Machine::find(&prepare_dir()?)?;
     let programs = install::all(&options.peers, &options.rows, options.before.as_deref())?;
-    let setup = BenchSetup::prepare(&machine, &programs)?;
+    let setup = BenchSetup::prepare(&machine, &programs, &options.rows)?;
     let results = measure::all(&setup, &options)?;
     drop(setup);
     let circumstances = report::Circumstances::find(&programs.versions)?;

@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 use super::backends::Backends;
 use super::install::Programs;
 use super::process::{Machine, ProcessTree};
+use super::row::Row;
 use super::variant::{Facts, Variant};
 use crate::run::{self, root};
 
@@ -29,6 +30,7 @@ pub(super) enum Peer {
     Nginx,
     Envoy,
     Pingora,
+    Twemproxy,
     /// Another build of ringway, to measure what a change is worth.
     Before,
     Ringway,
@@ -36,8 +38,8 @@ pub(super) enum Peer {
 
 impl Peer {
     /// The proxies of a complete comparison.
-    pub(super) const ALL: [Self; 6] =
-        [Self::Floor, Self::HaProxy, Self::Nginx, Self::Envoy, Self::Pingora, Self::Ringway];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Floor, Self::HaProxy, Self::Nginx, Self::Envoy, Self::Pingora, Self::Twemproxy, Self::Ringway];
 
     /// As `--peers` and the report name it.
     pub(super) fn name(self) -> &'static str {
@@ -47,19 +49,23 @@ impl Peer {
             Self::Nginx => "nginx",
             Self::Envoy => "envoy",
             Self::Pingora => "pingora",
+            Self::Twemproxy => "twemproxy",
             Self::Before => "before",
             Self::Ringway => "ringway",
         }
     }
 
     /// The template of its configuration file in `benches/peers/configs`, if it reads one.
-    fn template(self) -> Option<&'static str> {
-        match self {
-            Self::Floor | Self::Pingora => None,
-            Self::HaProxy => Some("haproxy.cfg"),
-            Self::Nginx => Some("nginx.conf"),
-            Self::Envoy => Some("envoy.yaml"),
-            Self::Before | Self::Ringway => Some("ringway.yaml"),
+    fn template(self, variant: Variant) -> Option<&'static str> {
+        match (self, variant) {
+            (Self::Floor | Self::Pingora, _) => None,
+            (Self::HaProxy, _) => Some("haproxy.cfg"),
+            (Self::Nginx, _) => Some("nginx.conf"),
+            (Self::Envoy, Variant::Redis) => Some("envoy-redis.yaml"),
+            (Self::Envoy, _) => Some("envoy.yaml"),
+            (Self::Twemproxy, _) => Some("twemproxy.yaml"),
+            (Self::Before | Self::Ringway, Variant::Redis) => Some("ringway-redis.yaml"),
+            (Self::Before | Self::Ringway, _) => Some("ringway.yaml"),
         }
     }
 }
@@ -69,18 +75,22 @@ pub(super) struct BenchSetup<'a> {
     pub(super) machine: &'a Machine,
     pub(super) programs: &'a Programs,
     pub(super) backends: Backends,
-    _backend: ProcessTree,
+    _processes: Vec<ProcessTree>,
 }
 
 impl<'a> BenchSetup<'a> {
-    /// Makes certificates and starts the backends. Fails if a certificate cannot be made, or the backends do not start.
-    pub(super) fn prepare(machine: &'a Machine, programs: &'a Programs) -> Result<Self> {
+    /// Makes certificates and starts the backends of these rows. Fails if a certificate cannot be made, or the backends do
+    /// not start.
+    pub(super) fn prepare(machine: &'a Machine, programs: &'a Programs, rows: &[Row]) -> Result<Self> {
         for (name, key) in [("ecdsa", "ec:prime256v1"), ("rsa", "rsa:2048")] {
             certificate(machine, name, key)?;
         }
         let backends = Backends::choose();
-        let backend = backends.start(machine, programs)?;
-        Ok(Self { machine, programs, backends, _backend: backend })
+        let mut processes = vec![backends.start(machine, programs)?];
+        if rows.iter().any(|row| row.variant() == Variant::Redis) {
+            processes.extend(backends.start_redis(machine)?);
+        }
+        Ok(Self { machine, programs, backends, _processes: processes })
     }
 
     /// Starts a peer on its core and waits until it serves. Fails if the peer does not start to serve. The error shows
@@ -90,11 +100,13 @@ impl<'a> BenchSetup<'a> {
         let name = format!("{}-{}", peer.name(), variant.name());
         let ready_file = self.machine.dir.join(format!("{name}.ready"));
         let _ = fs::remove_file(&ready_file);
-        let config = self.machine.dir.join(format!("{name}-{}", peer.template().unwrap_or("none")));
+        let config = self.machine.dir.join(format!("{name}-{}", peer.template(variant).unwrap_or("none")));
         let text = self.config_text(peer, variant, [address, admin])?;
         fs::write(&config, text).with_context(|| config.display().to_string())?;
-        let command =
-            self.machine.pinned(self.machine.peer_core, &self.command_line(peer, address, &config, &name));
+        let command = self.machine.pinned(
+            self.machine.peer_core,
+            &self.command_line(peer, variant, [address, admin], &config, &name),
+        );
         let mut running = ProcessTree::start(self.machine, &name, command)?;
         let serves = || match peer {
             Peer::Before | Peer::Ringway => ready_file.exists().then_some(()),
@@ -106,8 +118,19 @@ impl<'a> BenchSetup<'a> {
     }
 
     /// The peer's command line.
-    fn command_line(&self, peer: Peer, address: SocketAddr, config: &Path, name: &str) -> Vec<String> {
-        let backends = self.backends.plain.map(|backend| backend.to_string());
+    fn command_line(
+        &self,
+        peer: Peer,
+        variant: Variant,
+        [address, admin]: [SocketAddr; 2],
+        config: &Path,
+        name: &str,
+    ) -> Vec<String> {
+        let (floor, backends) = match variant {
+            Variant::Redis => ("redis-floor", self.backends.redis),
+            _ => ("floor", self.backends.plain),
+        };
+        let backends = backends.map(|backend| backend.to_string());
         let dir = self.machine.dir.to_string_lossy();
         let (config, listen) = (config.to_string_lossy(), address.to_string());
         let program = |path: &Path| path.to_string_lossy().into_owned();
@@ -115,13 +138,17 @@ impl<'a> BenchSetup<'a> {
         match peer {
             Peer::Floor => {
                 let program = program(&self.programs.bench_peer);
-                owned(&[&program, "floor", "--listen", &listen, "--backends", &backends.join(",")])
+                owned(&[&program, floor, "--listen", &listen, "--backends", &backends.join(",")])
             }
             Peer::Pingora => {
                 [owned(&[&program(&self.programs.pingora), &listen]), backends.to_vec()].concat()
             }
             Peer::HaProxy => owned(&["haproxy", "-db", "-f", &config]),
             Peer::Nginx => owned(&["nginx", "-p", &dir, "-e", "stderr", "-c", &config]),
+            Peer::Twemproxy => {
+                let port = admin.port().to_string();
+                owned(&["nutcracker", "-c", &config, "-o", "/dev/stderr", "-a", "127.0.0.1", "-s", &port])
+            }
             Peer::Envoy => {
                 let fixed = ["envoy", "--concurrency", "1", "--disable-hot-restart", "--log-level", "error"];
                 [owned(&fixed), owned(&["-c", &config])].concat()
@@ -136,7 +163,7 @@ impl<'a> BenchSetup<'a> {
 
     /// Fills in the peer's template in `benches/peers/configs`. The text is empty if it has none.
     fn config_text(&self, peer: Peer, variant: Variant, [address, admin]: [SocketAddr; 2]) -> Result<String> {
-        let Some(file) = peer.template() else { return Ok(String::new()) };
+        let Some(file) = peer.template(variant) else { return Ok(String::new()) };
         let template = root().join("benches/peers/configs").join(file);
         let text = fs::read_to_string(&template).with_context(|| template.display().to_string())?;
         let is_root = run::capture("id", &["-u"])?.trim() == "0";
@@ -198,17 +225,18 @@ mod tests {
     #[test]
     fn all_placeholders_in_the_proxy_configuration_templates_are_filled_in() {
         let backends = Backends::choose();
-        for file in Peer::ALL.into_iter().filter_map(Peer::template) {
-            let text = fs::read_to_string(root().join("benches/peers/configs").join(file)).unwrap();
-            for variant in
-                [Variant::Plain, Variant::Http2, Variant::TlsEcdsa, Variant::WebSocket, Variant::Checks]
-            {
+        for peer in Peer::ALL {
+            for row in Row::ALL.into_iter().filter(|row| row.exclusion_reason(peer).is_none()) {
+                let variant = row.variant();
+                let Some(file) = peer.template(variant) else { continue };
+                let text = fs::read_to_string(root().join("benches/peers/configs").join(file)).unwrap();
                 let common = ["LISTEN", "PORT", "ADMIN", "DIR", "FILES", "CONNECTIONS", "USER", "NAMES"];
                 let mut values: Vec<(&str, String)> = common.map(|name| (name, "7".to_owned())).to_vec();
                 values.extend(Facts { variant, backends: &backends, dir: "/x" }.values(file));
                 let filled = fill_template(&text, &values);
                 assert!(!filled.contains("{{"), "{file}: {filled}");
-                assert_eq!(filled.contains("/x/ecdsa"), variant == Variant::TlsEcdsa, "{file}: {filled}");
+                let has_tls = matches!(variant, Variant::TlsEcdsa | Variant::TlsBackends);
+                assert_eq!(filled.contains("/x/ecdsa"), has_tls, "{file}: {filled}");
             }
         }
     }

@@ -13,6 +13,7 @@ use super::peer::Peer;
 use super::row::{Load, Row};
 use super::stats::median;
 use super::targets::{paired, verdicts};
+use super::variant::Variant;
 use crate::run;
 use crate::tools::GIT_TRUSTS_CHECKOUT;
 
@@ -98,7 +99,9 @@ fn rounds(page: &mut String, results: &Results, options: &Options, row: Row) {
     let _ = writeln!(page, "## {}\n", row.title());
     let latency = if row.has_latency() { " p50 µs | p99 µs |" } else { "" };
     let latency_rule = if row.has_latency() { "---|---|" } else { "" };
-    let _ = writeln!(page, "| | CPU µs | user | system | ÷ haproxy | ÷ floor | requests/s |{latency}");
+    let usual = if row.variant() == Variant::Redis { Peer::Twemproxy } else { Peer::HaProxy };
+    let _ =
+        writeln!(page, "| | CPU µs | user | system | ÷ {} | ÷ floor | requests/s |{latency}", usual.name());
     let _ = writeln!(page, "|---|---|---|---|---|---|---|{latency_rule}");
     let mut absent = Vec::new();
     for peer in &options.peers {
@@ -119,7 +122,7 @@ fn rounds(page: &mut String, results: &Results, options: &Options, row: Row) {
             median_of(Sample::cpu),
             median_of(|sample| sample.user),
             median_of(|sample| sample.system),
-            ratio_to(Peer::HaProxy),
+            ratio_to(usual),
             ratio_to(Peer::Floor),
             median_of(Sample::rate),
         );

@@ -19,6 +19,10 @@ pub(super) enum Row {
     TlsBackends,
     Messages,
     LargeMessages,
+    Commands,
+    CommandsOfMany,
+    Pipelines,
+    PipelinesOfMany,
     Checks,
     Memory,
 }
@@ -28,6 +32,8 @@ pub(super) enum Row {
 pub(super) enum Load {
     /// `bench-peer load` with this kind, connections, body bytes and, for a rate, requests per second.
     BenchPeer { kind: &'static str, connections: usize, body: usize, rate: Option<u32> },
+    /// `bench-peer load commands` with this many clients, and this many commands in a row.
+    Commands { clients: usize, pipeline: usize },
     /// `h2load`.
     Http2,
     /// None but the health checks. The row starts its own proxies.
@@ -37,7 +43,7 @@ pub(super) enum Load {
 }
 
 impl Row {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::Small,
         Self::Large,
         Self::Rate2k,
@@ -51,6 +57,10 @@ impl Row {
         Self::TlsBackends,
         Self::Messages,
         Self::LargeMessages,
+        Self::Commands,
+        Self::CommandsOfMany,
+        Self::Pipelines,
+        Self::PipelinesOfMany,
         Self::Checks,
         Self::Memory,
     ];
@@ -82,6 +92,10 @@ impl Row {
             }
             Self::Messages => ("ws-128", "WebSocket messages of 128 B, 64 connections, saturated"),
             Self::LargeMessages => ("ws-16k", "WebSocket answers of 16 KiB, 64 connections, saturated"),
+            Self::Commands => ("redis-50", "Redis, 50 clients, one command at a time"),
+            Self::CommandsOfMany => ("redis-500", "Redis, 500 clients, one command at a time"),
+            Self::Pipelines => ("redis-50x16", "Redis, 50 clients, 16 commands in a row"),
+            Self::PipelinesOfMany => ("redis-500x16", "Redis, 500 clients, 16 commands in a row"),
             Self::Checks => ("checks", "Health checks of 1,000 backends every 2 s, cost per check"),
             Self::Memory => ("memory", "Memory per connection"),
         }
@@ -95,6 +109,7 @@ impl Row {
             Self::Http2 => Variant::Http2,
             Self::TlsBackends => Variant::TlsBackends,
             Self::Messages | Self::LargeMessages => Variant::WebSocket,
+            _ if matches!(self.load(), Load::Commands { .. }) => Variant::Redis,
             _ => Variant::Plain,
         }
     }
@@ -115,6 +130,10 @@ impl Row {
             Self::Http2 => Load::Http2,
             Self::Messages => messages(128),
             Self::LargeMessages => messages(16_384),
+            Self::Commands => Load::Commands { clients: 50, pipeline: 1 },
+            Self::CommandsOfMany => Load::Commands { clients: 500, pipeline: 1 },
+            Self::Pipelines => Load::Commands { clients: 50, pipeline: 16 },
+            Self::PipelinesOfMany => Load::Commands { clients: 500, pipeline: 16 },
             Self::Checks => Load::Checks,
             Self::Memory => Load::NotInRounds,
         }
@@ -128,7 +147,11 @@ impl Row {
 
     /// Why this peer does not take part in this row; `None` if it does.
     pub(super) fn exclusion_reason(self, peer: Peer) -> Option<&'static str> {
+        let is_redis = self.variant() == Variant::Redis;
         match (peer, self) {
+            (Peer::HaProxy | Peer::Nginx | Peer::Pingora, _) if is_redis => Some("it does not speak Redis"),
+            _ if is_redis => None,
+            (Peer::Twemproxy, _) => Some("it does not speak HTTP"),
             (
                 Peer::Floor,
                 Self::Small | Self::Large | Self::Rate2k | Self::Rate5k | Self::Rate10k | Self::Latency,

@@ -5,11 +5,12 @@ use super::measure::Results;
 use super::peer::Peer;
 use super::row::Row;
 use super::stats::{MedianEstimate, paired_ratio};
+use super::variant::Variant;
 
 /// A target and its result.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Verdict {
-    pub(super) what: &'static str,
+    pub(super) what: String,
     /// A ratio, or KiB; `None` if it was not measured.
     pub(super) measured: Option<MedianEstimate>,
     pub(super) first: f64,
@@ -69,7 +70,22 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
             1.0,
         ),
     ];
-    rows.map(|(what, measured, first, goal)| Verdict { what, measured, first, goal }).to_vec()
+    let of_http =
+        rows.map(|(what, measured, first, goal)| Verdict { what: what.to_owned(), measured, first, goal });
+    let of_redis = Row::ALL.into_iter().filter(|row| row.variant() == Variant::Redis).flat_map(|row| {
+        let limits = [
+            ("the floor", Peer::Floor, 1.1),
+            ("twemproxy", Peer::Twemproxy, 1.0),
+            ("Envoy", Peer::Envoy, 1.0),
+        ];
+        limits.map(|(name, peer, limit)| Verdict {
+            what: format!("CPU ÷ {name}, {}", row.title()),
+            measured: cpu(row, peer),
+            first: limit,
+            goal: limit,
+        })
+    });
+    of_http.into_iter().chain(of_redis).collect()
 }
 
 /// Ringway's figure divided by another peer's, as the median of the rounds.
@@ -119,7 +135,13 @@ mod tests {
     #[test]
     fn benchmark_verdict_is_the_strictest_target_that_the_measurement_meets() {
         let verdict = |measured: Option<f64>| {
-            Verdict { what: "", measured: measured.map(MedianEstimate::exact), first: 0.9, goal: 0.75 }.word()
+            Verdict {
+                what: String::new(),
+                measured: measured.map(MedianEstimate::exact),
+                first: 0.9,
+                goal: 0.75,
+            }
+            .word()
         };
         assert_eq!(verdict(Some(0.75)), "goal");
         assert_eq!(verdict(Some(0.76)), "first release");

@@ -17,7 +17,7 @@ use crate::run;
 
 /// The rows of the comparison that are run, and for how many seconds. The profile has a branch's share of all branches,
 /// so the most common requests have the most time.
-const ROWS: [(Row, f64); 8] = [
+const ROWS: [(Row, f64); 10] = [
     (Row::Small, 6.0),
     (Row::Large, 2.0),
     (Row::Latency, 3.0),
@@ -26,6 +26,8 @@ const ROWS: [(Row, f64); 8] = [
     (Row::Http2, 3.0),
     (Row::TlsBackends, 2.0),
     (Row::Messages, 1.0),
+    (Row::Commands, 2.0),
+    (Row::Pipelines, 1.0),
 ];
 
 /// How long a proxy checks many backends.
@@ -44,9 +46,10 @@ const PEER: u16 = 7104;
 /// A process does not start, gives a wrong answer or does not end.
 pub(crate) fn train(program: &Path) -> Result<()> {
     let machine = Machine::find_any(&super::prepare_dir()?)?;
-    let mut programs = install::all(&[], &ROWS.map(|(row, _)| row), None)?;
+    let rows = ROWS.map(|(row, _)| row);
+    let mut programs = install::all(&[], &rows, None)?;
     programs.ringway = program.to_owned();
-    let setup = BenchSetup::prepare(&machine, &programs)?;
+    let setup = BenchSetup::prepare(&machine, &programs, &rows)?;
     for (row, seconds) in ROWS {
         println!("load: {}", row.title());
         let proxy = setup.start(Peer::Ringway, row.variant())?;

@@ -21,6 +21,8 @@ pub(super) enum Variant {
     /// The backends speak TLS.
     TlsBackends,
     WebSocket,
+    /// Clients and backends speak the protocol of Redis.
+    Redis,
     /// Health checks of many backends ([`super::checks`]).
     Checks,
 }
@@ -43,6 +45,7 @@ impl Variant {
             Self::TlsRsa => "tls-rsa",
             Self::TlsBackends => "tls-backends",
             Self::WebSocket => "websocket",
+            Self::Redis => "redis",
             Self::Checks => "checks",
         }
     }
@@ -63,6 +66,7 @@ impl Facts<'_> {
         match self.variant {
             Variant::Checks => &self.backends.many,
             Variant::TlsBackends => &self.backends.tls,
+            Variant::Redis => &self.backends.redis,
             _ => &self.backends.plain,
         }
     }
@@ -84,7 +88,8 @@ impl Facts<'_> {
         match file {
             "haproxy.cfg" => self.haproxy(),
             "nginx.conf" => self.nginx(),
-            "envoy.yaml" => self.envoy(),
+            "envoy.yaml" | "envoy-redis.yaml" => self.envoy(),
+            "twemproxy.yaml" => vec![("SERVERS", self.each("\n    ", |_, address| format!("- {address}:1")))],
             _ => self.ringway(),
         }
     }
@@ -244,6 +249,7 @@ mod tests {
         let backends = Backends {
             plain: [1, 2, 3].map(address),
             tls: [4, 5, 6].map(address),
+            redis: [7, 8, 9].map(address),
             many: (100..200).map(address).collect(),
         };
         let facts = Facts { variant, backends: &backends, dir: "/x" };

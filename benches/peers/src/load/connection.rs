@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     left: Option<usize>,
     /// The expected length of each body.
     body: usize,
-    /// The length of each message, if this is a WebSocket.
+    /// The length of each answer, if the answers are not HTTP.
     message: Option<usize>,
 }
 
@@ -81,8 +81,13 @@ impl Connection {
         if !head.starts_with(b"HTTP/1.1 101 ") {
             bail!("not a WebSocket:\n{}", String::from_utf8_lossy(&head).trim_end());
         }
-        self.message = Some(message_bytes);
+        self.expect_bytes(message_bytes);
         Ok(())
+    }
+
+    /// Says that each answer has this many bytes, and is not HTTP.
+    pub(crate) fn expect_bytes(&mut self, bytes: usize) {
+        self.message = Some(bytes);
     }
 
     /// Makes the socket non-blocking.

@@ -9,6 +9,7 @@
 //!
 //! - `closed`: each connection sends its next request as soon as it has the answer to the last one.
 //! - `messages`: the same with messages on WebSockets.
+//! - `commands`: the same with a pipeline of `GET`s for Redis. The keys `key-0` to `key-999` must have values of 64 bytes.
 //! - `rate`: requests are due at fixed times. Latency counts from the time at which a request was due.
 //! - `handshakes`: each request has a connection of its own, with a full TLS handshake.
 //! - `hold`: opens connections. At the next line it sends one request on each, and at the line after that one request
@@ -38,6 +39,8 @@ use connection::{Connection, PATIENCE};
 const KEYS: usize = 1_000;
 /// Requests on each connection before the run.
 const WARM_UP: usize = 20;
+/// Bytes of the reply to a `GET` of Redis.
+const REPLY_BYTES: usize = "$64\r\n".len() + 64 + "\r\n".len();
 /// Bytes that one read may return.
 const CHUNK: usize = 64 << 10;
 const TIMER: usize = usize::MAX;
@@ -46,6 +49,8 @@ struct Plan {
     target: SocketAddr,
     connections: usize,
     has_websockets: bool,
+    /// Number of commands of Redis that are sent together. `None`: the load is HTTP.
+    pipeline: Option<usize>,
     tls: Option<Arc<ClientConfig>>,
     kind: Kind,
     time: Duration,
@@ -62,12 +67,13 @@ enum Until {
 
 /// `bench-peer load KIND ...`
 pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
-    let known = ["target", "connections", "seconds", "rate", "body", "certificate"];
+    let known = ["target", "connections", "seconds", "rate", "body", "pipeline", "certificate"];
     let arguments = Arguments::read(words, &known)?;
     let certificate: Option<PathBuf> = arguments.optional("certificate")?;
     let plan = Plan {
         target: arguments.required("target")?,
         has_websockets: kind == "messages",
+        pipeline: (kind == "commands").then(|| arguments.required("pipeline")).transpose()?,
         connections: arguments.optional("connections")?.unwrap_or(1),
         tls: certificate.as_deref().map(connection::tls).transpose()?,
         kind: match arguments.optional("body")?.unwrap_or(SMALL) {
@@ -82,7 +88,7 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
         bail!("--connections 0: it takes one at least");
     }
     match kind {
-        "closed" | "messages" => Load::open(&plan)?.closed(),
+        "closed" | "messages" | "commands" => Load::open(&plan)?.closed(),
         "rate" => Load::open(&plan)?.rate(),
         "handshakes" => handshakes(&plan),
         "hold" => hold(&plan),
@@ -99,6 +105,15 @@ fn requests(kind: Kind) -> Vec<Vec<u8>> {
         )
     };
     (0..KEYS).map(|key| request(key).into_bytes()).collect()
+}
+
+/// [`KEYS`] pipelines of `GET`s. Each begins with another key.
+fn pipelines(commands: usize) -> Vec<Vec<u8>> {
+    let get = |number: usize| {
+        let key = format!("key-{}", number % KEYS);
+        format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len()).into_bytes()
+    };
+    (0..KEYS).map(|first| (first..first + commands).flat_map(get).collect()).collect()
 }
 
 /// Open connections, and the measured durations.
@@ -121,7 +136,11 @@ impl<'a> Load<'a> {
             poll: Poll::new()?,
             connections: Vec::new(),
             since: vec![Instant::now(); plan.connections],
-            requests: if plan.has_websockets { vec![websocket::message()] } else { requests(plan.kind) },
+            requests: match plan.pipeline {
+                Some(commands) => pipelines(commands),
+                None if plan.has_websockets => vec![websocket::message()],
+                None => requests(plan.kind),
+            },
             next: 0,
             times: Vec::new(),
             chunk: vec![0; CHUNK],
@@ -131,6 +150,9 @@ impl<'a> Load<'a> {
             if plan.has_websockets {
                 let path = format!("/kv/{}-key-{at:06}", plan.kind.letter());
                 connection.upgrade(&path, websocket::answer(plan.kind).len())?;
+            }
+            if let Some(commands) = plan.pipeline {
+                connection.expect_bytes(commands * REPLY_BYTES);
             }
             connection.unblock()?;
             load.poll.add(&connection.stream, at)?;
@@ -146,7 +168,8 @@ impl<'a> Load<'a> {
         hear()?;
         let started = Instant::now();
         self.rounds(Until::Time(self.plan.time))?;
-        result(self.times, started.elapsed())
+        let took = started.elapsed();
+        result(self.times.repeat(self.plan.pipeline.unwrap_or(1)), took)
     }
 
     /// Keeps one request under way on every connection until the run ends.
