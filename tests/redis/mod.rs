@@ -9,6 +9,7 @@ mod commands;
 mod front;
 mod leaders;
 mod limits;
+mod load;
 mod placement;
 mod servers;
 mod sessions;

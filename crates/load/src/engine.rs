@@ -14,9 +14,10 @@ use crate::audit::{Action, Content, Op, ReadResponse, Recorder, Session, UNANSWE
 use crate::clock::{Clock, Pacer};
 use crate::options::{Options, Reads, Target};
 use crate::outcome::{self, Method, Outcome};
+use crate::redis;
 use crate::stats::{Phase, Stats};
 use crate::value::Values;
-use crate::wire::{ExchangeError, HttpConnection, Reply};
+use crate::wire::{Connection, ExchangeError, Reply};
 use crate::workload::{Operation, Workload, key_name};
 
 /// Maximum number of requests in flight or waiting for a connection. Further arrivals fail immediately with the error
@@ -43,8 +44,8 @@ pub(crate) struct ScheduledRequest {
     pub(crate) key: u32,
     /// Number of the write among all writes of its key.
     pub(crate) number: u32,
-    /// For a conditional write, the expected content and its entity tag; without a tag, the key must not exist.
-    pub(crate) condition: Option<(Content, Option<String>)>,
+    /// For a conditional write, the expected content and its tag; without a tag, the key must not exist.
+    pub(crate) condition: Option<(Content, Option<Vec<u8>>)>,
     /// Whether a conditional write follows this read, as in a read-modify-write.
     pub(crate) then_write: bool,
 }
@@ -68,7 +69,8 @@ pub(crate) struct RequestResult {
     answered: u64,
     /// What a read returned, if the audit could identify it.
     content: Option<Content>,
-    etag: Option<String>,
+    /// What a conditional write compares: the entity tag, or with Redis the value itself.
+    tag: Option<Vec<u8>>,
 }
 
 /// A connection's task and its next request. The task waits for `wakeup` while it is idle.
@@ -93,7 +95,7 @@ struct TargetConnections {
 /// A connection with its buffer, and the client session that it represents.
 #[derive(Debug, Default)]
 pub(crate) struct ClientConnection {
-    http: Option<HttpConnection>,
+    connection: Option<Connection>,
     request: Vec<u8>,
     /// The last session token.
     token: Option<String>,
@@ -308,14 +310,14 @@ impl Engine {
             Outcome::Absent if job.then_write => Content::Absent,
             _ => return None,
         };
-        if expected != Content::Absent && result.etag.is_none() {
+        if expected != Content::Absent && result.tag.is_none() {
             return None;
         }
         Some(ScheduledRequest {
             due: result.answered,
             method: Method::ConditionalWrite,
             number: self.number(job.key),
-            condition: Some((expected, result.etag)),
+            condition: Some((expected, result.tag)),
             then_write: false,
             ..*job
         })
@@ -346,13 +348,19 @@ impl Engine {
             client.token.clone_from(&reply.session);
         }
         if matches!(outcome, Outcome::Failed { .. })
-            && !client.http.as_ref().is_some_and(HttpConnection::is_open)
+            && !client.connection.as_ref().is_some_and(Connection::is_open)
         {
-            client.http = None;
+            client.connection = None;
         }
         self.stats.borrow_mut().count(job.phase, job.due, answered, job.method, &outcome);
         let content = self.record(client, job, invoked.get(), answered, &outcome, reply.staleness_ms);
-        RequestResult { outcome, answered, content, etag: reply.etag }
+        let tag = match &self.targets[job.target_index].target.redis {
+            Some(_) if job.then_write && outcome == Outcome::Done => {
+                client.connection.as_ref().map(|connection| connection.body().to_vec())
+            }
+            _ => reply.etag.map(String::into_bytes),
+        };
+        RequestResult { outcome, answered, content, tag }
     }
 
     async fn exchange(
@@ -362,13 +370,26 @@ impl Engine {
         invoked: &Cell<u64>,
         sent: &Cell<bool>,
     ) -> Result<(Outcome, Reply), ExchangeError> {
-        let connections = &self.targets[job.target_index];
-        let http = match client.http.take().filter(HttpConnection::is_usable) {
-            Some(http) => client.http.insert(http),
-            None => client.http.insert(HttpConnection::connect(connections.address).await?),
+        let TargetConnections { address, target, .. } = &self.targets[job.target_index];
+        let connection = match client.connection.take().filter(Connection::is_usable) {
+            Some(connection) => client.connection.insert(connection),
+            None => {
+                let mut connection = Connection::connect(*address).await?;
+                for (name, command) in target.redis.iter().flat_map(redis::greeting) {
+                    let reply = connection.call(&command, &Cell::new(false)).await?;
+                    if reply.is_error() {
+                        let kind = format!("{name}: {}", redis::error_code(reply));
+                        return Ok((Outcome::Failed { kind, unknown: false }, Reply::default()));
+                    }
+                }
+                client.connection.insert(connection)
+            }
         };
         client.request.clear();
-        self.compose(job, &connections.target, client.token.as_deref(), &mut client.request);
+        match target.redis {
+            Some(_) => self.compose_command(job, &mut client.request),
+            None => self.compose(job, target, client.token.as_deref(), &mut client.request),
+        }
         if let Some(recorder) = self.recorder.borrow_mut().as_mut()
             && !job.is_initial_read()
         {
@@ -378,12 +399,24 @@ impl Engine {
             }
         }
         invoked.set(self.clock.now());
-        let reply = http.exchange(&client.request, sent).await?;
-        let outcome = match connections.target.has_key() {
-            true => outcome::of_reply(job.method, &reply, http.body()),
-            false => outcome::of_page(&reply, http.body()),
+        if target.redis.is_some() {
+            let reply = connection.call(&client.request, sent).await?;
+            return Ok((redis::outcome(job.method, reply), Reply::default()));
+        }
+        let reply = connection.exchange(&client.request, sent).await?;
+        let outcome = match target.has_key() {
+            true => outcome::of_reply(job.method, &reply, connection.body()),
+            false => outcome::of_page(&reply, connection.body()),
         };
         Ok((outcome, reply))
+    }
+
+    fn compose_command(&self, job: &ScheduledRequest, out: &mut Vec<u8>) {
+        if matches!(job.method, Method::Write | Method::ConditionalWrite) {
+            self.values.write(job.key, job.number, out);
+        }
+        let expected = job.condition.as_ref().and_then(|(_, tag)| tag.as_deref());
+        *out = redis::command(job.method, key_name(job.key).as_bytes(), out, expected);
     }
 
     fn compose(&self, job: &ScheduledRequest, target: &Target, token: Option<&str>, out: &mut Vec<u8>) {
@@ -405,7 +438,7 @@ impl Engine {
             text(&["Ringway-Session: ", token.unwrap_or("new"), "\r\n"]);
         }
         match &job.condition {
-            Some((_, Some(etag))) => text(&["If-Match: ", etag, "\r\n"]),
+            Some((_, Some(etag))) => text(&["If-Match: ", &String::from_utf8_lossy(etag), "\r\n"]),
             Some((_, None)) => text(&["If-None-Match: *\r\n"]),
             None => {}
         }
@@ -427,7 +460,7 @@ impl Engine {
         outcome: &Outcome,
         staleness_ms: Option<u64>,
     ) -> Option<Content> {
-        let body = client.http.as_ref().map_or(&[][..], HttpConnection::body);
+        let body = client.connection.as_ref().map_or(&[][..], Connection::body);
         let mut recorder = self.recorder.borrow_mut();
         let Some(recorder) = recorder.as_mut() else {
             // Without an audit, the exact content does not matter.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Clock;
 use crate::options::Target;
-use crate::wire::HttpConnection;
+use crate::wire::Connection;
 
 /// Time between two requests for events.
 const EVENTS_INTERVAL: Duration = Duration::from_millis(250);
@@ -243,7 +243,7 @@ struct AdminConnection {
     authority: String,
     base: String,
     address: SocketAddr,
-    http: Option<HttpConnection>,
+    http: Option<Connection>,
 }
 
 impl AdminConnection {
@@ -257,9 +257,9 @@ impl AdminConnection {
         let Self { authority, base, address, http } = self;
         let request = format!("GET {base}{path} HTTP/1.1\r\nHost: {authority}\r\n\r\n");
         let exchange = async {
-            let mut connection = match http.take().filter(HttpConnection::is_usable) {
+            let mut connection = match http.take().filter(Connection::is_usable) {
                 Some(connection) => connection,
-                None => HttpConnection::connect(*address).await?,
+                None => Connection::connect(*address).await?,
             };
             let reply = connection.exchange(request.as_bytes(), &Cell::new(false)).await?;
             let body = connection.body().to_vec();

@@ -15,7 +15,7 @@
 //! # Where to start reading
 //! `run.rs` is the sequence of a run. `engine.rs` has the schedule, the connections and a single request, `workload.rs`
 //! the choice of operations. In `audit/`, `recorder.rs` collects the operations of each key, and the crate
-//! `ringway-linearizability` decides whether they are linearizable.
+//! `ringway-linearizability` decides whether they are linearizable. `redis.rs` writes requests as commands of Redis.
 
 pub mod audit;
 mod clock;
@@ -27,6 +27,7 @@ mod options;
 mod outcome;
 mod progress;
 pub mod random;
+mod redis;
 pub mod report;
 mod run;
 mod stats;

@@ -13,6 +13,8 @@ use crate::workload::{Distribution, Mix};
 const KEY_PLACEHOLDER: &str = "{key}";
 /// The path of a target whose URL has none.
 const PATH_DEFAULT: &str = "/kv/{key}";
+/// The port of a `redis://` URL that has none.
+const REDIS_PORT: u16 = 6379;
 /// Maximum number of keys of a run. The audit needs a few hundred bytes for each.
 pub const KEYS_MAX: u32 = 20_000_000;
 /// Maximum number of arrivals per second.
@@ -124,6 +126,7 @@ impl Options {
                  {PATH_DEFAULT}"
             ));
         }
+        self.targets.iter().try_for_each(Target::check)?;
         if self.timeout.is_zero() {
             return refuse("a timeout of 0: every request would fail".to_owned());
         }
@@ -205,7 +208,7 @@ impl fmt::Display for Reads {
     }
 }
 
-/// An HTTP/1.1 server, and the path of a key on it, or a fixed path.
+/// An HTTP/1.1 server, and the path of a key on it, or a fixed path; or an address that speaks the protocol of Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     /// `host:port`, as sent in the `Host` header.
@@ -217,12 +220,61 @@ pub struct Target {
     pub(crate) reads: Option<Reads>,
     /// Whether each connection is a client with a session, which sends back its last session token.
     pub(crate) keeps_sessions: bool,
+    /// `None` for HTTP.
+    pub(crate) redis: Option<RedisSession>,
+}
+
+/// How a connection to Redis begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RedisSession {
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) database: u16,
 }
 
 impl Target {
     fn new(authority: String, before_key: &str, after_key: Option<&str>) -> Self {
         let (before_key, after_key) = (before_key.to_owned(), after_key.map(str::to_owned));
-        Self { authority, before_key, after_key, reads: None, keeps_sessions: false }
+        Self { authority, before_key, after_key, reads: None, keeps_sessions: false, redis: None }
+    }
+
+    /// Parses `[USER@]HOST[:PORT][/DATABASE]`.
+    fn of_redis(rest: &str) -> Result<Self, OptionsError> {
+        let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(user, rest)| (Some(user), rest));
+        if user.is_some_and(|user| user.is_empty() || user.contains(':')) {
+            return Err(OptionsError(
+                "write `USER@` or nothing before the host; a password goes into REDISCLI_AUTH".to_owned(),
+            ));
+        }
+        let refuse = || OptionsError("write redis://[USER@]HOST[:PORT][/DATABASE]".to_owned());
+        let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let database = if database.is_empty() { 0 } else { database.parse().map_err(|_| refuse())? };
+        let authority = with_port(authority, REDIS_PORT).ok_or_else(refuse)?;
+        let redis = Some(RedisSession { user: user.map(str::to_owned), password: None, database });
+        Ok(Self { redis, ..Self::new(authority, "", Some("")) })
+    }
+
+    /// Whether the target speaks the protocol of Redis.
+    #[must_use]
+    pub fn is_redis(&self) -> bool {
+        self.redis.is_some()
+    }
+
+    /// Logs in with this password, if the target speaks the protocol of Redis.
+    #[must_use]
+    pub fn with_redis_password(self, password: Option<String>) -> Self {
+        Self { redis: self.redis.map(|session| RedisSession { password, ..session }), ..self }
+    }
+
+    fn check(&self) -> Result<(), OptionsError> {
+        let problem = match &self.redis {
+            Some(_) if self.reads.is_some() || self.keeps_sessions => "--reads and --sessions are for HTTP",
+            Some(RedisSession { user: Some(_), password: None, .. }) => {
+                "set REDISCLI_AUTH to the user's password"
+            }
+            _ => return Ok(()),
+        };
+        Err(OptionsError(format!("{self}: {problem}")))
     }
 
     /// Whether the path depends on the key. Only such a target can store values.
@@ -274,7 +326,11 @@ impl FromStr for Target {
     type Err = OptionsError;
 
     /// Parses `http://host:port`, optionally with a path. If the path contains `{key}`, each request is for one key.
+    /// Also parses `redis://host:port`, optionally with a user and a database.
     fn from_str(url: &str) -> Result<Self, OptionsError> {
+        if let Some(rest) = url.strip_prefix("redis://") {
+            return Self::of_redis(rest);
+        }
         let (authority, path) = split(url)?;
         let path = if matches!(path.as_str(), "" | "/") { PATH_DEFAULT.to_owned() } else { path };
         Ok(match path.split_once(KEY_PLACEHOLDER) {
@@ -286,7 +342,10 @@ impl FromStr for Target {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}{}", self.authority, self.path(KEY_PLACEHOLDER))
+        match &self.redis {
+            Some(session) => write!(f, "redis://{}/{}", self.authority, session.database),
+            None => write!(f, "http://{}{}", self.authority, self.path(KEY_PLACEHOLDER)),
+        }
     }
 }
 
@@ -294,15 +353,22 @@ fn split(url: &str) -> Result<(String, String), OptionsError> {
     let refuse = |why: &str| OptionsError(format!("{url}: {why}"));
     let rest = url.strip_prefix("http://").ok_or_else(|| refuse("only http:// URLs are understood"))?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let parsed: http::uri::Authority = authority.parse().map_err(|_| refuse("no host and port"))?;
-    if parsed.host().is_empty() || parsed.as_str().contains('@') {
-        return Err(refuse("no host, or a user name"));
+    if authority.contains('@') {
+        return Err(refuse("a user name is not accepted"));
     }
+    let authority = with_port(authority, 80).ok_or_else(|| refuse("no host and port"))?;
     if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(refuse("the path holds what must be percent-encoded"));
     }
-    let port = parsed.port_u16().unwrap_or(80);
-    Ok((format!("{}:{port}", parsed.host()), path.to_owned()))
+    Ok((authority, path.to_owned()))
+}
+
+/// `HOST:PORT`. `None` without a host, or with a port that is no number from 0 to 65535.
+fn with_port(authority: &str, default: u16) -> Option<String> {
+    let parsed: http::uri::Authority = authority.parse().ok()?;
+    let host = Some(parsed.host()).filter(|host| !host.is_empty())?;
+    let port = if matches!(authority.strip_prefix(host)?, "" | ":") { default } else { parsed.port_u16()? };
+    Some(format!("{host}:{port}"))
 }
 
 /// `uniform`, `zipf` or `zipf:THETA`.
@@ -338,10 +404,20 @@ mod tests {
         let target: Target = "http://shop/users/7/cart?all".parse().unwrap();
         assert_eq!((target.has_key(), target.path("a").as_str()), (false, "/users/7/cart?all"));
         assert_eq!(target.to_string(), "http://shop:80/users/7/cart?all");
-        for wrong in ["https://h", "h:80", "http://", "http://u@h", "http://h/ {key}"] {
+        for wrong in ["https://h", "h:80", "http://", "http://u@h", "http://h/ {key}", "http://h:80800"] {
             assert!(wrong.parse::<Target>().is_err(), "{wrong}");
         }
         assert_eq!(Target::admin("http://h:1/").unwrap().base(), "");
+    }
+
+    #[test]
+    fn redis_url_has_a_default_port_and_database_and_no_password() {
+        let shown = |url: &str| url.parse::<Target>().ok().map(|target| target.to_string());
+        assert_eq!(shown("redis://h/").as_deref(), Some("redis://h:6379/0"));
+        assert_eq!(shown("redis://tester@[::1]:7000/3").as_deref(), Some("redis://[::1]:7000/3"));
+        for wrong in ["redis://", "redis://:secret@h", "redis://@h", "redis://h/{key}", "redis://h:63790x"] {
+            assert_eq!(shown(wrong), None, "{wrong}");
+        }
     }
 
     #[test]

@@ -92,6 +92,7 @@ pub(crate) fn of_fault(fault: &ExchangeError) -> Outcome {
         ExchangeError::Connect(error) => (format!("connect: {}", error_text(error)), false),
         ExchangeError::Broken(error) => (format!("broken connection: {}", error_text(error)), true),
         ExchangeError::Protocol(what) => (format!("no HTTP: {what}"), true),
+        ExchangeError::NoRedis => ("no reply of Redis".to_owned(), true),
     };
     Outcome::Failed { kind, unknown }
 }

@@ -1,4 +1,5 @@
-//! A minimal HTTP/1.1 client connection, so that one core can drive tens of thousands of requests per second.
+//! A minimal client connection for HTTP/1.1 and RESP, so that one core can drive tens of thousands of requests per
+//! second.
 //!
 //! *Deviation* from a general client: no pipelining, redirects, upgrades or trailers. Interim responses are skipped.
 
@@ -6,6 +7,7 @@ use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 
+use ringway_resp::reply::{Reply as RedisReply, ReplyScanner};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -29,9 +31,11 @@ pub(crate) enum ExchangeError {
     Broken(io::Error),
     /// The response is not valid HTTP, or exceeds a limit.
     Protocol(&'static str),
+    /// The reply is not valid RESP, or exceeds a limit.
+    NoRedis,
 }
 
-/// The head of a response. Its body is in [`HttpConnection::body`].
+/// The head of a response. Its body is in [`Connection::body`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -54,9 +58,9 @@ enum Framing {
     Close,
 }
 
-/// A connection to an HTTP server.
+/// A connection to a server.
 #[derive(Debug)]
-pub(crate) struct HttpConnection {
+pub(crate) struct Connection {
     stream: TcpStream,
     buffer: Vec<u8>,
     /// Position of the body in the buffer.
@@ -65,7 +69,7 @@ pub(crate) struct HttpConnection {
     is_reusable: bool,
 }
 
-impl HttpConnection {
+impl Connection {
     pub(crate) async fn connect(address: SocketAddr) -> Result<Self, ExchangeError> {
         let stream = TcpStream::connect(address).await.map_err(ExchangeError::Connect)?;
         stream.set_nodelay(true).map_err(ExchangeError::Connect)?;
@@ -90,11 +94,7 @@ impl HttpConnection {
         request: &[u8],
         sent: &Cell<bool>,
     ) -> Result<Reply, ExchangeError> {
-        self.is_reusable = false;
-        self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_RETAINED_MAX);
-        sent.set(true);
-        self.stream.write_all(request).await.map_err(ExchangeError::Broken)?;
+        self.send(request, sent).await?;
         let (reply, framing, head, keep_alive) = loop {
             match parse_head(&self.buffer)? {
                 // An interim response; the final one follows.
@@ -123,6 +123,36 @@ impl HttpConnection {
         self.body = head..end;
         self.is_reusable = keep_alive && framing != Framing::Close && self.buffer.len() == end;
         Ok(reply)
+    }
+
+    /// Sends a command of Redis and reads the reply. The text of a string is then the body.
+    pub(crate) async fn call(
+        &mut self,
+        command: &[u8],
+        sent: &Cell<bool>,
+    ) -> Result<RedisReply<'_>, ExchangeError> {
+        self.send(command, sent).await?;
+        let mut scanner = ReplyScanner::default();
+        let end = loop {
+            match scanner.scan(&self.buffer) {
+                Ok(Some(end)) => break end,
+                Ok(None) if self.buffer.len() <= BODY_BYTES_MAX => self.fill().await?,
+                _ => return Err(ExchangeError::NoRedis),
+            }
+        };
+        let reply = RedisReply(&self.buffer[..end]);
+        // A text ends before the last line break.
+        self.body = reply.text().map_or(0..0, |text| end - 2 - text.len()..end - 2);
+        self.is_reusable = self.buffer.len() == end;
+        Ok(reply)
+    }
+
+    async fn send(&mut self, request: &[u8], sent: &Cell<bool>) -> Result<(), ExchangeError> {
+        (self.is_reusable, self.body) = (false, 0..0);
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER_RETAINED_MAX);
+        sent.set(true);
+        self.stream.write_all(request).await.map_err(ExchangeError::Broken)
     }
 
     /// The body of the last response.
@@ -247,7 +277,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         });
-        let mut connection = HttpConnection::connect(address).await?;
+        let mut connection = Connection::connect(address).await?;
         let sent = Cell::new(false);
         let reply = connection.exchange(b"ask!", &sent).await;
         server.await.unwrap();

@@ -383,6 +383,9 @@ pub(crate) struct RestoreArgs {
 /// Parses the URL of a cluster that can store values.
 fn target_with_key(url: &str) -> Result<Target, String> {
     let target: Target = url.parse().map_err(|error: OptionsError| error.to_string())?;
+    if target.is_redis() {
+        return Err("only http:// URLs are understood".to_owned());
+    }
     if target.has_key() {
         return Ok(target);
     }

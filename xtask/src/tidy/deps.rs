@@ -127,7 +127,7 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
-    shell("ringway-load", &["ringway-linearizability"]),
+    shell("ringway-load", &["ringway-linearizability", "ringway-resp"]),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
         "ringway-config",

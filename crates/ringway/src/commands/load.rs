@@ -24,7 +24,7 @@ const VIOLATIONS_SHOWN: usize = 5;
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
     /// A URL that gets requests: `http://host:port`, or with `{key}` in its path (default `/kv/{key}`). Any other path
-    /// gets `GET`s alone. Repeatable.
+    /// gets `GET`s alone. Or `redis://[USER@]HOST[:PORT][/DATABASE]`, with a password in `REDISCLI_AUTH`. Repeatable.
     #[arg(long = "target", value_name = "URL", required = true)]
     targets: Vec<Target>,
     /// Requests per second, sent at even intervals even when responses are slow.
@@ -189,7 +189,9 @@ impl LoadArgs {
             Some(Preset::D) => Distribution::Latest(THETA),
             Some(_) => Distribution::Zipf(THETA),
         };
+        let password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
         let configure = |target: Target| {
+            let target = target.with_redis_password(password.clone());
             let target = self.reads.map_or(target.clone(), |reads| target.with_reads(reads));
             if self.sessions { target.with_sessions() } else { target }
         };
