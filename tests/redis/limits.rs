@@ -105,3 +105,34 @@ fn ten_thousand_clients_with_200_slow_readers_keep_the_proxy_within_its_bounds()
         peak - idle
     );
 }
+
+#[test]
+fn reply_above_the_memory_of_all_clients_closes_its_client_and_is_not_stored() {
+    let servers = [RedisServer::start()];
+    let mut proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 4MiB", PATIENT));
+    let (mut greedy, mut other) = (proxy.client(), proxy.client());
+    assert_eq!(other.call("SETRANGE string 99999999 x; SETRANGE part 99999 x"), "100000000; 100000");
+    let before = peak_memory(&proxy);
+    greedy.send("GET string");
+    assert_eq!((greedy.read_bytes(), other.call("STRLEN part")), (None, "100000".to_owned()));
+    let mut greedy = proxy.client();
+    greedy.send(&format!("MGET {}", "part ".repeat(1_000)));
+    assert_eq!((greedy.read_bytes(), other.call("STRLEN part")), (None, "100000".to_owned()));
+    proxy.process.wait_for_output("more memory than `redis.clients_memory_max` allows");
+    assert!(peak_memory(&proxy) - before < 50, "{} MiB more", peak_memory(&proxy) - before);
+    assert!(!proxy.process.log().contains("broke"), "the connection to the server stays");
+}
+
+#[test]
+fn read_whose_last_reply_was_long_takes_a_connection_of_its_own() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    let readers = || {
+        servers[0].client().call("CLIENT LIST").lines().filter(|line| line.contains("name=ringway")).count()
+    };
+    client.call("SETRANGE large 99999 x; GET large; GET small; GET small");
+    assert_eq!(readers(), 1);
+    assert_eq!(client.call("GET large").len(), 100_000);
+    assert_eq!(readers(), 2);
+}

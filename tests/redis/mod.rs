@@ -5,6 +5,7 @@
 
 mod applications;
 mod client;
+mod cluster;
 mod commands;
 mod front;
 mod leaders;

@@ -25,7 +25,11 @@ impl RedisServer {
 
     /// A server with further lines in its configuration. Lines about `sentinel` make it one.
     pub(super) fn with(lines: &str) -> Self {
-        let (dir, address) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], free_port())));
+        Self::at(free_port(), lines)
+    }
+
+    pub(super) fn at(port: u16, lines: &str) -> Self {
+        let (dir, address) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], port)));
         let is_sentinel = lines.starts_with("sentinel");
         let storage = if is_sentinel { "" } else { "save \"\"\nrepl-diskless-sync-delay 0\n" };
         let text = format!(

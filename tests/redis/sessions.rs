@@ -181,3 +181,33 @@ fn client_reply_drops_replies_and_client_kill_closes_another_client() {
         ("1".to_owned(), "closed".to_owned())
     );
 }
+
+#[test]
+fn client_pause_holds_writes_of_all_clients_until_its_end_or_unpause() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut operator, mut writer) = (proxy.client(), proxy.client());
+    assert_eq!(operator.call("CLIENT PAUSE 3600000 WRITE"), "OK");
+    writer.send("PING; INCR n");
+    assert_eq!([writer.read(), operator.call("GET n"), operator.call("GET n")], ["PONG", "nil", "nil"]);
+    assert_eq!([operator.call("CLIENT UNPAUSE"), writer.read()], ["OK", "1"]);
+    assert_eq!(operator.call("CLIENT PAUSE 100; GET n"), "OK; 1");
+    assert_has(&operator.call("CLIENT PAUSE -1"), "-ERR timeout");
+}
+
+#[test]
+fn client_unblock_ends_the_wait_of_another_client() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut operator, mut worker) = (proxy.client(), proxy.client());
+    let id = worker.call("CLIENT ID");
+    assert_eq!(operator.call(&format!("CLIENT UNBLOCK {id}; CLIENT UNBLOCK 999")), "0; 0");
+    for (kind, reply) in [("", "nil"), ("ERROR", "-UNBLOCKED")] {
+        worker.send("BLPOP jobs 0");
+        eventually("the worker waits", || {
+            (operator.call(&format!("CLIENT UNBLOCK {id} {kind}")) == "1").then_some(())
+        });
+        assert_has(&worker.read(), reply);
+    }
+    assert_eq!(worker.call("RPUSH jobs a; BLPOP jobs 0"), "1; [jobs a]");
+}

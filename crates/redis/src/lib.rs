@@ -1,4 +1,4 @@
-//! Serves clients of Redis and Valkey in front of several plain servers. docs/REDIS.md is the manual for users.
+//! Serves clients of Redis and Valkey in front of several plain servers, or of a Redis Cluster. docs/REDIS.md is the manual for users.
 //!
 //! ```text
 //!             each worker                                                    once for each pool
@@ -16,7 +16,7 @@
 //!   server, all earlier commands have their replies.
 //! - A command that a server may have executed is sent again only if it changes nothing.
 //! - Health never chooses a server. A key whose server is down gets an error.
-//! - Unless the pool is a cache, a connection carries commands only after its server has shown the pool's record.
+//! - Unless the pool is a cache or a Redis Cluster, a connection carries commands only after its server has shown the pool's record.
 
 mod client;
 mod log_line;

@@ -34,6 +34,8 @@ pub struct RedisOptions {
     pub has_strict_transactions: bool,
     /// Whether keys may be lost. Then a change of the list needs no commit, and servers keep no record.
     pub is_cache: bool,
+    /// Whether the listed servers are nodes of a Redis Cluster, which names its leaders and places the keys itself.
+    pub is_cluster: bool,
     /// Further addresses of a listed server. The one that is the leader gets the commands.
     pub replicas: BTreeMap<NodeId, Vec<BackendAddress>>,
     /// Sentinels that know the leader of each listed server by its name.
@@ -62,6 +64,7 @@ impl Default for RedisOptions {
             keys: KeyRules::default(),
             has_strict_transactions: false,
             is_cache: false,
+            is_cluster: false,
             replicas: BTreeMap::new(),
             sentinels: Vec::new(),
             sentinel_login: None,
@@ -74,6 +77,12 @@ impl Default for RedisOptions {
 }
 
 impl RedisOptions {
+    /// Whether the servers keep a record of how their keys were placed.
+    #[must_use]
+    pub fn has_record(&self) -> bool {
+        !self.is_cache && !self.is_cluster
+    }
+
     /// All addresses to listen on. Those for ordinary clients come first.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {

@@ -20,9 +20,9 @@ use crate::view::{Keyspace, View};
 pub(crate) enum Plan<'a> {
     /// The proxy answers.
     Reply(Vec<u8>),
-    /// The command goes to this server, and its reply to the client.
-    Server(usize),
-    /// The same, but any server would do.
+    /// The command goes to the owner of this partition, and its reply to the client.
+    Owner(Partition),
+    /// The command has no key, so this server is as good as any other.
     Anywhere(usize),
     /// At least one part, and the function that makes one reply of theirs.
     Parts(Vec<Part<'a>>, Merge),
@@ -31,6 +31,8 @@ pub(crate) enum Plan<'a> {
 /// A command for one server.
 pub(crate) struct Part<'a> {
     pub(crate) server: usize,
+    /// The [group](Keyspace::group) of its keys, if it has some.
+    pub(crate) group: Option<usize>,
     pub(crate) command: Cow<'a, [u8]>,
     /// The command may delete the server's record, which must then be written again.
     pub(crate) deletes_record: bool,
@@ -78,6 +80,9 @@ impl Planner<'_> {
     #[inline]
     pub(crate) fn plan<'a>(&self, command: &Command, request: Request<'a>) -> Plan<'a> {
         match command.action {
+            _ if self.view.options.is_cluster && is_impossible_in_cluster(command) => {
+                return Plan::Reply(write::not_possible(&command.name));
+            }
             Action::Servers(kind) => return self.for_servers(kind, command, request),
             Action::Publish => return Plan::Anywhere(self.keys.server(request.word(1))),
             Action::Refuse | Action::Session(_) => return Plan::Reply(write::not_possible(&command.name)),
@@ -90,7 +95,7 @@ impl Planner<'_> {
         match (partitions, command.action) {
             (Partitions::One(partition), _) => {
                 self.view.pool().count_key(first_hash, &self.view.dispatcher().metrics);
-                Plan::Server(self.view.owner(partition))
+                Plan::Owner(partition)
             }
             (Partitions::None, _) => Plan::Anywhere(self.keys.server(b"")),
             (Partitions::Several, Action::Split(split)) => self.split(split, command, request),
@@ -135,30 +140,34 @@ impl Planner<'_> {
         if !(request.word_count() - 1).is_multiple_of(step) {
             return Plan::Reply(write::wrong_arity(&command.name));
         }
-        let mut parts: Vec<(usize, Vec<&[u8]>)> = Vec::new();
-        let mut part_of_server = BTreeMap::new();
+        let mut parts: Vec<(Partition, Vec<&[u8]>)> = Vec::new();
+        let mut part_of_group = BTreeMap::new();
         let mut sources = Vec::new();
         for position in (1..request.word_count()).step_by(step) {
-            let server = self.keys.server(request.word(position));
-            let part = *part_of_server.entry(server).or_insert_with(|| {
-                parts.push((server, vec![request.word(0)]));
+            let partition = self.keys.partition(request.word(position));
+            let part = *part_of_group.entry(self.keys.group(partition)).or_insert_with(|| {
+                parts.push((partition, vec![request.word(0)]));
                 parts.len() - 1
             });
             parts[part].1.extend(request.words_from(position).take(step));
             sources.push(part);
         }
-        if let [(server, _)] = parts.as_slice() {
-            return Plan::Server(*server);
+        if let [(partition, _)] = parts.as_slice() {
+            return Plan::Owner(*partition);
         }
         let merge = match split {
             Split::Get => unless_error(move |replies| merge::in_order(replies, &sources)),
             Split::Set => unless_error(merge::first),
             Split::Count => unless_error(merge::sum),
         };
-        Plan::Parts(
-            parts.into_iter().map(|(server, words)| Part::new(server, write::command(words))).collect(),
-            merge,
-        )
+        let parts =
+            parts.into_iter().map(|(partition, words)| self.part_for(partition, write::command(words)));
+        Plan::Parts(parts.collect(), merge)
+    }
+
+    /// A command for the owner of a partition.
+    pub(crate) fn part_for<'a>(&self, partition: Partition, command: impl Into<Cow<'a, [u8]>>) -> Part<'a> {
+        Part { group: Some(self.keys.group(partition)), ..Part::new(self.view.owner(partition), command) }
     }
 
     #[cold]
@@ -222,7 +231,7 @@ impl Planner<'_> {
         let subcommand = write::echo(request.word(1)).to_ascii_lowercase();
         let is_of_notifications = request.word_count() == 4 && request.has_word(2, "notify-keyspace-events");
         match (name, subcommand.as_str()) {
-            ("memory", "usage") => Plan::Server(self.keys.server(request.word(2))),
+            ("memory", "usage") => Plan::Owner(self.keys.partition(request.word(2))),
             ("config", "get") => {
                 let (server, version) = (self.view.servers_up()[0], self.version);
                 to_each(
@@ -296,8 +305,10 @@ impl Planner<'_> {
         let (view, database) = (Rc::clone(self.view), self.keys.database);
         move |server, key| {
             let key = key.text().unwrap_or_default();
-            key != record::KEY.as_bytes()
-                && view.keyspace(database).is_ok_and(|keys| keys.server(key) == server)
+            // While a slot of a Redis Cluster moves, two nodes have its keys.
+            view.options.is_cluster
+                || (key != record::KEY.as_bytes()
+                    && view.keyspace(database).is_ok_and(|keys| keys.server(key) == server))
         }
     }
 
@@ -332,12 +343,17 @@ impl Planner<'_> {
 
 impl<'a> Part<'a> {
     pub(crate) fn new(server: usize, command: impl Into<Cow<'a, [u8]>>) -> Self {
-        Self { server, command: command.into(), deletes_record: false }
+        Self { server, group: None, command: command.into(), deletes_record: false }
     }
 }
 
 fn to_each(servers: impl IntoIterator<Item = usize>, request: Request<'_>, merge: Merge) -> Plan<'_> {
     Plan::Parts(servers.into_iter().map(|server| Part::new(server, request.bytes())).collect(), merge)
+}
+
+/// `WAIT` would answer at once, because it counts only writes of its own connection. Shard channels move with their slots.
+pub(crate) fn is_impossible_in_cluster(command: &Command) -> bool {
+    matches!(command.name.as_str(), "wait" | "waitaof" | "spublish" | "ssubscribe")
 }
 
 /// Whether the command is `COPY` with the option `DB`. That database may be on another server.

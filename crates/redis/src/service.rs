@@ -107,7 +107,7 @@ impl Service {
         self.shared.addresses.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Applies new options. The addresses and whether the pool is a cache must stay.
+    /// Applies new options. The addresses and whether the pool is a cache or a Redis Cluster must stay.
     pub fn configure(&self, options: RedisOptions) {
         self.shared.options.send_replace(Arc::new(options));
         self.shared.inspection_wanted.notify_one();

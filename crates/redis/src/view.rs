@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringway_dispatch::metrics::StatusClass;
-use ringway_dispatch::{Dispatcher, FailedRequest, Pool};
+use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
 use ringway_resp::write;
 use ringway_route::Reason;
 use ringway_topology::{KeyHasher, Map, NodeIndex, Partition};
@@ -27,6 +27,8 @@ pub(crate) struct View {
     pub(crate) options: Arc<RedisOptions>,
     facts: Result<Arc<Facts>, String>,
     map: Arc<Map>,
+    /// Counts the maps of this worker.
+    pub(crate) map_number: u64,
     hasher: KeyHasher,
     /// The servers by their index in the map.
     pub(crate) servers: Vec<Rc<Server>>,
@@ -51,12 +53,12 @@ impl View {
         let pool = &dispatcher.pools[pool_index];
         let mut known: Vec<Rc<Server>> =
             previous.into_iter().flat_map(|view| view.servers.iter().chain(&view.removed)).cloned().collect();
-        let map = pool.map();
+        let (map, options) = (pool.map(), Arc::clone(&shared.options.borrow()));
         let nodes = (0..map.nodes().len()).filter_map(|index| pool.nodes.at(NodeIndex(index as u16)));
         let servers = nodes.map(|node| match known.iter().position(|server| server.node().id == node.id) {
             Some(position) => {
                 let server = known.swap_remove(position);
-                server.set_node(node);
+                server.set_node(node, options.is_cluster);
                 server
             }
             None => Rc::new(Server::new(node)),
@@ -65,7 +67,8 @@ impl View {
         known.retain(|server| server.has_links());
         Self {
             pool_index,
-            options: Arc::clone(&shared.options.borrow()),
+            options,
+            map_number: previous.map_or(0, |view| view.map_number + u64::from(!Arc::ptr_eq(&view.map, &map))),
             facts: shared.facts.borrow().clone(),
             hasher: KeyHasher::new(map.settings()),
             map,
@@ -100,10 +103,14 @@ impl View {
         self.facts.as_ref().ok()?.servers.get(&server.node().id)
     }
 
+    pub(crate) fn host_name(&self, node: &Node) -> Option<&str> {
+        self.map.host_name(&node.id)
+    }
+
     /// The index of the server that owns a partition.
     #[inline]
     pub(crate) fn owner(&self, partition: Partition) -> usize {
-        // A list has at least one server that is not drained, so each partition has an owner.
+        // Only in a Redis Cluster can a slot lack an owner. Then every node answers so.
         self.map.owners(partition).primary().map_or(0, |node| usize::from(node.0))
     }
 
@@ -160,6 +167,11 @@ impl Keyspace<'_> {
     /// The index of the server that has a key.
     pub(crate) fn server(&self, key: &[u8]) -> usize {
         self.view.owner(self.partition(key))
+    }
+
+    /// Keys with the same number can be in one command to a server. A Redis Cluster takes only keys of one slot.
+    pub(crate) fn group(&self, partition: Partition) -> usize {
+        if self.view.options.is_cluster { partition.0 as usize } else { self.view.owner(partition) }
     }
 
     /// The servers that have keys of the database.

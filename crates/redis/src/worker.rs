@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::client::connection;
 use crate::log_line::LogLine;
 use crate::scripts::Scripts;
+use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
 use crate::view::View;
 
@@ -42,6 +43,9 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) tasks: Tasks,
     pub(crate) scripts: RefCell<Scripts>,
+    pub(crate) long_replies: LongReplies,
+    /// The servers are nodes of a Redis Cluster.
+    pub(crate) is_cluster: bool,
     parts: WorkerParts,
     /// Empty until the first client, so that a worker without clients runs no task.
     running: OnceCell<Running>,
@@ -71,7 +75,9 @@ impl Protocol for Worker {
 
 impl Worker {
     pub(crate) fn new(shared: Arc<Shared>, tasks: Tasks, parts: WorkerParts) -> Self {
-        Self { shared, tasks, scripts: RefCell::default(), parts, running: OnceCell::new() }
+        let is_cluster = shared.options.borrow().is_cluster;
+        let (scripts, long_replies, running) = Default::default();
+        Self { shared, tasks, scripts, long_replies, is_cluster, parts, running }
     }
 
     /// The map, the servers and the options of this moment.
@@ -103,6 +109,7 @@ impl Worker {
         loop {
             let view = View::new(&self.shared, (self.parts.dispatcher)(), Some(&self.view()));
             view.sweep(Instant::now());
+            self.long_replies.sweep(Instant::now());
             self.running().view.replace(Rc::new(view));
             tokio::select! {
                 Ok(()) = maps.changed() => {}

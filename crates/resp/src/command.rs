@@ -24,6 +24,8 @@ pub struct Command {
     pub is_read: bool,
     /// The options of the command can name keys that the server does not describe: `COPY` and `SORT`.
     pub has_hidden_keys: bool,
+    /// The word after the name is the only key, and the command neither waits nor needs anything else of the proxy.
+    pub is_simple: bool,
     /// The number of words. If negative, their minimum.
     arity: i64,
     keys: Vec<KeySpec>,
@@ -70,6 +72,7 @@ impl CommandTable {
             action: Action::Session(SessionCommand::Quit),
             is_read: false,
             has_hidden_keys: false,
+            is_simple: false,
             arity: -1,
             keys: Vec::new(),
             subcommands: Vec::new(),
@@ -142,7 +145,18 @@ impl Command {
         // A script may publish messages, even if it only reads keys.
         let is_read = flags.contains("readonly") && !flags.contains("noscript");
         let has_hidden_keys = matches!(name.as_str(), "copy" | "sort" | "sort_ro");
-        Some(Self { name, action, is_read, has_hidden_keys, arity: arity.integer()?, keys, subcommands })
+        let first_word = KeySpec { start: KeyStart::At(1), count: KeyCount::Span(0), step: 1 };
+        let is_simple = action == Action::ByKey && !has_hidden_keys && keys == [first_word];
+        Some(Self {
+            name,
+            action,
+            is_read,
+            has_hidden_keys,
+            is_simple,
+            arity: arity.integer()?,
+            keys,
+            subcommands,
+        })
     }
 
     /// Whether a request has as many words as the command needs.

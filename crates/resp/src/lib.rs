@@ -17,6 +17,7 @@
 //! - Parsers continue where they stopped. Input that arrives in pieces is read once.
 
 pub mod action;
+pub mod cluster;
 pub mod command;
 mod inline;
 pub mod keys;

@@ -101,7 +101,9 @@ pub fn info(replies: &[Reply<'_>], version: Version, is_cluster: bool) -> Vec<u8
     for line in texts[0].lines().filter(|line| keyspace_line(line).is_none()) {
         let name = line.split(':').next().unwrap_or_default();
         let value = match (name, name.strip_suffix("_human")) {
-            ("redis_mode" | "server_mode", _) if is_cluster => Some("cluster".to_owned()),
+            ("redis_mode" | "server_mode", _) => {
+                Some(if is_cluster { "cluster" } else { "standalone" }.to_owned())
+            }
             ("cluster_enabled", _) => Some(u8::from(is_cluster).to_string()),
             (_, Some(name)) if SUMMED_INFO.contains(&name) => {
                 Some(format!("{:.2}M", total(name) as f64 / f64::from(1 << 20)))

@@ -15,11 +15,13 @@ pub struct ReplyScanner {
     /// Number of bytes that are read.
     position: usize,
     missing_values: u64,
+    /// Bytes of a string that [`Self::skip`] has not seen yet.
+    missing_bytes: u64,
 }
 
 impl Default for ReplyScanner {
     fn default() -> Self {
-        Self { position: 0, missing_values: 1 }
+        Self { position: 0, missing_values: 1, missing_bytes: 0 }
     }
 }
 
@@ -36,6 +38,37 @@ impl ReplyScanner {
             self.missing_values = (self.missing_values - 1).checked_add(children).ok_or(InvalidReply)?;
         }
         Ok(Some(std::mem::take(self).position))
+    }
+
+    /// Continues to read a reply that is not needed. Returns how many bytes at the start of `input` can be dropped, and
+    /// whether the reply ends with them. The next call must get the input without these bytes.
+    ///
+    /// # Errors
+    /// The input is no reply.
+    pub fn skip(&mut self, input: &[u8]) -> Result<(usize, bool), InvalidReply> {
+        let mut done = std::mem::take(&mut self.position);
+        loop {
+            let present = self.missing_bytes.min((input.len() - done) as u64);
+            (done, self.missing_bytes) = (done + present as usize, self.missing_bytes - present);
+            if self.missing_bytes > 0 {
+                return Ok((done, false));
+            }
+            if self.missing_values == 0 {
+                *self = Self::default();
+                return Ok((done, true));
+            }
+            let children;
+            (done, children) = match (value_head(input, done)?, input.get(done), number_line(input, done + 1))
+            {
+                (Some(head), ..) => head,
+                (None, Some(b'$' | b'=' | b'!'), NumberLine::Complete(length, end)) => {
+                    self.missing_bytes = length as u64 + 2;
+                    (end, 0)
+                }
+                (None, ..) => return Ok((done, false)),
+            };
+            self.missing_values = (self.missing_values - 1).checked_add(children).ok_or(InvalidReply)?;
+        }
     }
 }
 
@@ -137,7 +170,9 @@ impl<'a> Reply<'a> {
     /// Whether the reply reports a problem of the server, and not of the command.
     #[must_use]
     pub fn is_server_error(self) -> bool {
-        const CODES: [&[u8]; 7] = [
+        const CODES: [&[u8]; 9] = [
+            b"-CLUSTERDOWN ",
+            b"-TRYAGAIN ",
             b"-OOM ",
             b"-BUSY ",
             b"-LOADING ",
@@ -179,6 +214,16 @@ mod tests {
             let input = format!("{reply}+next\r\n").into_bytes();
             (0..reply.len()).for_each(|end| assert_eq!(scanner.scan(&input[..end]), Ok(None), "{reply:?}"));
             assert_eq!(scanner.scan(&input), Ok(Some(reply.len())), "{reply:?}");
+            for scanned in 0..reply.len() {
+                assert_eq!(scanner.scan(&input[..scanned]), Ok(None));
+                let mut dropped = 0;
+                let end = (scanned..input.len()).find(|end| {
+                    let (length, is_complete) = scanner.skip(&input[dropped..*end]).unwrap();
+                    dropped += length;
+                    is_complete
+                });
+                assert_eq!((end, dropped), (Some(reply.len()), reply.len()), "{reply:?} is skipped");
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use crate::section::{Field, Section};
 const ITEMS_MAX: usize = 256;
 const MIB: u64 = 1 << 20;
 
-const KEYS: [&str; 17] = [
+const KEYS: [&str; 18] = [
     "listen",
     "cluster_listen",
     "tls",
@@ -30,6 +30,7 @@ const KEYS: [&str; 17] = [
     "databases",
     "transactions",
     "cache",
+    "cluster",
     "replicas",
     "sentinels",
     "sentinel_password",
@@ -56,6 +57,12 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
     options.has_strict_transactions = is_strict.unwrap_or_default();
     let because = "a cache follows a changed list, and the keys that change their server are not found";
     section.flag("cache", &mut options.is_cache, because);
+    let because = "the listed servers are then nodes of a Redis Cluster, which places the keys itself";
+    section.flag("cluster", &mut options.is_cluster, because);
+    if options.is_cluster {
+        refuse_beside_cluster(&section, &["hash", "together", "databases", "cache", "replicas", "sentinels"]);
+        refuse_beside_cluster(pool, &["placement", "partitions", "hash_seed"]);
+    }
     leaders(&section, &mut options);
     let because =
         "clients write a whole pipeline before they read; a client with more unread replies is closed";
@@ -63,6 +70,16 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
     let because = "if all clients together need more memory, the one with the most is closed";
     section.size("clients_memory_max", &mut options.clients_bytes_max, MIB..=MIB << 20, because);
     Some(options)
+}
+
+fn refuse_beside_cluster(section: &Section<'_>, keys: &[&str]) {
+    for key in keys.iter().filter(|key| section.has("", key)) {
+        section
+            .refuse(key, "has no effect beside `redis.cluster: true`")
+            .accepted("the settings that docs/REDIS.md names for a Redis Cluster")
+            .because("the cluster places the keys and chooses its leaders")
+            .remedy("take the line out");
+    }
 }
 
 fn listeners(section: &Section<'_>, options: &mut RedisOptions) {

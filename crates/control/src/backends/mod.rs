@@ -16,6 +16,7 @@
 //! lists give equal maps in every proxy, whatever the earlier lists were, once missing backends have been removed.
 
 mod checks;
+mod fixed_partitions;
 mod list;
 mod plane;
 mod ring;
@@ -27,6 +28,7 @@ use std::net::{IpAddr, SocketAddr};
 use ringway_topology::{NodeId, Weight, ZoneName};
 
 pub use checks::{CheckOrder, CheckRules};
+pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
 pub use ring::{RING_NAME_LABEL, check_ring_names};
@@ -47,7 +49,7 @@ pub struct Backend {
     pub zone: Option<ZoneName>,
     /// Whether the backend is drained: it gives its keys to the others and stays in the list.
     pub drain: bool,
-    /// Labels for people. [`RING_NAME_LABEL`] has a meaning: the backend's name in another proxy's ring.
+    /// Labels for people. [`RING_NAME_LABEL`] and [`PARTITIONS_LABEL`] have a meaning.
     pub metadata: BTreeMap<String, String>,
 }
 

@@ -11,7 +11,7 @@ use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, Phase, S
 use super::checks::{CheckOrder, CheckRules, Checks};
 use super::list::{BackendEntry, BackendList};
 use super::view::{BackendStatus, BackendsView};
-use super::{Backend, Observation, ring};
+use super::{Backend, Observation, fixed_partitions, ring};
 use crate::owners::PlacementRunner;
 use crate::records::MemberKind;
 use crate::view::{ClusterView, MemberStatus, OwnershipView, PlaneStats, Readiness};
@@ -364,7 +364,10 @@ impl BackendPlane {
         self.checks.set_backends(now, self.list.entries().map(|entry| &entry.backend));
         let nodes: Vec<NodeEntry> = self.list.entries().map(|entry| self.node(&entry.backend)).collect();
         let ring_names = ring::ring_names(self.list.entries().map(|entry| &entry.backend));
-        let claims = self.placement_runner.derived(&nodes, &ring_names);
+        let claims = match fixed_partitions::claims(&self.settings, self.list.entries()) {
+            Some(claims) => Arc::new(claims),
+            None => self.placement_runner.derived(&nodes, &ring_names),
+        };
         let host = |entry: &BackendEntry| Some((entry.backend.id.clone(), entry.backend.host.clone()?));
         let hosts = self.list.entries().filter_map(host).collect();
         let map = Map::new(Arc::clone(&self.settings), nodes, claims);

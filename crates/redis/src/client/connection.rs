@@ -17,7 +17,7 @@ use ringway_resp::write;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::Client;
+use super::{Client, Replies};
 use crate::session::{Progress, Session};
 use crate::worker::Worker;
 
@@ -56,12 +56,7 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         is_stalled: false,
         state: State::Open,
     };
-    poll_fn(|cx| {
-        connection.client.waker.replace(Some(cx.waker().clone()));
-        connection.client.entry.waker.register(cx.waker());
-        Poll::Ready(())
-    })
-    .await;
+    poll_fn(|cx| Poll::Ready(connection.client.entry.waker.get_or_init(|| cx.waker().clone()))).await;
     let end = poll_fn(|cx| connection.poll(cx)).await;
     connection.session.end();
     if matches!(connection.state, State::Closing(_)) && connection.client.entry.end.get().is_none() {
@@ -110,6 +105,7 @@ impl ClientConnection {
         if let Some(end) = self.client.entry.end.get() {
             return Poll::Ready(*end);
         }
+        self.client.replies.borrow_mut().is_task_woken = false;
         if self.read(cx).is_err() {
             return Poll::Ready(ConnectionEnd::Broken);
         }
@@ -196,13 +192,13 @@ impl ClientConnection {
         self.input.release_if_empty();
         if was_full && !(self.is_stalled && self.input.len() >= WAITING_BYTES_MAX) {
             // The socket was not read, so nothing else would wake this task.
-            self.client.wake();
+            self.client.entry.wake();
         }
     }
 
     /// Follows the timers and the worker's drain.
     fn follow_state(&mut self, cx: &mut Context<'_>) {
-        self.session.poll_subscriptions(cx);
+        self.session.poll_timers(cx);
         self.login_deadline.take_if(|_| self.session.is_logged_in());
         if self.login_deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             self.state = State::Closing(ConnectionEnd::HeaderTimeout);
@@ -222,7 +218,8 @@ impl ClientConnection {
 
     /// Ready when all replies that have arrived are written.
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let output = &mut self.client.replies.borrow_mut().output;
+        let Replies { output, early, .. } = &mut *self.client.replies.borrow_mut();
+        early.release_if_empty();
         while !output.is_empty() {
             let written = match self.stream.write_last(output) {
                 Some(written) => written?,

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringway_resp::reply::Reply;
 
@@ -63,27 +64,42 @@ impl Recipient {
         (0..count).map(move |part| Self::Part(Rc::clone(&gather), part))
     }
 
-    #[inline]
-    pub(crate) fn deliver(self, reply: &[u8]) {
+    /// Passes a reply on. `elapsed` is the duration of its command.
+    #[inline(always)]
+    pub(crate) fn deliver(self, reply: &[u8], elapsed: Duration) {
         match self {
-            Self::Client(client, place) => client.deliver(place, reply),
-            Self::Part(gather, part) => gather.deliver(part, reply),
+            Self::Client(client, place) => client.deliver(place, reply, elapsed),
+            Self::Part(gather, part) => gather.deliver(part, reply, elapsed),
             Self::Nobody => {}
+        }
+    }
+
+    pub(crate) fn client(&self) -> Option<&Rc<Client>> {
+        match self {
+            Self::Client(client, _) => Some(client),
+            Self::Part(gather, _) => Some(&gather.client),
+            Self::Nobody => None,
+        }
+    }
+
+    /// The place of the reply among those of the client.
+    pub(crate) fn place(&self) -> Option<u64> {
+        match self {
+            Self::Client(_, place) => Some(*place),
+            Self::Part(gather, _) => Some(gather.place),
+            Self::Nobody => None,
         }
     }
 
     /// Whether the client has closed its connection, or at least its own side.
     pub(crate) fn has_left(&self) -> bool {
-        match self {
-            Self::Client(client, _) => client.has_left.get(),
-            Self::Part(gather, _) => gather.client.has_left.get(),
-            Self::Nobody => false,
-        }
+        self.client().is_some_and(|client| client.has_left.get())
     }
 }
 
 impl Gather {
-    fn deliver(&self, part: usize, reply: &[u8]) {
+    #[inline(never)]
+    fn deliver(&self, part: usize, reply: &[u8], elapsed: Duration) {
         if !self.client.keep(reply.len()) {
             return;
         }
@@ -95,7 +111,7 @@ impl Gather {
             let replies = self.replies.take();
             self.client.release(replies.iter().map(Vec::len).sum());
             let merged = merge(&replies.iter().map(|reply| Reply(reply)).collect::<Vec<_>>());
-            self.client.deliver(self.place, &merged);
+            self.client.deliver(self.place, &merged, elapsed);
         }
     }
 }

@@ -7,15 +7,13 @@ pub(crate) mod registry;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ringway_dispatch::metrics::{RequestClass, StatusClass};
-use ringway_net::buffers::{self, PooledBuffer};
-use ringway_net::clock;
+use ringway_net::buffers::PooledBuffer;
 use ringway_net::counters::ConnectionEnd;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
@@ -23,6 +21,7 @@ use tokio::time::Instant;
 use self::registry::{ClientEntry, MEMORY_STEP};
 use crate::log_line::{LogLine, push_text};
 use crate::service::Shared;
+use crate::session::Redirected;
 use crate::view::FAILURE_PREFIX;
 use crate::worker::Counters;
 
@@ -30,6 +29,8 @@ use crate::worker::Counters;
 const OPEN_COMMANDS_MAX: usize = 1_024;
 /// The same for the bytes of these commands.
 const OPEN_BYTES_MAX: usize = 1 << 20;
+/// Early replies share one buffer up to this length.
+const EARLY_BUFFER_BYTES_MAX: usize = 4 << 10;
 /// The label in `ringway_errors_total` of a client that is closed because of its memory.
 const CLIENT_MEMORY: &str = "client_memory";
 
@@ -39,7 +40,8 @@ pub(crate) struct Client {
     pub(crate) counters: Rc<Counters>,
     shared: Arc<Shared>,
     replies: RefCell<Replies>,
-    waker: RefCell<Option<Waker>>,
+    /// Commands that a node of a Redis Cluster has sent back.
+    redirected: RefCell<VecDeque<Redirected>>,
     /// The client has closed at least its own side of the connection.
     has_left: Cell<bool>,
     /// Replies at earlier places are dropped, after `CLIENT REPLY`.
@@ -48,6 +50,8 @@ pub(crate) struct Client {
     pub(crate) are_messages_queued: Cell<bool>,
     /// Bytes of the client's input and of its open transaction.
     input_bytes: Cell<usize>,
+    /// Bytes of long replies that are not complete yet.
+    arriving_bytes: Cell<usize>,
     /// The bytes that the registry knows of.
     counted_bytes: Cell<usize>,
 }
@@ -60,34 +64,71 @@ struct Replies {
     places: VecDeque<Place>,
     /// The number of the first of `places`.
     first: u64,
-    /// Bytes of replies that wait for earlier ones.
+    /// Short replies that wait for earlier ones. It is emptied when none is left.
+    early: PooledBuffer,
+    /// Bytes of all replies that wait for earlier ones.
     early_bytes: usize,
     /// Bytes of the commands without a reply.
     open_bytes: usize,
+    /// A reply has woken the client's task, which has not run since.
+    is_task_woken: bool,
 }
 
 enum Place {
-    Open(OpenCommand, Audience),
-    /// `None`: the reply is in the output already.
-    Answered(Option<Bytes>),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Audience {
-    Client,
-    Nobody,
+    Open(OpenCommand),
+    /// The reply has these bytes of [`Replies::early`].
+    Early(Range<u32>),
+    /// An early reply for which that buffer has no room.
+    Apart(Box<[u8]>),
 }
 
 /// A command without a reply.
 pub(crate) struct OpenCommand {
+    class: RequestClass,
+    /// The reply is dropped.
+    is_silent: bool,
+    bytes: u32,
+    logged: Option<Box<LoggedCommand>>,
+}
+
+/// What the access log needs of a command.
+pub(crate) struct LoggedCommand {
     pub(crate) started: Instant,
-    pub(crate) class: RequestClass,
-    /// The command may wait for as long as the client wants, so its duration says nothing.
-    pub(crate) is_blocking: bool,
     pub(crate) database: u8,
-    pub(crate) bytes: usize,
-    /// The texts of its line in the access log.
-    pub(crate) log_texts: Option<Vec<u8>>,
+    pub(crate) texts: Vec<u8>,
+}
+
+/// The begin of a long reply. It counts as memory of its client until it is dropped.
+pub(crate) struct ArrivingReply {
+    client: Rc<Client>,
+    bytes: usize,
+}
+
+impl OpenCommand {
+    #[inline]
+    pub(crate) fn new(class: RequestClass, bytes: usize, logged: Option<Box<LoggedCommand>>) -> Self {
+        Self { class, is_silent: false, bytes: bytes as u32, logged }
+    }
+}
+
+impl ArrivingReply {
+    pub(crate) fn new(client: Rc<Client>) -> Self {
+        Self { client, bytes: 0 }
+    }
+
+    /// Counts the reply with this length. `false` if the client's connection is ending, perhaps for this reason.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
+        let client = &self.client;
+        client.arriving_bytes.set(client.arriving_bytes.get() - self.bytes + bytes);
+        self.bytes = bytes;
+        client.may_grow(&client.replies.borrow(), 0)
+    }
+}
+
+impl Drop for ArrivingReply {
+    fn drop(&mut self) {
+        self.grow_to(0);
+    }
 }
 
 /// The class under which a reply is counted.
@@ -109,11 +150,12 @@ impl Client {
             counters,
             shared,
             replies: RefCell::default(),
-            waker: RefCell::default(),
+            redirected: RefCell::default(),
             has_left: Cell::new(false),
             silent_until: Cell::new(0),
             are_messages_queued: Cell::new(false),
             input_bytes: Cell::new(0),
+            arriving_bytes: Cell::new(0),
             counted_bytes: Cell::new(0),
         }
     }
@@ -139,45 +181,41 @@ impl Client {
     }
 
     /// Reserves the place for a command's reply.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn open(&self, command: OpenCommand) -> u64 {
-        let place = self.next_place();
-        let audience = if place < self.silent_until.get() { Audience::Nobody } else { Audience::Client };
         let mut replies = self.replies.borrow_mut();
-        replies.open_bytes += command.bytes;
-        replies.places.push_back(Place::Open(command, audience));
+        let place = replies.first + replies.places.len() as u64;
+        replies.open_bytes += command.bytes as usize;
+        replies
+            .places
+            .push_back(Place::Open(OpenCommand { is_silent: place < self.silent_until.get(), ..command }));
         place
     }
 
-    /// Takes the reply for a place.
+    /// Takes the reply for a place. `elapsed` is the duration of its command.
     #[inline]
-    pub(crate) fn deliver(&self, place: u64, reply: &[u8]) {
+    pub(crate) fn deliver(&self, place: u64, reply: &[u8], elapsed: Duration) {
         let replies = &mut *self.replies.borrow_mut();
         let position = (place - replies.first) as usize;
         // The places of a closed connection are gone.
-        let Some(slot) = replies.places.get_mut(position) else { return };
-        let Place::Open(command, audience) = std::mem::replace(slot, Place::Answered(None)) else { return };
-        replies.open_bytes -= command.bytes;
-        self.count(command, Reply(reply));
-        let reply = if audience == Audience::Client { reply } else { &[] };
+        let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
+        replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
+        let status = status_of(Reply(reply));
+        self.counters.metrics.no_route().response(command.class, status, elapsed);
+        if let Some(logged) = command.logged.take() {
+            self.log(*logged, status, Reply(reply));
+        }
+        let reply = if command.is_silent { &[] } else { reply };
         if !self.may_grow(replies, reply.len()) {
             return;
         }
         if position > 0 {
-            replies.early_bytes += reply.len();
-            replies.places[position] = Place::Answered(Some(buffers::copy(reply)));
+            replies.places[position] = replies.keep_early(reply);
             return;
         }
+        self.wake_for(replies);
         replies.write(reply);
-        while let Some(Place::Answered(early)) = replies.places.front_mut() {
-            if let Some(early) = early.take() {
-                replies.early_bytes -= early.len();
-                replies.write(&early);
-            }
-            replies.places.pop_front();
-            replies.first += 1;
-        }
-        self.wake();
+        replies.pop_first();
     }
 
     /// Takes a message that belongs to no command.
@@ -187,18 +225,41 @@ impl Client {
             return;
         }
         if self.are_messages_queued.get() && !replies.places.is_empty() {
-            replies.early_bytes += message.len();
-            replies.places.push_back(Place::Answered(Some(buffers::copy(message))));
+            let place = replies.keep_early(message);
+            replies.places.push_back(place);
         } else {
             replies.write(message);
-            self.wake();
+            self.entry.wake();
+        }
+    }
+
+    /// Takes a command that must go to another node.
+    pub(crate) fn redirect(&self, redirected: Redirected) {
+        if self.entry.end.get().is_none() {
+            self.redirected.borrow_mut().push_back(redirected);
+            self.entry.wake();
         }
     }
 
     #[inline]
-    fn wake(&self) {
-        if let Some(waker) = &*self.waker.borrow() {
-            waker.wake_by_ref();
+    pub(crate) fn has_redirected(&self) -> bool {
+        !self.redirected.borrow().is_empty()
+    }
+
+    pub(crate) fn take_redirected(&self) -> Option<Redirected> {
+        self.redirected.borrow_mut().pop_front()
+    }
+
+    /// Undoes [`Self::take_redirected`].
+    pub(crate) fn put_back(&self, redirected: Redirected) {
+        self.redirected.borrow_mut().push_front(redirected);
+    }
+
+    /// Wakes the client's task, unless it has been woken since it last ran.
+    #[inline]
+    fn wake_for(&self, replies: &mut Replies) {
+        if !std::mem::replace(&mut replies.is_task_woken, true) {
+            self.entry.wake();
         }
     }
 
@@ -218,7 +279,8 @@ impl Client {
     #[inline]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
         let unread = replies.output.len() + replies.early_bytes;
-        let bytes = (unread + more + replies.open_bytes + self.input_bytes.get()) / MEMORY_STEP * MEMORY_STEP;
+        let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
+        let bytes = (unread + more + other) / MEMORY_STEP * MEMORY_STEP;
         if bytes != self.counted_bytes.get() && self.entry.end.get().is_none() {
             self.count_memory(unread, bytes);
         }
@@ -249,35 +311,33 @@ impl Client {
         }
     }
 
-    #[inline]
-    fn count(&self, command: OpenCommand, reply: Reply<'_>) {
-        let status = status_of(reply);
-        let elapsed = match command.is_blocking {
-            true => Duration::ZERO,
-            false => clock::now().saturating_duration_since(command.started),
+    #[inline(never)]
+    fn log(&self, command: LoggedCommand, status: StatusClass, reply: Reply<'_>) {
+        let (LoggedCommand { started, database, mut texts }, Some(log)) =
+            (command, &self.counters.access_log)
+        else {
+            return;
         };
-        self.counters.metrics.no_route().response(command.class, status, elapsed);
-        if let (Some(mut texts), Some(log)) = (command.log_texts, &self.counters.access_log) {
-            let error = reply.text().filter(|_| reply.is_error()).unwrap_or_default();
-            push_text(&mut texts, error.split(|byte| *byte == b' ').next().unwrap_or_default());
-            let status = match status {
-                StatusClass::Success => 200,
-                StatusClass::ClientError => 400,
-                _ => 500,
-            };
-            log.put(command.started, texts, |times, texts, batch| {
-                batch.extend_from_slice(texts);
-                LogLine { times, database: command.database, status, reply_bytes: reply.0.len() as u64 }
-            });
-        }
+        let error = reply.text().filter(|_| reply.is_error()).unwrap_or_default();
+        push_text(&mut texts, error.split(|byte| *byte == b' ').next().unwrap_or_default());
+        let status = match status {
+            StatusClass::Success => 200,
+            StatusClass::ClientError => 400,
+            _ => 500,
+        };
+        log.put(started, texts, |times, texts, batch| {
+            batch.extend_from_slice(texts);
+            LogLine { times, database, status, reply_bytes: reply.0.len() as u64 }
+        });
     }
 
     /// Frees the memory of a closed connection. Connections to servers may still refer to the client.
     fn end(&self) {
         self.has_left.set(true);
         self.entry.close(ConnectionEnd::Finished);
+        self.redirected.take();
         let mut replies = self.replies.borrow_mut();
-        (replies.output, replies.places) = Default::default();
+        (replies.output, replies.early, replies.places) = Default::default();
         self.shared.clients.remove(&self.entry);
     }
 }
@@ -285,9 +345,46 @@ impl Client {
 impl Replies {
     #[inline]
     fn write(&mut self, reply: &[u8]) {
-        if !reply.is_empty() {
-            self.output.ensure(reply.len());
-            self.output.extend_from_slice(reply);
+        append(&mut self.output, reply);
+    }
+
+    /// Stores a reply that must wait for earlier ones, and returns its place.
+    #[inline]
+    fn keep_early(&mut self, reply: &[u8]) -> Place {
+        self.early_bytes += reply.len();
+        let (start, end) = (self.early.len(), self.early.len() + reply.len());
+        if end > EARLY_BUFFER_BYTES_MAX {
+            return Place::Apart(reply.into());
+        }
+        append(&mut self.early, reply);
+        // An empty reply must not refer to the buffer, which may be emptied before its turn.
+        Place::Early(if reply.is_empty() { 0..0 } else { start as u32..end as u32 })
+    }
+
+    /// Ends the first place, and writes the early replies that follow it.
+    #[inline]
+    fn pop_first(&mut self) {
+        loop {
+            self.places.pop_front();
+            self.first += 1;
+            let early = match self.places.front() {
+                Some(Place::Early(range)) => &self.early[range.start as usize..range.end as usize],
+                Some(Place::Apart(reply)) => reply,
+                Some(Place::Open(_)) | None => break,
+            };
+            self.early_bytes -= early.len();
+            append(&mut self.output, early);
+        }
+        if self.early_bytes == 0 {
+            self.early.clear();
         }
     }
+}
+
+#[inline]
+fn append(buffer: &mut PooledBuffer, bytes: &[u8]) {
+    if buffer.capacity() - buffer.len() < bytes.len() {
+        buffer.ensure(bytes.len());
+    }
+    buffer.extend_from_slice(bytes);
 }

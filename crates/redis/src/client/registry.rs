@@ -1,11 +1,11 @@
-//! The clients of a pool in all workers: for `CLIENT LIST` and `CLIENT KILL`, and for the bound on their memory.
+//! The clients of a pool in all workers: for the subcommands of `CLIENT`, and for the bound on their memory.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Waker;
 
-use futures_util::task::AtomicWaker;
 use ringway_net::counters::ConnectionEnd;
 use ringway_resp::Version;
 use tokio::time::Instant;
@@ -19,6 +19,24 @@ pub(crate) struct Clients {
     last_id: AtomicU64,
     entries: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     bytes: AtomicUsize,
+    pause: Mutex<Option<Pause>>,
+    /// Whether `pause` is set. Each command reads this.
+    may_be_paused: AtomicBool,
+}
+
+/// The state after `CLIENT PAUSE`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pause {
+    pub(crate) until: Instant,
+    /// Reads wait, too.
+    pub(crate) has_reads: bool,
+}
+
+/// How `CLIENT UNBLOCK` ends a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unblock {
+    Timeout,
+    Error,
 }
 
 /// A client, as other threads see it.
@@ -32,7 +50,8 @@ pub(crate) struct ClientEntry {
     bytes: AtomicUsize,
     /// Set when the connection must end at once.
     pub(super) end: OnceLock<ConnectionEnd>,
-    pub(super) waker: AtomicWaker,
+    /// Wakes the client's task.
+    pub(super) waker: OnceLock<Waker>,
 }
 
 /// What a client has said about itself. No text has a space or a line end.
@@ -46,6 +65,10 @@ pub(crate) struct ClientDetails {
     pub(crate) version: Version,
     /// Number of subscriptions of each kind.
     pub(crate) subscriptions: [usize; 3],
+    /// The client waits for the reply to a blocking command.
+    is_blocked: bool,
+    /// Another client wants this wait to end.
+    pub(crate) unblock: Option<Unblock>,
 }
 
 impl Clients {
@@ -58,7 +81,7 @@ impl Clients {
             details: Mutex::default(),
             bytes: AtomicUsize::new(0),
             end: OnceLock::new(),
-            waker: AtomicWaker::new(),
+            waker: OnceLock::new(),
         });
         self.entries().insert(entry.id, Arc::clone(&entry));
         entry
@@ -71,6 +94,37 @@ impl Clients {
 
     pub(crate) fn all(&self) -> Vec<Arc<ClientEntry>> {
         self.entries().values().cloned().collect()
+    }
+
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<ClientEntry>> {
+        self.entries().get(&id).cloned()
+    }
+
+    /// Begins a pause. As at a server, one that is under way gets neither shorter nor milder.
+    pub(crate) fn pause(&self, mut new: Pause) {
+        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = pause.filter(|old| old.until > Instant::now()) {
+            new = Pause { until: old.until.max(new.until), has_reads: old.has_reads || new.has_reads };
+        }
+        *pause = Some(new);
+        self.may_be_paused.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn end_pause(&self) {
+        self.pause.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.all().iter().for_each(|client| client.wake());
+    }
+
+    #[inline]
+    pub(crate) fn may_be_paused(&self) -> bool {
+        self.may_be_paused.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn current_pause(&self) -> Option<Pause> {
+        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+        pause.take_if(|pause| pause.until <= Instant::now());
+        self.may_be_paused.store(pause.is_some(), Ordering::SeqCst);
+        *pause
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -111,17 +165,50 @@ impl ClientEntry {
     /// Ends the connection. `false` if it is ending already.
     pub(crate) fn close(&self, end: ConnectionEnd) -> bool {
         let is_first = self.end.set(end).is_ok();
-        self.waker.wake();
+        self.wake();
         is_first
+    }
+
+    #[inline]
+    pub(super) fn wake(&self) {
+        self.waker.get().inspect(|waker| waker.wake_by_ref());
+    }
+
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        let mut details = self.details();
+        (details.is_blocked, details.unblock) = (is_blocked, None);
+    }
+
+    /// Asks the client's task to end its wait. `false` if it does not wait.
+    pub(crate) fn unblock(&self, kind: Unblock) -> bool {
+        let mut details = self.details();
+        details.unblock = details.is_blocked.then_some(kind);
+        self.wake();
+        details.is_blocked
     }
 
     /// The client's line in `CLIENT LIST`.
     pub(crate) fn describe(&self) -> String {
         let Self { id, peer, local, .. } = self;
-        let ClientDetails { name, user, library, library_version, database, version, subscriptions } =
-            &*self.details();
+        let ClientDetails {
+            name,
+            user,
+            library,
+            library_version,
+            database,
+            version,
+            subscriptions,
+            is_blocked,
+            ..
+        } = &*self.details();
         let [channels, patterns, shard_channels] = subscriptions;
-        let flags = if *subscriptions == [0; 3] { 'N' } else { 'P' };
+        let flags = if *is_blocked {
+            'b'
+        } else if *subscriptions == [0; 3] {
+            'N'
+        } else {
+            'P'
+        };
         format!(
             "id={id} addr={peer} laddr={local} name={name} age={} flags={flags} db={database} sub={channels} \
              psub={patterns} ssub={shard_channels} tot-mem={} user={user} resp={} lib-name={library} \

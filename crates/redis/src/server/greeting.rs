@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringway_dispatch::Node;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::upstream::ConnectionLease;
+use ringway_resp::cluster::Redirect;
 use ringway_resp::reply::{Reply, ReplyScanner};
 use ringway_resp::{Version, write};
 use ringway_route::Reason;
@@ -39,14 +40,22 @@ pub(crate) fn hello(version: Version, login: Option<&Login>) -> Vec<u8> {
     write::command(words)
 }
 
-/// Why the server that sent this reply to `HELLO` must get no commands.
-pub(crate) fn check_hello(reply: Reply<'_>) -> Result<(), String> {
-    let field = |name| reply.field(name).and_then(Reply::text).unwrap_or_default();
+/// Why the server that sent this reply to `HELLO` must get no commands. `is_cluster`: it should be a node of a cluster.
+pub(crate) fn check_hello(reply: Reply<'_>, is_cluster: bool) -> Result<(), String> {
+    check_login(reply, is_cluster)?;
+    let is_leader = reply.field("role").and_then(Reply::text) == Some(b"master");
+    if is_leader { Ok(()) } else { Err("it is a replica".to_owned()) }
+}
+
+/// [`check_hello`] for a server that may be a replica.
+pub(crate) fn check_login(reply: Reply<'_>, is_cluster: bool) -> Result<(), String> {
     let error = reply.text().unwrap_or_default();
-    Err(match (field("mode"), field("role")) {
-        (b"standalone", b"master") => return Ok(()),
-        (b"standalone", _) => "it is a replica".to_owned(),
-        (b"cluster", _) => "it is a node of a Redis Cluster, and only plain servers can be listed".to_owned(),
+    Err(match (reply.field("mode").and_then(Reply::text).unwrap_or_default(), is_cluster) {
+        (b"standalone", false) | (b"cluster", true) => return Ok(()),
+        (b"standalone", _) => "it is a plain server, and the pool has `redis.cluster: true`".to_owned(),
+        (b"cluster", _) => {
+            "it is a node of a Redis Cluster, which needs a pool with `redis.cluster: true`".to_owned()
+        }
         (b"sentinel", _) => "it is a sentinel, which belongs in `redis.sentinels`".to_owned(),
         _ if error.starts_with(b"NOAUTH") => {
             "it needs a password, and `redis.password` is not set".to_owned()
@@ -58,13 +67,13 @@ pub(crate) fn check_hello(reply: Reply<'_>) -> Result<(), String> {
     })
 }
 
-/// Opens a connection. With `is_checked`, the server must be a leader with the pool's record, and not busy.
+/// Opens a connection, and returns it with its id at the server. With `is_checked`, the server must be a leader with the pool's record, and not busy.
 pub(super) async fn connect(
     view: &View,
     node: &Node,
     dialect: Dialect,
     is_checked: bool,
-) -> Result<ConnectionLease, Unusable> {
+) -> Result<(ConnectionLease, Option<i64>), Unusable> {
     let lease = view.dispatcher().connections.lease(&node.pool).await;
     let mut lease = lease.map_err(|reason| {
         let problem = node.pool.detail(reason).unwrap_or(match reason {
@@ -75,7 +84,7 @@ pub(super) async fn connect(
     })?;
     lease.leave_pool();
     match timeout(GREETING_TIME_MAX, greet(view, node, &mut lease, dialect, is_checked)).await {
-        Ok(Ok(())) => Ok(lease),
+        Ok(Ok(id)) => Ok((lease, id)),
         Ok(Err(problem)) => Err(Unusable { reason: Reason::NoLiveOwner, problem }),
         Err(_) => Err(Unusable { reason: Reason::UpstreamTimeout, problem: "it does not answer".to_owned() }),
     }
@@ -87,13 +96,13 @@ async fn greet(
     lease: &mut ConnectionLease,
     dialect: Dialect,
     is_checked: bool,
-) -> Result<(), String> {
+) -> Result<Option<i64>, String> {
     let facts = view.keyspace(dialect.database)?.facts.servers.get(&node.id);
     if facts.is_some_and(|facts| facts.leader != Some(node.addr)) {
         return Err("it is not known to be the leader; see `ringway status`".to_owned());
     }
     let expected = facts.and_then(|facts| facts.record.as_ref()).filter(|_| is_checked);
-    if expected.is_none() && is_checked && !view.options.is_cache {
+    if expected.is_none() && is_checked && view.options.has_record() {
         return Err("the record of the pool does not name it".to_owned());
     }
     let mut commands = vec![hello(dialect.version, view.options.login.as_ref())];
@@ -104,10 +113,10 @@ async fn greet(
         commands.push(write::command(["EXISTS", record::KEY]));
         commands.push(write::command(["SELECT", &dialect.database.to_string()]));
     }
-    let replies = exchange(lease, &commands).await?;
+    let replies = exchange(lease, &commands, view.options.is_cluster).await?;
     let replies: Vec<Reply<'_>> = replies.iter().map(|reply| Reply(reply)).collect();
-    check_hello(replies[0])?;
-    let is_problem = |reply: &&Reply<'_>| reply.is_server_error();
+    check_hello(replies[0], view.options.is_cluster)?;
+    let is_problem = |reply: &&Reply<'_>| reply.is_server_error() && Redirect::of(**reply).is_none();
     let selected = replies.last().filter(|reply| reply.is_error() && dialect.database != 0);
     if let Some(error) = replies.iter().find(is_problem).or(selected) {
         return Err(format!("it answers `{}`", write::echo(error.text().unwrap_or_default())));
@@ -119,11 +128,15 @@ async fn greet(
         Some(record) if !has_text(&record.first_line) => {
             Err("it has lost its data, or is another server; see `ringway status`".to_owned())
         }
-        _ => Ok(()),
+        _ => Ok(replies[0].field("id").and_then(Reply::integer)),
     }
 }
 
-async fn exchange(lease: &mut ConnectionLease, commands: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+async fn exchange(
+    lease: &mut ConnectionLease,
+    commands: &[Vec<u8>],
+    is_cluster: bool,
+) -> Result<Vec<Vec<u8>>, String> {
     let broken = |error: std::io::Error| format!("the connection broke: {error}");
     lease.write_all(&commands.concat()).await.map_err(broken)?;
     lease.flush().await.map_err(broken)?;
@@ -135,7 +148,7 @@ async fn exchange(lease: &mut ConnectionLease, commands: &[Vec<u8>]) -> Result<V
             return Err("its answer does not end".to_owned());
         } else if poll_fn(|cx| lease.poll_receive(cx, &mut input)).await.map_err(broken)? == 0 {
             // A server with too many clients says so, and closes the connection.
-            replies.first().map_or(Ok(()), |reply| check_hello(Reply(reply)))?;
+            replies.first().map_or(Ok(()), |reply| check_hello(Reply(reply), is_cluster))?;
             return Err("it closes the connection".to_owned());
         }
     }

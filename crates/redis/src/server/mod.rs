@@ -2,6 +2,7 @@
 
 pub(crate) mod greeting;
 pub(crate) mod link;
+pub(crate) mod long_replies;
 mod queue;
 
 use std::cell::{OnceCell, RefCell};
@@ -10,15 +11,19 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ringway_dispatch::Node;
-use ringway_resp::Version;
 use ringway_resp::keys::DATABASES;
+use ringway_resp::{Version, write};
 use ringway_route::Reason;
 use tokio::time::Instant;
 
 use self::link::{Dialect, Link, Purpose};
 pub(crate) use self::queue::Sending;
+use crate::client::gather::Recipient;
 use crate::worker::Worker;
 
+/// A longer command gets a link of its own, so that other clients' commands do not wait behind it. So does a read whose
+/// last reply was longer.
+pub(crate) const SHARED_BYTES_MAX: usize = 64 << 10;
 /// Largest number of connections that wait for the next client to borrow them.
 const SPARE_LINKS_MAX: usize = 64;
 /// A spare connection is closed after this time.
@@ -39,6 +44,8 @@ pub(crate) struct OwnLink {
     server: Rc<Server>,
     link: Rc<Link>,
     is_returned: bool,
+    /// An order to unblock this connection may still be on its way.
+    is_unblocked: bool,
 }
 
 impl Server {
@@ -52,11 +59,13 @@ impl Server {
     }
 
     /// Follows a new map. All connections to another address end at once: a former leader may go on to acknowledge writes,
-    /// and all of these would be lost.
-    pub(crate) fn set_node(&self, node: Rc<Node>) {
+    /// and all of these would be lost. In a Redis Cluster they end after their open commands.
+    pub(crate) fn set_node(&self, node: Rc<Node>, is_cluster: bool) {
         let address = node.addr;
         if self.node.replace(node).addr != address {
-            self.links().iter().for_each(|link| link.interrupt(Reason::Superseded));
+            let end =
+                |link: &Rc<Link>| if is_cluster { link.finish() } else { link.interrupt(Reason::Superseded) };
+            self.links().iter().for_each(end);
         }
     }
 
@@ -84,7 +93,7 @@ impl Server {
             Some(position) => spare.remove(position).0,
             None => self.start_link(worker, dialect, purpose),
         };
-        OwnLink { server: Rc::clone(self), link, is_returned: false }
+        OwnLink { server: Rc::clone(self), link, is_returned: false, is_unblocked: false }
     }
 
     #[cold]
@@ -99,11 +108,7 @@ impl Server {
         self.all.borrow_mut().retain(|link| link.strong_count() > 0);
         let is_old = |(_, since): &mut (Rc<Link>, Instant)| now > *since + SPARE_TIME_MAX;
         self.spare.borrow_mut().extract_if(.., is_old).for_each(|(link, _)| link.close());
-        for link in self.links() {
-            if link.silent_since().is_some_and(|since| now > since + reply_time_max) {
-                link.interrupt(Reason::UpstreamTimeout);
-            }
-        }
+        self.links().iter().for_each(|link| link.check_silence(now, reply_time_max));
     }
 
     /// Ends the connections to a server that has left the map, as soon as their ordinary commands are answered.
@@ -131,10 +136,24 @@ impl OwnLink {
     /// Lets another client use the connection. It must have no state, and no command that waits.
     pub(crate) fn give_back(mut self) {
         let mut spare = self.server.spare.borrow_mut();
-        self.is_returned = spare.len() < SPARE_LINKS_MAX && matches!(self.link.purpose, Purpose::Commands);
+        let is_ordinary = matches!(self.link.purpose, Purpose::Commands) && !self.is_unblocked;
+        self.is_returned = spare.len() < SPARE_LINKS_MAX && is_ordinary;
         if self.is_returned {
             self.link.has_state.set(false);
             spare.push((Rc::clone(&self.link), Instant::now()));
+        }
+    }
+
+    /// Tells the server to end the wait of this connection, with `TIMEOUT` or `ERROR`.
+    pub(crate) fn unblock(&mut self, worker: &Rc<Worker>, kind: &str) {
+        if let Some(id) = self.link.id_at_server.get() {
+            self.is_unblocked = true;
+            let command = write::command(["CLIENT", "UNBLOCK", &id.to_string(), kind]);
+            self.server.shared_link(worker, self.link.dialect).send(
+                &command,
+                Sending::own(false),
+                Recipient::Nobody,
+            );
         }
     }
 

@@ -1,8 +1,10 @@
 //! The commands of one connection that have no reply yet, and what becomes of them when the connection ends.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use ringway_net::clock;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
 
@@ -25,6 +27,18 @@ pub(crate) struct Sending {
     pub(crate) dropped_replies: u32,
 }
 
+impl Sending {
+    /// For a command of the proxy's own.
+    pub(crate) fn own(is_read: bool) -> Self {
+        Self { started: clock::now(), is_read, is_blocking: false, dropped_replies: 0 }
+    }
+
+    /// The duration that counts in the metrics. That of a blocking command says nothing.
+    pub(crate) fn elapsed(&self, now: Instant) -> Duration {
+        if self.is_blocking { Duration::ZERO } else { now.saturating_duration_since(self.started) }
+    }
+}
+
 /// A command without a reply.
 pub(super) struct Waiter {
     pub(super) recipient: Recipient,
@@ -45,15 +59,15 @@ pub(super) struct CommandQueue {
     /// Commands that the server has not executed, because it is no longer the leader. They come first on the next
     /// connection.
     refused: Vec<(Waiter, Bytes)>,
-    /// While there are refused commands, no bytes after this position are written.
-    write_end: usize,
+    /// Set when the connection is to end: no bytes after this position are written.
+    write_end: Option<usize>,
 }
 
 /// The server has sent a reply to no command, or to a part of one.
 pub(super) struct UnexpectedReply;
 
 impl CommandQueue {
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, command: &[u8], sending: Sending, recipient: Recipient) {
         self.bytes.extend_from_slice(command);
         self.waiters.push_back(Waiter { recipient, sending, bytes: command.len(), repeats: 0 });
@@ -67,7 +81,22 @@ impl CommandQueue {
     /// The bytes to write next.
     #[inline]
     pub(super) fn unwritten(&self) -> &[u8] {
-        &self.bytes[self.written..if self.refused.is_empty() { self.bytes.len() } else { self.write_end }]
+        &self.bytes[self.written..self.write_end.unwrap_or(self.bytes.len())]
+    }
+
+    /// The bytes of the first command.
+    pub(super) fn first_command(&self) -> &[u8] {
+        &self.bytes[..self.first().map_or(0, |first| first.bytes)]
+    }
+
+    /// Whether some replies to the first command have arrived, and its last one has not.
+    pub(super) fn is_within_command(&self) -> bool {
+        self.dropped.0 > 0
+    }
+
+    /// Keeps all later commands for the next connection.
+    pub(super) fn finish(&mut self) {
+        self.write_end.get_or_insert(self.bytes.len());
     }
 
     /// Returns whether the bytes belonged to the first command.
@@ -80,7 +109,7 @@ impl CommandQueue {
 
     /// Takes the next reply. Returns the command that gets it, if any. `may_repeat`: the connection has no state, so a
     /// command means the same on another one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answer(
         &mut self,
         reply: Reply<'_>,
@@ -94,7 +123,7 @@ impl CommandQueue {
             return Ok(None);
         }
         self.written = self.written.checked_sub(first.bytes).ok_or(UnexpectedReply)?;
-        self.write_end = self.write_end.saturating_sub(first.bytes);
+        self.write_end = self.write_end.map(|end| end.saturating_sub(first.bytes));
         self.dropped = (0, false);
         let waiter = self.waiters.pop_front().ok_or(UnexpectedReply)?;
         // A read after a refused write must see that write.
@@ -114,16 +143,16 @@ impl CommandQueue {
             // A command that is written in part is completed, so that its reply says whether it was executed.
             let mut ends =
                 self.waiters.iter().scan(0, |end, waiter| Some(std::mem::replace(end, *end + waiter.bytes)));
-            self.write_end = ends.find(|end| *end >= self.written).unwrap_or(self.bytes.len());
+            self.write_end = Some(ends.find(|end| *end >= self.written).unwrap_or(self.bytes.len()));
         }
         waiter.repeats += 1;
         self.refused.push((waiter, command));
     }
 
-    /// Whether the server has refused commands, and has answered all others that it got.
+    /// Whether the server is no longer the leader, and has answered all commands that it got.
     #[inline]
     pub(super) fn needs_leader(&self) -> bool {
-        !self.refused.is_empty() && self.write_end == 0
+        self.write_end == Some(0)
     }
 
     /// Prepares for the next connection. Returns the commands that the server may have executed and that must not be
@@ -224,6 +253,18 @@ mod tests {
         assert!(!is_delivered(&mut queue, READONLY));
         assert!(queue.needs_leader());
         assert_eq!((queue.restart().len(), queue.unwritten()), (0, &b"w2r3w5w6"[..]));
+    }
+
+    #[test]
+    fn finishing_connection_carries_the_queued_commands_and_no_later_one() {
+        let mut queue = queue("w1 w2", 2);
+        queue.finish();
+        queue.push(b"w3", Sending::own(false), Recipient::Nobody);
+        assert_eq!(queue.unwritten(), b"w2");
+        queue.mark_written(2);
+        assert!(is_delivered(&mut queue, OK) && !queue.needs_leader());
+        assert!(is_delivered(&mut queue, OK) && queue.needs_leader());
+        assert_eq!((queue.restart().len(), queue.unwritten()), (0, &b"w3"[..]));
     }
 
     #[test]

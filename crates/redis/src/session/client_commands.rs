@@ -19,9 +19,9 @@ const NAME_BYTES_MAX: usize = 1_024;
 /// A client that is told to connect anew has at most this long.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 
-const SYNTAX_ERROR: &str = "ERR syntax error";
+pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
 const CLIENT_HELP: &str = "CLIENT knows the clients of this proxy. Its subcommands are CAPA, GETNAME, ID, INFO, KILL, LIST, \
-                           MAINT_NOTIFICATIONS, NO-EVICT, NO-TOUCH, REPLY, SETINFO and SETNAME.";
+                           MAINT_NOTIFICATIONS, NO-EVICT, NO-TOUCH, PAUSE, REPLY, SETINFO, SETNAME, UNBLOCK and UNPAUSE.";
 
 /// What a client wants to be told before the proxy stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(super) enum MoveNotice {
 }
 
 /// A reply, or the text of an error.
-type Answer = Result<Vec<u8>, &'static str>;
+pub(super) type Answer = Result<Vec<u8>, &'static str>;
 
 impl Session {
     /// Executes a command that needs no server.
@@ -146,6 +146,9 @@ impl Session {
 
     fn select(&mut self, request: Request<'_>) -> Answer {
         let number = parse_integer(request.word(1)).ok_or("ERR value is not an integer or out of range")?;
+        if self.worker.is_cluster && number != 0 {
+            return Err("ERR SELECT is not allowed in cluster mode");
+        }
         let database = u8::try_from(number).ok().filter(|database| *database < DATABASES);
         self.set_dialect(database.ok_or("ERR DB index is out of range")?, self.dialect.version);
         Ok(write::OK.to_vec())
@@ -188,6 +191,9 @@ impl Session {
                 return Ok(write::verbatim(version, &lines));
             }
             ("kill", 3..) => return self.kill(request),
+            ("pause", 3 | 4) => return self.pause(request),
+            ("unpause", 2) => self.worker.shared.clients.end_pause(),
+            ("unblock", 3 | 4) => return self.unblock(request),
             ("setname", 3) => entry.details().name = valid_name(request.word(2))?,
             ("setinfo", 4) if request.has_word(2, "LIB-NAME") => {
                 entry.details().library = valid_name(request.word(3))?
@@ -206,11 +212,12 @@ impl Session {
             }
             ("maint_notifications", 3..) if request.has_word(2, "OFF") => self.move_notice = None,
             ("maint_notifications", 3..) if self.accept_notice(options, request) => {}
-            (name @ ("id" | "info" | "getname" | "kill" | "setname" | "setinfo" | "reply"), _) => {
+            (
+                name @ ("id" | "info" | "getname" | "kill" | "setname" | "setinfo" | "reply" | "pause"
+                | "unpause" | "unblock"),
+                _,
+            ) => {
                 return Ok(write::wrong_arity(&format!("client|{name}")));
-            }
-            (name @ ("pause" | "unpause" | "unblock"), _) => {
-                return Ok(write::not_possible(&format!("client|{name}")));
             }
             _ => return Ok(write::unknown_subcommand("CLIENT", request.word(1))),
         }

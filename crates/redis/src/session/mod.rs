@@ -5,10 +5,15 @@
 
 mod client_commands;
 mod cluster;
+mod pause;
+mod redirects;
 mod subscriptions;
 mod transaction;
 
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
 
 use ringway_dispatch::metrics::RequestClass;
 use ringway_net::clock;
@@ -17,22 +22,21 @@ use ringway_resp::command::{Command, has_block_option};
 use ringway_resp::request::Request;
 use ringway_resp::{Version, merge, write};
 use ringway_route::Reason;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::client_commands::MoveNotice;
+pub(crate) use self::redirects::Redirected;
 use self::subscriptions::Subscriptions;
 use self::transaction::{Transaction, Watch};
 use crate::client::gather::{Merge, Recipient, unless_error};
-use crate::client::{Client, OpenCommand};
+use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::log_line::push_text;
 use crate::options::DEFAULT_USER;
 use crate::plan::{ClusterPort, Part, Plan, Planner};
 use crate::server::link::{Dialect, Link, Purpose};
-use crate::server::{OwnLink, Sending};
-use crate::view::View;
+use crate::server::{OwnLink, SHARED_BYTES_MAX, Sending};
+use crate::view::{Keyspace, View};
 use crate::worker::Worker;
-
-/// A longer command gets a link of its own, so that other clients' commands do not wait behind it.
-const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// What became of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +98,12 @@ pub(crate) struct Session {
     /// The place of the next command, if the last one was `PUBLISH`.
     after_publish: Option<u64>,
     move_notice: Option<MoveNotice>,
+    /// The map by which the open commands were sent.
+    map_number: u64,
+    /// The times of the first and the last of some redirects in a row.
+    redirect_series: Option<(Instant, Instant)>,
+    /// Wakes the client's task for a command that waits.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Session {
@@ -116,6 +126,9 @@ impl Session {
             written: 0,
             after_publish: None,
             move_notice: None,
+            map_number: 0,
+            redirect_series: None,
+            timer: None,
         }
     }
 
@@ -145,10 +158,32 @@ impl Session {
     /// Lets commands go on if the replies that they waited for have arrived.
     #[inline]
     pub(crate) fn resume(&mut self) {
+        if self.client.has_redirected() && self.wait != Wait::Forever {
+            self.follow_redirects();
+        }
         if matches!(self.wait, Wait::Replies | Wait::BlockingCommand) && self.client.is_answered() {
-            self.wait = Wait::Nothing;
+            if self.is_blocked() {
+                self.client.entry.set_blocked(false);
+            }
+            (self.wait, self.redirect_series) = (Wait::Nothing, None);
             self.borrowed.drain(..).for_each(OwnLink::give_back);
         }
+        if self.is_blocked() {
+            self.follow_unblock();
+        }
+    }
+
+    /// Lets the timers wake the client's task.
+    #[inline]
+    pub(crate) fn poll_timers(&mut self, cx: &mut Context<'_>) {
+        self.poll_subscriptions(cx);
+        if self.timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn wake_at(&mut self, time: Instant) {
+        self.timer = Some(Box::pin(sleep_until(time)));
     }
 
     /// Closes the links of this client, so that no server waits or watches for it.
@@ -169,6 +204,13 @@ impl Session {
         if self.wait != Wait::Nothing || !self.client.has_room() {
             return Progress::Later;
         }
+        // A command that goes by a new map must not overtake one for the same key that is redirected.
+        if self.map_number != view.map_number {
+            if self.worker.is_cluster && !self.client.is_answered() {
+                return Progress::Later;
+            }
+            self.map_number = view.map_number;
+        }
         if request.word_count() == 0 {
             return Progress::Done;
         }
@@ -183,16 +225,45 @@ impl Session {
         let Some(command) = keys.facts.commands.table.find(request) else {
             return self.refuse(None, &unknown_command(request));
         };
-        let planner = Planner { view, keys, version: self.dialect.version, cluster_port: self.cluster_port };
-        let call = Call { planner, command, request };
-        if !command.has_arity(request) {
-            return self.refuse(Some(call), &write::wrong_arity(&command.name));
-        }
         let is_special = !self.is_logged_in || self.transaction.is_some() || self.subscriptions.is_some();
+        let is_simple = command.is_simple
+            && !is_special
+            && command.has_arity(request)
+            && !self.needs_own_link(request)
+            && self.client.counters.access_log.is_none()
+            && !self.worker.shared.clients.may_be_paused();
+        if is_simple {
+            self.forward_simple(keys, command, request);
+            return Progress::Done;
+        }
+        let planner = Planner { view, keys, version: self.dialect.version, cluster_port: self.cluster_port };
+        self.execute_any(Call { planner, command, request }, is_special)
+    }
+
+    /// The short way of most commands. It does what [`Self::forward`] would do.
+    #[inline(always)]
+    fn forward_simple(&mut self, keys: Keyspace<'_>, command: &Command, request: Request<'_>) {
+        let (view, hash, is_read) = (keys.view, keys.hash(request.word(1)), command.is_read);
+        view.pool().count_key(hash, &view.dispatcher().metrics);
+        let server = view.owner(view.partition_of(hash));
+        self.written |= u64::from(!is_read) << (server % 64);
+        let place = self.client.open(OpenCommand::new(class_of(command), request.bytes().len(), None));
+        let link = view.servers[server].shared_link(&self.worker, self.dialect);
+        link.send(request.bytes(), Sending::own(is_read), Recipient::Client(Rc::clone(&self.client), place));
+    }
+
+    #[inline(never)]
+    fn execute_any(&mut self, call: Call<'_>, is_special: bool) -> Progress {
+        if !call.command.has_arity(call.request) {
+            return self.refuse(Some(call), &write::wrong_arity(&call.command.name));
+        }
         if is_special && let Some(progress) = self.intercept(call) {
             return progress;
         }
-        match command.action {
+        if self.worker.shared.clients.may_be_paused() && self.waits_for_pause(call.command) {
+            return Progress::Later;
+        }
+        match call.command.action {
             Action::Session(kind) => self.execute_own(kind, call),
             _ => self.forward(call),
         }
@@ -256,30 +327,31 @@ impl Session {
         if lane != Lane::Shared && !self.client.is_answered() {
             return Progress::Later;
         }
-        match (planner.plan(command, request), command.action) {
+        let server = match (planner.plan(command, request), command.action) {
             (Plan::Reply(reply), _) => return self.answer(Some(call), &reply),
-            (_, Action::Servers(ServerCommand::Wait)) => self.wait_for_replicas(call),
-            (Plan::Server(server) | Plan::Anywhere(server), Action::ByKey | Action::Split(_))
-                if lane == Lane::Shared =>
-            {
-                let (place, sending) = self.open(call, Some(server), lane);
-                self.written |= u64::from(!command.is_read) << (server % 64);
-                let link = planner.view.servers[server].shared_link(&self.worker, self.dialect);
-                link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
-            }
-            (Plan::Server(server) | Plan::Anywhere(server), _) => {
-                let (place, sending) = self.open(call, Some(server), lane);
-                let link = self.link(call, server, lane);
-                self.prepare_script(&link, call);
-                link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
-                self.after_publish = (command.action == Action::Publish).then_some(place + 1);
+            (_, Action::Servers(ServerCommand::Wait)) => {
+                self.wait_for_replicas(call);
+                return Progress::Done;
             }
             (Plan::Parts(parts, merge), _) => {
                 self.follow_script_command(request);
                 self.send_parts(call, parts, merge, lane, 0);
+                return Progress::Done;
             }
-        }
+            (Plan::Owner(partition), _) => planner.view.owner(partition),
+            (Plan::Anywhere(server), _) => server,
+        };
+        let (place, sending) = self.open(call, Some(server), lane);
+        let link = self.link(call, server, lane);
+        self.prepare_script(&link, call);
+        link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
+        self.after_publish = (command.action == Action::Publish).then_some(place + 1);
         Progress::Done
+    }
+
+    #[inline]
+    fn needs_own_link(&self, request: Request<'_>) -> bool {
+        request.bytes().len() > SHARED_BYTES_MAX || self.worker.long_replies.has(request.bytes())
     }
 
     #[inline]
@@ -287,7 +359,7 @@ impl Session {
         match command.action {
             Action::Blocking | Action::Servers(ServerCommand::Wait) => Lane::Blocking,
             Action::ReadStreams if has_block_option(request) => Lane::Blocking,
-            _ if request.bytes().len() > SHARED_BYTES_MAX => Lane::Own,
+            _ if self.needs_own_link(request) => Lane::Own,
             // It concerns the links of all databases.
             Action::Servers(ServerCommand::FlushAll) => Lane::Alone,
             Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "KILL") => Lane::Rescue,
@@ -358,12 +430,14 @@ impl Session {
     fn prepare_script(&self, link: &Link, Call { command, request, .. }: Call<'_>) {
         match command.action {
             Action::Script => self.worker.scripts.borrow_mut().remember(request.word(1)),
-            Action::ScriptByDigest => {
-                if let Some((name, load)) = self.worker.scripts.borrow().find(request.word(1)) {
-                    link.load_script(name, load, clock::now());
-                }
-            }
+            Action::ScriptByDigest => self.load_script(link, request.word(1)),
             _ => {}
+        }
+    }
+
+    fn load_script(&self, link: &Link, digest: &[u8]) {
+        if let Some((name, load)) = self.worker.scripts.borrow().find(digest) {
+            link.load_script(name, load);
         }
     }
 
@@ -382,32 +456,22 @@ impl Session {
         if lane != Lane::Shared {
             self.wait = if is_blocking { Wait::BlockingCommand } else { Wait::Replies };
         }
-        let place = self.client.open(OpenCommand {
-            started,
-            class: if is_read { RequestClass::Read } else { RequestClass::Write },
-            is_blocking,
-            database: self.dialect.database,
-            bytes: call.request.bytes().len(),
-            log_texts: self.log_texts(Some(call), server),
-        });
+        if is_blocking {
+            self.client.entry.set_blocked(true);
+        }
+        let (class, bytes) = (class_of(call.command), call.request.bytes().len());
+        let place = self.client.open(OpenCommand::new(class, bytes, self.logged(Some(call), server)));
         // A second `XREAD` from the stream's end would miss entries.
         (place, Sending { started, is_read: is_read && !is_blocking, is_blocking, dropped_replies: 0 })
     }
 
     /// Answers a command in the proxy.
     fn answer(&mut self, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
-        let place = self.client.open(OpenCommand {
-            started: clock::now(),
-            class: RequestClass::Other,
-            is_blocking: false,
-            database: self.dialect.database,
-            bytes: 0,
-            log_texts: self.log_texts(call, None),
-        });
+        let place = self.client.open(OpenCommand::new(RequestClass::Other, 0, self.logged(call, None)));
         if reply == write::CROSSSLOT {
             self.client.counters.metrics.error("crossslot");
         }
-        self.client.deliver(place, reply);
+        self.client.deliver(place, reply, Duration::ZERO);
         Progress::Done
     }
 
@@ -421,7 +485,7 @@ impl Session {
     }
 
     #[inline]
-    fn log_texts(&self, call: Option<Call<'_>>, server: Option<usize>) -> Option<Vec<u8>> {
+    fn logged(&self, call: Option<Call<'_>>, server: Option<usize>) -> Option<Box<LoggedCommand>> {
         let mut texts = self.client.counters.access_log.as_ref()?.text_buffer();
         push_text(&mut texts, self.client.entry.peer.ip().to_canonical().to_string().as_bytes());
         push_text(&mut texts, self.worker.shared.pool.as_bytes());
@@ -431,8 +495,13 @@ impl Session {
         push_text(&mut texts, key.unwrap_or_default());
         let node = call.zip(server).map(|(call, server)| call.planner.view.servers[server].node());
         push_text(&mut texts, node.as_ref().map_or("", |node| node.id.as_str()).as_bytes());
-        Some(texts)
+        Some(Box::new(LoggedCommand { started: clock::now(), database: self.dialect.database, texts }))
     }
+}
+
+#[inline]
+fn class_of(command: &Command) -> RequestClass {
+    if command.is_read { RequestClass::Read } else { RequestClass::Write }
 }
 
 /// Writes a server's record again, right behind a command that may delete it.

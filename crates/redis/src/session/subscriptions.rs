@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::task::Context;
 use std::time::Duration;
 
-use ringway_net::clock;
 use ringway_resp::action::Subscription;
 use ringway_resp::reply::Reply;
 use ringway_resp::{Version, write};
@@ -16,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::{Call, Lane, Progress, Session};
 use crate::client::gather::{Recipient, unless_all_fail};
+use crate::plan::is_impossible_in_cluster;
 use crate::server::link::{Dialect, Link, Purpose};
 use crate::server::{OwnLink, Sending};
 use crate::view::View;
@@ -66,6 +66,9 @@ impl Subscriptions {
 
 impl Session {
     pub(super) fn subscribe(&mut self, kind: Subscription, call: Call<'_>) -> Progress {
+        if self.worker.is_cluster && is_impossible_in_cluster(call.command) {
+            return self.answer(Some(call), &write::not_possible(&call.command.name));
+        }
         self.subscriptions.get_or_insert_with(|| {
             let renewal = Box::pin(sleep(RENEWAL_INTERVAL));
             Box::new(Subscriptions { names: Default::default(), bytes: 0, links: Vec::new(), renewal })
@@ -134,7 +137,7 @@ impl Session {
 
     /// Subscribes at servers that have come back or are new, every second.
     #[inline]
-    pub(crate) fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
         while let Some(subscriptions) = &mut self.subscriptions
             && subscriptions.renewal.as_mut().poll(cx).is_ready()
         {
@@ -154,8 +157,6 @@ impl Session {
             let purpose = Purpose::Messages(Rc::clone(&self.client), Cell::new(self.dialect.version));
             let link =
                 server.borrow_link(&self.worker, Dialect { database: 0, version: Version::Resp3 }, purpose);
-            let sending =
-                Sending { started: clock::now(), is_read: false, is_blocking: false, dropped_replies: 0 };
             for (kind, names) in
                 Subscription::ALL.into_iter().zip(&subscriptions.names).filter(|(_, names)| !names.is_empty())
             {
@@ -163,9 +164,12 @@ impl Session {
                     .into_iter()
                     .chain(names.iter().map(Vec::as_slice))
                     .collect();
-                send_confirmed(&link, &write::command(words), sending, Recipient::Nobody);
+                send_confirmed(&link, &write::command(words), Sending::own(false), Recipient::Nobody);
             }
             subscriptions.links.push(link);
+        }
+        for (position, link) in subscriptions.links.iter().enumerate() {
+            link.hears_only_notifications.set(view.options.is_cluster && position > 0);
         }
     }
 }

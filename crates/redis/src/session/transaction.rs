@@ -3,18 +3,17 @@
 
 use std::rc::Rc;
 
-use ringway_net::clock;
 use ringway_resp::action::{Action, SessionCommand};
 use ringway_resp::reply::Reply;
 use ringway_resp::request::OwnedRequest;
 use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
-use super::{Call, Lane, Progress, SHARED_BYTES_MAX, Session, restore_record};
+use super::{Call, Lane, Progress, Session, restore_record};
 use crate::client::gather::{Merge, Recipient};
 use crate::plan::{Part, Partitions, Plan};
 use crate::server::link::Purpose;
-use crate::server::{OwnLink, Sending};
+use crate::server::{OwnLink, SHARED_BYTES_MAX, Sending};
 
 /// Memory of a queued command besides its bytes, roughly.
 const QUEUED_OVERHEAD_BYTES: usize = 96;
@@ -37,9 +36,11 @@ pub(super) enum Watch {
     Failed,
 }
 
-/// The commands of a transaction for one server.
+/// The commands of a transaction for one server, or for one slot of a Redis Cluster.
 struct Block<'a> {
     server: usize,
+    /// As [`Part::group`].
+    group: Option<usize>,
     bytes: Vec<u8>,
     count: usize,
     deletes_record: bool,
@@ -150,7 +151,7 @@ impl Session {
         let (mut blocks, outcomes) =
             self.divide(call, &transaction.commands, watched_server.or(first_server));
         if let Some(server) = watched_server {
-            block_of(&mut blocks, server);
+            block_of(&mut blocks, server, None);
             if blocks.len() > 1 {
                 return self.answer(Some(call), write::CROSSSLOT);
             }
@@ -185,7 +186,10 @@ impl Session {
             let mut add = |part: Part<'_>| add_part(&mut blocks, call, &part);
             outcomes.push(match plan {
                 Plan::Reply(reply) => Outcome::Known(reply),
-                Plan::Server(own) => Outcome::One(add(Part::new(*server.insert(own), request.bytes()))),
+                Plan::Owner(partition) => {
+                    server = Some(call.planner.view.owner(partition));
+                    Outcome::One(add(call.planner.part_for(partition, request.bytes())))
+                }
                 Plan::Anywhere(any) => Outcome::One(add(Part::new(server.unwrap_or(any), request.bytes()))),
                 Plan::Parts(parts, merge) => Outcome::Merged(parts.into_iter().map(add).collect(), merge),
             });
@@ -268,9 +272,7 @@ impl Session {
         if let Some(Watch::At(_, link)) = self.watch.take()
             && !link.is_closed()
         {
-            let sending =
-                Sending { started: clock::now(), is_read: true, is_blocking: false, dropped_replies: 0 };
-            link.send(&write::command(["UNWATCH"]), sending, Recipient::Nobody);
+            link.send(&write::command(["UNWATCH"]), Sending::own(true), Recipient::Nobody);
             link.give_back();
         }
     }
@@ -287,17 +289,22 @@ impl Session {
     }
 }
 
-/// The position of a server's block, which is added if it is missing.
-fn block_of(blocks: &mut Vec<Block<'_>>, server: usize) -> usize {
-    blocks.iter().position(|block| block.server == server).unwrap_or_else(|| {
+/// The position of the block for a server and a group of keys. The block is added if it is missing.
+fn block_of(blocks: &mut Vec<Block<'_>>, server: usize, group: Option<usize>) -> usize {
+    let fits = |block: &Block<'_>| {
+        block.server == server && block.group.zip(group).is_none_or(|(own, other)| own == other)
+    };
+    let index = blocks.iter().rposition(fits).unwrap_or_else(|| {
         let bytes = write::command(["MULTI"]);
-        blocks.push(Block { server, bytes, count: 0, deletes_record: false, scripts: Vec::new() });
+        blocks.push(Block { server, group, bytes, count: 0, deletes_record: false, scripts: Vec::new() });
         blocks.len() - 1
-    })
+    });
+    blocks[index].group = blocks[index].group.or(group);
+    index
 }
 
 fn add_part<'a>(blocks: &mut Vec<Block<'a>>, call: Call<'a>, part: &Part<'_>) -> (usize, usize) {
-    let index = block_of(blocks, part.server);
+    let index = block_of(blocks, part.server, part.group);
     let block = &mut blocks[index];
     block.bytes.extend_from_slice(&part.command);
     block.count += 1;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringway_backends::{Backend, BackendAddress, CheckConnector};
+use ringway_resp::cluster::ClusterNode;
 use ringway_resp::command::CommandTable;
 use ringway_resp::keys::DATABASES;
 use ringway_resp::merge::keyspace_line;
@@ -16,6 +17,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::Commands;
+use super::cluster::ask_for_nodes;
 use super::connection::{Connection, Endpoint, refusal};
 use super::record::{self, Record, StoredRecord};
 use crate::options::RedisOptions;
@@ -51,6 +53,8 @@ pub(super) struct WatchedServer {
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) record: Option<StoredRecord>,
+    /// The nodes of its Redis Cluster.
+    pub(super) cluster_nodes: Vec<ClusterNode>,
     /// Number of keys in each database that has some.
     pub(super) keys: BTreeMap<u32, u64>,
     /// The server deletes keys that have no time to live when its memory is full.
@@ -116,7 +120,10 @@ impl WatchedServer {
         };
         let greeting = hello(Version::Resp2, options.login.as_ref());
         if let Some(connection) = self.connection.as_mut().filter(|_| candidates.contains(&self.leader))
-            && connection.send(&greeting).await.is_ok_and(|reply| check_hello(Reply(&reply)).is_ok())
+            && connection
+                .send(&greeting)
+                .await
+                .is_ok_and(|reply| check_hello(Reply(&reply), options.is_cluster).is_ok())
         {
             return Ok(());
         }
@@ -124,8 +131,10 @@ impl WatchedServer {
         if !options.replicas.contains_key(&id) {
             (self.leader, self.has_leader) = (candidates[0].clone(), true);
         }
-        let greetings: Vec<_> =
-            candidates.iter().map(|endpoint| greet(connector, &id, endpoint, &greeting)).collect();
+        let greetings: Vec<_> = candidates
+            .iter()
+            .map(|endpoint| greet(connector, &id, endpoint, &greeting, options.is_cluster))
+            .collect();
         let (mut leaders, mut problems) = (Vec::new(), Vec::new());
         for (endpoint, result) in candidates.iter().zip(join_all(greetings).await) {
             match result {
@@ -180,6 +189,7 @@ impl WatchedServer {
             (number("maxmemory"), info_field(&info, "maxmemory_policy").unwrap_or_default());
         let mut report = Report {
             record: None,
+            cluster_nodes: Vec::new(),
             keys: info
                 .lines()
                 .filter_map(keyspace_line)
@@ -188,7 +198,10 @@ impl WatchedServer {
             evicts: limit > 0 && policy.starts_with("allkeys"),
             is_full: limit > 0 && policy == "noeviction" && number("used_memory") > limit,
         };
-        if !options.is_cache {
+        if options.is_cluster {
+            report.cluster_nodes = ask_for_nodes(connection, &self.leader).await?;
+        }
+        if options.has_record() {
             let [of_function, of_key] = record::read_commands();
             let (of_function, of_key) =
                 (connection.send(&of_function).await?, connection.send(&of_key).await?);
@@ -265,10 +278,11 @@ async fn greet(
     id: &NodeId,
     endpoint: &Endpoint,
     hello: &[u8],
+    is_cluster: bool,
 ) -> Result<(Endpoint, Connection, Vec<u8>), String> {
     let mut connection = Connection::open(connector, id, endpoint).await?;
     let reply = connection.send(hello).await?;
-    check_hello(Reply(&reply)).map(|()| (endpoint.clone(), connection, reply))
+    check_hello(Reply(&reply), is_cluster).map(|()| (endpoint.clone(), connection, reply))
 }
 
 fn endpoint_of(listed: &Backend) -> Endpoint {

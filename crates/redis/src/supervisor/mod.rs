@@ -1,6 +1,7 @@
 //! The task that watches the servers of a pool. It stands between the list and the map: the map has the servers of the
 //! record, each at the address of its leader, whatever the list says.
 
+mod cluster;
 mod connection;
 mod first_placement;
 mod inspection;
@@ -21,6 +22,7 @@ use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use self::cluster::Cluster;
 use self::first_placement::{Candidate, SampledKey};
 use self::inspection::WatchedServer;
 use self::judgement::Standing;
@@ -82,8 +84,9 @@ pub(crate) struct Supervisor {
     settings: ClusterSettings,
     connector: CheckConnector,
     options: Arc<RedisOptions>,
-    /// The last valid list. Empty before the first one.
+    /// The last valid list, or the leaders of the Redis Cluster that it leads to. Empty before the first one.
     listed: Vec<Backend>,
+    cluster: Cluster,
     /// Why the list cannot be read.
     list_problem: Option<String>,
     /// The listed servers and those of the record.
@@ -98,8 +101,20 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     pub(crate) fn new(shared: Arc<Shared>, settings: ClusterSettings, connector: CheckConnector) -> Self {
         let options = Arc::clone(&shared.options.borrow());
-        let (listed, list_problem, servers, record, misplaced, sent) = Default::default();
-        Self { shared, settings, connector, options, listed, list_problem, servers, record, misplaced, sent }
+        let (listed, cluster, list_problem, servers, record, misplaced, sent) = Default::default();
+        Self {
+            shared,
+            settings,
+            connector,
+            options,
+            listed,
+            cluster,
+            list_problem,
+            servers,
+            record,
+            misplaced,
+            sent,
+        }
     }
 
     /// Runs until all senders of `orders` are gone.
@@ -126,6 +141,7 @@ impl Supervisor {
                 () = sleep(pause) => {}
             }
             self.inspect().await;
+            self.follow_cluster().await;
             let committed = match commit {
                 Some((digest, reply)) => Some((reply, self.commit(&digest).await)),
                 None => None,
@@ -148,7 +164,7 @@ impl Supervisor {
                     Some("every server is drained".to_owned())
                 }
                 Ok(()) => {
-                    self.listed = list;
+                    *if self.options.is_cluster { &mut self.cluster.seeds } else { &mut self.listed } = list;
                     None
                 }
             },
@@ -165,6 +181,23 @@ impl Supervisor {
         self.watch_servers();
         join_all(self.servers.values_mut().map(|server| server.inspect(&self.options, &self.connector)))
             .await;
+    }
+
+    /// Takes the leaders of a Redis Cluster as the list.
+    async fn follow_cluster(&mut self) {
+        if self.cluster.seeds.is_empty() {
+            return;
+        }
+        let reports = self.servers.values_mut().filter_map(|server| server.report.as_mut().ok());
+        let lists = reports.map(|report| std::mem::take(&mut report.cluster_nodes)).collect();
+        let Some(leaders) = self.cluster.follow(lists, &self.options, &self.connector).await else { return };
+        let addresses =
+            |list: &[Backend]| -> Vec<_> { list.iter().map(|one| (one.id.clone(), one.address)).collect() };
+        let are_others = addresses(&leaders) != addresses(&self.listed);
+        self.listed = leaders;
+        if are_others {
+            self.inspect().await;
+        }
     }
 
     /// Watches the listed servers and those of the record, and no others.
@@ -189,7 +222,7 @@ impl Supervisor {
 
     /// Takes the newest record that a server has, or writes the first one. The error says why no key can be served.
     async fn follow_record(&mut self) -> Result<(), ServiceProblem> {
-        if self.options.is_cache || self.listed.is_empty() {
+        if !self.options.has_record() || self.listed.is_empty() {
             return Ok(());
         }
         let stored = self.servers.values().filter_map(|server| server.report.as_ref().ok()?.record.as_ref());
@@ -329,7 +362,9 @@ impl Supervisor {
     async fn publish(&mut self, refusal: Option<ServiceProblem>, placed: &mpsc::Sender<Observation>) {
         let (pool, record) = (&self.shared.pool, self.record.as_ref());
         let of_layout = refusal.or_else(|| judgement::of_layout(pool, record?, &self.wanted_layout()));
-        let facts = match of_layout.as_ref().filter(|problem| !problem.is_warning) {
+        let of_cluster = self.cluster.problem();
+        let refusal = of_layout.as_ref().filter(|problem| !problem.is_warning);
+        let facts = match refusal.or(of_cluster.as_ref().filter(|_| self.listed.is_empty())) {
             Some(refusal) => Err(refusal.what.clone()),
             None => self.facts(),
         };
@@ -341,7 +376,7 @@ impl Supervisor {
             Err(problem) => vec![Observation::Failed(problem.clone())],
         };
         let of_servers = self.servers.values().flat_map(|server| judgement::of_server(pool, server, record));
-        self.report(of_layout.into_iter().chain(of_servers).collect());
+        self.report(of_layout.into_iter().chain(of_cluster).chain(of_servers).collect());
         self.shared.facts.send_if_modified(|published| {
             let is_same = match (&*published, &facts) {
                 (Ok(old), Ok(new)) => {
@@ -353,7 +388,9 @@ impl Supervisor {
             *published = facts.map(Arc::new);
             !is_same
         });
-        if observations != self.sent && (self.list_problem.is_some() || !self.listed.is_empty()) {
+        if observations != self.sent
+            && (self.list_problem.is_some() || !self.listed.is_empty() || !self.cluster.seeds.is_empty())
+        {
             for observation in &observations {
                 let _ = placed.send(observation.clone()).await;
             }

@@ -88,7 +88,7 @@ impl RedisPools {
             let is_of_list = |setting: &String| {
                 setting.strip_prefix(&section).is_some_and(|rest| rest.starts_with("list"))
             };
-            if !new.is_cache && (new.keys != old.keys || changed.iter().any(is_of_list)) {
+            if new.has_record() && (new.keys != old.keys || changed.iter().any(is_of_list)) {
                 warnings.push(format!(
                     "the pool `{name}` takes new addresses at once; changes that give keys another server wait for a commit, \
                      which `ringway status` names"
@@ -151,8 +151,9 @@ impl RedisPools {
     /// Whether these pools differ from the running ones in a way that a reload cannot apply.
     pub(super) fn need_restart(&self, pools: &BTreeMap<String, PoolSettings>) -> bool {
         let fixed = |(name, pool): (&String, &PoolSettings)| {
-            let RedisOptions { listen, cluster_listen, has_tls, is_cache, .. } = pool.redis.clone()?;
-            Some((name.clone(), pool.cluster.clone(), listen, cluster_listen, has_tls, is_cache))
+            let RedisOptions { listen, cluster_listen, has_tls, is_cache, is_cluster, .. } =
+                pool.redis.clone()?;
+            Some((name.clone(), pool.cluster.clone(), listen, cluster_listen, has_tls, is_cache, is_cluster))
         };
         let running = self.0.iter().map(|(name, (_, pool))| (name, pool));
         !running.filter_map(fixed).eq(pools.iter().filter_map(fixed))

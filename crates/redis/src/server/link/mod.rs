@@ -4,39 +4,35 @@
 //! A command wakes the task, which runs after all clients that are ready. So the commands of one turn of the worker's loop
 //! leave in one write.
 
+mod connection;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use bytes::Buf as _;
 use ringway_dispatch::Node;
-use ringway_net::buffers::PooledBuffer;
-use ringway_net::clock;
 use ringway_net::counters::ConnectionEnd;
-use ringway_net::upstream::ConnectionLease;
-use ringway_resp::reply::{Reply, ReplyScanner};
-use ringway_resp::{Version, write};
+use ringway_resp::Version;
 use ringway_route::Reason;
-use tokio::io::AsyncWrite as _;
 use tokio::time::{Instant, sleep};
 
+use self::connection::Connection;
 use super::greeting::{self, Unusable};
 use super::queue::{CommandQueue, Sending, Waiter};
+use crate::client::Client;
 use crate::client::gather::Recipient;
-use crate::client::{Client, status_of};
 use crate::scripts::{SCRIPTS_MAX, ScriptDigest};
 use crate::view::View;
 use crate::worker::Worker;
 
 /// Pause between two attempts to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// After this many reads in a row, other tasks run first.
-const READS_PER_POLL_MAX: usize = 4;
+/// A former leader in a Redis Cluster has this long for each reply that it owes.
+const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The state that a connection gets at its start, and keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +57,10 @@ pub(crate) struct Link {
     pub(crate) purpose: Purpose,
     /// The server keeps something for this connection: watched keys or subscriptions. The link ends with the connection.
     pub(crate) has_state: Cell<bool>,
+    /// Another link of the client hears the messages that a Redis Cluster sends to all its nodes.
+    pub(crate) hears_only_notifications: Cell<bool>,
+    /// The id that the server has given to the open connection.
+    pub(super) id_at_server: Cell<Option<i64>>,
     node: Rc<RefCell<Rc<Node>>>,
     queue: RefCell<CommandQueue>,
     /// The scripts that this connection has loaded.
@@ -70,6 +70,8 @@ pub(crate) struct Link {
     progress_at: Cell<Option<Instant>>,
     /// Why the connection must end.
     interruption: Cell<Option<Reason>>,
+    /// The open connection leads to a former leader.
+    is_finishing: Cell<bool>,
     is_retired: Cell<bool>,
     is_closed: Cell<bool>,
 }
@@ -85,12 +87,15 @@ impl Link {
             dialect,
             has_state: Cell::new(matches!(purpose, Purpose::Messages(..))),
             purpose,
+            hears_only_notifications: Cell::new(false),
+            id_at_server: Cell::new(None),
             node,
             queue: RefCell::default(),
             scripts: RefCell::default(),
             waker: RefCell::default(),
             progress_at: Cell::new(None),
             interruption: Cell::new(None),
+            is_finishing: Cell::new(false),
             is_retired: Cell::new(false),
             is_closed: Cell::new(false),
         });
@@ -104,7 +109,7 @@ impl Link {
     }
 
     /// Queues a command. The link must not be closed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send(&self, command: &[u8], sending: Sending, recipient: Recipient) {
         let mut queue = self.queue.borrow_mut();
         if queue.unwritten().is_empty() {
@@ -114,14 +119,13 @@ impl Link {
     }
 
     /// Queues the command that loads a script, unless this connection has loaded the script.
-    pub(crate) fn load_script(&self, name: ScriptDigest, load: &[u8], started: Instant) {
+    pub(crate) fn load_script(&self, name: ScriptDigest, load: &[u8]) {
         let mut scripts = self.scripts.borrow_mut();
         if scripts.len() >= SCRIPTS_MAX {
             scripts.clear();
         }
         if scripts.insert(name) {
-            let sending = Sending { started, is_read: true, is_blocking: false, dropped_replies: 0 };
-            self.send(load, sending, Recipient::Nobody);
+            self.send(load, Sending::own(true), Recipient::Nobody);
         }
     }
 
@@ -143,6 +147,25 @@ impl Link {
     pub(super) fn interrupt(&self, reason: Reason) {
         self.interruption.set(Some(reason));
         self.wake();
+    }
+
+    /// Ends the connection to a former leader in a Redis Cluster. Such a node redirects its commands, so none need fail.
+    pub(super) fn finish(&self) {
+        let is_blocked = self.queue.borrow().first().is_some_and(|first| first.sending.is_blocking);
+        if self.progress_at.get().is_none() || is_blocked || self.has_state.get() {
+            return self.interrupt(Reason::Superseded);
+        }
+        self.is_finishing.set(true);
+        self.queue.borrow_mut().finish();
+        self.wake();
+    }
+
+    /// Ends the connection if the server has been silent for too long.
+    pub(super) fn check_silence(&self, now: Instant, reply_time_max: Duration) {
+        let limit = if self.is_finishing.get() { FORMER_LEADER_TIME_MAX } else { reply_time_max };
+        if self.silent_since().is_some_and(|since| now > since + limit) {
+            self.interrupt(Reason::UpstreamTimeout);
+        }
     }
 
     /// Ends the connection to a server that has left the map, and fails the commands that wait for one.
@@ -179,14 +202,14 @@ impl Link {
             match connected {
                 // The leader has changed meanwhile.
                 Ok(_) if self.node.borrow().addr != node.addr => {}
-                Ok(lease) => {
+                Ok((lease, id)) => {
                     if unusable_since.take().is_some() {
                         self.drop_commands_of_clients_that_left(&worker.view(), &node);
                     }
                     self.interruption.set(None);
                     self.progress_at.set(Some(Instant::now()));
-                    let (input, scanner) = Default::default();
-                    let mut connection = Connection { link: self, node: &node, lease, input, scanner };
+                    self.id_at_server.set(id);
+                    let mut connection = Connection::new(self, worker, &node, lease);
                     let reason = poll_fn(|cx| connection.poll(cx)).await;
                     drop(connection);
                     self.end_connection(worker, &node, reason);
@@ -221,6 +244,8 @@ impl Link {
 
     fn end_connection(&self, worker: &Rc<Worker>, node: &Node, reason: Reason) {
         self.progress_at.set(None);
+        self.id_at_server.set(None);
+        self.is_finishing.set(false);
         self.scripts.borrow_mut().clear();
         let mut lost = self.queue.borrow_mut().restart();
         if self.has_state.get() {
@@ -242,96 +267,8 @@ impl Link {
 
 fn fail(view: &View, node: &Node, waiters: Vec<Waiter>, reason: Reason, text: &str) {
     for Waiter { recipient, sending, .. } in waiters {
-        node.count_failure(sending.started.elapsed());
-        recipient.deliver(&view.failure(reason, Some(node.pool.name()), text));
-    }
-}
-
-/// The open connection of a link.
-struct Connection<'l> {
-    link: &'l Link,
-    node: &'l Node,
-    lease: ConnectionLease,
-    input: PooledBuffer,
-    scanner: ReplyScanner,
-}
-
-impl Connection<'_> {
-    /// Writes commands and delivers replies. Ready with the reason when the connection must end.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Reason> {
-        if let Some(reason) = self.link.interruption.take() {
-            return Poll::Ready(reason);
-        }
-        // Reads come first: a connection that the server has closed gets no further command.
-        if let Poll::Ready(reason) = self.read(cx) {
-            return Poll::Ready(reason);
-        }
-        match self.write(cx) {
-            Poll::Ready(Err(_)) => Poll::Ready(Reason::UpstreamReset),
-            _ if self.link.queue.borrow().needs_leader() => Poll::Ready(Reason::Misdirected),
-            _ => Poll::Pending,
-        }
-    }
-
-    fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut queue = self.link.queue.borrow_mut();
-        while !queue.unwritten().is_empty() {
-            let written = match self.lease.write_last(queue.unwritten()) {
-                Some(Ok(written @ 1..)) => written,
-                _ => ready!(Pin::new(&mut self.lease).poll_write(cx, queue.unwritten()))?,
-            };
-            if queue.mark_written(written) {
-                self.link.progress_at.set(Some(clock::now()));
-            }
-        }
-        queue.shrink();
-        Pin::new(&mut self.lease).poll_flush(cx)
-    }
-
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Reason> {
-        for _ in 0..READS_PER_POLL_MAX {
-            if !matches!(ready!(self.lease.poll_receive(cx, &mut self.input)), Ok(1..)) {
-                return Poll::Ready(Reason::UpstreamReset);
-            }
-            let now = clock::now();
-            self.link.progress_at.set(Some(now));
-            if self.deliver_replies(now).is_none() {
-                return Poll::Ready(Reason::UpstreamProtocol);
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    /// Passes on all complete replies. `None` if the server does not keep to the protocol.
-    fn deliver_replies(&mut self, now: Instant) -> Option<()> {
-        let (link, mut done) = (self.link, 0);
-        while let Some(length) = self.scanner.scan(&self.input[done..]).ok()? {
-            let bytes = &mut self.input[done..done + length];
-            done += length;
-            if let (b'>', Purpose::Messages(client, version)) = (bytes[0], &link.purpose) {
-                // The session confirms subscriptions itself.
-                if Reply(bytes).items().next()?.text()?.ends_with(b"message") {
-                    bytes[0] = write::push_type(version.get());
-                    client.push(bytes);
-                }
-                continue;
-            }
-            let reply = Reply(bytes);
-            let answered = link.queue.borrow_mut().answer(reply, !link.has_state.get()).ok()?;
-            let Some(Waiter { recipient, sending, .. }) = answered else { continue };
-            if reply.is_error() && reply.0.starts_with(b"-NOSCRIPT") {
-                link.scripts.borrow_mut().clear();
-            }
-            let elapsed = if sending.is_blocking {
-                Duration::ZERO
-            } else {
-                now.saturating_duration_since(sending.started)
-            };
-            self.node.count_answer(status_of(reply), elapsed);
-            recipient.deliver(reply.0);
-        }
-        self.input.advance(done);
-        Some(())
+        let elapsed = sending.elapsed(Instant::now());
+        node.count_failure(elapsed);
+        recipient.deliver(&view.failure(reason, Some(node.pool.name()), text), elapsed);
     }
 }

@@ -1,0 +1,268 @@
+//! A Redis Cluster behind the proxy, and ordinary clients in front of it.
+
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use super::client::assert_has;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config};
+use crate::support::{eventually, free_port};
+
+/// The slot of keys with the tag `{a}`. The last of two nodes has it at first.
+const SLOT: u32 = 15_495;
+
+/// A node without slots. It needs a second port, 10,000 above its first one.
+fn node() -> RedisServer {
+    let has_free_bus = |port: &u16| TcpListener::bind(("127.0.0.1", port + 10_000)).is_ok();
+    // Tests take ports from one range in their order, so the second port is far from those in use.
+    let port = std::iter::repeat_with(free_port).filter(|port| *port < 22_000).find(has_free_bus).unwrap();
+    RedisServer::at(port, "cluster-enabled yes\ncluster-node-timeout 600000")
+}
+
+fn id(node: &RedisServer) -> String {
+    node.client().call("CLUSTER MYID")
+}
+
+fn join(new: &RedisServer, members: &[&RedisServer]) {
+    for member in members {
+        new.client().call(&format!("CLUSTER MEET 127.0.0.1 {}", member.address.port()));
+        eventually("the nodes know each other", || {
+            let knows = |one: &RedisServer, other| one.client().call("CLUSTER NODES").contains(&id(other));
+            (knows(member, new) && knows(new, member)).then_some(())
+        });
+    }
+}
+
+fn wait_until_ok(node: &RedisServer) {
+    eventually("the cluster is ok", || node.client().call("CLUSTER INFO").contains("state:ok").then_some(()));
+}
+
+/// Two nodes with half of the slots each, and a proxy that lists only the first one.
+fn cluster() -> ([RedisServer; 2], RedisProxy) {
+    let nodes = [node(), node()];
+    for (node, (epoch, slots)) in nodes.iter().zip([(1, 0..8_192), (2, 8_192..16_384)]) {
+        let slots: Vec<String> = slots.map(|slot| slot.to_string()).collect();
+        let commands = format!("CLUSTER SET-CONFIG-EPOCH {epoch}; CLUSTER ADDSLOTS {}", slots.join(" "));
+        assert_eq!(node.client().call(&commands), "OK; OK");
+    }
+    join(&nodes[1], &[&nodes[0]]);
+    nodes.iter().for_each(wait_until_ok);
+    let proxy = RedisProxy::start(&config(&nodes[..1], "cluster: true", PATIENT));
+    (nodes, proxy)
+}
+
+fn replica_of(leader: &RedisServer, other: &RedisServer) -> RedisServer {
+    let replica = node();
+    join(&replica, &[leader, other]);
+    assert_eq!(replica.client().call(&format!("CLUSTER REPLICATE {}", id(leader))), "OK");
+    eventually("the replica is in step, and known as one", || {
+        let is_known = |node: &RedisServer| node.client().call("CLUSTER NODES").contains("slave");
+        (replica.client().info("master_link_status") == "up" && is_known(leader) && is_known(other))
+            .then_some(())
+    });
+    wait_until_ok(&replica);
+    replica
+}
+
+fn begin_move(from: &RedisServer, to: &RedisServer) {
+    assert_eq!(to.client().call(&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", id(from))), "OK");
+    assert_eq!(from.client().call(&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", id(to))), "OK");
+}
+
+fn migrate(from: &RedisServer, to: &RedisServer, keys: &str) {
+    let reply =
+        from.client().call(&format!("MIGRATE 127.0.0.1 {} '' 0 60000 KEYS {keys}", to.address.port()));
+    assert!(reply == "OK" || reply == "NOKEY", "{reply}");
+}
+
+fn end_move(from: &RedisServer, to: &RedisServer) {
+    for node in [to, from] {
+        assert_eq!(node.client().call(&format!("CLUSTER SETSLOT {SLOT} NODE {}", id(to))), "OK");
+    }
+}
+
+/// Runs `changes` while a client counts with pipelines and transactions. The argument of `changes` waits for further rounds.
+fn count_during(proxy: &RedisProxy, changes: impl FnOnce(&dyn Fn())) {
+    let (is_over, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut client = proxy.client();
+            let round = "INCR {a}n; GET {a}n; MULTI; INCR {a}n; EXEC";
+            // The next round is always under way.
+            client.send(round);
+            for next in (1..).step_by(2) {
+                let is_last = is_over.load(Ordering::Relaxed);
+                client.send(if is_last { "GET {a}n" } else { round });
+                let replies = [(); 5].map(|()| client.read()).join("; ");
+                assert_eq!(replies, format!("{next}; {next}; OK; QUEUED; [{}]", next + 1));
+                rounds.fetch_add(1, Ordering::Relaxed);
+                if is_last {
+                    return assert_eq!(client.read(), (next + 1).to_string());
+                }
+            }
+        });
+        let go_on = || {
+            let before = rounds.load(Ordering::Relaxed);
+            eventually("writes go on", || {
+                (rounds.load(Ordering::Relaxed) > before + 20 || writer.is_finished()).then_some(())
+            });
+        };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| changes(&go_on)));
+        is_over.store(true, Ordering::Relaxed);
+        result.unwrap();
+    });
+}
+
+#[test]
+fn cluster_looks_like_one_plain_server() {
+    let (nodes, proxy) = cluster();
+    let mut client = proxy.client();
+    client.fill(200);
+    assert!(nodes.iter().all(|node| node.client().call("DBSIZE").parse::<u32>().unwrap() > 50));
+    let redirects =
+        |node: &RedisServer| node.client().info("errorstat_MOVED").replace("count=", "").parse().unwrap_or(0);
+    assert!(nodes.iter().all(|node| redirects(node) < 20), "commands go to their node at once");
+    assert_eq!(client.call("DBSIZE; MGET k1 k2 k3 k4 none; DEL k1 k2 k3 k4"), "200; [1 2 3 4 nil]; 4");
+    assert_eq!(
+        client.call("MULTI; INCR k5; INCR k6; INCR k7; INCR k5; EXEC").rsplit("; ").next(),
+        Some("[6 7 8 7]")
+    );
+    assert_eq!(client.call("WATCH k9; MULTI; INCR k9; EXEC"), "OK; OK; QUEUED; [10]");
+    assert_eq!(client.call("KEYS k19?").split(' ').count(), 10);
+    assert!(!client.call("INFO").contains("mode:cluster") && client.info("cluster_enabled") == "0");
+    assert_has(&client.call("RENAME k10 k11"), "-CROSSSLOT");
+    assert_has(&client.call("SELECT 1"), "-ERR SELECT is not allowed");
+    assert_has(&client.call("WAIT 1 0"), "-ERR");
+    assert_has(&proxy.operate(&["explain", "{a}x"]), &nodes[1].address.to_string());
+    proxy.operate(&["status", "--wait"]);
+}
+
+#[test]
+fn subscriber_hears_each_message_once_and_the_notifications_of_all_nodes() {
+    let (_nodes, proxy) = cluster();
+    let (mut subscriber, mut client) = (proxy.client(), proxy.client());
+    assert_eq!(client.call("CONFIG SET notify-keyspace-events E$"), "OK");
+    assert_eq!(subscriber.call("PSUBSCRIBE *"), "[psubscribe * 1]");
+    for name in ["a", "b", "a", "b"] {
+        client.call(&format!("PUBLISH {name} hello"));
+        assert_eq!(subscriber.read(), format!("[pmessage * {name} hello]"));
+        client.call(&format!("SET {name} 1"));
+        assert_eq!(subscriber.read(), format!("[pmessage * __keyevent@0__:set {name}]"));
+    }
+}
+
+#[test]
+fn slot_moves_to_a_new_node_and_back_without_a_failed_or_reordered_command() {
+    let (nodes, proxy) = cluster();
+    let (old, new) = (&nodes[1], &node());
+    join(new, &nodes.each_ref());
+    wait_until_ok(new);
+    let mut worker = proxy.client();
+    worker.send("BLPOP {a}jobs 0");
+    count_during(&proxy, |go_on| {
+        for (from, to) in [(old, new), (new, &nodes[0]), (&nodes[0], old)] {
+            go_on();
+            begin_move(from, to);
+            migrate(from, to, "{a}n");
+            go_on();
+            // Otherwise a node that loses its last slot becomes a replica.
+            from.client().call("CONFIG SET cluster-allow-replica-migration no");
+            end_move(from, to);
+            eventually("the map has the new owner", || {
+                proxy.operate(&["explain", "{a}"]).contains(&to.address.to_string()).then_some(())
+            });
+            eventually("all nodes know the owner", || {
+                let knows = |node: &RedisServer| {
+                    let reply = node.client().call("GET {a}none");
+                    reply == "nil" && node.address == to.address || reply.ends_with(&to.address.to_string())
+                };
+                [&nodes[0], old, new].into_iter().all(knows).then_some(())
+            });
+        }
+    });
+    assert_eq!(proxy.client().call("RPUSH {a}jobs x"), "1");
+    assert_eq!(worker.read(), "[{a}jobs x]");
+}
+
+#[test]
+fn command_whose_keys_are_on_both_sides_of_a_move_waits_and_a_watch_fails() {
+    let ([to, from], proxy) = cluster();
+    let (mut client, mut watcher) = (proxy.client(), proxy.client());
+    assert_eq!(client.call("MSET {a}1 one {a}2 two"), "OK");
+    assert_eq!(watcher.call("WATCH {a}1"), "OK");
+    begin_move(&from, &to);
+    migrate(&from, &to, "{a}1");
+    assert_eq!(watcher.call("MULTI; SET {a}1 other; EXEC"), "OK; QUEUED; nil");
+    assert_eq!(watcher.call("WATCH {a}1; MULTI; SET {a}1 other; EXEC"), "OK; OK; QUEUED; nil");
+    // A repeat would come after the next command.
+    let replies = client.call("MSET {a}1 early {a}2 early; SET {a}2 two");
+    assert!(replies.starts_with("-TRYAGAIN") && replies.ends_with("; OK"), "{replies}");
+    to.client().call("CONFIG RESETSTAT");
+    from.client().call("CONFIG RESETSTAT");
+    client.send("MGET {a}1 {a}2");
+    eventually("a node has refused the command", || {
+        [&from, &to]
+            .iter()
+            .any(|node| node.client().call("INFO errorstats").contains("TRYAGAIN"))
+            .then_some(())
+    });
+    migrate(&from, &to, "{a}2");
+    assert_eq!(client.read(), "[one two]");
+}
+
+#[test]
+fn planned_failovers_fail_no_command() {
+    let (nodes, proxy) = cluster();
+    let replica = replica_of(&nodes[1], &nodes[0]);
+    count_during(&proxy, |go_on| {
+        for next in [&replica, &nodes[1]] {
+            go_on();
+            eventually("the replica leads", || {
+                let mut client = next.client();
+                if client.info("master_link_status") == "up" {
+                    client.call("CLUSTER FAILOVER");
+                    crate::support::wait_for(std::time::Duration::from_secs(1));
+                }
+                (client.info("role") == "master").then_some(())
+            });
+            eventually("the map has the new leader", || {
+                proxy.operate(&["explain", "{a}"]).contains(&next.address.to_string()).then_some(())
+            });
+            go_on();
+        }
+    });
+}
+
+#[test]
+fn commands_wait_for_the_successor_of_a_dead_leader() {
+    let (mut nodes, proxy) = cluster();
+    let replica = replica_of(&nodes[1], &nodes[0]);
+    assert_eq!(nodes[1].client().call("SET {a}n 7; WAIT 1 0"), "OK; 1");
+    nodes[1].process.kill();
+    proxy.wait_for_status("cannot be used");
+    let mut client = proxy.client();
+    client.send("INCR {a}n; INCR {a}n");
+    assert_eq!(replica.client().call("CLUSTER FAILOVER TAKEOVER"), "OK");
+    assert_eq!([client.read(), client.read()], ["8", "9"]);
+}
+
+#[test]
+fn pool_names_a_server_of_the_wrong_kind_and_a_cluster_without_slots() {
+    let (plain, node) = (RedisServer::start(), node());
+    for (server, settings, problem) in [
+        (&node, "", "needs a pool with `redis.cluster: true`"),
+        (&plain, "cluster: true", "it is a plain server"),
+        (&node, "cluster: true", "no node has a slot"),
+    ] {
+        let proxy = RedisProxy::start_unready(&config([server], settings, ""));
+        proxy.wait_for_status(problem);
+        assert_has(&proxy.client().call("SET a 1"), "not ready");
+    }
+}
+
+#[test]
+fn nodes_of_different_clusters_are_refused() {
+    let nodes = [node(), node()];
+    nodes.iter().for_each(|node| assert_eq!(node.client().call("CLUSTER ADDSLOTS 1"), "OK"));
+    RedisProxy::start_unready(&config(&nodes, "cluster: true", ""))
+        .wait_for_status("belong to different clusters");
+}
