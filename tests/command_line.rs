@@ -204,7 +204,7 @@ fn init_writes_valid_files_and_never_overwrites_existing_ones() {
         let output = run(&["init", setup, "--dir", at.to_str().unwrap()]);
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
-    for (setup, files) in [("services", 1), ("cache", 1), ("store", 4)] {
+    for (setup, files) in [("services", 1), ("cache", 1), ("redis", 1), ("store", 4)] {
         let (code, printed, _) = init(setup, setup);
         assert_eq!(code, Some(0));
         // The printed command checks all of them.

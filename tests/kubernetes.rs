@@ -29,7 +29,7 @@ fn kubernetes_manifests_match_the_kubernetes_schema() {
     let lines = kustomization.lines().skip_while(|line| *line != "resources:").skip(1);
     let resources: Vec<_> = lines.map_while(|line| line.strip_prefix("  - ")).collect();
     assert!(resources.len() > 2, "{resources:?}");
-    for resource in resources {
+    for resource in resources.into_iter().chain(["redis.yaml"]) {
         let output = validate(&packaging("kubernetes").join(resource));
         assert!(output.status.success(), "{resource}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -40,6 +40,19 @@ fn kubernetes_manifests_match_the_kubernetes_schema() {
     assert_ne!(text, misspelt);
     fs::write(dir.path().join("nodes.yaml"), misspelt).unwrap();
     assert!(!validate(&dir.path().join("nodes.yaml")).status.success());
+}
+
+#[test]
+fn proxy_file_in_the_manifest_for_redis_is_valid() {
+    let manifest = fs::read_to_string(packaging("kubernetes/redis.yaml")).unwrap();
+    let lines = manifest.lines().skip_while(|line| *line != "  proxy.yaml: |").skip(1);
+    let lines: Vec<&str> = lines.map_while(|line| line.strip_prefix("    ")).collect();
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    fs::write(&file, lines.join("\n")).unwrap();
+    let mut check = ringway();
+    check.arg("check").arg(file.path()).env("CLIENTS_PASSWORD", "secret");
+    let output = finish(check);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
 #[test]

@@ -5,6 +5,7 @@
           page.js listener URL    with the admin URL of any process: its page then talks to a made-up cluster
           page.js servers JSON    with the `admin` URL of a proxy in front of 40 servers, of which one is `down`, and one
                                   is `failing` and answers with errors only
+          page.js redis JSON      with the `admin` URL of a proxy in front of Redis servers, of which one is `down`
           page.js verdict JSON    with an `admin` URL, and the `words` that must stand at the top of its page
 
    The program prints a line for each check, and ends with 1 when one fails. Times are printed and never judged. */
@@ -162,6 +163,23 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   assert.ok(await page.locator('#why a[href^="http://127.0.0.1:"]').count() > 0, 'links to other members');
   await checkAccess(page, 'old data');
   assert.deepEqual(faults, []);
+}
+
+/* A proxy in front of Redis servers: its page promises no server that stands in for another one. */
+async function useRedis(browser, { admin, down }) {
+  const { page, faults } = await open(browser, admin + '/');
+  await title(page, new RegExp(`^${down} cannot be used`));
+  await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
+  const text = await page.innerText('body');
+  assert.match(text, /Commands/);
+  assert.doesNotMatch(text, /Other servers get|take it out of the list|partition/);
+  await page.fill('#q', '/a:1');
+  await page.click('#ask button');
+  await page.waitForSelector('#answer >> text=/the only server that has this key/');
+  await page.click(`#rows tr:not([data-k=${down}]) button.link`);
+  await page.waitForSelector('dialog[open] >> text=No other server has its keys');
+  assert.deepEqual(faults, []);
+  say('ok: the page speaks of commands, and of keys that only one server has');
 }
 
 /* A proxy in front of ordinary servers: its page uses their readers' words. */
@@ -369,6 +387,7 @@ async function main([scene, argument]) {
   try {
     if (scene === 'cluster') await useCluster(browser, JSON.parse(argument));
     else if (scene === 'servers') await useServers(browser, JSON.parse(argument));
+    else if (scene === 'redis') await useRedis(browser, JSON.parse(argument));
     else if (scene === 'verdict') await readVerdict(browser, JSON.parse(argument));
     else await useListener(browser, argument);
   } finally {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::client::assert_has;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config};
-use crate::support::{eventually, free_port};
+use crate::support::{Client, eventually, free_port};
 
 /// The slot of keys with the tag `{a}`. The last of two nodes has it at first.
 const SLOT: u32 = 15_495;
@@ -134,6 +134,7 @@ fn cluster_looks_like_one_plain_server() {
     assert_has(&client.call("WAIT 1 0"), "-ERR");
     assert_has(&proxy.operate(&["explain", "{a}x"]), &nodes[1].address.to_string());
     proxy.operate(&["status", "--wait"]);
+    assert_eq!(Client::new().get(&format!("{}/readyz", proxy.admin)).status, 200);
 }
 
 #[test]
@@ -256,6 +257,7 @@ fn pool_names_a_server_of_the_wrong_kind_and_a_cluster_without_slots() {
         let proxy = RedisProxy::start_unready(&config([server], settings, ""));
         proxy.wait_for_status(problem);
         assert_has(&proxy.client().call("SET a 1"), "not ready");
+        assert_eq!(Client::new().get(&format!("{}/readyz", proxy.admin)).status, 503);
     }
 }
 

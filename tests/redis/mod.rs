@@ -14,3 +14,4 @@ mod load;
 mod placement;
 mod servers;
 mod sessions;
+mod tools;

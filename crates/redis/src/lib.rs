@@ -33,4 +33,5 @@ mod worker;
 pub use options::{Login, Password, RedisOptions};
 pub use ringway_resp::keys::{DATABASES, KeyHash, KeyRules, SLOTS};
 pub use service::{Service, ServiceProblem};
+pub use supervisor::{Survey, survey};
 pub use worker::{SharedDispatcher, WorkerParts};

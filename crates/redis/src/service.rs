@@ -51,6 +51,20 @@ pub struct ServiceProblem {
     pub digest: Option<String>,
 }
 
+impl Shared {
+    pub(crate) fn new(pool: &str, options: RedisOptions) -> Self {
+        Self {
+            pool: pool.to_owned(),
+            options: watch::Sender::new(Arc::new(options)),
+            facts: watch::Sender::new(Err("the servers have not been asked yet".to_owned())),
+            problems: watch::Sender::default(),
+            inspection_wanted: Notify::new(),
+            clients: Clients::default(),
+            addresses: OnceLock::new(),
+        }
+    }
+}
+
 impl Service {
     /// Starts the task that watches the servers, on the current runtime. It ends with the last handle. The servers come
     /// through [`Self::list_filter`].
@@ -61,15 +75,7 @@ impl Service {
         settings: ClusterSettings,
         connector: CheckConnector,
     ) -> Self {
-        let shared = Arc::new(Shared {
-            pool: pool.to_owned(),
-            options: watch::Sender::new(Arc::new(options)),
-            facts: watch::Sender::new(Err("the servers have not been asked yet".to_owned())),
-            problems: watch::Sender::default(),
-            inspection_wanted: Notify::new(),
-            clients: Clients::default(),
-            addresses: OnceLock::new(),
-        });
+        let shared = Arc::new(Shared::new(pool, options));
         let (orders, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor::new(Arc::clone(&shared), settings, connector);
         tokio::spawn(supervisor.run(receiver).instrument(tracing::info_span!("pool", name = pool)));
@@ -130,6 +136,12 @@ impl Service {
     #[must_use]
     pub fn problems(&self) -> Vec<ServiceProblem> {
         self.shared.problems.borrow().clone()
+    }
+
+    /// Why no key can be served. `None` if some can.
+    #[must_use]
+    pub fn why_not_ready(&self) -> Option<String> {
+        self.shared.facts.borrow().as_ref().err().cloned()
     }
 
     /// Why a server gets no commands. `None` if it does, or if that is not known yet.

@@ -223,13 +223,16 @@ pub(crate) struct DemoArgs {
     /// Stop or start a node of a running demo, instead of running a new one.
     #[command(subcommand)]
     pub command: Option<DemoCommand>,
-    /// Number of storage nodes, 1 to 32.
+    /// Start the installed Redis or Valkey several times, in place of storage nodes.
+    #[arg(long)]
+    pub redis: bool,
+    /// Number of storage nodes or of Redis servers, 1 to 32.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=32))]
     pub nodes: u16,
     /// Directory for the data, which the next run finds again. Without it, the data is deleted at the end.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Address of the proxy. Without it: 127.0.0.1:8080, or any free port when that one is in use.
+    /// Address of the proxy. Without it: 127.0.0.1:8080 (6379 with --redis), or any free port when that one is in use.
     #[arg(long, value_name = "ADDR", value_parser = addresses::listen)]
     pub listen: Option<SocketAddr>,
     /// Address of the proxy's admin listener. Without it: 127.0.0.1:8081, or any free port when that one is in use.
@@ -409,6 +412,10 @@ pub(crate) struct CheckArgs {
     /// The YAML files.
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
+    /// Also ask the servers of each Redis pool which keys they hold, and whether the file's settings find them. Changes
+    /// nothing.
+    #[arg(long)]
+    pub servers: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

@@ -55,7 +55,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     let cli = Cli::of_process();
-    let is_demo = matches!(&cli.command, Command::Demo(args) if args.command.is_none());
+    let is_demo = matches!(&cli.command, Command::Demo(args) if args.command.is_none() && !args.redis);
     let code = match log::init(cli.log_format, is_demo).and_then(|()| run(cli)) {
         Ok(code) => code,
         Err(failure) => failure.report(),
@@ -79,6 +79,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
     match cli.command {
         Command::Demo(args) => match args.command {
             Some(command) => commands::runtime()?.block_on(commands::demo::run(&command)),
+            None if args.redis => commands::runtime()?.block_on(demo::redis::run(&args)),
             None => commands::runtime()?.block_on(demo::run(args)),
         },
         Command::Proxy(args) => commands::proxy::run(&args),

@@ -7,6 +7,7 @@ mod first_placement;
 mod inspection;
 mod judgement;
 pub(crate) mod record;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ use self::first_placement::{Candidate, SampledKey};
 use self::inspection::WatchedServer;
 use self::judgement::Standing;
 use self::record::{Layout, Record};
+pub use self::survey::{Survey, survey};
 use crate::options::RedisOptions;
 use crate::service::{ServiceProblem, Shared};
 
@@ -225,9 +227,7 @@ impl Supervisor {
         if !self.options.has_record() || self.listed.is_empty() {
             return Ok(());
         }
-        let stored = self.servers.values().filter_map(|server| server.report.as_ref().ok()?.record.as_ref());
-        let stored: Vec<&Record> = stored.map(|stored| &stored.record).collect();
-        let Some(record) = judgement::newest(self.record.as_ref(), &stored)?.cloned() else {
+        let Some(record) = self.newest_record()? else {
             self.check_first_placement().await?;
             let next = "the proxy tries again every second".to_owned();
             return self.write_layout().await.map_err(|problem| ServiceProblem::new(problem, next));
@@ -245,15 +245,36 @@ impl Supervisor {
         Ok(())
     }
 
+    fn newest_record(&self) -> Result<Option<Record>, ServiceProblem> {
+        let stored = self.servers.values().filter_map(|server| server.report.as_ref().ok()?.record.as_ref());
+        let stored: Vec<&Record> = stored.map(|stored| &stored.record).collect();
+        Ok(judgement::newest(self.record.as_ref(), &stored)?.cloned())
+    }
+
+    fn configured(&self) -> Candidate {
+        Candidate {
+            settings: self.settings.clone(),
+            rules: self.options.keys.clone(),
+            servers: self.listed.clone(),
+        }
+    }
+
+    /// Describes the keys of a sample that a placement would not find, if there are any.
+    async fn find_misplaced(&mut self, placement: Candidate) -> Result<Option<String>, ServiceProblem> {
+        let mut sample = Vec::new();
+        for (id, server) in self.servers.iter_mut().filter(|(_, server)| server.report.is_ok()) {
+            let keys = server.sample_keys().await.map_err(|problem| unasked(id, &problem))?;
+            let keys = keys.into_iter().filter(|(_, key)| key != record::KEY.as_bytes());
+            sample.extend(keys.map(|(database, key)| SampledKey { server: id.clone(), database, key }));
+        }
+        let search =
+            tokio::task::spawn_blocking(move || first_placement::describe_misplaced(&placement, &sample));
+        Ok(search.await.unwrap_or_else(|error| Some(error.to_string())))
+    }
+
     /// Checks that all servers answer, and that the settings find the keys that they hold.
     async fn check_first_placement(&mut self) -> Result<(), ServiceProblem> {
         let wanted = self.wanted_layout();
-        let unasked = |id: &NodeId, problem: &str| {
-            let what = format!(
-                "keys are placed when all servers have answered once, and {id} cannot be used: {problem}"
-            );
-            ServiceProblem::new(what, "start it, or correct its address or the login".to_owned())
-        };
         if let Some((id, problem)) =
             self.servers.iter().find_map(|(id, server)| Some((id, server.report.as_ref().err()?)))
         {
@@ -265,25 +286,7 @@ impl Supervisor {
         {
             return Err(problem.clone());
         }
-        let mut sample = Vec::new();
-        for (id, server) in &mut self.servers {
-            let keys = server.sample_keys().await.map_err(|problem| unasked(id, &problem))?;
-            sample.extend(keys.into_iter().map(|(database, key)| SampledKey {
-                server: id.clone(),
-                database,
-                key,
-            }));
-        }
-        let configured = Candidate {
-            settings: self.settings.clone(),
-            rules: self.options.keys.clone(),
-            servers: self.listed.clone(),
-        };
-        let search =
-            tokio::task::spawn_blocking(move || first_placement::describe_misplaced(&configured, &sample));
-        let Some(misplaced) = search.await.unwrap_or_else(|error| Some(error.to_string())) else {
-            return Ok(());
-        };
+        let Some(misplaced) = self.find_misplaced(self.configured()).await? else { return Ok(()) };
         let digest = judgement::layout_digest(&self.shared.pool, None, &wanted);
         let problem = ServiceProblem {
             what: format!("the servers hold keys already: {misplaced}"),
@@ -449,4 +452,10 @@ impl Supervisor {
             servers: self.servers.iter().map(of_server).collect(),
         })
     }
+}
+
+fn unasked(id: &NodeId, problem: &str) -> ServiceProblem {
+    let what =
+        format!("keys are placed when all servers have answered once, and {id} cannot be used: {problem}");
+    ServiceProblem::new(what, "start it, or correct its address or the login".to_owned())
 }

@@ -29,6 +29,9 @@ pub(super) async fn readyz(state: &AdminState) -> AdminResponse {
     if let Readiness::NotReady { reason } = &view.readiness {
         return refuse("not_ready", reason.clone());
     }
+    if let Some(reason) = super::redis::why_not_ready(&state.sources) {
+        return refuse("not_ready", reason);
+    }
     let map = state.sources.snapshot.load();
     // Do not probe listed backends, because they have their own health checks.
     if view.backends.is_none()

@@ -16,6 +16,14 @@ pub(super) fn problems(sources: &AdminSources, are_warnings: bool) -> Vec<Proble
     chosen.map(|ServiceProblem { what, next, .. }| Problem::new(what, next)).collect()
 }
 
+/// Why a process with nothing but pools of Redis servers serves no key. A rolling update must not go on then.
+pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
+    let redis = sources.pools.as_ref().filter(|_| sources.has_pools_only)?.redis();
+    let routing = (sources.routing)();
+    let reasons = routing.pools.keys().map(|pool| redis.get(pool)?.why_not_ready());
+    reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
+}
+
 /// The pool that offers a change under this digest.
 pub(super) fn of_digest<'s>(sources: &'s AdminSources, digest: &str) -> Option<&'s Service> {
     sources.pools.as_ref()?.redis().of_digest(digest)

@@ -17,9 +17,7 @@ pub(crate) fn target(text: &str) -> Result<Target, String> {
         return Ok(Target { address: server(text)?, is_redis: false });
     };
     if scheme.ends_with("ss") || scheme == "valkeys" || rest.contains('@') {
-        return Err(
-            "servers with TLS or a password need a file; config/redis.yaml is one to start from".to_owned()
-        );
+        return Err("servers with TLS or a password need a file; `ringway init redis` writes one".to_owned());
     }
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     if !matches!(database, "" | "0") {

@@ -1,13 +1,16 @@
-//! `ringway check`: every problem of every configuration file, with its line.
+//! `ringway check`: every problem of every configuration file, with its line. With `--servers` also what the servers of
+//! Redis hold.
 
 use std::process::ExitCode;
 
 use ringway_config::{Config, Problem};
+use ringway_redis::ServiceProblem;
 use serde::Serialize;
 
 use crate::cli::CheckArgs;
-use crate::commands::{print, print_json};
+use crate::commands::{print, print_json, runtime};
 use crate::exit::{self, Failure};
+use crate::process::redis;
 
 /// The output of `--json`: one object per file.
 #[derive(Debug, Serialize)]
@@ -20,6 +23,18 @@ struct FileReport {
     problems: Vec<ProblemView>,
     /// Number of further problems that are not listed.
     omitted: usize,
+    /// With `--servers`: each pool of Redis servers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pools: Vec<PoolReport>,
+}
+
+#[derive(Debug, Serialize)]
+struct PoolReport {
+    pool: String,
+    findings: Vec<String>,
+    /// A proxy would answer some commands with errors.
+    problems: Vec<String>,
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -34,23 +49,31 @@ struct ProblemView {
     remedy: Option<String>,
 }
 
-/// Checks the files. Exit code 0 when all are valid, with or without warnings; 2 otherwise.
+/// Checks the files. Exit code 0 when all are valid, with or without warnings; 2 otherwise. 3 if the servers of a valid
+/// file have a problem.
 ///
 /// # Errors
 /// Standard output cannot be written.
 pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
-    let mut usable = true;
+    let (mut usable, mut are_servers_usable) = (true, true);
     for file in &args.files {
+        let mut config = None;
         let result = match ringway_config::check_server_list(file) {
             Some(list) => {
                 list.map(|()| (("servers", "for `backends.file` of a proxy".to_owned()), Vec::new()))
             }
             None => ringway_config::load(file).map(|loaded| {
                 let kind = kind(&loaded.config);
+                config = Some(loaded.config);
                 ((kind, format!("for `ringway {kind}`")), loaded.warnings)
             }),
         };
         usable &= result.is_ok();
+        let pools = match config.filter(|_| args.servers) {
+            Some(config) => runtime()?.block_on(ask_servers(&config)),
+            None => Vec::new(),
+        };
+        are_servers_usable &= pools.iter().all(|pool| pool.problems.is_empty());
         let (purpose, problems, omitted) = match result {
             Ok((purpose, warnings)) => (Some(purpose), warnings, 0),
             Err(problems) => (None, problems.list, problems.dropped),
@@ -63,6 +86,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
                 kind: purpose.map(|(kind, _)| kind),
                 problems,
                 omitted,
+                pools,
             })?;
         } else {
             let mut out: String = problems.iter().map(|problem| format!("{problem}\n")).collect();
@@ -70,7 +94,13 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
                 out.push_str(&format!("{}: and {omitted} more problems\n", file.display()));
             }
             match purpose {
-                Some((_, purpose)) => out.push_str(&format!("{}: ok, {purpose}\n", file.display())),
+                Some((_, purpose)) => {
+                    out.push_str(&format!("{}: ok, {purpose}\n", file.display()));
+                    if args.servers && pools.is_empty() {
+                        out.push_str("It has no pool of Redis servers, so no server was asked.\n");
+                    }
+                    out.extend(pools.iter().map(PoolReport::text));
+                }
                 None if file.extension().is_some_and(|extension| extension == "csv") => {
                     out.push_str("To check the rows of a table, check the file of the proxy that uses it.\n");
                 }
@@ -79,7 +109,36 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
             print(&out)?;
         }
     }
-    Ok(if usable { ExitCode::SUCCESS } else { ExitCode::from(exit::BAD_INPUT) })
+    Ok(match (usable, are_servers_usable) {
+        (true, true) => ExitCode::SUCCESS,
+        (true, false) => ExitCode::from(exit::NOT_READY),
+        (false, _) => ExitCode::from(exit::BAD_INPUT),
+    })
+}
+
+async fn ask_servers(config: &Config) -> Vec<PoolReport> {
+    let Config::Proxy(proxy) = config else { return Vec::new() };
+    let mut reports = Vec::new();
+    for (name, pool) in &proxy.pools {
+        let Some(survey) = redis::survey(name, pool).await else { continue };
+        let texts = |are_warnings| {
+            let chosen = survey.problems.iter().filter(|problem| problem.is_warning == are_warnings);
+            chosen.map(|ServiceProblem { what, next, .. }| format!("{what}; {next}")).collect()
+        };
+        let (problems, warnings) = (texts(false), texts(true));
+        reports.push(PoolReport { pool: name.clone(), findings: survey.findings, problems, warnings });
+    }
+    reports
+}
+
+impl PoolReport {
+    fn text(&self) -> String {
+        let kinds = [("", &self.findings), ("warning: ", &self.warnings), ("problem: ", &self.problems)];
+        let lines = kinds
+            .into_iter()
+            .flat_map(|(kind, texts)| texts.iter().map(move |text| format!("  {kind}{text}\n")));
+        format!("pool {}:\n{}", self.pool, lines.collect::<String>())
+    }
 }
 
 fn kind(config: &Config) -> &'static str {

@@ -103,7 +103,7 @@ fn redis_greeting(url: &str, admin: &str, servers: usize) -> String {
         "The proxy runs, in front of {servers}.\nDatabase 0 is spread over the servers. Each other database lives on one.\n\n  \
          clients  {url}\n  page     {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
          ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\n\
-         Ctrl-C ends the proxy. docs/REDIS.md has the settings for a file.\n"
+         Ctrl-C ends the proxy. `ringway init redis` writes a file for all other settings.\n"
     )
 }
 
@@ -185,7 +185,8 @@ fn config_for_command_line(args: &ProxyArgs) -> Result<ProxyConfig, Failure> {
     }
 }
 
-fn load_text(text: &str) -> Result<ProxyConfig, Failure> {
+/// Loads a configuration that the program has written itself.
+pub(crate) fn load_text(text: &str) -> Result<ProxyConfig, Failure> {
     let loaded = ringway_config::load_str("the command line", text)
         .map_err(|problems| Failure::bad_input(format!("the command line cannot be used:\n{problems}")))?;
     match loaded.config {

@@ -6,6 +6,7 @@
 mod control;
 mod dataset;
 mod directory;
+pub(crate) mod redis;
 mod settings;
 
 use std::io::IsTerminal;
@@ -298,15 +299,16 @@ async fn start_proxy(
     seeds: &[String],
     handle: DemoHandle,
 ) -> anyhow::Result<RunningProxy> {
-    let free_address = |requested: Option<SocketAddr>, default_address: SocketAddr| {
-        requested.unwrap_or_else(|| match std::net::TcpListener::bind(default_address) {
-            Ok(_) => default_address,
-            Err(_) => SocketAddr::new(default_address.ip(), 0),
-        })
-    };
     let data = free_address(args.listen, settings::PROXY_DATA);
     let admin = free_address(args.admin_listen, settings::PROXY_ADMIN);
     process::proxy::start(settings::proxy(directory, data, admin, seeds)?, None, Some(handle)).await
+}
+
+fn free_address(requested: Option<SocketAddr>, default_address: SocketAddr) -> SocketAddr {
+    requested.unwrap_or_else(|| match std::net::TcpListener::bind(default_address) {
+        Ok(_) => default_address,
+        Err(_) => SocketAddr::new(default_address.ip(), 0),
+    })
 }
 
 /// The first lines that the demo prints. With the default ports, they fit on a terminal of 80×24.

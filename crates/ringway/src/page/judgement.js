@@ -12,6 +12,8 @@ function judge() {
   const { overview, table } = known, { cluster } = overview;
   const S = { ...overview, ...table, isClaimed: cluster.ownership === 'claimed', at: overview.at_ms };
   S.isList = overview.backends != null;
+  // No other server of Redis stands in for one that is down.
+  S.isRedis = Boolean(overview.backends?.is_redis);
   // The listener leaves out an empty list of awaited nodes.
   if (S.moves) S.moves = { awaited: [], ...S.moves };
   const byId = new Map(overview.nodes.map((node) => [node.id, node]));
@@ -36,7 +38,7 @@ function judge() {
    `critical`, the partitions that cannot be served while this node is stopped. One pass takes a few milliseconds for
    65,536 partitions, and happens only when owners or the health of nodes have changed. */
 let counted = { key: '' };
-function countPartitions({ digest, owners, wanted, width, partitions, nodes, isClaimed, isList, cluster }) {
+function countPartitions({ digest, owners, wanted, width, partitions, nodes, isClaimed, isList, isRedis, cluster }) {
   const up = Uint8Array.from(nodes, (node) => node.up), faulty = nodes.map((node) => +node.isFaulty);
   const key = digest + up.join('') + faulty.join(''), isAnyUp = up.includes(1);
   if (counted.key === key) return counted;
@@ -54,7 +56,7 @@ function countPartitions({ digest, owners, wanted, width, partitions, nodes, isC
     }
     const first = owners[from], enough = isClaimed ? (have >> 1) + 1 : 1;
     const isServed = live >= enough && (up[first] || !isClaimed);
-    const s = isList ? (faulty[first] || !isAnyUp ? UNSERVED : up[first] ? WELL : SHORT)
+    const s = isList ? (faulty[first] || !isAnyUp ? UNSERVED : up[first] ? WELL : isRedis ? UNSERVED : SHORT)
       : !isServed ? UNSERVED : live < Math.min(width, cluster.replicas) ? SHORT : moves ? TO_MOVE : WELL;
     if (live <= enough) for (let k = from; k < from + width; k++) if (up[owners[k]]) critical[owners[k]]++;
     state[p] = s;
@@ -94,7 +96,7 @@ function levelOf(n) {
 /* Problems, worst first. Those of `ringway status` keep its words, except where the page knows more about a node. */
 function problemsOf(S, problems) {
   const list = [], told = new Set(), names = [S.asked, ...S.nodes.map((n) => n.id)];
-  for (const node of S.nodes.filter((n) => n.takesPart && !n.up && !n.isFaulty)) {
+  for (const node of S.nodes.filter((n) => n.takesPart && !n.up && !n.isFaulty && !S.isRedis)) {
     const isUrgent = S.isList ? !S.upCount : S.count[UNSERVED];
     const urgency = isUrgent ? { rank: 0, level: 'bad' } : { rank: 1, level: 'warn' };
     list.push({ ...urgency, node, isOfHealth: true, ...absence(S, node) });

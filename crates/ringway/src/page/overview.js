@@ -99,7 +99,7 @@ function drawFacts(S) {
     return el('div', {}, el('dt', { textContent: name }), dd);
   };
   const traffic = {
-    perSecond: fact('Requests', rows.length ? num(Math.round(perSecond)) : '–', 'a second', '', 0),
+    perSecond: fact(S.isRedis ? 'Commands' : 'Requests', rows.length ? num(Math.round(perSecond)) : '–', 'a second', '', 0),
     failed: fact('Failed', requests ? percent(failed / requests) : '–', '', failed > requests / 100 && 'bad', 1),
     slowest: fact('99 of 100 within', millis(slowest), '', slowest > 1000 && 'warn', 2),
     waiting: fact('Waiting', last ? num(waiting) : '–', S.isList ? 'for a server' : 'for a primary', waiting > 9 && 'warn', 3),

@@ -22,11 +22,11 @@ function clientsNotice(S, problem) {
 }
 
 /* The headings, which say “Nodes” and “Copies” for a storage cluster. */
-function drawHeadings({ isList }) {
+function drawHeadings({ isList, isRedis }) {
   say($('h-map'), isList ? 'Shares of the keys' : 'Who owns what');
   say($('tint-state'), isList ? 'Keys' : 'Copies');
   say($('h-nodes'), isList ? 'Servers' : 'Nodes');
-  $('q').placeholder = isList ? 'Key, path or URL' : 'Key, as clients send it';
+  $('q').placeholder = isRedis ? 'Key of database 0' : isList ? 'Key, path or URL' : 'Key, as clients send it';
 }
 
 /* The point below “All is well”. */
@@ -63,9 +63,9 @@ function serverRow(S, node, cell, gauge) {
 }
 
 /* The routes, those with the most failures first. */
-function drawRoutes({ routes }) {
-  $('routes').hidden = !routes?.length;
-  if (!routes?.length) return;
+function drawRoutes({ routes, isRedis }) {
+  $('routes').hidden = isRedis || !routes?.length;
+  if ($('routes').hidden) return;
   const sorted = [...routes].sort((a, b) => failuresOf(b) - failuresOf(a) || b.minute.requests - a.minute.requests);
   show('route-list', ...sorted.slice(0, 12).map((route) => {
     const { name, minute: { requests } } = route, failures = failuresOf(route);
@@ -77,7 +77,7 @@ function drawRoutes({ routes }) {
 
 /* The server for a key, or for a request if the text is a path or a URL. */
 async function explainToReader(text) {
-  const isRequest = /^(\/|https?:)/.test(text);
+  const isRequest = !known.overview.backends.is_redis && /^(\/|https?:)/.test(text);
   const target = text.replace(/^https?:\/\/[^/]*/, '') || '/', host = text.match(/^https?:\/\/([^/]+)/)?.[1];
   const headers = host ? [['host', host]] : [];
   const answer = isRequest ? await ask('v1/explain/request', { body: { method: 'GET', target, headers } })
@@ -101,13 +101,16 @@ function serverDialog(S, node) {
     many(node.connections || 0, 'open connection'),
     minute?.requests ? `${failuresText(node)} of ${many(minute.requests, 'request')} failed in the last minute` : ''];
   const stop = !node.up ? point('note', 'It does not answer. Start it again.')
+    : S.isRedis ? point('bad', bold('No. '), 'No other server has its keys, so commands for them fail. If it has a replica, '
+      + 'let that one take over first.')
     : others ? point('fine', bold('Yes. '), 'Other servers get its requests meanwhile. They do not have what this server '
       + 'keeps in memory, such as sessions.')
       : point('bad', bold('No. '), 'No other server is up.');
   return [el('p', { className: 'soft' }, figures.filter(Boolean).join(', ') + '.'),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
-    el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
+    S.isRedis ? el('p', {}, 'The proxy does not move keys. docs/REDIS.md says what a changed list means.')
+      : el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
       ' gives its keys to the other servers, and it stays listed until you remove it. How many keys these are: ',
       el('code', {}, 'ringway plan --drain ' + id))];
 }

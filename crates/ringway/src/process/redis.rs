@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
-use ringway_backends::CheckConnector;
+use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListFilter, Observation};
 use ringway_config::PoolSettings;
 use ringway_proxy::edge::{EdgeOptions, EdgeWorker, Listener, ListenerOptions};
 use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
 use ringway_proxy::{Proxy, Router};
-use ringway_redis::{RedisOptions, Service, WorkerParts};
+use ringway_redis::{RedisOptions, Service, Survey, WorkerParts};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
+use super::VERSION;
 use super::check_tls::{self, DataPlane};
 
 /// The value of a metric.
@@ -49,6 +54,32 @@ const METRICS: [(Family, Value); 4] = [
 /// The pools of Redis servers, by name, each with its settings at the start.
 #[derive(Clone, Default)]
 pub(crate) struct RedisPools(BTreeMap<String, (Service, PoolSettings)>);
+
+/// Reads the list of a pool once, and looks at its servers without changing them. `None` if they are not Redis.
+pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
+    const LIST_TIME_MAX: Duration = Duration::from_secs(10);
+
+    let redis = pool.redis.clone()?;
+    let connector = check_tls::connector(&DataPlane::default(), Some(name), pool.tls.clone());
+    let options = BackendsOptions {
+        settings: pool.cluster.clone(),
+        id: "check".parse().expect("a valid name"),
+        admin: None,
+        version: VERSION.to_owned(),
+        backends: pool.backends.clone(),
+        connector: connector.clone(),
+        seed: 0,
+    };
+    let (sender, mut channels) = mpsc::unbounded_channel();
+    let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
+    let _backends = Backends::start_filtered(format!("pools.{name}"), options, Some(filter));
+    let first_list = timeout(LIST_TIME_MAX, async { channels.recv().await?.0.recv().await }).await;
+    let list = first_list
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| Observation::Failed("its source does not answer".to_owned()));
+    Some(ringway_redis::survey(name, redis, pool.cluster.clone(), connector, list).await)
+}
 
 impl RedisPools {
     /// Starts to watch the servers of each pool that has `redis`.

@@ -25,6 +25,8 @@ pub(crate) enum Setup {
     Services,
     /// A proxy in front of cache servers.
     Cache,
+    /// A proxy in front of Redis or Valkey servers.
+    Redis,
     /// Three storage nodes that hold data, and a proxy.
     Store,
 }
@@ -49,6 +51,7 @@ impl Setup {
         match self {
             Self::Services => vec![proxy(include_str!("services.yaml"))],
             Self::Cache => vec![proxy(include_str!("cache.yaml"))],
+            Self::Redis => vec![proxy(include_str!("redis.yaml"))],
             Self::Store => (1..=NODES).map(node).chain([proxy(include_str!("store-proxy.yaml"))]).collect(),
         }
     }

@@ -34,6 +34,12 @@ pub(super) struct Overview {
     pub(super) history: HistoryView,
 }
 
+impl Overview {
+    pub(super) fn is_redis(&self) -> bool {
+        self.backends.as_ref().is_some_and(|backends| backends.is_redis)
+    }
+}
+
 /// A node, with the traffic that the responding process has sent to it in the last seconds.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(super) struct NodeRow {

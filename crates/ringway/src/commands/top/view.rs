@@ -22,7 +22,10 @@ pub(super) struct View {
 impl View {
     /// `has_bars`: whether the terminal shows the characters of the history.
     pub(super) fn new(overview: &Overview, columns: usize, has_bars: bool) -> Self {
-        let mut head = vec![title(overview), requests(&overview.history)];
+        let mut head = vec![
+            title(overview),
+            requests(&overview.history, if overview.is_redis() { "commands" } else { "requests" }),
+        ];
         if has_bars && overview.history.rows.len() > 1 {
             head.push(bars(&overview.history, columns));
         }
@@ -81,7 +84,8 @@ fn title(overview: &Overview) -> Line {
     };
     if overview.backends.is_some() {
         let servers = if overview.nodes.len() == 1 { "server" } else { "servers" };
-        return Line::new(Style::Bold, format!("{} {servers}", overview.nodes.len()))
+        let kind = if overview.is_redis() { "Redis " } else { "" };
+        return Line::new(Style::Bold, format!("{} {kind}{servers}", overview.nodes.len()))
             .add(Style::Plain, format!(", seen by {}: ", overview.asked))
             .add(style, state);
     }
@@ -95,15 +99,15 @@ fn title(overview: &Overview) -> Line {
 }
 
 /// The rates of the last seconds.
-fn requests(history: &HistoryView) -> Line {
+fn requests(history: &HistoryView, name: &str) -> Line {
     let recent = &history.rows[history.rows.len().saturating_sub(RATE_ROWS)..];
     let column = |index: usize| recent.iter().filter_map(move |row| *row.get(index)?);
     let rate = |index| {
         let count = column(index).count();
         (count > 0).then(|| column(index).sum::<f64>() / count as f64 * 1_000.0 / history.step_ms.max(1.0))
     };
-    let Some(requests) = rate(0) else { return Line::from("requests: none yet") };
-    let mut line = Line::from(format!("requests: {requests:.0}/s").as_str());
+    let Some(requests) = rate(0) else { return Line::from(format!("{name}: none yet").as_str()) };
+    let mut line = Line::from(format!("{name}: {requests:.0}/s").as_str());
     if let Some(failed) = rate(1) {
         let style = if failed > 0.0 { Style::Bad } else { Style::Plain };
         line = line.add(style, format!(", failed {failed:.1}/s"));
@@ -207,7 +211,8 @@ fn table(overview: &Overview) -> Vec<Line> {
             let connections = row.connections.map_or_else(|| "-".to_owned(), |count| count.to_string());
             [id, state, per_second, p90_ms, failed, connections, row.node.data.clone()]
         };
-        let header = ["server", "state", "req/s", "p90 ms", "failed in 1 min", "connections", "address"];
+        let rate = if overview.is_redis() { "cmd/s" } else { "req/s" };
+        let header = ["server", "state", rate, "p90 ms", "failed in 1 min", "connections", "address"];
         text::table(header, &nodes.iter().map(row).collect::<Vec<_>>())
     } else {
         let row = |row: &&NodeRow| {

@@ -1,0 +1,112 @@
+//! The demo, `check --servers`, the page and the dashboard with Redis.
+
+use std::fs;
+use std::net::TcpStream;
+
+use super::client::{RedisClient, assert_has};
+use super::servers::{IMPATIENT, RedisProxy, RedisServer, config, three_servers};
+use crate::page::browse;
+use crate::support::alerts::shipped;
+use crate::support::{Client, Process, addr_of, finish, ringway, run};
+
+/// The exit code and the output of `ringway check --servers`.
+fn check(config: &str) -> (Option<i32>, String) {
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    fs::write(&file, config).unwrap();
+    let output = run(&["check", "--servers", file.path().to_str().unwrap()]);
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn check_says_where_keys_are_and_writes_nothing() {
+    let mut servers = three_servers();
+    let file = config(&servers, "", "");
+    let (code, text) = check(&file);
+    assert_has(&text, "the first proxy will write the record");
+    assert_eq!((code, check(&file).1.contains("will write")), (Some(0), true));
+
+    servers[1].client().fill(30);
+    let (code, text) = check(&file);
+    assert_has(&text, &format!("r2 at {} has keys: 30 in database 0", servers[1].address));
+    assert_has(&text, "of 30 examined keys are on another server");
+    assert_eq!(code, Some(3));
+
+    servers[1].client().call("FLUSHALL");
+    RedisProxy::in_front_of(&servers).client().fill(30);
+    assert_has(&check(&file).1, "every examined key is at its place; the servers have version 1");
+    servers[1].client().fill(30);
+    let (code, text) = check(&file);
+    assert_has(&text, "clients do not find these keys");
+    assert_eq!(code, Some(0), "{text}");
+
+    servers[2].process.kill();
+    let (code, text) = check(&file);
+    assert_has(&text, "r3 cannot be used");
+    assert_eq!(code, Some(3));
+}
+
+#[test]
+fn check_names_the_placement_of_twemproxy_if_that_finds_the_keys() {
+    let servers = three_servers();
+    RedisProxy::start(&config(&servers, "cache: true", "    placement: ketama")).client().fill(300);
+    assert_has(&check(&config(&servers, "", "")).1, "with `placement: ketama`, as in twemproxy");
+}
+
+#[test]
+fn demo_starts_servers_keeps_their_data_and_ends_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let arguments = [
+        "demo",
+        "--redis",
+        "--listen",
+        "127.0.0.1:0",
+        "--admin-listen",
+        "127.0.0.1:0",
+        "--dir",
+        data.to_str().unwrap(),
+    ];
+    for (name, visits) in [("first", "1"), ("second", "2")] {
+        let mut demo = Process::start(dir.path(), name, &arguments);
+        let address = |url: &str| addr_of(&url.replace("redis", "http"));
+        let mut client = RedisClient::connect(address(demo.ready()["redis"]["redis"][0].as_str().unwrap()));
+        assert_has(&client.call("GET element:Au"), "\"number\":79");
+        assert_eq!(client.call("INCR visits; DBSIZE"), format!("{visits}; 119"));
+        let greeting = demo.stdout();
+        let server = address(greeting.lines().find_map(|line| line.strip_prefix("  r5")).unwrap().trim());
+        drop(client);
+        demo.stop();
+        assert!(TcpStream::connect(server).is_err(), "the servers end with the demo");
+    }
+}
+
+#[test]
+fn demo_without_a_server_names_the_package() {
+    let mut demo = ringway();
+    demo.args(["demo", "--redis"]).env("PATH", "/nonexistent");
+    let output = finish(demo);
+    assert_eq!(output.status.code(), Some(2));
+    assert_has(&String::from_utf8_lossy(&output.stderr), "apt install redis-server");
+}
+
+#[test]
+fn page_says_that_no_other_server_has_the_keys_of_a_dead_one() {
+    let mut servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "", IMPATIENT));
+    proxy.client().fill(30);
+    servers[1].process.kill();
+    browse("redis", &serde_json::json!({ "admin": proxy.admin, "down": "r2" }).to_string());
+}
+
+#[test]
+fn dashboard_shows_every_metric_of_redis() {
+    let proxy = RedisProxy::in_front_of(&[RedisServer::start()]);
+    let dashboard = fs::read_to_string(shipped("ringway-dashboard.json")).unwrap();
+    let metrics = Client::new().get(&format!("{}/metrics", proxy.admin)).text();
+    let names = metrics
+        .lines()
+        .filter(|line| line.starts_with("ringway_redis_"))
+        .filter_map(|line| line.split_once('{'));
+    let shown = names.inspect(|(name, _)| assert_has(&dashboard, &format!("{name}{{"))).count();
+    assert_eq!(shown, 4);
+}
