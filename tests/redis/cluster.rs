@@ -188,26 +188,48 @@ fn slot_moves_to_a_new_node_and_back_without_a_failed_or_reordered_command() {
 fn command_whose_keys_are_on_both_sides_of_a_move_waits_and_a_watch_fails() {
     let ([to, from], proxy) = cluster();
     let (mut client, mut watcher) = (proxy.client(), proxy.client());
-    assert_eq!(client.call("MSET {a}1 one {a}2 two"), "OK");
+    assert_eq!(client.call("MSET {a}1 one {a}2 two {a}3 three"), "OK");
     assert_eq!(watcher.call("WATCH {a}1"), "OK");
     begin_move(&from, &to);
     migrate(&from, &to, "{a}1");
     assert_eq!(watcher.call("MULTI; SET {a}1 other; EXEC"), "OK; QUEUED; nil");
     assert_eq!(watcher.call("WATCH {a}1; MULTI; SET {a}1 other; EXEC"), "OK; OK; QUEUED; nil");
+    let finish_after_refusal = |key| {
+        let has_refused = |node: &RedisServer| node.client().call("INFO errorstats").contains("TRYAGAIN");
+        eventually("a node has refused the command", || {
+            (has_refused(&from) || has_refused(&to)).then_some(())
+        });
+        migrate(&from, &to, key);
+        [&from, &to].map(|node| node.client().call("CONFIG RESETSTAT"))
+    };
+    client.send("MGET {a}1 {a}3");
+    finish_after_refusal("{a}3");
+    assert_eq!(client.read(), "[one three]");
     // A repeat would come after the next command.
-    let replies = client.call("MSET {a}1 early {a}2 early; SET {a}2 two");
-    assert!(replies.starts_with("-TRYAGAIN") && replies.ends_with("; OK"), "{replies}");
-    to.client().call("CONFIG RESETSTAT");
-    from.client().call("CONFIG RESETSTAT");
-    client.send("MGET {a}1 {a}2");
-    eventually("a node has refused the command", || {
-        [&from, &to]
-            .iter()
-            .any(|node| node.client().call("INFO errorstats").contains("TRYAGAIN"))
-            .then_some(())
+    let mut client = proxy.client();
+    client.send("MSET {a}1 early {a}2 early; SET {a}2 late");
+    eventually("the second command is done", || (from.client().call("GET {a}2") == "late").then_some(()));
+    finish_after_refusal("{a}2");
+    assert_has(&client.read(), "-TRYAGAIN");
+    assert_eq!([client.read(), client.call("GET {a}2")], ["OK", "late"]);
+}
+
+#[test]
+fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
+    let ([to, from], proxy) = cluster();
+    let mut client = proxy.client();
+    assert_eq!(from.client().call("CLIENT PAUSE 600000 WRITE"), "OK");
+    client.send("RPUSH {a} first");
+    eventually("the node holds the command", || (from.client().info("blocked_clients") == "1").then_some(()));
+    begin_move(&from, &to);
+    end_move(&from, &to);
+    eventually("the map has the move", || {
+        proxy.operate(&["explain", "{a}"]).contains(&to.address.to_string()).then_some(())
     });
-    migrate(&from, &to, "{a}2");
-    assert_eq!(client.read(), "[one two]");
+    client.send("RPUSH {a} second");
+    assert_eq!(proxy.client().call("EXISTS {a}other"), "0");
+    assert_eq!(from.client().call("CLIENT UNPAUSE"), "OK");
+    assert_eq!([client.read(), client.read()], ["1", "2"]);
 }
 
 #[test]
@@ -221,7 +243,11 @@ fn planned_failovers_fail_no_command() {
                 let mut client = next.client();
                 if client.info("master_link_status") == "up" {
                     client.call("CLUSTER FAILOVER");
-                    crate::support::wait_for(std::time::Duration::from_secs(1));
+                    // For a moment, the nodes name the former leader as a leader without slots.
+                    for _ in 0..100 {
+                        assert_eq!(proxy.client().call("DBSIZE"), "1");
+                        crate::support::wait_for(std::time::Duration::from_millis(10));
+                    }
                 }
                 (client.info("role") == "master").then_some(())
             });
@@ -231,6 +257,14 @@ fn planned_failovers_fail_no_command() {
             go_on();
         }
     });
+}
+
+#[test]
+fn status_names_a_leader_that_alone_takes_the_cluster_for_down() {
+    let (nodes, proxy) = cluster();
+    // The node with the higher epoch keeps the slot in its list.
+    assert_eq!(nodes[0].client().call("CLUSTER DELSLOTS 7"), "OK");
+    proxy.wait_for_status(&format!("{} says that the cluster is down", nodes[0].address));
 }
 
 #[test]

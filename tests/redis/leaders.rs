@@ -117,3 +117,18 @@ fn frozen_server_fails_its_own_commands_and_no_write_is_done_twice() {
     });
     assert!(value.matches('x').count() <= 1, "{value}");
 }
+
+#[test]
+fn read_is_repeated_although_another_client_has_sent_a_write_after_it() {
+    let servers = [RedisServer::start()];
+    let more = "upstream: { head_timeout: 3s, total_timeout: 3m }\nhold: { time: 60s }\nedge: { workers: 1 }";
+    let proxy = RedisProxy::start(&config(&servers, "", more));
+    let (mut reader, mut writer) = (proxy.client(), proxy.client());
+    assert_eq!(reader.call("SET a 1"), "OK");
+    servers[0].process.signal("STOP");
+    reader.send("GET a");
+    assert_eq!(writer.call("PING"), "PONG");
+    assert_has(&writer.call("INCR b"), "may have been done");
+    servers[0].process.signal("CONT");
+    assert_eq!(reader.read(), "1");
+}

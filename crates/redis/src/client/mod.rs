@@ -305,8 +305,8 @@ impl Client {
                 pool = self.shared.pool,
                 client = %entry.peer,
                 name = entry.details().name,
-                "a client was closed, because it needs more memory than `redis.{setting}` allows; let it read its \
-                 replies sooner, or raise the setting"
+                "a client was closed, because it needs more memory than `redis.{setting}` allows; raise the \
+                 setting, or let the client ask for less at once and read its replies sooner"
             );
         }
     }

@@ -22,6 +22,8 @@ use crate::view::View;
 const GREETING_TIME_MAX: Duration = Duration::from_secs(2);
 /// Longest reply to a first command. The record of 4,096 servers fits.
 const REPLY_BYTES_MAX: usize = 4 << 20;
+/// What is wrong with a replica.
+pub(crate) const REPLICA_PROBLEM: &str = "it is a replica";
 
 /// Why a server cannot be used. It got no command of a client.
 #[derive(Debug)]
@@ -44,7 +46,7 @@ pub(crate) fn hello(version: Version, login: Option<&Login>) -> Vec<u8> {
 pub(crate) fn check_hello(reply: Reply<'_>, is_cluster: bool) -> Result<(), String> {
     check_login(reply, is_cluster)?;
     let is_leader = reply.field("role").and_then(Reply::text) == Some(b"master");
-    if is_leader { Ok(()) } else { Err("it is a replica".to_owned()) }
+    if is_leader { Ok(()) } else { Err(REPLICA_PROBLEM.to_owned()) }
 }
 
 /// [`check_hello`] for a server that may be a replica.

@@ -1,6 +1,7 @@
 //! The commands of one connection that have no reply yet, and what becomes of them when the connection ends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -45,6 +46,8 @@ pub(super) struct Waiter {
     pub(super) sending: Sending,
     bytes: usize,
     repeats: u8,
+    /// The connection has ended, and the command must not be repeated.
+    is_lost: bool,
 }
 
 /// Commands stay in one buffer until they are answered, so a repeat costs nothing in advance.
@@ -70,7 +73,13 @@ impl CommandQueue {
     #[inline(always)]
     pub(super) fn push(&mut self, command: &[u8], sending: Sending, recipient: Recipient) {
         self.bytes.extend_from_slice(command);
-        self.waiters.push_back(Waiter { recipient, sending, bytes: command.len(), repeats: 0 });
+        self.waiters.push_back(Waiter {
+            recipient,
+            sending,
+            bytes: command.len(),
+            repeats: 0,
+            is_lost: false,
+        });
     }
 
     #[inline]
@@ -156,26 +165,26 @@ impl CommandQueue {
     }
 
     /// Prepares for the next connection. Returns the commands that the server may have executed and that must not be
-    /// repeated. Reads are repeated, unless a write followed them: they would see that write.
+    /// repeated. Reads are repeated, unless a write of the same client followed them: they would see that write.
     pub(super) fn restart(&mut self) -> Vec<Waiter> {
-        let (mut start, mut lost_count, mut sent_count) = (0, 0, 0);
-        for waiter in &self.waiters {
-            if start >= self.written {
-                break;
-            }
-            (start, sent_count) = (start + waiter.bytes, sent_count + 1);
+        let mut starts =
+            self.waiters.iter().scan(0, |end, waiter| Some(std::mem::replace(end, *end + waiter.bytes)));
+        let sent_count = starts.position(|start| start >= self.written).unwrap_or(self.waiters.len());
+        let mut losing_clients = BTreeSet::new();
+        for waiter in self.waiters.range_mut(..sent_count).rev() {
+            let client = waiter.recipient.client().map(Rc::as_ptr);
             if !waiter.sending.is_read || waiter.repeats > 0 {
-                lost_count = sent_count;
+                losing_clients.insert(client);
             }
+            waiter.is_lost = losing_clients.contains(&client);
+            waiter.repeats += 1;
         }
-        self.waiters.iter_mut().take(sent_count).for_each(|waiter| waiter.repeats += 1);
-        let lost: Vec<Waiter> = self.waiters.drain(..lost_count).collect();
-        self.bytes.advance(lost.iter().map(|waiter| waiter.bytes).sum());
+        let refused = std::mem::take(&mut self.refused);
+        let lost = self.remove(|waiter| waiter.is_lost);
         let mut bytes = BytesMut::new();
-        self.refused.iter().for_each(|(_, command)| bytes.extend_from_slice(command));
+        refused.iter().for_each(|(_, command)| bytes.extend_from_slice(command));
         bytes.extend_from_slice(&self.bytes);
-        let waiters =
-            self.refused.drain(..).map(|(waiter, _)| waiter).chain(self.waiters.drain(..)).collect();
+        let waiters = refused.into_iter().map(|(waiter, _)| waiter).chain(self.waiters.drain(..)).collect();
         *self = Self { bytes, waiters, ..Self::default() };
         lost
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringway_backends::{Backend, BackendAddress, CheckConnector};
+use ringway_control::backends::PARTITIONS_LABEL;
 use ringway_resp::cluster::ClusterNode;
 use ringway_resp::command::CommandTable;
 use ringway_resp::keys::DATABASES;
@@ -21,7 +22,7 @@ use super::cluster::ask_for_nodes;
 use super::connection::{Connection, Endpoint, refusal};
 use super::record::{self, Record, StoredRecord};
 use crate::options::RedisOptions;
-use crate::server::greeting::{check_hello, hello};
+use crate::server::greeting::{REPLICA_PROBLEM, check_hello, hello};
 
 /// Number of keys of each database that are examined before the first placement, and the most commands to find them.
 const SAMPLE_KEYS: usize = 1_000;
@@ -53,8 +54,8 @@ pub(super) struct WatchedServer {
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) record: Option<StoredRecord>,
-    /// The nodes of its Redis Cluster.
-    pub(super) cluster_nodes: Vec<ClusterNode>,
+    /// The node of a Redis Cluster answers commands with `CLUSTERDOWN`.
+    pub(super) is_cluster_down: bool,
     /// Number of keys in each database that has some.
     pub(super) keys: BTreeMap<u32, u64>,
     /// The server deletes keys that have no time to live when its memory is full.
@@ -189,7 +190,7 @@ impl WatchedServer {
             (number("maxmemory"), info_field(&info, "maxmemory_policy").unwrap_or_default());
         let mut report = Report {
             record: None,
-            cluster_nodes: Vec::new(),
+            is_cluster_down: false,
             keys: info
                 .lines()
                 .filter_map(keyspace_line)
@@ -199,7 +200,9 @@ impl WatchedServer {
             is_full: limit > 0 && policy == "noeviction" && number("used_memory") > limit,
         };
         if options.is_cluster {
-            report.cluster_nodes = ask_for_nodes(connection, &self.leader).await?;
+            let state = connection.call(&["CLUSTER", "INFO"]).await?;
+            let state = String::from_utf8_lossy(Reply(&state).text().unwrap_or_default());
+            report.is_cluster_down = info_field(&state, "cluster_state") == Some("fail");
         }
         if options.has_record() {
             let [of_function, of_key] = record::read_commands();
@@ -217,6 +220,20 @@ impl WatchedServer {
             report.record = text.map(|text| StoredRecord::parse(text).ok_or(unreadable)).transpose()?;
         }
         Ok(report)
+    }
+
+    /// The nodes of the Redis Cluster, as a leader sees them that has answered the last inspection.
+    pub(super) async fn cluster_nodes(&mut self) -> Option<Vec<ClusterNode>> {
+        let mut connection = self.connection.take()?;
+        let nodes = ask_for_nodes(&mut connection, &self.leader).await.ok()?;
+        self.connection = Some(connection);
+        Some(nodes)
+    }
+
+    /// Whether this is a former leader of a Redis Cluster. Other nodes take seconds to learn that it is a replica now.
+    pub(super) fn has_stepped_down(&self) -> bool {
+        self.listed.metadata.get(PARTITIONS_LABEL).is_some_and(String::is_empty)
+            && self.report.as_ref().is_err_and(|problem| problem.ends_with(REPLICA_PROBLEM))
     }
 
     /// Writes the server's record. Without `replaces`, only if it has none.

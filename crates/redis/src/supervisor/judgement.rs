@@ -120,6 +120,10 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
             format!("{id} at {address} has the keys of {name}"),
             format!("list this address under the name {name}"),
         ),
+        (Ok(Report { is_cluster_down: true, .. }), _) => add(
+            format!("{id} at {address} says that the cluster is down, so its keys get CLUSTERDOWN"),
+            format!("`redis-cli --cluster check {address}` shows what it misses"),
+        ),
         (Ok(Report { is_full: true, .. }), _) => {
             add(
                 format!("{id} is full, and refuses writes"),

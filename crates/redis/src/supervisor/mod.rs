@@ -125,8 +125,10 @@ impl Supervisor {
         let (mut lists, mut placed) = (mpsc::channel(1).1, mpsc::channel(1).0);
         let shared = Arc::clone(&self.shared);
         loop {
-            let pause =
-                if self.options.sentinels.is_empty() { INSPECTION_INTERVAL } else { INSPECTION_INTERVAL_MIN };
+            let awaits_successor =
+                self.options.is_cluster && self.servers.values().any(|server| server.report.is_err());
+            let is_urgent = awaits_successor || !self.options.sentinels.is_empty();
+            let pause = if is_urgent { INSPECTION_INTERVAL_MIN } else { INSPECTION_INTERVAL };
             let mut commit = None;
             tokio::select! {
                 order = orders.recv() => match order {
@@ -190,8 +192,9 @@ impl Supervisor {
         if self.cluster.seeds.is_empty() {
             return;
         }
-        let reports = self.servers.values_mut().filter_map(|server| server.report.as_mut().ok());
-        let lists = reports.map(|report| std::mem::take(&mut report.cluster_nodes)).collect();
+        // A frozen server delays the inspection by seconds, so the lists are read after it.
+        let lists = join_all(self.servers.values_mut().map(WatchedServer::cluster_nodes)).await;
+        let lists = lists.into_iter().flatten().collect();
         let Some(leaders) = self.cluster.follow(lists, &self.options, &self.connector).await else { return };
         let addresses =
             |list: &[Backend]| -> Vec<_> { list.iter().map(|one| (one.id.clone(), one.address)).collect() };
@@ -200,6 +203,8 @@ impl Supervisor {
         if are_others {
             self.inspect().await;
         }
+        self.servers.retain(|_, server| !server.has_stepped_down());
+        self.listed.retain(|leader| self.servers.contains_key(&leader.id));
     }
 
     /// Watches the listed servers and those of the record, and no others.

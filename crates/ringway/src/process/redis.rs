@@ -73,7 +73,9 @@ pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
     let (sender, mut channels) = mpsc::unbounded_channel();
     let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
     let _backends = Backends::start_filtered(format!("pools.{name}"), options, Some(filter));
-    let first_list = timeout(LIST_TIME_MAX, async { channels.recv().await?.0.recv().await }).await;
+    // The channels stay open, because the driver logs their end as a failure.
+    let mut channels = channels.recv().await?;
+    let first_list = timeout(LIST_TIME_MAX, channels.0.recv()).await;
     let list = first_list
         .ok()
         .flatten()
