@@ -331,6 +331,9 @@ impl FromStr for Target {
         if let Some(rest) = url.strip_prefix("redis://") {
             return Self::of_redis(rest);
         }
+        if url.starts_with("rediss://") {
+            return Err(OptionsError("the load has no TLS; use redis://".to_owned()));
+        }
         let (authority, path) = split(url)?;
         let path = if matches!(path.as_str(), "" | "/") { PATH_DEFAULT.to_owned() } else { path };
         Ok(match path.split_once(KEY_PLACEHOLDER) {

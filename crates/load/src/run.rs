@@ -13,6 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, LocalSet};
+use tokio::time::Instant;
 
 use crate::audit::{Auditor, Recorder};
 use crate::clock::Clock;
@@ -32,6 +33,8 @@ const PREPARE_CONNECTIONS: u32 = 64;
 /// Maximum number of attempts to read or write a key before and after the load, and the pause between two attempts.
 const PREPARE_ATTEMPTS_MAX: usize = 40;
 const PREPARE_PAUSE: Duration = Duration::from_millis(250);
+/// In the final reads, a connection tries no further key after its failures have taken this long.
+const WASTED_TIME_MAX: Duration = Duration::from_secs(60);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// File descriptors needed besides those of the connections.
@@ -52,7 +55,7 @@ pub enum LoadError {
         error: io::Error,
     },
     /// A key could not be read, or could not be written, before the load. Other keys may have been written.
-    #[error("{key} cannot be prepared at {target}: {kind}; is the service ready?")]
+    #[error("{key} cannot be prepared at {target}: {kind}; {}", advice(kind))]
     Prepare {
         /// The key.
         key: String,
@@ -122,6 +125,13 @@ pub fn run(
     })
 }
 
+fn advice(kind: &str) -> &'static str {
+    match kind {
+        "NOAUTH" | "WRONGPASS" => "put the password into REDISCLI_AUTH",
+        _ => "is the service ready?",
+    }
+}
+
 /// Runs the preparation, the load and the final reads. Returns `false` if the run was stopped before the load.
 async fn stages(engine: &Rc<Engine>, keys: u32) -> Result<bool, LoadError> {
     let options = &engine.options;
@@ -150,10 +160,10 @@ async fn each_key(engine: &Rc<Engine>, keys: u32, phase: Phase, method: Method) 
     for _ in 0..PREPARE_CONNECTIONS.min(keys) {
         let (engine, next) = (engine.clone(), next.clone());
         tasks.spawn_local(async move {
-            let mut client = ClientConnection::default();
+            let (mut client, mut wasted) = (ClientConnection::default(), Duration::ZERO);
             while next.get() < keys && !(phase == Phase::Preparation && engine.stopped.get()) {
                 let key = next.replace(next.get() + 1);
-                one_key(&engine, &mut client, phase, method, key).await?;
+                one_key(&engine, &mut client, &mut wasted, phase, method, key).await?;
             }
             Ok::<_, LoadError>(())
         });
@@ -165,16 +175,21 @@ async fn each_key(engine: &Rc<Engine>, keys: u32, phase: Phase, method: Method) 
 }
 
 /// Tries an operation on a key until it succeeds, at most [`PREPARE_ATTEMPTS_MAX`] times. If a key cannot be read
-/// after the load, this is recorded for the verdict.
+/// after the load, this is recorded for the verdict. `wasted`: the time that this connection's failures have taken.
 async fn one_key(
     engine: &Rc<Engine>,
     client: &mut ClientConnection,
+    wasted: &mut Duration,
     phase: Phase,
     method: Method,
     key: u32,
 ) -> Result<(), LoadError> {
     let mut last_failure = (String::new(), 0);
     for attempt in 0..PREPARE_ATTEMPTS_MAX {
+        if phase == Phase::FinalReads && *wasted > WASTED_TIME_MAX {
+            break;
+        }
+        let started = Instant::now();
         let target_index = (key as usize + attempt) % engine.target_count();
         let result = engine.perform(client, &engine.job(phase, target_index, method, key)).await;
         let Outcome::Failed { kind, .. } = result.outcome else { return Ok(()) };
@@ -183,6 +198,7 @@ async fn one_key(
             return Ok(());
         }
         tokio::time::sleep(PREPARE_PAUSE).await;
+        *wasted += started.elapsed();
     }
     if phase == Phase::FinalReads {
         if let Some(recorder) = engine.recorder.borrow_mut().as_mut() {

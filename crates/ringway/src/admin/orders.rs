@@ -115,8 +115,8 @@ pub(super) async fn demo(
     let demo = sources.demo.as_ref().ok_or_else(|| {
         AdminRefusal::not_found(
             "no_demo",
-            "this process is not part of a `ringway demo`",
-            "stop a node with SIGTERM, and start it with `ringway kv FILE`",
+            "only a `ringway demo` of ringway's own store can stop and start its nodes",
+            "stop a node or a server with SIGTERM; `ringway kv FILE` starts a node",
         )
     })?;
     let map = sources.snapshot.load();
