@@ -5,8 +5,7 @@
 //! proxies as ordinary servers. It stands for the load balancer that hides a proxy's restart from clients: it receives
 //! the load, and forwards each request to one of the two proxies that is running.
 //!
-//! A proxy of the first release closes idle connections at once when it stops, also while a request is on its way. So the
-//! balancer drains such a proxy first.
+//! The balancer drains a proxy before it stops. Otherwise a write can meet an idle connection just as it closes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -50,8 +49,8 @@ pub(crate) fn run() -> Result<()> {
     for (name, build) in &builds {
         for (member, _) in NODES.into_iter().chain(PROXIES) {
             println!("{member} is replaced by {name}");
-            let is_drained = build == this_build && PROXIES.iter().any(|(proxy, _)| *proxy == member);
-            cluster.drain_at_balancer(is_drained.then_some(member))?;
+            let is_proxy = PROXIES.iter().any(|(proxy, _)| *proxy == member);
+            cluster.drain_at_balancer(is_proxy.then_some(member))?;
             cluster.replace(member, build)?;
         }
     }
