@@ -55,7 +55,9 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             Some((owners, epoch)) => (owners.as_slice(), *epoch),
             None => (row.as_slice(), map_epoch),
         };
-        let is_free_choice = request.progress.is_keyless && pool.is_plain;
+        let is_free_choice = request.progress.is_keyless
+            && pool.is_plain
+            && (request.preferred_server.is_none() || request.progress.attempts > 0);
         let chosen_owners = match is_free_choice {
             true => least_loaded(dispatcher, request, map),
             false => request.preferred_owners(map, owners),
@@ -97,7 +99,10 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
         }
         let is_sticky = chosen_owners.is_some() && !is_free_choice && position == 0;
         request.progress.pick_reason = Some(if is_sticky { PickReason::StickyCookie } else { why });
-        let others_left = context.others_left() || (request.progress.is_keyless && map.nodes().len() > 1);
+        let others_left = match request.progress.is_keyless {
+            true => may_choose_again(request, map),
+            false => context.others_left(),
+        };
         let needs_primary = claimed && !is_any_read && !request.progress.is_forwarded;
         let detour = if needs_primary && node.is_out_of_reach(|| dispatcher.now()) {
             pool.nodes.detour_to(&node, dispatcher.random_word())
@@ -120,6 +125,13 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             is_detour,
         })
     })
+}
+
+/// Whether a request without a key may have a further attempt. It can choose a server twice, so a count must end it.
+#[cold]
+fn may_choose_again(request: &RoutedRequest<'_>, map: &Map) -> bool {
+    const SPARE_ATTEMPTS: usize = 16;
+    map.nodes().len() > 1 && (request.progress.attempts as usize) < map.nodes().len() + SPARE_ATTEMPTS
 }
 
 /// The server for a request without a key, in place of its partition's owners.
