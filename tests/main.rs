@@ -29,6 +29,7 @@ mod load;
 mod machine;
 mod membership;
 mod metrics;
+mod moving_in;
 mod observability;
 mod operating;
 mod operators;

@@ -118,6 +118,12 @@ fn answer_requests(respond: &Responder, stream: &TcpStream) {
         if reader.read_exact(&mut body).is_err() {
             return;
         }
+        let is_chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
+        while is_chunked && !head.ends_with("\r\n0\r\n\r\n") {
+            if reader.read_line(&mut head).unwrap_or(0) == 0 {
+                return;
+            }
+        }
         head.push_str(&String::from_utf8_lossy(&body));
         if writer.write_all(respond(&head).as_bytes()).is_err() {
             return;

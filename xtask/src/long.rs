@@ -55,6 +55,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "key-moves" => key_moves(),
         "redis-servers" => redis_servers(),
         "redis-applications" => redis_applications(),
+        "busy-servers" => busy_servers(),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
         "seeds" => sim::seeds("mixture-small", CLUSTERS),
@@ -97,6 +98,7 @@ fn unknown(problem: &str) -> Result<()> {
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
+         busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          mutants      removes each rule of the ownership protocol in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
@@ -200,6 +202,12 @@ fn redis_applications() -> Result<()> {
     tools::test_tools()?;
     let (dir, options) = (redis::install_libraries()?, ["redis::applications", "--ignored", "--nocapture"]);
     run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_REDIS_LIBRARIES", &dir)))
+}
+
+/// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.
+fn busy_servers() -> Result<()> {
+    tools::test_tools()?;
+    run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], None)
 }
 
 /// Runs tests of a package in a profile. `selection` is the package and its test binaries, and `options` go to these

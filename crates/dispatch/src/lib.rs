@@ -37,7 +37,8 @@
 
 pub mod access_log;
 pub mod attempts;
-pub mod choose;
+pub mod busy;
+mod choose;
 pub mod dispatcher;
 pub mod feed;
 pub mod hints;
@@ -47,12 +48,14 @@ pub mod metrics;
 pub mod nodes;
 pub mod owner_history;
 pub mod pool;
+mod recent;
 pub mod record;
 pub mod request;
 mod timer_pool;
 mod withdrawal;
 
 pub use attempts::{Exchange, Upload, dispatch, within_limits};
+pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};
 pub use dispatcher::{Dispatcher, PublishedDispatch};
 pub use feed::MapFeed;
@@ -60,5 +63,6 @@ pub use hints::{ClaimQueue, NodeClaim};
 pub use log_gate::FailedRequest;
 pub use nodes::Node;
 pub use pool::{Pool, PoolOptions, PoolSource, PublishedPool};
+pub use recent::RecentMap;
 pub use record::{AttemptFailure, NodeRefusal, record_answer, record_failure};
 pub use request::{PreferredServer, RequestLimits, RequestProgress, RoutedRequest};

@@ -16,6 +16,7 @@ use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition, Phase, Snapsho
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use crate::busy::SharedLoads;
 use crate::feed::MapFeed;
 use crate::hints::ClaimQueue;
 use crate::metrics::sampler::KeySampler;
@@ -83,9 +84,15 @@ struct SharedPool {
     /// Each open tunnel has a clone.
     tunnels: Arc<()>,
     has_own_listener: bool,
+    /// For routes with [`BusyOptions`](crate::BusyOptions).
+    loads: SharedLoads,
 }
 
 impl PoolSource {
+    pub(crate) fn loads(&self) -> &SharedLoads {
+        &self.0.loads
+    }
+
     /// A source that has not been used.
     #[must_use]
     pub fn new(feed: impl Into<MapFeed>) -> Self {
@@ -111,6 +118,7 @@ impl PoolSource {
             samplers,
             tunnels,
             has_own_listener,
+            loads: SharedLoads::default(),
         }))
     }
 

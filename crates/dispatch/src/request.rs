@@ -236,6 +236,21 @@ impl<'r> RoutedRequest<'r> {
         Ok(())
     }
 
+    /// Sends the request to this server first, also if it has no key.
+    pub fn prefer(&mut self, server: PreferredServer) {
+        self.preferred_server = Some(server);
+    }
+
+    /// Takes a repeat from the pool's budget, for a request that the protocol dispatches again. `false`: there is none.
+    #[cold]
+    pub fn withdraw_retry(&mut self, dispatcher: &Dispatcher, cause: Reason) -> bool {
+        let is_granted = self.retries < self.pool.retries_max && dispatcher.withdraw_retry(self.pool);
+        if is_granted {
+            (self.retries, self.progress.repeat_cause) = (self.retries + 1, Some(cause));
+        }
+        is_granted
+    }
+
     /// Whether the request changes nothing.
     #[inline]
     #[must_use]

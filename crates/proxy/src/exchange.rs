@@ -17,6 +17,7 @@ use ringway_topology::Partition;
 use tokio::time::Instant;
 
 use crate::access_log::AccessLogLine;
+use crate::front_door::{self, Visit};
 use crate::headers::{
     self, AttemptHeaders, AttemptRequest, ContractHeaders, HeaderFindings, RINGWAY_REQUEST_ID,
     ScreeningResult, X_REQUEST_ID,
@@ -26,6 +27,7 @@ use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
 use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
+use crate::other_server::OtherServerState;
 use crate::reads::ReadConsistency;
 use crate::router_core::RouterCore;
 use crate::session::ClientSession;
@@ -90,6 +92,10 @@ pub(crate) struct RequestFacts {
     pub(crate) session: Option<Box<ClientSession>>,
     /// The sticky session of a client that is routed by it.
     pub(crate) sticky_session: Option<Box<StickySession>>,
+    /// Set if the route has a front door.
+    pub(crate) visit: Option<Box<Visit>>,
+    /// Set if the route may choose another server than the key's owner.
+    pub(crate) other_server: Option<Box<OtherServerState>>,
     /// The line for the access log, if there is one.
     pub(crate) log_line: Option<Box<AccessLogLine>>,
 }
@@ -148,6 +154,8 @@ impl RequestFacts {
             tunnel: None,
             session: None,
             sticky_session: None,
+            visit: None,
+            other_server: None,
             log_line: None,
         }
     }
@@ -251,6 +259,11 @@ impl<'r> Exchange<'r> {
         if let Some(pause_max) = limits.client_idle {
             body.set_client_pause_max(pause_max);
         }
+        if let Some(visit) = &facts.visit
+            && let Some(door) = core.front_door(facts.route)
+        {
+            facts.screened.host_in_target &= !visit.change_request(door, &mut parts.headers, &mut body);
+        }
         if !facts.screened.length {
             headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
         }
@@ -344,12 +357,18 @@ impl<'r> Exchange<'r> {
         let routing_key =
             key::routing_key_of(&options.routes, head, &client).map_err(|(reason, route)| {
                 facts.set_route(route, core);
-                reason
+                front_door::admit(core, head, &[], connection, facts).err().unwrap_or(reason)
             })?;
         facts.set_route(Some(routing_key.route), core);
+        if core.has_front_doors() {
+            front_door::admit(core, head, routing_key.hashed(), connection, facts)?;
+        }
         let mut is_keyless = routing_key.key.is_empty();
         let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
         let key = routing_key.hashed();
+        if limits.other_server.is_some() {
+            facts.other_server = Some(OtherServerState::new(key));
+        }
         if let Some(by_key) = &limits.by_key {
             let places = (&core.tables[..], &core.dispatcher.pools[..]);
             match by_key.of_key(key, places, &mut facts.open_request, &mut details) {

@@ -540,6 +540,8 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
     if options.access_log.is_some() && !options.trusted.is_empty() {
         names.extend(client::FIELDS);
     }
+    names
+        .extend(crate::router_core::front_doors(options).iter().flatten().flat_map(crate::FrontDoor::fields));
     names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     names.dedup();
     InspectedHeaders::by_router(names).with_x_forwarded(adds_forwarded)

@@ -1,5 +1,7 @@
 //! Which route a request takes, and its key.
 
+mod derived;
+
 use std::borrow::Cow;
 use std::net::IpAddr;
 
@@ -10,6 +12,7 @@ use ringway_topology::KEY_BYTES_MAX;
 use crate::options::{KeyPart, KeySource, RouteOptions};
 use crate::percent::{form_decoded, percent_decoded};
 use crate::template::HostPattern;
+pub use derived::{KeyPattern, KeyPatternError};
 pub use ringway_http::client::address as client_address;
 
 /// The parts of a request's head that routing reads.
@@ -110,6 +113,14 @@ fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r
     matching.host.as_ref().is_none_or(host_matches).then_some(segment)
 }
 
+/// Whether a route matches a request with these parts.
+pub(crate) fn is_match(route: &RouteOptions, method: &Method, uri: &Uri, host: Option<&str>) -> bool {
+    let matching = &route.matching;
+    matching.method.as_ref().is_none_or(|own| own == method)
+        && matching.path.as_ref().is_none_or(|path| path.matches(uri.path()))
+        && matching.host.as_ref().is_none_or(|pattern| host.is_some_and(|host| pattern.matches(host)))
+}
+
 /// Looks a key up once the route is known.
 #[derive(Clone, Copy)]
 struct KeyLookup<'r, 'c> {
@@ -154,12 +165,34 @@ impl<'r> KeyLookup<'r, '_> {
                 };
                 results.find(|result| !is_missing(result)).unwrap_or(Err(Reason::KeyMissing))
             }
+            KeySource::Token(_) | KeySource::Joined(_) | KeySource::Lower(_) | KeySource::Matched(..) => {
+                self.derive(source).map(Cow::Owned)
+            }
             KeySource::AsWritten(source) => self.find_as_written(source),
             KeySource::AsSent(source) => match &**source {
                 KeySource::Path(name) => self.raw_segment(name).map(Cow::Borrowed),
                 KeySource::Query(name) => raw_parameter(head, name).map(Cow::Borrowed),
                 other => self.find_as_written(other),
             },
+        }
+    }
+
+    /// As [`Self::find`], for a key that is made of other values.
+    #[inline(never)]
+    fn derive(self, source: &KeySource) -> Result<Vec<u8>, Reason> {
+        match source {
+            KeySource::Token(claim) => {
+                let value = self.head.headers.get(header::AUTHORIZATION).ok_or(Reason::KeyMissing)?;
+                derived::token_claim(value.as_bytes().trim_ascii(), claim)
+            }
+            KeySource::Joined(sources) => sources.iter().try_fold(Vec::new(), |mut key, source| {
+                let value = Some(self.find(source)?).filter(|value| !value.is_empty());
+                derived::join(&mut key, &value.ok_or(Reason::KeyMissing)?);
+                Ok(key)
+            }),
+            KeySource::Lower(source) => Ok(self.find(source)?.to_ascii_lowercase()),
+            KeySource::Matched(source, pattern) => pattern.find(&self.find(source)?),
+            other => self.find(other).map(Cow::into_owned),
         }
     }
 

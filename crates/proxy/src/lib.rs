@@ -91,6 +91,7 @@ mod exchange;
 mod former_owner;
 mod forward;
 mod forwarded;
+mod front_door;
 mod headers;
 pub mod hints;
 mod ids;
@@ -98,6 +99,7 @@ pub mod key;
 mod limits;
 pub mod metrics;
 pub mod options;
+mod other_server;
 mod percent;
 mod policy;
 mod proxy;
@@ -117,8 +119,13 @@ pub use access_log::{AccessLog, AccessLogError, AccessLogFormat, AccessLogOption
 pub use claim::Claim;
 pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
 pub use error::Problem;
+pub use front_door::{
+    Cors, FixedAnswer, FrontDoor, HeaderChange, HeaderTemplate, HeaderTemplateError, RateLimit,
+    RateLimitSubject, is_protected_header,
+};
 pub use headers::{ADDED_BYTES_MAX, check_head};
 pub use hints::ClaimHints;
+pub use key::{KeyPattern, KeyPatternError};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use options::Reads;
 pub use options::{
@@ -128,6 +135,7 @@ pub use options::{
 pub use policy::RoutePolicy;
 pub use proxy::{Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
+pub use ringway_dispatch::BusyOptions;
 pub use ringway_dispatch::{PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};
 pub use ringway_http::fields::ADDED_FIELDS_MAX;

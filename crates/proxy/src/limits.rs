@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits};
 
 use crate::options::{RoutingOptions, UpstreamOptions};
+use crate::other_server::OtherServerRules;
 use crate::policy::RoutePolicy;
 use crate::reads::ReadConsistency;
 use crate::sticky::StickyCookie;
@@ -32,6 +33,7 @@ pub(crate) struct RouteLimits {
     pub(crate) sticky_cookie: Option<Box<StickyCookie>>,
     /// [`RoutePolicy::errors_expected`].
     pub(crate) errors_expected: bool,
+    pub(crate) other_server: Option<Box<OtherServerRules>>,
 }
 
 impl RouteLimits {
@@ -45,14 +47,23 @@ impl RouteLimits {
                 let PoolOptions { total_timeout, head_timeout, .. } = pools[pool].options;
                 let general = UpstreamOptions { total_timeout, head_timeout, ..options.upstream.clone() };
                 let sticky_cookie = sticky_cookie.clone();
-                Self { pool, sticky_cookie, ..Self::new(policy, &general, route.reads) }
+                let other_server = OtherServerRules::of(policy, None);
+                Self { pool, sticky_cookie, other_server, ..Self::new(policy, &general, route.reads) }
             };
             // `RoutingOptions::check` refuses names of other pools.
             let pool = pools.iter().position(|pool| pool.name == policy.pool).unwrap_or(0);
             let by_key = policy.pool_by_key.as_ref().map(|by_key| {
                 Box::new(LimitsByKey::new(by_key, &options.tables, (0..pools.len()).map(limits_in)))
             });
-            Self { by_key, ..limits_in(pool) }
+            let backup = policy
+                .backup_pool
+                .as_ref()
+                .and_then(|name| pools.iter().position(|pool| pool.name.as_ref() == Some(name)));
+            Self {
+                by_key,
+                other_server: OtherServerRules::of(policy, backup.map(limits_in)),
+                ..limits_in(pool)
+            }
         };
         options.routes.iter().map(limits_of).collect()
     }
@@ -74,6 +85,7 @@ impl RouteLimits {
             session_cookie: policy.session_cookie.clone(),
             sticky_cookie: None,
             errors_expected: policy.errors_expected,
+            other_server: None,
         }
     }
 }

@@ -16,6 +16,8 @@ use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
 
 use crate::access_log::AccessLogOptions;
+use crate::front_door::FrontDoor;
+use crate::key::KeyPattern;
 use crate::policy::RoutePolicy;
 pub use crate::reads::ReadConsistency;
 use crate::sticky::StickyCookie;
@@ -47,6 +49,10 @@ pub struct RoutingOptions {
     pub routes: Vec<RouteOptions>,
     /// The settings of single routes that differ from the general ones, by route name. Default: none.
     pub policies: BTreeMap<String, RoutePolicy>,
+    /// The front door of all routes, and of requests without a route. Default: none.
+    pub front_door: Option<FrontDoor>,
+    /// If this is set, requests over TCP without TLS are redirected to this port of their host. Default: none.
+    pub https_port: Option<u16>,
     /// Further services that routes can name, by name. Default: none.
     pub pools: BTreeMap<String, PoolOptions>,
     /// Tables that say in which pool a key lives, by name. Default: none.
@@ -174,6 +180,14 @@ pub enum KeySource {
     /// The inner source with the bytes that the client sent: `a%2Fb` is another key than `a/b`. nginx and HAProxy hash
     /// keys in this form. Use this where such a proxy is replaced, so that each key keeps its server.
     AsSent(Box<KeySource>),
+    /// This claim of the JSON Web Token in `Authorization: Bearer`, if it is a string. The token is not verified.
+    Token(String),
+    /// The values of all these sources, with `/` between them. Inside a value, `/` and `%` are percent-encoded.
+    Joined(Vec<KeySource>),
+    /// The inner source with its ASCII letters in lower case.
+    Lower(Box<KeySource>),
+    /// The group of a pattern in the inner source. Without a match there is no key.
+    Matched(Box<KeySource>, KeyPattern),
 }
 
 impl KeySource {
@@ -212,25 +226,27 @@ impl KeySource {
             Self::Cookie(_) | Self::Sticky(_) => vec![header::COOKIE],
             Self::Host => vec![header::HOST],
             Self::Client => client::FIELDS.into(),
-            Self::First(sources) => sources.iter().flat_map(Self::fields).collect(),
-            Self::AsWritten(source) | Self::AsSent(source) => source.fields(),
+            Self::Token(_) => vec![header::AUTHORIZATION],
+            Self::First(sources) | Self::Joined(sources) => sources.iter().flat_map(Self::fields).collect(),
+            Self::AsWritten(source)
+            | Self::AsSent(source)
+            | Self::Lower(source)
+            | Self::Matched(source, _) => source.fields(),
             Self::Path(_) | Self::Query(_) | Self::Target | Self::Unkeyed => Vec::new(),
         }
     }
 
     /// The named path segments among the sources.
     fn segments(&self) -> impl Iterator<Item = &String> {
-        self.places().iter().filter_map(|source| match source {
-            Self::Path(name) => Some(name),
-            Self::AsSent(inner) => {
-                if let Self::Path(name) = &**inner {
-                    Some(name)
-                } else {
-                    None
-                }
+        let inner: Vec<&String> = match self {
+            Self::Path(name) => vec![name],
+            Self::First(sources) | Self::Joined(sources) => sources.iter().flat_map(Self::segments).collect(),
+            Self::AsSent(source) | Self::Lower(source) | Self::Matched(source, _) => {
+                source.segments().collect()
             }
-            _ => None,
-        })
+            _ => Vec::new(),
+        };
+        inner.into_iter()
     }
 
     /// Whether [`Self::First`] holds one or more single places, [`Self::AsWritten`] holds a query parameter, a cookie
@@ -261,7 +277,12 @@ impl fmt::Display for KeySource {
             Self::Client => f.write_str("the client's address"),
             Self::Unkeyed => f.write_str("none"),
             Self::Sticky(cookie) => write!(f, "the sticky cookie `{}`", cookie.name),
-            Self::AsWritten(source) | Self::AsSent(source) => write!(f, "{source}"),
+            Self::AsWritten(source) | Self::AsSent(source) | Self::Lower(source) => write!(f, "{source}"),
+            Self::Token(claim) => write!(f, "the claim `{claim}` of the bearer token"),
+            Self::Matched(source, pattern) => write!(f, "the part `{pattern}` of {source}"),
+            Self::Joined(sources) => {
+                f.write_str(&sources.iter().map(Self::to_string).collect::<Vec<_>>().join(" together with "))
+            }
             Self::First(sources) => {
                 for (index, source) in sources.iter().enumerate() {
                     write!(f, "{}{source}", if index > 0 { ", else " } else { "" })?;
@@ -467,8 +488,18 @@ impl RouteOptions {
     #[must_use]
     pub fn key_problem(&self, reason: Reason) -> Option<String> {
         let (Self { name, key, .. }, bytes_max) = (self, KEY_BYTES_MAX);
+        let is_derived = key
+            .places()
+            .iter()
+            .any(|place| matches!(place, KeySource::Token(_) | KeySource::Matched(..) | KeySource::Lower(_)));
         let problem = match reason {
             Reason::KeyMissing => "it is missing or empty".to_owned(),
+            Reason::KeyTooLong if is_derived => {
+                format!("it is longer than {bytes_max} bytes, or the value that it is in is too long")
+            }
+            Reason::KeyMalformed if is_derived => {
+                "the value that it is in is not correctly encoded".to_owned()
+            }
             Reason::KeyTooLong => format!("it is longer than {bytes_max} bytes"),
             Reason::KeyMalformed => "a `%` in it is not followed by two hex digits".to_owned(),
             Reason::UnlistedKey => "no pool is known for it".to_owned(),
@@ -523,7 +554,7 @@ impl RoutingOptions {
         }
         let is_missing = |pool: &&String| !self.pools.contains_key(*pool);
         let missing = |(route, policy): (&String, &RoutePolicy)| {
-            let pool = policy.pool.as_ref().filter(is_missing)?.clone();
+            let pool = policy.pool.iter().chain(&policy.backup_pool).find(is_missing)?.clone();
             Some(RouteError::UnknownPool { route: route.clone(), pool })
         };
         if let Some(error) = self.policies.iter().find_map(missing) {

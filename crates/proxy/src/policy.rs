@@ -1,8 +1,11 @@
-//! The settings in which one route differs from the others: its pool, its timeouts, whether its requests only read, and
-//! its session cookie.
+//! The settings in which one route differs from the others: its pool, its timeouts, its front door and others.
 
 use std::time::Duration;
 
+use http::StatusCode;
+use ringway_dispatch::BusyOptions;
+
+use crate::front_door::FrontDoor;
 use crate::table::PoolByKey;
 
 /// The settings in which one route differs from the others.
@@ -31,6 +34,14 @@ pub struct RoutePolicy {
     pub pool: Option<String>,
     /// How the key decides about the pool. `None`: all requests go to `pool`.
     pub pool_by_key: Option<PoolByKey>,
+    /// What the proxy does itself, behind [`RoutingOptions::front_door`](crate::RoutingOptions::front_door).
+    pub front_door: Option<FrontDoor>,
+    /// Lets new keys avoid a busy server. Only for ordinary servers, and without `pool_by_key`.
+    pub busy: Option<BusyOptions>,
+    /// A request that may be repeated goes to its key's next owner after a response with one of these statuses.
+    pub retry_statuses: Vec<StatusCode>,
+    /// The pool that gets a request if all of the route's servers are down, or it reaches none. Only without `pool_by_key`.
+    pub backup_pool: Option<String>,
 }
 
 impl RoutePolicy {
@@ -38,5 +49,11 @@ impl RoutePolicy {
     #[must_use]
     pub fn has_pool(&self) -> bool {
         self.pool.is_some() || self.pool_by_key.is_some()
+    }
+
+    /// Whether the proxy answers all requests itself.
+    #[must_use]
+    pub fn has_answer(&self) -> bool {
+        self.front_door.as_ref().is_some_and(|door| door.answer.is_some())
     }
 }

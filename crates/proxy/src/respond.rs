@@ -13,6 +13,7 @@ use ringway_topology::Partition;
 
 use crate::error::{Problem, put_request_id};
 use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
+use crate::front_door;
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
 use crate::limits::RouteLimits;
@@ -98,7 +99,9 @@ impl RouterCore {
             put_sticky_cookie(&mut response, session, pool, exchange.limits, progress.node.as_deref());
         }
         // A tunnel that no key brought to its server stays until the server is no longer listed.
-        let has_no_key = progress.is_keyless || facts.sticky_session.is_some();
+        let has_no_key = progress.is_keyless
+            || facts.sticky_session.is_some()
+            || facts.other_server.as_ref().is_some_and(|state| state.has_chosen());
         let partition = (!(has_no_key && pool.is_plain)).then_some(routed.partition);
         if let Some(request) = facts.tunnel.take()
             && let Err(error) = self.open_tunnel(
@@ -119,6 +122,9 @@ impl RouterCore {
             && let Some(open) = facts.open_request.take()
         {
             follow_response(&mut response, open, kind);
+        }
+        if let Some(state) = facts.other_server.take() {
+            state.follow(&mut response);
         }
         self.finish(&mut response, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
@@ -185,7 +191,8 @@ impl RouterCore {
     pub(crate) fn respond_with_failure(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Response<Body> {
         exchange.recycle_headers();
         let (facts, progress) = (&mut exchange.facts, &exchange.routed.progress);
-        let is_client_fault = matches!(reason, Reason::RequestBody | Reason::RequestTimeout);
+        let is_client_fault =
+            matches!(reason, Reason::RequestBody | Reason::RequestTimeout | Reason::BodyTooLarge);
         let reason =
             if progress.is_outcome_unknown && !is_client_fault { Reason::OutcomeUnknown } else { reason };
         if reason == Reason::OutcomeUnknown {
@@ -198,10 +205,17 @@ impl RouterCore {
         response
     }
 
-    /// Makes the error response to a request without a route, or one that must not be forwarded.
+    /// Makes the response to a request without a route, or one that must not be forwarded.
     #[cold]
     pub(crate) fn respond_to_rejected(&self, rejected: &mut RejectedRequest) -> Response<Body> {
-        self.respond_with_error(&mut rejected.facts, &rejected.progress, rejected.reason)
+        let RejectedRequest { facts, progress, reason } = rejected;
+        let Some(mut response) = facts.visit.as_mut().and_then(|visit| visit.response.take()) else {
+            return self.respond_with_error(facts, progress, *reason);
+        };
+        put_request_id(&mut response, facts.request_id.as_ref());
+        self.finish(&mut response, facts, progress);
+        facts.attach_log_line(progress, &mut response, None);
+        response
     }
 
     /// Makes an error response. Its status, its count and its log line all come from the reason.
@@ -235,8 +249,10 @@ impl RouterCore {
         let mut response =
             if facts.screened.grpc { problem.grpc_response(pseudonym) } else { problem.response(pseudonym) };
         put_request_id(&mut response, facts.request_id.as_ref());
-        let is_end_uncertain =
-            matches!(reason, Reason::MalformedRequest | Reason::RequestBody | Reason::RequestTimeout);
+        let is_end_uncertain = matches!(
+            reason,
+            Reason::MalformedRequest | Reason::RequestBody | Reason::RequestTimeout | Reason::BodyTooLarge
+        );
         if is_end_uncertain && !facts.http2 {
             // The end of the message is uncertain, so no later byte may be read as a request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -252,7 +268,9 @@ impl RouterCore {
     pub(crate) fn respond_to_unparsed(&self, reason: Reason, detail: &str) -> Response<Body> {
         let problem = Problem { detail: Some(detail), ..Problem::new(reason) };
         self.report_error(&problem, 0, None);
-        problem.response(&self.identity.pseudonym)
+        let mut response = problem.response(&self.identity.pseudonym);
+        self.front_door(None).inspect(|door| front_door::finish(door, None, &mut response));
+        response
     }
 
     fn report_error(&self, problem: &Problem<'_>, attempts: u32, request_id: Option<&TraceId>) {
@@ -278,6 +296,9 @@ impl RouterCore {
         let now = clock::now();
         let elapsed = now.saturating_duration_since(progress.started);
         self.route_metrics(facts.route).response(facts.method.into(), response.status().into(), elapsed);
+        if let Some(door) = self.front_door(facts.route) {
+            front_door::finish(door, facts.visit.as_deref(), response);
+        }
         if facts.screened.explain {
             let route = facts.route.and_then(|at| self.options.routes.get(at));
             let pool = facts.pool.and_then(|at| self.dispatcher.pools[at].name.as_deref());

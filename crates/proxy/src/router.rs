@@ -133,6 +133,13 @@ impl Routers {
         options.access_log.clone_from(&previous_options.access_log);
         options.zone.clone_from(&previous_options.zone);
         options.headers.pseudonym.clone_from(&previous_options.headers.pseudonym);
+        if let Some((door, before)) = options.front_door.as_mut().zip(previous_options.front_door.as_ref()) {
+            door.keep_counts_of(before);
+        }
+        for (route, policy) in &mut options.policies {
+            let before = previous_options.policies.get(route).and_then(|policy| policy.front_door.as_ref());
+            policy.front_door.iter_mut().zip(before).for_each(|(door, before)| door.keep_counts_of(before));
+        }
         let hold_capacity = if options.hold.limits == previous_options.hold.limits {
             Arc::clone(&previous.dispatch.hold_capacity)
         } else {

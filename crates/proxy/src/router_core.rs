@@ -14,13 +14,13 @@ use ringway_http::upstream::{PoolLimits, TunnelCapacity};
 use ringway_route::hold;
 
 use crate::access_log::HttpAccessLog;
+use crate::front_door::FrontDoor;
 use crate::headers::{self, Identity};
 use crate::ids::RequestIds;
 use crate::limits::RouteLimits;
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
-use crate::policy::RoutePolicy;
 use crate::router::RouterWorker;
 use crate::table::WorkerTable;
 
@@ -64,8 +64,9 @@ impl PublishedOptions {
 
 /// The pools of these options. The first one is that of all routes that name none.
 fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<PublishedPool> {
-    let has_pool =
-        |route: &RouteOptions| options.policies.get(&route.name).is_some_and(RoutePolicy::has_pool);
+    let has_pool = |route: &RouteOptions| {
+        options.policies.get(&route.name).is_some_and(|policy| policy.has_pool() || policy.has_answer())
+    };
     let is_only = options.pools.len() == 1 && options.routes.iter().all(has_pool);
     let unnamed = PublishedPool {
         name: None,
@@ -102,6 +103,8 @@ pub(crate) struct RouterCore {
     pub(crate) inspected_headers: InspectedHeaders,
     /// The limits of each route, in the routes' order.
     pub(crate) limits: Vec<RouteLimits>,
+    /// The front door of each route, and then that of requests without a route. Empty if there is none.
+    front_doors: Vec<Option<FrontDoor>>,
     /// The task that sweeps the worker is running.
     is_sweeping: Cell<bool>,
     pub(crate) access_log: Option<Rc<HttpAccessLog>>,
@@ -149,6 +152,7 @@ impl RouterCore {
             routes: options.routes.iter().map(in_use).collect(),
             inspected_headers: headers::inspected_headers(options),
             limits: RouteLimits::of_all(options, &published.dispatch.pools),
+            front_doors: front_doors(options),
             is_sweeping: Cell::new(resources.is_sweeping),
             access_log: resources.access_log,
         })
@@ -183,6 +187,20 @@ impl RouterCore {
         route.metrics.get_or_init(|| metrics.route_metrics(&route.name))
     }
 
+    #[inline]
+    pub(crate) fn has_front_doors(&self) -> bool {
+        !self.front_doors.is_empty()
+    }
+
+    /// The front door of a route, or of requests without a route.
+    #[inline]
+    pub(crate) fn front_door(&self, route: Option<usize>) -> Option<&FrontDoor> {
+        if !self.has_front_doors() {
+            return None;
+        }
+        self.front_doors.get(route.unwrap_or(self.routes.len()))?.as_ref()
+    }
+
     /// A route's name.
     #[cold]
     pub(crate) fn route_name(&self, route: usize) -> Option<Rc<str>> {
@@ -195,6 +213,21 @@ impl RouterCore {
             tokio::task::spawn_local(sweep(self.worker.clone()));
         }
     }
+}
+
+pub(crate) fn front_doors(options: &RoutingOptions) -> Vec<Option<FrontDoor>> {
+    // A redirect happens at the door.
+    let of_all = options.front_door.clone().or_else(|| options.https_port.map(|_| FrontDoor::default()));
+    let of_route = |route: &RouteOptions| match options
+        .policies
+        .get(&route.name)
+        .and_then(|policy| policy.front_door.as_ref())
+    {
+        Some(own) => Some(own.behind(of_all.as_ref().unwrap_or(&FrontDoor::default()))),
+        None => of_all.clone(),
+    };
+    let doors: Vec<_> = options.routes.iter().map(of_route).chain([of_all.clone()]).collect();
+    if doors.iter().any(Option::is_some) { doors } else { Vec::new() }
 }
 
 fn connection_limits(options: &UpstreamOptions) -> PoolLimits {

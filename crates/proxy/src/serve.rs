@@ -12,7 +12,7 @@ use crate::former_owner::{self, WriteEnd};
 use crate::forward::{AttemptState, ForwardOutcome, forward};
 use crate::headers::{self, ScreeningResult};
 use crate::router_core::RouterCore;
-use crate::table;
+use crate::{other_server, table};
 use http::{Request, Response, StatusCode};
 use ringway_dispatch::{
     AttemptFailure, AttemptTarget, Upload, dispatch, record_answer, record_failure, within_limits,
@@ -53,6 +53,9 @@ pub(crate) fn serve_request(
         {
             return core.respond_with_failure(exchange, reason);
         }
+        if exchange.facts.other_server.is_some() {
+            other_server::begin(core, exchange);
+        }
         if let Err(reason) = exchange.routed.open(&core.dispatcher) {
             return core.respond_with_failure(exchange, reason);
         }
@@ -76,6 +79,12 @@ pub(crate) fn serve_request(
         let result = loop {
             let result =
                 dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+            if exchange.facts.other_server.is_some()
+                && other_server::goes_on(core, exchange, result, response.as_ref())
+            {
+                response = None;
+                continue;
+            }
             // The key is gone after the first repeat.
             let is_misdirected = exchange.facts.table_key.is_some()
                 && response.as_ref().is_some_and(|answer| answer.status() == StatusCode::MISDIRECTED_REQUEST);
@@ -134,6 +143,9 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 }
             }
             exchange.routed.begin_attempt(target);
+            if let Some(state) = &mut exchange.facts.other_server {
+                state.begin_attempt(&target.node.id);
+            }
             // A handle of its own, so that the deadline can move while the attempt runs.
             let request_body = exchange.request_body.clone();
             let (sent, response_fault) = (Cell::new(false), Cell::new(None));

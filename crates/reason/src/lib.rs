@@ -63,6 +63,10 @@ reasons! {
     RequestTimeout: 408, "request_timeout", "The request took too long to arrive";
     /// The request's body is larger than the configured limit.
     BodyTooLarge: 413, "body_too_large", "The request's body is too large";
+    /// The client's address is not allowed on the route.
+    AddressDenied: 403, "address_denied", "Requests from this address are not allowed";
+    /// The client or the key has used up its requests.
+    RateLimited: 429, "rate_limited", "Too many requests in too short a time";
     /// The request's header section is larger than the configured limit.
     HeaderTooLarge: 431, "header_too_large", "The request's header section is too large";
     TargetTooLong: 414, "target_too_long", "The request's target is too long";
@@ -99,6 +103,8 @@ reasons! {
     UpstreamTls: 502, "upstream_tls", "No TLS connection to the node could be made";
     UpstreamReset: 502, "upstream_reset", "The node closed the connection before it answered";
     UpstreamProtocol: 502, "upstream_protocol", "The node's answer is not valid HTTP";
+    /// Only the cause of a repeat: the client gets the node's own response.
+    UpstreamStatus: 502, "upstream_status", "The node answered with a status for which the request is repeated";
     UpstreamTimeout: 504, "upstream_timeout", "The node did not answer in time";
     Deadline: 504, "deadline", "The request's deadline passed";
     /// A write was sent, and it is unknown whether it has taken effect or will take effect later.
@@ -145,7 +151,10 @@ impl Reason {
             | Self::HeaderTooLarge
             | Self::TargetTooLong
             | Self::VersionUnsupported => "http_request_error",
-            Self::ConnectUnsupported | Self::HopsSpent => "http_request_denied",
+            Self::ConnectUnsupported | Self::HopsSpent | Self::AddressDenied | Self::RateLimited => {
+                "http_request_denied"
+            }
+            Self::UpstreamStatus => "destination_unavailable",
             Self::UpgradeUnsupported => "http_upgrade_failed",
             Self::Loop => "proxy_loop_detected",
             Self::NotReady | Self::Draining => "proxy_internal_response",
@@ -187,6 +196,7 @@ impl Reason {
     pub const fn grpc_status(self) -> u8 {
         const INVALID_ARGUMENT: u8 = 3;
         const DEADLINE_EXCEEDED: u8 = 4;
+        const PERMISSION_DENIED: u8 = 7;
         const RESOURCE_EXHAUSTED: u8 = 8;
         const UNIMPLEMENTED: u8 = 12;
         const INTERNAL: u8 = 13;
@@ -194,7 +204,8 @@ impl Reason {
         match self.status() {
             400 | 408 => INVALID_ARGUMENT,
             404 | 501 | 505 => UNIMPLEMENTED,
-            413 | 414 | 431 => RESOURCE_EXHAUSTED,
+            403 => PERMISSION_DENIED,
+            413 | 414 | 429 | 431 => RESOURCE_EXHAUSTED,
             502 | 503 => UNAVAILABLE,
             504 => DEADLINE_EXCEEDED,
             _ => INTERNAL,

@@ -141,7 +141,7 @@ pub enum PickReason {
     OnlyOwner,
     /// All owners are dead, so another server gets the request ([`pick_stand_in`]).
     StandIn,
-    /// The client's sticky cookie names it.
+    /// The client's sticky cookie names it, or the key's owner was too busy.
     StickyCookie,
     /// It looks dead, but it is still the primary of the partition.
     LooksDead,
@@ -159,7 +159,7 @@ impl PickReason {
             Self::LeastOutstanding => "own zone first, then the less loaded of two",
             Self::OnlyOwner => "only owner that can be tried",
             Self::StandIn => "all owners are down",
-            Self::StickyCookie => "named by the sticky cookie",
+            Self::StickyCookie => "named by the sticky cookie or by `busy`",
             Self::LooksDead => "still the primary, although it looks dead",
             Self::Detour => "forwards to the primary, which cannot be reached from here",
         }

@@ -1,7 +1,7 @@
 //! `key:` of a route names the part of a request that is its key. `without_key:` decides what happens to requests
 //! without a key.
 
-use ringway_proxy::{KeyPart, KeySource, RouteMatch};
+use ringway_proxy::{KeyPart, KeyPattern, KeySource, RouteMatch};
 use ringway_topology::ProxyRing;
 
 use super::{key_of_former_proxy, sticky};
@@ -11,9 +11,9 @@ use crate::section::{Field, Section};
 /// Largest number of places in which one route looks for a key.
 const SOURCES_MAX: usize = 8;
 /// The names of these places in a configuration file.
-const SOURCE_NAMES: [&str; 8] =
-    ["path", "header", "query", "cookie", "host", "target", "client", "sticky_cookie"];
-const ACCEPTED: &str = "one of path, header, query, cookie, host, target, client or sticky_cookie";
+const SOURCE_NAMES: [&str; 9] =
+    ["path", "header", "query", "cookie", "host", "target", "client", "token", "sticky_cookie"];
+const ACCEPTED: &str = "one of path, header, query, cookie, host, target, client, token or sticky_cookie";
 
 /// Reads the place of a route's key, and which part of the key is hashed.
 pub(super) fn read(
@@ -23,30 +23,26 @@ pub(super) fn read(
 ) -> Option<(KeySource, Option<KeyPart>)> {
     let because = "without a key there is no partition and no owner";
     let field = route.required("key", ACCEPTED, because)?;
+    let read_one = |section: &Section<'_>| read_joined(section, matching, former_proxy);
     let (mut sources, part) = if field.is_list() {
-        let items = field.non_empty_items(SOURCES_MAX, because);
-        let count = items.len();
-        let sources: Vec<_> = items
-            .iter()
-            .filter_map(|item| read_source(&item.section(&keys())?, matching, former_proxy))
-            .collect();
-        if count == 0 || sources.len() < count {
-            return None;
-        }
-        (sources, None)
+        (read_list(&field, &["join"], read_one)?, None)
     } else {
-        let section = field.section(&[&keys()[..], &["part"]].concat())?;
+        let section = field.section(&[&keys()[..], &["part", "any", "join"]].concat())?;
         let part = part(&section);
-        (vec![read_source(&section, matching, former_proxy)?], part)
+        let sources = match section.field("any") {
+            None => vec![read_one(&section)?],
+            Some(list) => {
+                refuse_beside(&section, "any")?;
+                let (sources, changes) =
+                    (read_list(&list, &["join"], read_one), ValueChanges::read(&section));
+                sources?.into_iter().map(|source| changes.apply(source)).collect()
+            }
+        };
+        (sources, part)
     };
     check_order(&field, &sources)?;
     // The first response sets the cookie, so a client's first request has none and must be accepted.
-    let has_cookie = sources.iter().any(|source| match source {
-        KeySource::AsWritten(source) | KeySource::AsSent(source) => {
-            matches!(**source, KeySource::Cookie(_))
-        }
-        source => matches!(source, KeySource::Cookie(_)),
-    });
+    let has_cookie = sources.iter().any(is_from_cookie);
     let because = "a request without a key is refused with 400, or goes to any healthy node";
     let without_key = route.choice("without_key", &[("refuse", false), ("any", true)], because);
     if !matches!(sources.last(), Some(KeySource::Sticky(_))) {
@@ -63,7 +59,96 @@ pub(super) fn read(
 }
 
 fn keys() -> Vec<&'static str> {
-    [&SOURCE_NAMES[..], &["as", "as_written"]].concat()
+    [&SOURCE_NAMES[..], &["as", "as_written", "lower", "pattern"]].concat()
+}
+
+fn is_from_cookie(source: &KeySource) -> bool {
+    match source {
+        KeySource::AsWritten(inner)
+        | KeySource::AsSent(inner)
+        | KeySource::Lower(inner)
+        | KeySource::Matched(inner, _) => is_from_cookie(inner),
+        KeySource::Joined(sources) => sources.iter().any(is_from_cookie),
+        source => matches!(source, KeySource::Cookie(_)),
+    }
+}
+
+/// Reads a list of places, whose entries may have `more_keys`. `None` if one of them is invalid.
+fn read_list(
+    field: &Field<'_>,
+    more_keys: &[&str],
+    read: impl Fn(&Section<'_>) -> Option<KeySource>,
+) -> Option<Vec<KeySource>> {
+    let items = field.non_empty_items(SOURCES_MAX, "without a key there is no partition and no owner");
+    let keys = [&keys()[..], more_keys].concat();
+    let sources: Vec<_> = items.iter().filter_map(|item| read(&item.section(&keys)?)).collect();
+    (!sources.is_empty() && sources.len() == items.len()).then_some(sources)
+}
+
+/// Reads a place, or `join` with several.
+fn read_joined(
+    key: &Section<'_>,
+    matching: Option<&RouteMatch>,
+    former_proxy: Option<ProxyRing>,
+) -> Option<KeySource> {
+    let read_one = |section: &Section<'_>| {
+        let (source, changes) = (read_source(section, matching, former_proxy), ValueChanges::read(section));
+        Some(changes.apply(source?))
+    };
+    let Some(list) = key.field("join") else { return read_one(key) };
+    refuse_beside(key, "join")?;
+    let (sources, changes) = (read_list(&list, &[], read_one), ValueChanges::read(key));
+    let sources = sources?;
+    if sources.iter().any(|source| matches!(source, KeySource::Sticky(_))) {
+        list.refuse("`sticky_cookie` cannot be joined")
+            .accepted("places that the client fills")
+            .because("the proxy makes that cookie only for requests without a key")
+            .remedy("take it out");
+        return None;
+    }
+    Some(changes.apply(KeySource::Joined(sources)))
+}
+
+/// Refuses a place beside the list `any` or `join`.
+fn refuse_beside(key: &Section<'_>, list: &str) -> Option<()> {
+    let mut names = SOURCE_NAMES.into_iter().chain(["as", "as_written", "join"]);
+    let Some(other) = names.find(|name| *name != list && key.has("", name)) else { return Some(()) };
+    key.refuse(other, format!("cannot stand beside `{list}`"))
+        .accepted(format!("`lower` and `pattern` beside `{list}`"))
+        .because("the list has all places of the key")
+        .remedy("move it into an entry of the list");
+    None
+}
+
+/// `pattern` and `lower`, which make the key of a place's value.
+struct ValueChanges {
+    pattern: Option<KeyPattern>,
+    is_lower: bool,
+}
+
+impl ValueChanges {
+    fn read(key: &Section<'_>) -> Self {
+        let accepted = "a regular expression with one group, like `^user-(\\d+)`, without look-around and backreferences";
+        let mut changes =
+            Self { pattern: key.parsed("pattern", accepted, "the group is the key"), is_lower: false };
+        key.flag(
+            "lower",
+            &mut changes.is_lower,
+            "`true` makes one key of all spellings in upper and lower case",
+        );
+        changes
+    }
+
+    /// The proxy writes a sticky cookie itself, so that stays as it is.
+    fn apply(&self, mut source: KeySource) -> KeySource {
+        if matches!(source, KeySource::Sticky(_)) {
+            return source;
+        }
+        if let Some(pattern) = &self.pattern {
+            source = KeySource::Matched(Box::new(source), pattern.clone());
+        }
+        if self.is_lower { KeySource::Lower(Box::new(source)) } else { source }
+    }
 }
 
 fn read_source(
@@ -100,6 +185,7 @@ fn read_source(
         "header" => key.parsed("header", "a header name", because).map(KeySource::Header)?,
         "path" => KeySource::Path(segment(key, matching)?),
         "sticky_cookie" => KeySource::Sticky(sticky::read(key)?),
+        "token" => KeySource::Token(read_name(key, source)?),
         "query" => KeySource::Query(read_name(key, source)?),
         _ => KeySource::Cookie(read_name(key, source)?),
     };

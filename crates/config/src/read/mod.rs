@@ -6,9 +6,12 @@ mod backends;
 mod checks;
 mod client_tls;
 mod cluster;
+mod front_door;
 mod key;
 mod key_of_former_proxy;
 mod network;
+mod other_proxy;
+mod other_server;
 mod ownership;
 mod policy;
 mod pools;
@@ -45,7 +48,8 @@ const COMMON_KEYS: [&str; 11] = [
     "edge",
     "access_log",
 ];
-const PROXY_KEYS: [&str; 7] = ["router", "routes", "outlier", "tls", "backends", "pools", "tables"];
+const PROXY_KEYS: [&str; 8] =
+    ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables"];
 const KV_KEYS: [&str; 3] = ["node", "store", "ownership"];
 
 /// Reads a whole file. The caller must check the report, because the returned configuration may have errors. Returns
@@ -59,6 +63,9 @@ pub(crate) fn file(text: &str, environment: Environment<'_>, report: &Report) ->
 }
 
 fn settings(text: &str, environment: Environment<'_>, report: &Report) -> Option<Config> {
+    if other_proxy::report(text, report) {
+        return None;
+    }
     let mut tree = tree::parse(text, report)?;
     variables::replace(&mut tree, environment, report);
     if sources::is_server_list(&tree) {
@@ -88,6 +95,7 @@ fn foreign_to_kv(key: &str) -> Option<&'static str> {
             "a file with `node:` is a storage node's, and its one route is /kv/{key}; routes go into the proxy's file"
         }
         "router" => "a file with `node:` is a storage node's; `router:` goes into the proxy's file",
+        "front_door" => "a file with `node:` is a storage node's; `front_door:` goes into the proxy's file",
         "outlier" => "a file with `node:` is a storage node's; `outlier:` goes into the proxy's file",
         "backends" => {
             "a storage node finds the others by gossip; `backends:` goes into the file of a proxy in front of other servers"
@@ -125,6 +133,8 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     }
     let mut edge = network::edge(root, &network);
     let mut routing = routing::read(root);
+    routing.front_door = front_door::of_all(root);
+    routing.https_port = network::https_port(root, &edge);
     let backends = backends::read(root, &mut routing);
     routing.headers.plain_backends = has_backends;
     if has_backends && !root.has("outlier", "dead_percent_max") {
@@ -149,6 +159,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     pools::check_routes(root, &pools, &routing);
     tables::check(root, &tables, &routing);
     pools::drop_removed_at_once(&mut pools, &routing);
+    other_server::keep_pools_awake(&mut pools, &routing);
     routes::check_reads(root, cluster.as_ref(), &routing);
     network::default_health_path(&mut edge, &routing.routes);
     routing.zone.clone_from(&router.zone);

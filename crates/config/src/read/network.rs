@@ -51,6 +51,10 @@ pub(super) struct Network {
     pub(super) listen: ListenAddresses,
     /// The addresses in `listen.data` after the first one.
     pub(super) more_data: Vec<SocketAddr>,
+    /// The addresses whose requests are redirected to TLS.
+    pub(super) plain: Vec<SocketAddr>,
+    /// The Unix socket for requests.
+    pub(super) socket: Option<std::path::PathBuf>,
     /// The addresses of pools of Redis servers, each with its pool.
     pub(super) of_pools: Vec<(String, SocketAddr)>,
     pub(super) admin_hosts: Vec<HostPattern>,
@@ -77,6 +81,8 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
     let mut network = Network {
         listen,
         more_data: Vec::new(),
+        plain: Vec::new(),
+        socket: None,
         of_pools: Vec::new(),
         admin_hosts: Vec::new(),
         advertise: None,
@@ -84,9 +90,13 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
     };
     let keys: &[&str] = match is_node {
         true => &["data", "admin", "admin_hosts", "peer", "gossip", "advertise"],
-        false => &["data", "admin", "admin_hosts", "gossip", "advertise"],
+        false => &["data", "plain", "socket", "admin", "admin_hosts", "gossip", "advertise"],
     };
     let Some(section) = root.section("listen", keys) else { return network };
+    if !is_node {
+        network.plain = section.field("plain").map(|field| data_addresses(&field)).unwrap_or_default();
+        network.socket = section.field("socket").and_then(|field| field.path()).map(Path::to_owned);
+    }
     let listen = &mut network.listen;
     let mut data = section.field("data").map(|field| data_addresses(&field)).unwrap_or_default().into_iter();
     if let Some(first) = data.next() {
@@ -481,10 +491,29 @@ fn read_limited(field: &Field<'_>, path: &Path, accepted: &str) -> Option<Vec<u8
     }
 }
 
+/// The port to which the requests at `listen.plain` are redirected.
+pub(super) fn https_port(root: &Section<'_>, edge: &EdgeOptions) -> Option<u16> {
+    let plain = edge.listen_plain.first()?;
+    let problem = match edge.listen.port() {
+        _ if !root.has("", "tls") => "the file has no `tls`".to_owned(),
+        0 => "`listen.data` has no fixed port".to_owned(),
+        port if edge.listen_plain.iter().any(|plain| plain.port() == port) => {
+            format!("{plain} has the port of `listen.data`")
+        }
+        port => return Some(port),
+    };
+    root.refuse_in("listen", "plain", problem)
+        .accepted("`plain` beside `tls`, and `data` with another port")
+        .because("requests at `plain` are redirected to the port of `data`, with `https`")
+        .remedy("for further addresses of the same kind, write a list in `data`");
+    None
+}
+
 /// Reads `edge:` and `tls:`, the settings of the data listener.
 pub(super) fn edge(root: &Section<'_>, network: &Network) -> EdgeOptions {
     let (listen, listen_also) = (network.listen.data, network.more_data.clone());
-    let mut edge = EdgeOptions { listen, listen_also, ..EdgeOptions::default() };
+    let (listen_plain, listen_socket) = (network.plain.clone(), network.socket.clone());
+    let mut edge = EdgeOptions { listen, listen_also, listen_plain, listen_socket, ..EdgeOptions::default() };
     edge.tls = tls(root);
     let mut keys = vec![
         "workers",

@@ -144,12 +144,12 @@ fn reaches(routing: &RoutingOptions, route: &str, pool: &str) -> bool {
     let policy = routing.policies.get(route);
     policy.is_some_and(|policy| match &policy.pool_by_key {
         Some(by_key) => by_key.may_choose(pool),
-        None => policy.pool.as_deref() == Some(pool),
+        None => policy.pool.iter().chain(&policy.backup_pool).any(|own| own == pool),
     })
 }
 
 fn has_pool(routing: &RoutingOptions, route: &str) -> bool {
-    routing.policies.get(route).is_some_and(RoutePolicy::has_pool)
+    routing.policies.get(route).is_some_and(|policy: &RoutePolicy| policy.has_pool() || policy.has_answer())
 }
 
 /// Checks that every route has a pool and every pool a route.

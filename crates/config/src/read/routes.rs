@@ -5,11 +5,12 @@ use std::time::Duration;
 use http::Method;
 use ringway_proxy::options::ROUTES_MAX;
 use ringway_proxy::{
-    HostPattern, KeySource, PathTemplate, ReadConsistency, RouteMatch, RouteOptions, RoutingOptions,
+    HostPattern, KeySource, PathTemplate, ReadConsistency, RouteMatch, RouteOptions, RoutePolicy,
+    RoutingOptions,
 };
 use ringway_topology::{ClusterSettings, Ownership, ProxyRing};
 
-use super::{key, key_of_former_proxy, policy, pools, tables};
+use super::{front_door, key, key_of_former_proxy, other_server, policy, pools, tables};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::short_forms::scalar;
@@ -66,7 +67,7 @@ fn route(
     options: &mut RoutingOptions,
     former_proxy: FormerProxy<'_>,
 ) -> Option<RouteOptions> {
-    let section = field.section(&[
+    let own_keys = [
         "name",
         "match",
         "key",
@@ -79,12 +80,28 @@ fn route(
         "errors_expected",
         "pool",
         "table",
-    ])?;
+        "answer",
+        "allow_plain",
+    ];
+    let section = field.section(&[&own_keys[..], &front_door::KEYS, &other_server::KEYS].concat())?;
     let mut policy = policy::read(&section, &options.upstream);
     if let Some(by_key) = tables::of_route(&section, root)? {
         policy.get_or_insert_default().pool_by_key = Some(by_key);
     } else if let Some(pool) = section.field("pool") {
         policy.get_or_insert_default().pool = Some(pools::named(&pool, root)?);
+    }
+    if let Some(door) = front_door::of_route(&section) {
+        policy.get_or_insert_default().front_door = Some(door);
+    }
+    let has_answer = section.has("", "answer");
+    if let Some(setting) =
+        ["pool", "table", "backup"].into_iter().find(|setting| has_answer && section.has("", setting))
+    {
+        section
+            .refuse(setting, "has no effect beside `answer`")
+            .accepted("one of the two")
+            .because("the proxy answers all requests of the route itself")
+            .remedy("take it out");
     }
     let matching = matching(&section);
     let pool = policy.as_ref().and_then(|policy| policy.pool.as_deref());
@@ -92,17 +109,23 @@ fn route(
     let has_pool = pool.is_some() || is_by_key;
     let former_proxy = if is_by_key { None } else { former_proxy(pool) };
     // A pool of ordinary servers that keep nothing needs no key. `pools::check_routes` refuses a route that lacks a pool.
-    let key = match !is_by_key && (has_pool || pools::are_all(root)) && section.field("key").is_none() {
+    let key = match !is_by_key
+        && (has_pool || has_answer || pools::are_all(root))
+        && section.field("key").is_none()
+    {
         true => Some((KeySource::Unkeyed, None)),
         false => key::read(&section, matching.as_ref(), former_proxy),
     };
     let reads = reads(&section, has_pool || options.headers.plain_backends);
     let name = route_name(&section, matching.as_ref());
+    let (mut whole, is_plain) = (policy.unwrap_or_default(), has_pool || options.headers.plain_backends);
+    other_server::read(root, &section, &mut whole, key.as_ref().map(|(key, _)| key), is_plain);
+    let policy = Some(whole).filter(|policy| *policy != RoutePolicy::default());
     let (key, part) = key?;
     if is_by_key && key.sticky_cookie().is_some() {
         tables::refuse_sticky_cookie(&section);
     }
-    if let Some(ring) = former_proxy {
+    if let Some(ring) = former_proxy.filter(|_| !has_answer) {
         key_of_former_proxy::warn_of_missing_key(&section, ring, &key);
     }
     let matching = matching?;

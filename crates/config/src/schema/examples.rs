@@ -44,6 +44,23 @@ impl FileKind {
     }
 }
 
+/// A list with every place of a key but the sticky cookie. A list has at most 8.
+macro_rules! every_place {
+    () => {
+        "[{ path: a }, { header: a, pattern: a }, { query: a, as: sent }, { cookie: a, as_written: true }, { host: true },
+          { target: true }, { client: true }, { token: a }]"
+    };
+}
+
+/// The settings of a front door, without `rate_limit`.
+macro_rules! front_door {
+    () => {
+        "request: { set: { any-name: a }, add: { any-name: a }, remove: [a] }, allow: [a], deny: [a],
+         response: { set: { any-name: a }, add: { any-name: a }, remove: [a] },
+         cors: { origins: [a], methods: [a], headers: [a], expose: [a] }"
+    };
+}
+
 /// The sections that both kinds of proxies have, after the first line of a file.
 macro_rules! proxy {
     ($first:literal) => {
@@ -52,7 +69,7 @@ macro_rules! proxy {
             "
 cluster: { name: a, replicas: 1, ownership: derived }
 router: { id: a, zone: a }
-listen: { data: a, admin: a, admin_hosts: [a], gossip: a, advertise: a }
+listen: { data: a, plain: a, socket: a, admin: a, admin_hosts: [a], gossip: a, advertise: a }
 admin: { token_file: /dev/null, socket: a, probes: a,
   tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } }
 upstream: { upgrades: [a], tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null, name: a } }
@@ -79,6 +96,30 @@ routes:
   - { key: [{ cookie: a, as_written: true }, { host: true }, { target: true }, { client: true }] }
   - { key: [{ sticky_cookie: a }] }
   - { key: [{ sticky_cookie: { name: a, domain: a } }] }
+  - { key: { any: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] } }
+  - { key: { join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] } }
+  - { key: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] }] }
+  - { key: { any: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] }] } }
+  - { key: { token: a, pattern: a }, busy: { above: a }, retry_on: [a], backup: a }
+  - { match: { path: '/{a}' }, key: [{ token: a, pattern: a }, { join: ",
+            every_place!(),
+            " }] }
+  - { match: { path: '/{a}' }, key: { join: ",
+            every_place!(),
+            " } }
+  - { match: { path: '/{a}' }, key: { any: ",
+            every_place!(),
+            " } }
+  - { match: { path: '/{a}' }, key: { any: [{ join: ",
+            every_place!(),
+            " }] } }
+  - { answer: { body: a, type: a }, ",
+            front_door!(),
+            ", rate_limit: { requests: 1 } }
+  - { answer: {}, rate_limit: [{ requests: 1 }] }
+front_door: { ",
+            front_door!(),
+            ", rate_limit: { requests: 1 } }
 "
         )
     };
@@ -90,7 +131,7 @@ const LIST: &str = proxy!(
     "backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {},
              failures: {}, health: { check: http, host: a, statuses: [a] } }"
 );
-const SHORT_LIST: &str = "backends: { list: { any-name: a } }\nlisten: { data: [a] }";
+const SHORT_LIST: &str = "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { rate_limit: [{ requests: 1 }] }";
 const POOL: &str = "
 pools:
   any-name:

@@ -254,9 +254,10 @@ impl ReplayableBodyState {
             }
             None => self.stage = ClientBodyStage::Ended,
             Some(Err(error)) => {
-                let stalled = error.is::<BodyIdle>();
-                self.stage = ClientBodyStage::Broken(if stalled {
+                self.stage = ClientBodyStage::Broken(if error.is::<BodyIdle>() {
                     Reason::RequestTimeout
+                } else if error.is::<http_body_util::LengthLimitError>() {
+                    Reason::BodyTooLarge
                 } else {
                     Reason::RequestBody
                 });

@@ -233,6 +233,7 @@ impl Edge {
             (reservation, make)
         });
         let workers = workers.collect();
+        let (plain, socket) = (options.listen_plain.clone(), options.listen_socket.clone());
         let options = Arc::new(options);
         let listener = Listener::new(listener_options, move |handle, worker: &Rc<EdgeWorker<S>>| {
             let (options, counters) = (Arc::clone(&options), Arc::clone(&worker.counters));
@@ -240,7 +241,7 @@ impl Edge {
                 (&worker.service, gate(Rc::clone(&worker.service), options.concurrency_max));
             Http::new(ConnectionContext::new(options, counters, handle, Rc::clone(service)), gate)
         });
-        let listeners = std::iter::once(listener).chain(others).collect();
+        let listeners = std::iter::once(listener.also_without_tls(plain, socket)).chain(others).collect();
         Ok(Self { workers: Workers::start(worker_options, listeners, workers)? })
     }
 

@@ -32,6 +32,10 @@ pub struct EdgeOptions {
     /// Further addresses to listen on, for example one of IPv6. `[::]` with the port of an IPv4 address stands for the
     /// IPv6 addresses only. At most [`ADDRESSES_MAX`] addresses together. Default: none.
     pub listen_also: Vec<SocketAddr>,
+    /// Further addresses that speak no TLS.
+    pub listen_plain: Vec<SocketAddr>,
+    /// The path of a Unix socket for further connections without TLS. Their client has the address 127.0.0.1.
+    pub listen_socket: Option<std::path::PathBuf>,
     /// Number of threads that accept connections, each with its own listening socket. 1 to [`WORKERS_MAX`]; 0 means one
     /// per core. Default: 0.
     pub workers: usize,
@@ -96,6 +100,8 @@ impl Default for EdgeOptions {
             purpose: "data",
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             listen_also: Vec::new(),
+            listen_plain: Vec::new(),
+            listen_socket: None,
             workers: 0,
             tls: None,
             proxy_protocol: Vec::new(),

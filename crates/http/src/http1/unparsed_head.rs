@@ -139,6 +139,19 @@ impl ResponseOpening {
         self.text.put_field(name.as_bytes(), value);
     }
 
+    /// Removes all fields with this name. It must not be `Date`.
+    #[cold]
+    pub fn remove_field(&mut self, name: &HeaderName) {
+        let is_named = |line: &[u8]| {
+            line.split(|byte| *byte == b':').next().is_some_and(|own| own.eq_ignore_ascii_case(name.as_ref()))
+        };
+        let before = std::mem::replace(&mut self.text, OutputBuffer::take());
+        before
+            .split_inclusive(|byte| *byte == b'\n')
+            .filter(|line| !is_named(line))
+            .for_each(|line| self.text.put(line));
+    }
+
     /// Moves the text into memory of its own size and gives the buffer back.
     pub(crate) fn shrink(&mut self) {
         self.text.shrink();

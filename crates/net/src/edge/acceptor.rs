@@ -7,10 +7,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::listen::LISTEN_BACKLOG;
+use super::unix::{self, UNIX_ADDRESS};
 use crate::counters::WorkerCounters;
 
 /// First pause after a failed accept; doubles up to [`ACCEPT_PAUSE_MAX`]. The usual cause is a lack of file
@@ -26,15 +28,21 @@ pub(super) struct Acceptors<T> {
     next: usize,
 }
 
+/// A socket that takes connections.
+pub(super) enum ListeningSocket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
 struct Acceptor<T> {
-    listener: TcpListener,
+    listener: ListeningSocket,
     listener_context: T,
     resume_at: Option<Pin<Box<Sleep>>>,
     pause: Duration,
 }
 
 impl<T: Clone> Acceptors<T> {
-    pub(super) fn new(sockets: impl IntoIterator<Item = (TcpListener, T)>) -> Self {
+    pub(super) fn new(sockets: impl IntoIterator<Item = (ListeningSocket, T)>) -> Self {
         let acceptor = |(listener, listener_context)| Acceptor {
             listener,
             listener_context,
@@ -66,15 +74,34 @@ impl<T: Clone> Acceptors<T> {
     pub(super) fn close(self) -> Vec<(T, TcpStream, SocketAddr)> {
         let mut queued = Vec::new();
         for Acceptor { listener, listener_context, .. } in self.sockets {
-            let Ok(listener) = listener.into_std() else { continue };
             let next = || {
-                let (stream, peer) = listener.accept().ok()?;
-                stream.set_nonblocking(true).ok()?;
-                Some((listener_context.clone(), TcpStream::from_std(stream).ok()?, peer))
+                let (stream, peer) = listener.accept_now().ok()?;
+                Some((listener_context.clone(), stream, peer))
             };
             queued.extend(std::iter::from_fn(next).take(LISTEN_BACKLOG.unsigned_abs() as usize));
         }
         queued
+    }
+}
+
+impl ListeningSocket {
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        match self {
+            Self::Tcp(listener) => listener.poll_accept(cx),
+            Self::Unix(listener) => {
+                let (stream, _) = ready!(listener.poll_accept(cx))?;
+                Poll::Ready(Ok((unix::as_stream(stream.into_std()?)?, UNIX_ADDRESS)))
+            }
+        }
+    }
+
+    fn accept_now(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let (socket, peer) = match self {
+            Self::Tcp(listener) => SockRef::from(listener).accept()?,
+            Self::Unix(listener) => SockRef::from(listener).accept()?,
+        };
+        socket.set_nonblocking(true)?;
+        Ok((TcpStream::from_std(socket.into())?, peer.as_socket().unwrap_or(UNIX_ADDRESS)))
     }
 }
 
@@ -123,7 +150,12 @@ mod tests {
             sockets.push((TcpListener::bind("127.0.0.1:0").await.unwrap(), number));
         }
         let addresses = sockets.iter().map(|(socket, _)| socket.local_addr().unwrap()).collect();
-        (Acceptors::new(sockets), addresses)
+        (
+            Acceptors::new(
+                sockets.into_iter().map(|(socket, number)| (ListeningSocket::Tcp(socket), number)),
+            ),
+            addresses,
+        )
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,6 +18,7 @@ use super::ListenerOptions;
 use super::drain::{DrainSignal, DrainWatch, SILENT_GRACE};
 use super::proxy_protocol::{self, ProxyHeaderError, is_trusted};
 use super::stream::ClientStream;
+use super::unix::UNIX_ADDRESS;
 use crate::counters::{self, ConnectionEnd, HandshakeFailure, WorkerCounters};
 use crate::socket::TlsSocket;
 use crate::tls::{ListenerTls, TlsCell};
@@ -82,11 +83,15 @@ impl Accepted {
     /// # Errors
     /// Why the connection has ended.
     pub async fn open(mut self, is_cleartext: fn(u8) -> bool) -> Result<Connection, ConnectionEnd> {
-        let Ok(local) = self.tcp.local_addr() else { return Err(ConnectionEnd::Broken) };
-        // Without TCP_NODELAY a small response could wait 40 ms for an acknowledgement.
-        if self.tcp.set_nodelay(true).is_err() {
-            return Err(ConnectionEnd::Broken);
-        }
+        let local = match self.peer {
+            UNIX_ADDRESS => UNIX_ADDRESS,
+            // Without TCP_NODELAY a small response could wait 40 ms for an acknowledgement.
+            _ => self
+                .tcp
+                .set_nodelay(true)
+                .and_then(|()| self.tcp.local_addr())
+                .map_err(|_| ConnectionEnd::Broken)?,
+        };
         let mut drain = self.listener.drain.watch();
         if !self.listener.options.proxy_protocol.is_empty() {
             // Boxed, so that connections without a PROXY header do not reserve memory for this future.

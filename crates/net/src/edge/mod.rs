@@ -14,10 +14,12 @@ mod listen;
 mod proxy_protocol;
 mod stream;
 pub mod tasks;
+mod unix;
 mod worker;
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -131,6 +133,8 @@ pub struct Listener<W> {
     options: ListenerOptions,
     alpn: Alpn,
     protocol: Arc<MakeProtocol<W>>,
+    plain_addresses: Vec<SocketAddr>,
+    socket: Option<PathBuf>,
 }
 
 impl<W: 'static> Listener<W> {
@@ -145,7 +149,19 @@ impl<W: 'static> Listener<W> {
                 tasks.spawn(Rc::clone(&protocol).serve(connection).map(|end| guard.end_with(end)));
             })
         };
-        Self { options, alpn: P::ALPN, protocol: Arc::new(protocol) }
+        Self {
+            options,
+            alpn: P::ALPN,
+            protocol: Arc::new(protocol),
+            plain_addresses: Vec::new(),
+            socket: None,
+        }
+    }
+
+    /// Adds addresses and a Unix socket that speak no TLS. Both ends of a connection to the socket are 127.0.0.1:0.
+    #[must_use]
+    pub fn also_without_tls(self, plain_addresses: Vec<SocketAddr>, socket: Option<PathBuf>) -> Self {
+        Self { plain_addresses, socket, ..self }
     }
 }
 
@@ -247,13 +263,25 @@ impl Workers {
             Self { purpose, listeners: Vec::new(), command, exits, threads: Vec::new(), failure };
         let mut listeners_of_workers: Vec<Vec<OpenListener<W>>> =
             workers.iter().map(|_| Vec::new()).collect();
-        for Listener { options: listener, alpn, protocol } in listeners {
+        for Listener { options: listener, alpn, protocol, plain_addresses, socket } in listeners {
             let tls = listener.tls.as_ref().map(|tls| TlsCell::load(tls, alpn)).transpose()?;
             let bound = listen::bind(&listener.addresses, workers.len(), purpose)?;
             let listener = Arc::new(listener);
-            for (open, sockets) in listeners_of_workers.iter_mut().zip(bound.sockets) {
+            let plain = listen::bind(&plain_addresses, workers.len(), purpose)?;
+            let socket_error = |error: std::io::Error| {
+                let cause = format!(
+                    "cannot listen on the Unix socket {}: {error}",
+                    socket.clone().unwrap_or_default().display()
+                );
+                StartError::Worker { worker: 0, purpose, cause }
+            };
+            let unix = socket.as_deref().map(unix::listen).transpose().map_err(socket_error)?;
+            for ((open, sockets), plain_sockets) in
+                listeners_of_workers.iter_mut().zip(bound.sockets).zip(plain.sockets)
+            {
                 let (options, protocol) = (Arc::clone(&listener), Arc::clone(&protocol));
-                open.push(OpenListener { options, tls: tls.clone(), protocol, sockets });
+                let unix = unix.as_ref().map(|unix| unix.try_clone()).transpose().map_err(socket_error)?;
+                open.push(OpenListener { options, tls: tls.clone(), protocol, sockets, plain_sockets, unix });
             }
             running.listeners.push(RunningListener { addresses: bound.addresses, tls });
         }

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::acceptor::Acceptors;
+use super::acceptor::{Acceptors, ListeningSocket};
 use super::connection::{Accepted, ListenerContext};
 use super::tasks::Tasks;
 use super::{
@@ -67,6 +67,9 @@ pub(super) struct OpenListener<W> {
     pub(super) protocol: Arc<MakeProtocol<W>>,
     /// One for each address, non-blocking.
     pub(super) sockets: Vec<std::net::TcpListener>,
+    /// These speak no TLS.
+    pub(super) plain_sockets: Vec<std::net::TcpListener>,
+    pub(super) unix: Option<std::os::unix::net::UnixListener>,
 }
 
 /// Receives one message: the worker accepts connections, or why it does not.
@@ -136,12 +139,20 @@ fn run<W: 'static>(
         let service = Rc::new(make(&worker));
         let mut sockets = Vec::new();
         for listener in listeners {
-            let listener_context =
-                ListenerContext::new(listener.options, listener.tls, counters, &worker.drain);
             let serve = (listener.protocol)(&worker, &service);
-            let worker_listener = WorkerListener { context: Rc::new(listener_context), serve };
-            for socket in listener.sockets {
-                sockets.push((TcpListener::from_std(socket)?, worker_listener.clone()));
+            let with_tls = |tls| {
+                let context =
+                    ListenerContext::new(Arc::clone(&listener.options), tls, counters, &worker.drain);
+                WorkerListener { context: Rc::new(context), serve: Rc::clone(&serve) }
+            };
+            let (usual, plain) = (with_tls(listener.tls), with_tls(None));
+            for (tcp, listener) in [(listener.sockets, &usual), (listener.plain_sockets, &plain)] {
+                for socket in tcp {
+                    sockets.push((ListeningSocket::Tcp(TcpListener::from_std(socket)?), listener.clone()));
+                }
+            }
+            if let Some(socket) = listener.unix {
+                sockets.push((ListeningSocket::Unix(tokio::net::UnixListener::from_std(socket)?), plain));
             }
         }
         let _ = ready.send(Ok(()));

@@ -106,9 +106,15 @@ pub(crate) struct AccessLogLine {
     /// The response body. `None` until there is a response.
     body: Option<Body>,
     end: ResponseEnd,
+    is_discarded: bool,
 }
 
 impl AccessLogLine {
+    /// Ends the line without writing it.
+    pub(crate) fn discard(mut self: Box<Self>) {
+        self.is_discarded = true;
+    }
+
     /// Opens the line of a request whose head was just read. Needs a context in which local tasks can be spawned.
     ///
     /// `client`: the client's address, if `peer` is a trusted proxy that named it.
@@ -137,6 +143,7 @@ impl AccessLogLine {
     ) -> Box<Self> {
         Box::new(Self {
             worker_log: Rc::clone(worker_log),
+            is_discarded: false,
             started,
             peer,
             method: None,
@@ -252,6 +259,9 @@ impl BodyFollower for AccessLogLine {
 
 impl Drop for AccessLogLine {
     fn drop(&mut self) {
+        if self.is_discarded {
+            return;
+        }
         if self.end == ResponseEnd::ClientGone && self.body.as_ref().is_some_and(Body::is_end_stream) {
             // The server does not poll a body after its last frame.
             self.end = ResponseEnd::Complete;

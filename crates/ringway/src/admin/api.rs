@@ -769,13 +769,19 @@ pub(crate) struct SampleRequest {
 }
 
 /// `/v1/explain/request`: the route of a request, and the node that it goes to.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RequestExplanation {
     /// The route's name.
     pub route: String,
     /// The pool that the route names.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pool: Option<String>,
+    /// The pool that gets the request if no server of its own pool can be reached.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub backup: Option<String>,
+    /// The status with which the front door answers, so that no node gets the request.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub own_status: Option<u16>,
     /// Where in the request the key is, in words. `None`: the request has no key, and goes to any healthy node.
     pub key_from: Option<String>,
     /// The explanation of the key.

@@ -1,6 +1,7 @@
 //! `/v1/explain`: the owners of a key, and the node that the routing chooses, with the reason.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -253,6 +254,21 @@ pub(super) async fn request(
         AdminRefusal::bad_request(reason.label(), detail, next)
     })?;
     let route = &routes[found.route];
+    let policy = options.policies.get(&route.name);
+    let own_door = policy.and_then(|policy| policy.front_door.as_ref());
+    let is_refused = |client: IpAddr| {
+        options.front_door.iter().chain(own_door).any(|door| !door.admits(client.to_canonical()))
+    };
+    let answer = own_door.and_then(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
+    let of_route = RequestExplanation {
+        route: route.name.clone(),
+        own_status: client().is_some_and(is_refused).then_some(Reason::AddressDenied.status()).or(answer),
+        backup: policy.and_then(|policy| policy.backup_pool.clone()),
+        ..RequestExplanation::default()
+    };
+    if of_route.own_status.is_some() {
+        return Ok(of_route);
+    }
     let has_key = |source: &&KeySource| {
         let single_route = RouteOptions { key: (*source).clone(), ..route.clone() };
         routing_key_of(&[single_route], head, &client).is_ok_and(|found| !found.key.is_empty())
@@ -263,13 +279,13 @@ pub(super) async fn request(
             tables::explain_keys(state, &options, route, by_key, vec![found.key.to_vec()]).await?;
         let explanation = explained.pop();
         return Ok(RequestExplanation {
-            route: route.name.clone(),
             pool: explanation.as_ref().and_then(|explanation| explanation.place.as_ref()?.pool.clone()),
             key_from: key_place(),
             explanation,
+            ..of_route
         });
     }
-    let pool = options.policies.get(&route.name).and_then(|policy| policy.pool.clone());
+    let pool = policy.and_then(|policy| policy.pool.clone());
     let state = pools::of_route(state, &options, Some(route)).await?;
     let map = &state.sources.snapshot.load();
     let state = &state.routing_state(map);
@@ -278,19 +294,19 @@ pub(super) async fn request(
             && let Some(session) = StickySession::of_request(&headers, &cookie.name)
         {
             return Ok(RequestExplanation {
-                route: route.name.clone(),
                 pool,
                 key_from: Some(KeySource::Sticky(cookie.clone()).to_string()),
                 explanation: Some(explain_session(map, state, route, &session)),
+                ..of_route
             });
         }
-        return Ok(RequestExplanation { route: route.name.clone(), pool, key_from: None, explanation: None });
+        return Ok(RequestExplanation { pool, ..of_route });
     }
     Ok(RequestExplanation {
-        route: route.name.clone(),
         pool,
         key_from: key_place(),
         explanation: Some(explain(map, state, Some(route), &found.key)),
+        ..of_route
     })
 }
 

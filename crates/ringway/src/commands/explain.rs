@@ -55,8 +55,15 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
     }
     let mut out = format!("route      {}\n", result.route);
     out.extend(result.pool.iter().map(|pool| format!("pool       {pool}\n")));
-    match (&result.key_from, &result.explanation) {
-        (Some(key_source), Some(explanation)) => {
+    out.extend(
+        result
+            .backup
+            .iter()
+            .map(|pool| format!("backup     {pool}, if no server of the route can be reached\n")),
+    );
+    match (result.own_status, &result.key_from, &result.explanation) {
+        (Some(status), ..) => _ = writeln!(out, "answer     {status}, by the proxy itself"),
+        (None, Some(key_source), Some(explanation)) => {
             let _ = write!(out, "key from   {key_source}\n{}", render(explanation));
         }
         _ => out.push_str("key        none: such a request goes to any healthy node\n"),

@@ -18,8 +18,9 @@ use crate::admin::api::ReloadView;
 use crate::admin::problems::Problem;
 
 /// The sections whose changes a reload applies (*live* sections). Changes in all other sections need a restart.
-const RELOADABLE_SECTIONS: [&str; 11] = [
+const RELOADABLE_SECTIONS: [&str; 12] = [
     "routes",
+    "front_door",
     "upstream",
     "retry_budget",
     "hold",
@@ -341,7 +342,11 @@ fn routes_changed(before: &RoutingOptions, after: &RoutingOptions) -> Vec<String
     for route in &after.routes {
         match find(before, &route.name) {
             None => changed.push(format!("routes: `{}` is new", route.name)),
-            Some(old) if old != *route => changed.push(format!("routes: `{}` has changed", route.name)),
+            Some(old)
+                if old != *route || before.policies.get(&route.name) != after.policies.get(&route.name) =>
+            {
+                changed.push(format!("routes: `{}` has changed", route.name))
+            }
             Some(_) => {}
         }
     }

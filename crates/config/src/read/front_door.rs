@@ -1,0 +1,254 @@
+//! `front_door:`, and the same settings in a route: what the proxy does itself before and after it forwards a request.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderName, HeaderValue, StatusCode, header};
+use ipnet::IpNet;
+use ringway_proxy::{
+    Cors, FixedAnswer, FrontDoor, HeaderChange, RateLimit, RateLimitSubject, is_protected_header,
+};
+
+use crate::problem::echo;
+use crate::section::{Field, Section};
+
+/// The settings that all routes together can have, and each route.
+pub(super) const KEYS: [&str; 7] = ["request", "response", "allow", "deny", "rate_limit", "body_max", "cors"];
+
+/// Largest number of headers, origins or methods in one setting.
+const ITEMS_MAX: usize = 64;
+const NETWORKS_MAX: usize = 1_024;
+const RATE_LIMITS_MAX: usize = 4;
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// Reads `front_door:` at the top of the file.
+pub(super) fn of_all(root: &Section<'_>) -> Option<FrontDoor> {
+    root.section("front_door", &KEYS).map(|section| read(&section))
+}
+
+/// Reads the settings in a route. `None` if it has none of them.
+pub(super) fn of_route(route: &Section<'_>) -> Option<FrontDoor> {
+    let mut door = FrontDoor { answer: answer(route), ..read(route) };
+    let because = "`true` serves requests at `listen.plain` instead of redirecting them";
+    route.flag("allow_plain", &mut door.allows_plain, because);
+    if door.cors.is_some() && route.has("match", "method") {
+        route
+            .warn("cors", "the route has a `method`, so it does not get the browser's `OPTIONS`")
+            .accepted("`cors` in a route for all methods, or in `front_door`")
+            .because("a browser asks with `OPTIONS` before it sends most requests")
+            .remedy("take `method` out, or move `cors`");
+    }
+    let sets_location = door.response.iter().any(|change| change.name() == header::LOCATION);
+    let is_redirect = |answer: &FixedAnswer| matches!(answer.status.as_u16(), 301..=303 | 307 | 308);
+    if door.answer.as_ref().is_some_and(is_redirect) && !sets_location {
+        route
+            .warn("answer", "is a redirect without a target")
+            .accepted("a header `Location` in the route")
+            .because("clients do not know where to go")
+            .remedy("add `response: { set: { Location: \"https://…\" } }`");
+    }
+    if !route.has("", "key") && door.rate_limits.iter().any(|limit| limit.subject() == RateLimitSubject::Key)
+    {
+        route
+            .refuse("rate_limit", "counts by key, and the route has no `key`")
+            .accepted("`by: client`, or a route with a key")
+            .because("no request would count")
+            .remedy("add `key:`");
+    }
+    (door != FrontDoor::default()).then_some(door)
+}
+
+fn read(section: &Section<'_>) -> FrontDoor {
+    let mut door = FrontDoor {
+        request: header_changes(section, "request"),
+        response: header_changes(section, "response"),
+        allow: networks(section, "allow").into_iter().collect(),
+        deny: networks(section, "deny").unwrap_or_default(),
+        cors: cors(section),
+        ..FrontDoor::default()
+    };
+    if let Some(field) = section.field("rate_limit") {
+        let limits = if field.is_list() { field.items(RATE_LIMITS_MAX) } else { vec![field] };
+        door.rate_limits = limits.iter().filter_map(rate_limit).map(Arc::new).collect();
+    }
+    section.optional_size(
+        "body_max",
+        &mut door.body_bytes_max,
+        0..=1 << 50,
+        "a request with a longer body gets 413",
+    );
+    door
+}
+
+fn header_changes(parent: &Section<'_>, key: &str) -> Vec<HeaderChange> {
+    let Some(section) = parent.section(key, &["set", "add", "remove"]) else { return Vec::new() };
+    let removed = section.field("remove").map(|field| field.items(ITEMS_MAX)).unwrap_or_default();
+    let mut changes: Vec<_> =
+        removed.iter().filter_map(|name| header_name(name, false)).map(HeaderChange::Remove).collect();
+    for (key, is_set) in [("set", true), ("add", false)] {
+        for entry in section
+            .field(key)
+            .map(|field| field.entries(ITEMS_MAX, "`NAME: VALUE` lines"))
+            .unwrap_or_default()
+        {
+            let accepted =
+                "a text in quotes, with `{client}`, `{host}`, `{scheme}` or `{request_id}` if needed";
+            let value = entry.value.parsed(accepted, "it is the value of the header");
+            let is_variable =
+                |text: &str| text.strip_prefix('$').is_some_and(|name| name.starts_with(char::is_lowercase));
+            if value.is_some() && entry.value.text().is_some_and(is_variable) {
+                entry
+                    .value
+                    .warn("looks like a variable of nginx")
+                    .accepted(accepted)
+                    .because("it is sent as it is written")
+                    .remedy("write `\"{client}\"` for `$remote_addr`");
+            }
+            let change = if is_set { HeaderChange::Set } else { HeaderChange::Add };
+            changes
+                .extend(header_name(&entry.name, is_set).zip(value).map(|(name, value)| change(name, value)));
+        }
+    }
+    changes
+}
+
+/// The name of a header that may be changed. A request needs exactly one `Host`, so that one may only be set.
+fn header_name(field: &Field<'_>, is_set: bool) -> Option<HeaderName> {
+    let name: HeaderName = field.parsed("the name of a header", "it says which header is changed")?;
+    if name.as_str().contains('*') {
+        field
+            .refuse("`*` is no wildcard here")
+            .accepted("the whole name of a header")
+            .because("no header would match")
+            .remedy("list each name");
+    }
+    if is_protected_header(&name) || (name == header::HOST && !is_set) {
+        field
+            .refuse(format!("`{name}` belongs to the connection, or the proxy writes it"))
+            .accepted("another header; `Host` only in `set`")
+            .because("the message would be broken, or be read differently by the two sides")
+            .remedy("take it out");
+        return None;
+    }
+    Some(name)
+}
+
+fn networks(section: &Section<'_>, key: &str) -> Option<Vec<IpNet>> {
+    let because = "clients that are denied, or are not allowed, get 403";
+    let items = section.field(key)?.non_empty_items(NETWORKS_MAX, because);
+    let network = |item: &Field<'_>| match item.text()?.parse::<IpAddr>() {
+        Ok(address) => Some(address.to_canonical().into()),
+        Err(_) => item.parsed("an address, or a range like `10.0.0.0/8`", because),
+    };
+    Some(items.iter().filter_map(network).collect())
+}
+
+fn rate_limit(field: &Field<'_>) -> Option<RateLimit> {
+    let section = field.section(&["requests", "per", "by"])?;
+    let because = "further requests get 429; to refuse all, write `answer: { status: 403 }`";
+    section.required("requests", "a number of requests", because)?;
+    let (mut requests, mut window) = (0_u32, SECOND);
+    section.count("requests", &mut requests, 1..=u32::MAX.into(), because);
+    section.time("per", &mut window, SECOND..=DAY, "the count begins anew after this time");
+    if window.subsec_nanos() != 0 {
+        section
+            .refuse("per", "is not a whole number of seconds")
+            .accepted("1s to 24h, in whole seconds")
+            .because("the field `RateLimit-Policy` has seconds")
+            .remedy("write for example `per: 2s`");
+    }
+    let choices = [("client", RateLimitSubject::Client), ("key", RateLimitSubject::Key)];
+    let subject = section.choice("by", &choices, "each address or each key has a count of its own");
+    Some(RateLimit::new(subject.unwrap_or(RateLimitSubject::Client), requests, window))
+}
+
+fn cors(parent: &Section<'_>) -> Option<Cors> {
+    let section =
+        parent.section("cors", &["origins", "methods", "headers", "expose", "credentials", "max_age"])?;
+    let because = "pages of these origins may read the responses";
+    let origins =
+        section.required("origins", "a list like `[\"https://app.example\"]`, or `[\"*\"]`", because)?;
+    let origins: Vec<String> =
+        origins.non_empty_items(ITEMS_MAX, because).iter().filter_map(origin).collect();
+    let items = |key| section.field(key).map(|field| field.items(ITEMS_MAX)).unwrap_or_default();
+    let names = |key| {
+        items(key)
+            .iter()
+            .filter_map(|item| item.parsed("the name of a header", "browsers allow only these"))
+            .collect()
+    };
+    let method =
+        |item: &Field<'_>| item.parsed::<http::Method>("a method like `PUT`", "browsers allow only these");
+    let mut cors = Cors {
+        origins: Some(origins).filter(|origins| !origins.iter().any(|origin| origin == "*")),
+        methods: items("methods")
+            .iter()
+            .filter_map(|item| method(item)?.as_str().to_ascii_uppercase().parse().ok())
+            .collect(),
+        headers: names("headers"),
+        exposed: names("expose"),
+        has_credentials: false,
+        max_age: Duration::from_secs(600),
+    };
+    section.flag("credentials", &mut cors.has_credentials, "pages may then send the user's cookies");
+    section.time(
+        "max_age",
+        &mut cors.max_age,
+        Duration::ZERO..=DAY,
+        "browsers keep the permission for this long",
+    );
+    if cors.has_credentials && cors.origins.is_none() {
+        section
+            .refuse("credentials", "cannot be used with the origin `*`")
+            .accepted("named origins")
+            .because("every site could act in the name of your users")
+            .remedy("list the origins");
+    }
+    Some(cors)
+}
+
+/// An origin as browsers send it.
+fn origin(field: &Field<'_>) -> Option<String> {
+    let text = field.text()?.trim_end_matches('/').to_ascii_lowercase();
+    let is_plain = |rest: &str| {
+        !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_graphic() && !b"/*".contains(&byte))
+    };
+    match text.split_once("://") {
+        None if text == "*" => Some(text),
+        Some((scheme, rest)) if is_plain(rest) => {
+            let usual_port = if scheme == "https" { ":443" } else { ":80" };
+            Some(text.strip_suffix(usual_port).unwrap_or(&text).to_owned())
+        }
+        _ => {
+            field
+                .refuse(format!("`{}` is no origin", echo(&text)))
+                .accepted("a scheme and a host without a path, or `*` alone")
+                .because("it is compared with the header `Origin`")
+                .remedy("write for example `https://app.example`");
+            None
+        }
+    }
+}
+
+fn answer(route: &Section<'_>) -> Option<FixedAnswer> {
+    let section = route.section("answer", &["status", "body", "type"])?;
+    let mut status = 200_u16;
+    section.count("status", &mut status, 200..=599, "it is the status of the response");
+    let body = section.text("body").map_or("", |(text, _)| text);
+    if !body.is_empty() && matches!(status, 204 | 205 | 304) {
+        section
+            .refuse("body", format!("a response with the status {status} has no body"))
+            .accepted("another status, or no `body`")
+            .because("clients would not read it")
+            .remedy("take it out");
+    }
+    let content_type =
+        section.parsed("type", "a media type like `application/json`", "it is the `Content-Type`");
+    Some(FixedAnswer {
+        status: StatusCode::from_u16(status).ok()?,
+        body: body.to_owned().into(),
+        content_type: content_type.unwrap_or(HeaderValue::from_static("text/plain; charset=utf-8")),
+    })
+}

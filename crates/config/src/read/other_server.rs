@@ -1,0 +1,96 @@
+//! `busy:`, `retry_on:` and `backup:` of a route: when a request goes to another server than its key's owner.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::StatusCode;
+use ringway_proxy::{BusyOptions, KeySource, RoutePolicy, RoutingOptions};
+
+use super::pools;
+use crate::problem::echo;
+use crate::section::{Field, Section};
+use crate::settings::PoolSettings;
+
+pub(super) const KEYS: [&str; 3] = ["busy", "retry_on", "backup"];
+
+/// Largest number of statuses in `retry_on`.
+const STATUSES_MAX: usize = 16;
+
+/// Reads the settings into a policy that has its pool. `is_plain`: the route's servers are ordinary ones.
+pub(super) fn read(
+    root: &Section<'_>,
+    route: &Section<'_>,
+    policy: &mut RoutePolicy,
+    key: Option<&KeySource>,
+    is_plain: bool,
+) {
+    policy.busy = busy(route);
+    let statuses = route.field("retry_on").map(|field| field.items(STATUSES_MAX)).unwrap_or_default();
+    policy.retry_statuses = statuses.iter().filter_map(status).collect();
+    policy.backup_pool = route.field("backup").and_then(|field| pools::named(&field, root));
+    let is_sticky = key.is_some_and(|key| key.sticky_cookie().is_some());
+    for setting in KEYS.into_iter().filter(|setting| route.has("", setting)) {
+        let because = match setting {
+            _ if !is_plain => "storage nodes serve only their own keys",
+            "busy" | "backup" if policy.pool_by_key.is_some() => "the route's key decides about its pool",
+            "busy" | "retry_on" if is_sticky => "the sticky cookie names the server",
+            "backup" if policy.backup_pool.is_some() && policy.backup_pool == policy.pool => {
+                "it is the route's own pool"
+            }
+            _ => continue,
+        };
+        route
+            .refuse(setting, "cannot be used in this route")
+            .accepted("a route with one pool of ordinary servers")
+            .because(because)
+            .remedy("take it out");
+    }
+}
+
+/// Keeps the pools awake whose routes choose by the state of the servers. A sleeping pool knows nothing of them.
+pub(super) fn keep_pools_awake(pools: &mut BTreeMap<String, PoolSettings>, routing: &RoutingOptions) {
+    let needs_state = |policy: &&RoutePolicy| policy.busy.is_some() || policy.backup_pool.is_some();
+    for name in routing.policies.values().filter(needs_state).filter_map(|policy| policy.pool.as_ref()) {
+        pools.get_mut(name).into_iter().for_each(|pool| pool.may_sleep = false);
+    }
+}
+
+fn busy(route: &Section<'_>) -> Option<BusyOptions> {
+    let section = route.section("busy", &["above", "remember"])?;
+    let mut busy = BusyOptions { above_percent: 125, remember: Duration::from_secs(600) };
+    let (accepted, because) = (
+        "a number from 1 to 10",
+        "a server with more than this times its share of the open requests gets no new keys",
+    );
+    match section.parsed::<f64>("above", accepted, because) {
+        Some(factor @ 1.0..=10.0) => busy.above_percent = (factor * 100.0).round() as u32,
+        Some(factor) => section
+            .refuse("above", format!("{factor} is out of range"))
+            .accepted(accepted)
+            .because(because)
+            .remedy("write 1.25 for HAProxy's `hash-balance-factor 125`"),
+        None => {}
+    }
+    let range = Duration::ZERO..=Duration::from_secs(24 * 3_600);
+    section.time(
+        "remember",
+        &mut busy.remember,
+        range,
+        "a key stays at its server for this long after a request",
+    );
+    Some(busy)
+}
+
+fn status(field: &Field<'_>) -> Option<StatusCode> {
+    let text = field.text()?;
+    let status =
+        text.parse().ok().filter(|status: &StatusCode| status.is_client_error() || status.is_server_error());
+    if status.is_none() {
+        field
+            .refuse(format!("`{}` is no status of an error", echo(text)))
+            .accepted("a number from 400 to 599")
+            .because("a request is repeated after a response with this status")
+            .remedy("write for example `retry_on: [502, 503]`");
+    }
+    status
+}
