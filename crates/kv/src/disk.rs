@@ -129,13 +129,19 @@ impl Disk {
     /// Measures the free space before a group of writes, and returns which writes the disk can take.
     ///
     /// Reserves the ballast again if there is space for it. Without a ballast no writes are allowed: the engine would
-    /// not survive the next write that fails.
+    /// not survive the next write that fails. Deleted values that have left as much space in the database file stand in for
+    /// the ballast, because that file may never give the space back.
     pub(crate) fn check_capacity(&self) -> DiskCapacity {
         let free = self.measure_free();
         self.free_bytes.store(free, Ordering::Relaxed);
         if !self.has_ballast.load(Ordering::Acquire) {
-            if free < self.free_bytes_min.saturating_add(self.ballast_bytes) {
-                return DiskCapacity::NoWrites;
+            let needed = self.free_bytes_min.saturating_add(self.ballast_bytes);
+            if free < needed {
+                return if self.reusable_bytes() < needed {
+                    DiskCapacity::NoWrites
+                } else {
+                    DiskCapacity::AllWrites
+                };
             }
             self.reserve_ballast();
         }
@@ -486,6 +492,20 @@ mod tests {
         let file = DiskFile::open(&path, Arc::clone(&disk), OpenReason::Again).unwrap();
         file.set_len(9_000_000).unwrap();
         assert_eq!(disk.reusable_bytes(), 0);
+    }
+
+    #[test]
+    fn store_without_a_ballast_takes_writes_after_enough_values_are_deleted() {
+        let dir = directory();
+        std::fs::write(dir.path().join(DATABASE_FILE), vec![1; 8_000_000]).unwrap();
+        let disk = Disk::new(dir.path(), 2_000_000, 1_000_000, Arc::new(|_: &str| {}));
+        *disk.faults.free_bytes.lock().unwrap() = Some(500_000);
+        let capacity_with = |live| {
+            disk.set_live(live, true);
+            disk.check_capacity()
+        };
+        let (none, all) = (DiskCapacity::NoWrites, DiskCapacity::AllWrites);
+        assert_eq!([7_000_000, 4_500_000, 4_000_000, 4_500_000].map(capacity_with), [none, none, all, none]);
     }
 
     /// A logger whose output is gone.
