@@ -221,8 +221,11 @@ fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
     assert_eq!(from.client().call("CLIENT PAUSE 600000 WRITE"), "OK");
     client.send("RPUSH {a} first");
     eventually("the node holds the command", || (from.client().info("blocked_clients") == "1").then_some(()));
-    begin_move(&from, &to);
-    end_move(&from, &to);
+    // A paused Valkey would hold these commands too, so the source learns of the move from the target.
+    let take =
+        format!("CLUSTER SETSLOT {SLOT} IMPORTING {}; CLUSTER SETSLOT {SLOT} NODE {}", id(&from), id(&to));
+    assert_eq!(to.client().call(&take), "OK; OK");
+    eventually("the source knows", || from.client().call("GET {a}").starts_with("-MOVED").then_some(()));
     eventually("the map has the move", || {
         proxy.operate(&["explain", "{a}"]).contains(&to.address.to_string()).then_some(())
     });
@@ -235,10 +238,19 @@ fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
 #[test]
 fn planned_failovers_fail_no_command() {
     let (nodes, proxy) = cluster();
+    // As a former leader, this version holds its commands for seconds; see docs/REDIS.md.
+    if nodes[0].client().info("redis_version") == "6.2.6" {
+        return;
+    }
     let replica = replica_of(&nodes[1], &nodes[0]);
     count_during(&proxy, |go_on| {
         for next in [&replica, &nodes[1]] {
             go_on();
+            // A node refuses its vote to a node that it takes for a leader, and the next election would be minutes later.
+            eventually("the voter knows the replica", || {
+                let is_next = |line: &str| line.starts_with(&id(next)) && line.contains("slave");
+                nodes[0].client().call("CLUSTER NODES").lines().any(is_next).then_some(())
+            });
             eventually("the replica leads", || {
                 let mut client = next.client();
                 if client.info("master_link_status") == "up" {
