@@ -113,7 +113,7 @@ fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r
     matching.host.as_ref().is_none_or(host_matches).then_some(segment)
 }
 
-/// Whether a route matches a request with these parts.
+/// Whether a route matches a request with these parts. Unlike in [`matches()`], the host need not be that of `uri`.
 pub(crate) fn is_match(route: &RouteOptions, method: &Method, uri: &Uri, host: Option<&str>) -> bool {
     let matching = &route.matching;
     matching.method.as_ref().is_none_or(|own| own == method)

@@ -1,6 +1,7 @@
 //! What the proxy does itself before and after it forwards a request: it changes headers, answers, refuses and counts.
 //!
-//! This file has the options. [`visit`] applies them to a request. A route without any of them pays one comparison.
+//! This file has the options. [`visit`] applies them to a request. A proxy without any of them pays a few comparisons.
+//! Once one route has some, [`path`] reads the path of every request.
 
 mod cors;
 mod headers;
