@@ -10,7 +10,7 @@ use ringway_resp::request::OwnedRequest;
 use ringway_resp::write;
 
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
 
 /// Commands whose replies do not depend on chance or time. `@` stands for a prefix of keys.
 const COMMANDS: &str = "\
@@ -97,7 +97,7 @@ fn command_line_spreads_keys_over_three_servers() {
     for server in &servers {
         let keys: u32 = server.client().call("DBSIZE").parse().unwrap();
         assert!((800..1_200).contains(&keys), "a server has {keys} of 3000 keys");
-        let explained = proxy.operate(&["explain", &super::servers::key_on(server)]);
+        let explained = proxy.operate(&["explain", &key_on(server)]);
         assert_has(&explained, &server.address.to_string());
     }
 }
@@ -115,6 +115,22 @@ fn long_pipeline_over_all_servers_is_answered_in_order() {
     });
     let (commands, expected): (Vec<_>, Vec<_>) = commands.unzip();
     assert!(client.call(&commands.join(";")) == expected.join("; "), "the replies differ");
+}
+
+#[test]
+fn first_replies_of_a_pipeline_arrive_while_the_server_of_its_last_command_hangs() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut client = proxy.client();
+    client.fill(50);
+    let (quick, slow) = (key_on(&servers[0]), key_on(&servers[1]));
+    for _ in 0..2 {
+        servers[1].client().call("CLIENT PAUSE 600000 WRITE");
+        client.send(&format!("SET {quick} 1; INCR {quick}; SET {slow} 1"));
+        assert_eq!([client.read(), client.read()], ["OK", "2"]);
+        servers[1].client().call("CLIENT UNPAUSE");
+        assert_eq!(client.read(), "OK");
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ use ringway_net::tls::Alpn;
 use tokio::time::{Instant, sleep};
 
 use crate::client::connection;
+use crate::client::pipelines::HeldPipelines;
 use crate::log_line::LogLine;
 use crate::scripts::Scripts;
 use crate::server::long_replies::LongReplies;
@@ -44,6 +45,7 @@ pub(crate) struct Worker {
     pub(crate) tasks: Tasks,
     pub(crate) scripts: RefCell<Scripts>,
     pub(crate) long_replies: LongReplies,
+    pub(crate) held_pipelines: Rc<HeldPipelines>,
     /// The servers are nodes of a Redis Cluster.
     pub(crate) is_cluster: bool,
     parts: WorkerParts,
@@ -76,8 +78,8 @@ impl Protocol for Worker {
 impl Worker {
     pub(crate) fn new(shared: Arc<Shared>, tasks: Tasks, parts: WorkerParts) -> Self {
         let is_cluster = shared.options.borrow().is_cluster;
-        let (scripts, long_replies, running) = Default::default();
-        Self { shared, tasks, scripts, long_replies, is_cluster, parts, running }
+        let (scripts, long_replies, held_pipelines, running) = Default::default();
+        Self { shared, tasks, scripts, long_replies, held_pipelines, is_cluster, parts, running }
     }
 
     /// The map, the servers and the options of this moment.
@@ -98,6 +100,7 @@ impl Worker {
             let access_log =
                 self.parts.access_log.as_ref().map(|log| Rc::new(WorkerAccessLog::new(log, &metrics)));
             self.tasks.spawn(Rc::clone(self).follow());
+            self.tasks.spawn(Rc::clone(&self.held_pipelines).release_late());
             Running { view: RefCell::new(Rc::new(view)), counters: Rc::new(Counters { metrics, access_log }) }
         })
     }

@@ -4,7 +4,6 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         return ConnectionEnd::Protocol;
     }
     stream.watch_client();
-    let client = Rc::new(Client::new(Arc::clone(&worker.shared), worker.counters(), peer, local));
+    let client = Rc::new(Client::new(&worker, peer, local));
     let session = Session::new(worker, Rc::clone(&client));
     let mut connection = ClientConnection {
         login_deadline: (!session.is_logged_in()).then(|| Box::pin(sleep(LOGIN_TIME_MAX))),
@@ -159,7 +158,7 @@ impl ClientConnection {
         self.session.resume();
         self.is_stalled = false;
         if !self.input.is_empty() {
-            let (view, mut done) = (self.session.view(), 0);
+            let (view, was_answered, mut done) = (self.session.view(), self.client.is_answered(), 0);
             let problem = loop {
                 let rest = &self.input[done..];
                 let length = match self.parser.parse(rest) {
@@ -183,6 +182,10 @@ impl ClientConnection {
                 self.parser.reset();
             };
             self.input.advance(done);
+            // A client that has more to send needs each reply at once, to make room.
+            if was_answered && !self.is_stalled {
+                self.client.begin_pipeline();
+            }
             if let Some(problem) = problem {
                 self.session.refuse_input(&problem);
                 self.input.clear();

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod gather;
+pub(crate) mod pipelines;
 pub(crate) mod registry;
 
 use std::cell::{Cell, RefCell};
@@ -18,12 +19,13 @@ use ringway_net::counters::ConnectionEnd;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
 
+use self::pipelines::{HeldPipelines, Pipeline};
 use self::registry::{ClientEntry, MEMORY_STEP};
 use crate::log_line::{LogLine, push_text};
 use crate::service::Shared;
 use crate::session::Redirected;
 use crate::view::FAILURE_PREFIX;
-use crate::worker::Counters;
+use crate::worker::{Counters, Worker};
 
 /// A client's next command waits while this many have no reply.
 const OPEN_COMMANDS_MAX: usize = 1_024;
@@ -39,6 +41,7 @@ pub(crate) struct Client {
     pub(crate) entry: Arc<ClientEntry>,
     pub(crate) counters: Rc<Counters>,
     shared: Arc<Shared>,
+    held_pipelines: Rc<HeldPipelines>,
     replies: RefCell<Replies>,
     /// Commands that a node of a Redis Cluster has sent back.
     redirected: RefCell<VecDeque<Redirected>>,
@@ -70,6 +73,7 @@ struct Replies {
     early_bytes: usize,
     /// Bytes of the commands without a reply.
     open_bytes: usize,
+    pipeline: Pipeline,
     /// A reply has woken the client's task, which has not run since.
     is_task_woken: bool,
 }
@@ -144,11 +148,12 @@ pub(crate) fn status_of(reply: Reply<'_>) -> StatusClass {
 }
 
 impl Client {
-    fn new(shared: Arc<Shared>, counters: Rc<Counters>, peer: SocketAddr, local: SocketAddr) -> Self {
+    fn new(worker: &Rc<Worker>, peer: SocketAddr, local: SocketAddr) -> Self {
         Self {
-            entry: shared.clients.add(peer, local),
-            counters,
-            shared,
+            entry: worker.shared.clients.add(peer, local),
+            counters: worker.counters(),
+            shared: Arc::clone(&worker.shared),
+            held_pipelines: Rc::clone(&worker.held_pipelines),
             replies: RefCell::default(),
             redirected: RefCell::default(),
             has_left: Cell::new(false),
@@ -194,7 +199,7 @@ impl Client {
 
     /// Takes the reply for a place. `elapsed` is the duration of its command.
     #[inline]
-    pub(crate) fn deliver(&self, place: u64, reply: &[u8], elapsed: Duration) {
+    pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Duration) {
         let replies = &mut *self.replies.borrow_mut();
         let position = (place - replies.first) as usize;
         // The places of a closed connection are gone.
@@ -213,9 +218,11 @@ impl Client {
             replies.places[position] = replies.keep_early(reply);
             return;
         }
-        self.wake_for(replies);
         replies.write(reply);
         replies.pop_first();
+        if !self.holds_output(replies) {
+            self.wake_for(replies);
+        }
     }
 
     /// Takes a message that belongs to no command.
