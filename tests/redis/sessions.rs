@@ -125,6 +125,87 @@ fn subscribers_get_each_message_once_and_in_order_in_both_protocols() {
 }
 
 #[test]
+fn subscription_reaches_the_servers_while_earlier_changes_are_not_confirmed() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut subscriber, mut publisher) = (proxy.client(), servers[0].client());
+    subscriber.call("SUBSCRIBE old");
+    servers[1].process.signal("STOP");
+    assert_eq!(publisher.call("PUBLISH old last"), "1");
+    subscriber.send("UNSUBSCRIBE old; SUBSCRIBE new; PING");
+    eventually("the server has the subscription", || {
+        (publisher.call("PUBLISH new first") == "1").then_some(())
+    });
+    servers[1].process.signal("CONT");
+    let mut heard = [(); 5].map(|()| subscriber.read());
+    heard[3..].sort();
+    let expected =
+        ["[message old last]", "[unsubscribe old 0]", "[subscribe new 1]", "[message new first]", "[pong ]"];
+    assert_eq!(heard, expected);
+}
+
+#[test]
+fn messages_arrive_only_between_the_confirmations_of_their_subscription() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut subscriber = proxy.client();
+    let mut publishers = servers.each_ref().map(RedisServer::client);
+    let (mut published, mut heard) = (0, 0);
+    for (old, new) in [("a", "b"), ("b", "a")].repeat(200) {
+        // The messages race with the changes.
+        let publish = format!("PUBLISH {old} m; PUBLISH {new} m");
+        subscriber.call(&format!("SUBSCRIBE {old}"));
+        publishers.iter_mut().for_each(|publisher| publisher.send(&publish));
+        subscriber.send(&format!("UNSUBSCRIBE {old}; SUBSCRIBE {new}; UNSUBSCRIBE {new}"));
+        publishers.iter_mut().for_each(|publisher| publisher.send(&publish));
+        let mut skip_messages = |channel: &str| loop {
+            match subscriber.read() {
+                message if message == format!("[message {channel} m]") => heard += 1,
+                other => break other,
+            }
+        };
+        assert_eq!(skip_messages(old), format!("[unsubscribe {old} 0]"));
+        assert_eq!(skip_messages("none"), format!("[subscribe {new} 1]"));
+        assert_eq!(skip_messages(new), format!("[unsubscribe {new} 0]"));
+        for publisher in &mut publishers {
+            published += (0..4).filter(|_| publisher.read() == "1").count();
+        }
+    }
+    assert!(heard == published && heard > 0, "{heard} of {published} messages have arrived");
+}
+
+#[test]
+fn subscribers_take_connections_that_are_open_already() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "", &format!("{PATIENT}\nedge: {{ workers: 1 }}")));
+    let (mut first, mut second, mut server) = (proxy.client(), proxy.client(), servers[0].client());
+    first.call("SUBSCRIBE a");
+    let (spare, _) = eventually("a connection is ready", || {
+        let list = server.call("CLIENT LIST");
+        let line = list.lines().find(|line| line.contains(" sub=0 ") && line.contains(" cmd=ping "))?;
+        line.split(' ').next().map(str::to_owned)
+    });
+    for _ in 0..3 {
+        second.call("SUBSCRIBE b; SUBSCRIBE c");
+        let list = server.call("CLIENT LIST TYPE pubsub");
+        assert_has(list.lines().find(|line| line.contains(" sub=2 ")).unwrap(), &format!("{spare} "));
+        second.call("UNSUBSCRIBE b; UNSUBSCRIBE c; PING");
+    }
+}
+
+#[test]
+fn blocked_client_gets_its_messages() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let mut subscriber = proxy.client();
+    subscriber.call("HELLO 3; SUBSCRIBE news");
+    subscriber.send("BLPOP empty 0");
+    wait_for_blocked_clients(&proxy, 1);
+    assert_eq!(proxy.client().call("PUBLISH news now"), "1");
+    assert_eq!(subscriber.read(), "push[message news now]");
+}
+
+#[test]
 fn message_is_published_after_earlier_writes_to_other_servers() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);

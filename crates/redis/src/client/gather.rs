@@ -98,6 +98,13 @@ impl Recipient {
 }
 
 impl Gather {
+    /// Keeps a message for the merge, which gets it after the replies to all parts.
+    pub(crate) fn add_message(&self, message: &[u8]) {
+        if self.client.keep(message.len()) {
+            self.replies.borrow_mut().push(message.to_vec());
+        }
+    }
+
     #[inline(never)]
     fn deliver(&self, part: usize, reply: &[u8], elapsed: Duration) {
         if !self.client.keep(reply.len()) {

@@ -49,8 +49,6 @@ pub(crate) struct Client {
     has_left: Cell<bool>,
     /// Replies at earlier places are dropped, after `CLIENT REPLY`.
     pub(crate) silent_until: Cell<u64>,
-    /// Messages must not overtake replies, because one of these confirms their subscription.
-    pub(crate) are_messages_queued: Cell<bool>,
     /// Bytes of the client's input and of its open transaction.
     input_bytes: Cell<usize>,
     /// Bytes of long replies that are not complete yet.
@@ -73,6 +71,8 @@ struct Replies {
     early_bytes: usize,
     /// Bytes of the commands without a reply.
     open_bytes: usize,
+    /// The place after the last confirmation of a subscription or the last message. No message overtakes these.
+    pushes_end: u64,
     pipeline: Pipeline,
     /// A reply has woken the client's task, which has not run since.
     is_task_woken: bool,
@@ -158,7 +158,6 @@ impl Client {
             redirected: RefCell::default(),
             has_left: Cell::new(false),
             silent_until: Cell::new(0),
-            are_messages_queued: Cell::new(false),
             input_bytes: Cell::new(0),
             arriving_bytes: Cell::new(0),
             counted_bytes: Cell::new(0),
@@ -225,15 +224,25 @@ impl Client {
         }
     }
 
+    /// Marks the last command as a change of subscriptions. As at a server, `CLIENT REPLY` does not drop its reply.
+    pub(crate) fn expect_confirmation(&self) {
+        let replies = &mut *self.replies.borrow_mut();
+        replies.pushes_end = replies.first + replies.places.len() as u64;
+        if let Some(Place::Open(command)) = replies.places.back_mut() {
+            command.is_silent = false;
+        }
+    }
+
     /// Takes a message that belongs to no command.
     pub(crate) fn push(&self, message: &[u8]) {
         let mut replies = self.replies.borrow_mut();
         if !self.may_grow(&replies, message.len()) {
             return;
         }
-        if self.are_messages_queued.get() && !replies.places.is_empty() {
+        if replies.first < replies.pushes_end {
             let place = replies.keep_early(message);
             replies.places.push_back(place);
+            replies.pushes_end = replies.first + replies.places.len() as u64;
         } else {
             replies.write(message);
             self.entry.wake();

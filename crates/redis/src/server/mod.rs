@@ -26,7 +26,7 @@ use crate::worker::Worker;
 pub(crate) const SHARED_BYTES_MAX: usize = 64 << 10;
 /// Largest number of connections that wait for the next client to borrow them.
 const SPARE_LINKS_MAX: usize = 64;
-/// A spare connection is closed after this time.
+/// A spare connection is closed after this time, except one for the next subscriber.
 const SPARE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A listed server. Its address changes with its leader.
@@ -88,11 +88,19 @@ impl Server {
         purpose: Purpose,
     ) -> OwnLink {
         let mut spare = self.spare.borrow_mut();
-        let fits = |(link, _): &(Rc<Link>, Instant)| link.dialect == dialect && !link.is_closed();
-        let link = match spare.iter().rposition(fits).filter(|_| matches!(purpose, Purpose::Commands)) {
+        let fits = |(link, _): &(Rc<Link>, Instant)| {
+            (link.dialect, link.purpose) == (dialect, purpose) && !link.is_closed()
+        };
+        let link = match spare.iter().rposition(fits) {
             Some(position) => spare.remove(position).0,
             None => self.start_link(worker, dialect, purpose),
         };
+        // Some libraries do not wait for the reply to `SUBSCRIBE`. So the next subscriber must find an open connection.
+        if purpose == Purpose::Messages && !spare.iter().any(fits) {
+            let next = self.start_link(worker, dialect, purpose);
+            next.send(&write::command(["PING"]), Sending::own(true), Recipient::Nobody);
+            spare.push((next, Instant::now()));
+        }
         OwnLink { server: Rc::clone(self), link, is_returned: false, is_unblocked: false }
     }
 
@@ -106,8 +114,12 @@ impl Server {
     /// Ends spare connections that are old, and connections on which the server has been silent for `reply_time_max`.
     pub(crate) fn sweep(&self, now: Instant, reply_time_max: Duration) {
         self.all.borrow_mut().retain(|link| link.strong_count() > 0);
-        let is_old = |(_, since): &mut (Rc<Link>, Instant)| now > *since + SPARE_TIME_MAX;
-        self.spare.borrow_mut().extract_if(.., is_old).for_each(|(link, _)| link.close());
+        let mut spare = self.spare.borrow_mut();
+        spare.retain(|(link, _)| !link.is_closed());
+        if let Some((_, since)) = spare.iter_mut().rfind(|(link, _)| link.purpose == Purpose::Messages) {
+            *since = now;
+        }
+        spare.extract_if(.., |(_, since)| now > *since + SPARE_TIME_MAX).for_each(|(link, _)| link.close());
         self.links().iter().for_each(|link| link.check_silence(now, reply_time_max));
     }
 
@@ -136,10 +148,11 @@ impl OwnLink {
     /// Lets another client use the connection. It must have no state, and no command that waits.
     pub(crate) fn give_back(mut self) {
         let mut spare = self.server.spare.borrow_mut();
-        let is_ordinary = matches!(self.link.purpose, Purpose::Commands) && !self.is_unblocked;
+        let is_ordinary = self.link.purpose != Purpose::Rescue && !self.is_unblocked;
         self.is_returned = spare.len() < SPARE_LINKS_MAX && is_ordinary;
         if self.is_returned {
-            self.link.has_state.set(false);
+            self.link.has_state.set(self.link.purpose == Purpose::Messages);
+            self.link.subscriber.take();
             spare.push((Rc::clone(&self.link), Instant::now()));
         }
     }

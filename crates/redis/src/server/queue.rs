@@ -9,7 +9,7 @@ use ringway_net::clock;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
 
-use crate::client::gather::Recipient;
+use crate::client::gather::{Gather, Recipient};
 
 /// How often a command is sent again.
 const REPEATS_MAX: u8 = 3;
@@ -85,6 +85,14 @@ impl CommandQueue {
     #[inline]
     pub(super) fn first(&self) -> Option<&Waiter> {
         self.waiters.front()
+    }
+
+    /// The first command that is one part of several.
+    pub(super) fn first_part(&self) -> Option<&Gather> {
+        self.waiters.iter().find_map(|waiter| match &waiter.recipient {
+            Recipient::Part(gather, _) => Some(&**gather),
+            _ => None,
+        })
     }
 
     /// The bytes to write next.

@@ -54,6 +54,8 @@ pub(crate) enum Progress {
 enum Wait {
     Nothing,
     Replies,
+    /// The replies to changes of subscriptions. A further change does not wait, because it takes the same links.
+    Confirmations,
     /// The reply to a command that may wait for any time.
     BlockingCommand,
     /// The connection is ending.
@@ -161,7 +163,7 @@ impl Session {
         if self.client.has_redirected() && self.wait != Wait::Forever {
             self.follow_redirects();
         }
-        if matches!(self.wait, Wait::Replies | Wait::BlockingCommand) && self.client.is_answered() {
+        if !matches!(self.wait, Wait::Nothing | Wait::Forever) && self.client.is_answered() {
             if self.is_blocked() {
                 self.client.entry.set_blocked(false);
             }
@@ -201,7 +203,9 @@ impl Session {
     /// Answers a command, or sends it to its servers.
     #[inline]
     pub(crate) fn execute(&mut self, view: &Rc<View>, request: Request<'_>) -> Progress {
-        if self.wait != Wait::Nothing || !self.client.has_room() {
+        if (self.wait != Wait::Nothing && !self.continues_subscriptions(view, request))
+            || !self.client.has_room()
+        {
             return Progress::Later;
         }
         // A command that goes by a new map must not overtake one for the same key that is redirected.
@@ -298,8 +302,8 @@ impl Session {
     fn execute_own(&mut self, kind: SessionCommand, call: Call<'_>) -> Progress {
         use SessionCommand::{Hello, Reset, Subscribe, Unsubscribe, Watch};
         // The commands after these take other links.
-        if matches!(kind, Hello | Reset | Subscribe(_) | Unsubscribe(_) | Watch) && !self.client.is_answered()
-        {
+        let changes_links = matches!(kind, Hello | Reset | Subscribe(_) | Unsubscribe(_) | Watch);
+        if changes_links && self.wait != Wait::Confirmations && !self.client.is_answered() {
             return Progress::Later;
         }
         match kind {

@@ -1,22 +1,24 @@
 //! Publish and subscribe. A client subscribes at every server, on links of its own, because scripts, transactions and
 //! keyspace notifications publish wherever their keys are.
+//!
+//! A change of subscriptions leaves for the servers as soon as any other command would. Celery, for one, does not wait for
+//! the confirmation: it reads a result on another connection, and if there is none yet, waits for the message.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Context;
 use std::time::Duration;
 
-use ringway_resp::action::Subscription;
-use ringway_resp::reply::Reply;
+use ringway_resp::action::{Action, SessionCommand, Subscription};
+use ringway_resp::request::Request;
 use ringway_resp::{Version, write};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::{Call, Lane, Progress, Session};
-use crate::client::gather::{Recipient, unless_all_fail};
+use super::{Call, Lane, Progress, Session, Wait};
+use crate::client::gather::{Merge, Recipient, unless_all_fail};
 use crate::plan::is_impossible_in_cluster;
-use crate::server::link::{Dialect, Link, Purpose};
+use crate::server::link::{Dialect, Link, Purpose, Subscriber};
 use crate::server::{OwnLink, Sending};
 use crate::view::View;
 
@@ -41,8 +43,8 @@ impl Subscriptions {
 
     pub(super) fn set_version(&self, version: Version) {
         for link in &self.links {
-            if let Purpose::Messages(_, of_client) = &link.purpose {
-                of_client.set(version);
+            if let Some(subscriber) = &mut *link.subscriber.borrow_mut() {
+                subscriber.version = version;
             }
         }
     }
@@ -65,13 +67,26 @@ impl Subscriptions {
 }
 
 impl Session {
+    /// Whether a command changes subscriptions, and only such commands are open.
+    #[cold]
+    pub(super) fn continues_subscriptions(&self, view: &View, request: Request<'_>) -> bool {
+        use SessionCommand::{Subscribe, Unsubscribe};
+        let command = view.keyspace(0).ok().and_then(|keys| keys.facts.commands.table.find(request));
+        self.wait == Wait::Confirmations
+            && command.is_some_and(|command| {
+                matches!(command.action, Action::Session(Subscribe(_) | Unsubscribe(_)))
+            })
+    }
+
     pub(super) fn subscribe(&mut self, kind: Subscription, call: Call<'_>) -> Progress {
         if self.worker.is_cluster && is_impossible_in_cluster(call.command) {
             return self.answer(Some(call), &write::not_possible(&call.command.name));
         }
         self.subscriptions.get_or_insert_with(|| {
             let renewal = Box::pin(sleep(RENEWAL_INTERVAL));
-            Box::new(Subscriptions { names: Default::default(), bytes: 0, links: Vec::new(), renewal })
+            // The links of the last subscription may still wait for its end.
+            let links = std::mem::take(&mut self.borrowed);
+            Box::new(Subscriptions { names: Default::default(), bytes: 0, links, renewal })
         });
         self.renew_links(call.planner.view);
         self.change_subscriptions(kind, call, call.request.words_from(1).map(<[u8]>::to_vec).collect(), true)
@@ -115,9 +130,8 @@ impl Session {
         let links: Vec<Rc<Link>> = subscriptions.links.iter().map(|link| Rc::clone(link)).collect();
         let counts = subscriptions.counts();
         self.client.entry.details().subscriptions = counts;
-        self.client.are_messages_queued.set(is_added);
         if counts == [0; 3] {
-            // The links are closed after the servers have confirmed, so that no server counts this client any more.
+            // The links are given back after the servers have confirmed.
             self.borrowed.extend(self.subscriptions.take().into_iter().flat_map(|all| all.links));
         }
         if links.is_empty() {
@@ -125,10 +139,9 @@ impl Session {
             return self.answer(Some(call), &confirmations);
         }
         let (place, sending) = self.open(call, None, Lane::Own);
-        let merge = match is_added {
-            true => unless_all_fail(|_| confirmations),
-            false => Box::new(|_: &[Reply<'_>]| confirmations),
-        };
+        self.wait = Wait::Confirmations;
+        self.client.expect_confirmation();
+        let merge = confirm_with_messages(confirmations, links.len(), is_added);
         for (link, recipient) in links.iter().zip(Recipient::parts(&self.client, place, links.len(), merge)) {
             send_confirmed(link, call.request.bytes(), sending, recipient);
         }
@@ -154,9 +167,8 @@ impl Session {
             if subscriptions.links.iter().any(|link| link.is_to(server)) {
                 continue;
             }
-            let purpose = Purpose::Messages(Rc::clone(&self.client), Cell::new(self.dialect.version));
-            let link =
-                server.borrow_link(&self.worker, Dialect { database: 0, version: Version::Resp3 }, purpose);
+            let dialect = Dialect { database: 0, version: Version::Resp3 };
+            let link = server.borrow_link(&self.worker, dialect, Purpose::Messages);
             for (kind, names) in
                 Subscription::ALL.into_iter().zip(&subscriptions.names).filter(|(_, names)| !names.is_empty())
             {
@@ -169,9 +181,26 @@ impl Session {
             subscriptions.links.push(link);
         }
         for (position, link) in subscriptions.links.iter().enumerate() {
-            link.hears_only_notifications.set(view.options.is_cluster && position > 0);
+            link.subscriber.replace(Some(Subscriber {
+                client: Rc::clone(&self.client),
+                version: self.dialect.version,
+                hears_only_notifications: view.options.is_cluster && position > 0,
+            }));
         }
     }
+}
+
+/// The reply to a change, with the messages that servers have sent before they confirmed it. A client gets no message
+/// before its subscription is confirmed, and none after its end.
+fn confirm_with_messages(confirmations: Vec<u8>, server_count: usize, is_added: bool) -> Merge {
+    Box::new(move |parts| {
+        let (replies, messages) = parts.split_at(server_count);
+        let messages: Vec<u8> = messages.iter().flat_map(|message| message.0).copied().collect();
+        match is_added {
+            true => [unless_all_fail(|_| confirmations)(replies), messages].concat(),
+            false => [messages, confirmations].concat(),
+        }
+    })
 }
 
 /// Sends a command that a server confirms with pushed messages only, and a `PING` whose reply stands for it. If the server

@@ -18,7 +18,7 @@ use ringway_route::Reason;
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 
-use super::{Link, Purpose};
+use super::{Link, Purpose, Subscriber};
 use crate::client::{ArrivingReply, status_of};
 use crate::server::SHARED_BYTES_MAX;
 use crate::server::queue::Waiter;
@@ -152,20 +152,19 @@ impl<'l> Connection<'l> {
     fn note_unusual(&mut self, range: std::ops::Range<usize>) -> Option<bool> {
         let (link, bytes) = (self.link, &mut self.input[range]);
         self.long_reply = None;
-        if let (b'>', Purpose::Messages(client, version)) = (bytes[0], &link.purpose) {
-            let mut words = Reply(bytes).items().map(|word| word.text().unwrap_or_default());
-            let kind = words.next()?;
-            let is_wanted = !link.hears_only_notifications.get()
-                || words.nth(usize::from(kind == b"pmessage")).is_some_and(is_notification_channel);
-            drop(words);
-            // The session confirms subscriptions itself.
-            if kind.ends_with(b"message") && is_wanted {
-                bytes[0] = write::push_type(version.get());
-                client.push(bytes);
+        let queue = link.queue.borrow();
+        if bytes[0] == b'>' && link.purpose == Purpose::Messages {
+            let subscriber = link.subscriber.borrow();
+            if let Some(subscriber) = subscriber.as_ref().filter(|own| is_message_for(own, Reply(bytes))) {
+                bytes[0] = write::push_type(subscriber.version);
+                // A message keeps its place among the changes of subscriptions that this server has not confirmed yet.
+                match queue.first_part() {
+                    Some(change) => change.add_message(bytes),
+                    None => subscriber.client.push(bytes),
+                }
             }
             return Some(false);
         }
-        let queue = link.queue.borrow();
         if bytes.starts_with(b"-NOSCRIPT") {
             link.scripts.borrow_mut().clear();
         } else if !Reply(bytes).is_error() && queue.first()?.sending.is_read {
@@ -205,8 +204,8 @@ impl<'l> Connection<'l> {
     /// Counts the begin of a long reply for its client. If that closes the client, the rest is skipped.
     #[cold]
     fn count_long_reply(&mut self) -> Option<()> {
-        let (client, is_message) = match &self.link.purpose {
-            Purpose::Messages(client, _) if self.input[0] == b'>' => (Some(Rc::clone(client)), true),
+        let (client, is_message) = match &*self.link.subscriber.borrow() {
+            Some(Subscriber { client, .. }) if self.input[0] == b'>' => (Some(Rc::clone(client)), true),
             _ => (self.link.queue.borrow().first()?.recipient.client().cloned(), false),
         };
         let mut arriving = match self.long_reply.take() {
@@ -240,7 +239,14 @@ impl<'l> Connection<'l> {
     }
 }
 
-/// Whether a channel is one of the keyspace notifications, which only the node of the key sends.
-fn is_notification_channel(channel: &[u8]) -> bool {
-    channel.starts_with(b"__keyspace@") || channel.starts_with(b"__keyevent@")
+/// Whether a subscriber gets what a server has pushed. The session confirms subscriptions itself.
+fn is_message_for(subscriber: &Subscriber, push: Reply<'_>) -> bool {
+    let mut words = push.items().map(|word| word.text().unwrap_or_default());
+    let kind = words.next().unwrap_or_default();
+    // Only the node of a key sends its notifications.
+    let is_notification =
+        |channel: &[u8]| channel.starts_with(b"__keyspace@") || channel.starts_with(b"__keyevent@");
+    kind.ends_with(b"message")
+        && (!subscriber.hears_only_notifications
+            || words.nth(usize::from(kind == b"pmessage")).is_some_and(is_notification))
 }

@@ -42,13 +42,21 @@ pub(crate) struct Dialect {
 }
 
 /// What a link is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Commands,
     /// `SCRIPT KILL`: the server is busy, and would not answer the usual first commands.
     Rescue,
-    /// The subscriptions of a client, which speaks this version. The link speaks RESP3, in which messages and replies
-    /// differ.
-    Messages(Rc<Client>, Cell<Version>),
+    /// The subscriptions of one client at a time. The link speaks RESP3, in which messages and replies differ.
+    Messages,
+}
+
+/// The client that gets the messages of a link.
+pub(crate) struct Subscriber {
+    pub(crate) client: Rc<Client>,
+    pub(crate) version: Version,
+    /// Another link of the client hears the messages that a Redis Cluster sends to all its nodes.
+    pub(crate) hears_only_notifications: bool,
 }
 
 /// The commands for one connection to a server. The connection is opened again after it has ended, unless it had state.
@@ -57,8 +65,7 @@ pub(crate) struct Link {
     pub(crate) purpose: Purpose,
     /// The server keeps something for this connection: watched keys or subscriptions. The link ends with the connection.
     pub(crate) has_state: Cell<bool>,
-    /// Another link of the client hears the messages that a Redis Cluster sends to all its nodes.
-    pub(crate) hears_only_notifications: Cell<bool>,
+    pub(crate) subscriber: RefCell<Option<Subscriber>>,
     /// The id that the server has given to the open connection.
     pub(super) id_at_server: Cell<Option<i64>>,
     node: Rc<RefCell<Rc<Node>>>,
@@ -85,9 +92,9 @@ impl Link {
     ) -> Rc<Self> {
         let link = Rc::new(Self {
             dialect,
-            has_state: Cell::new(matches!(purpose, Purpose::Messages(..))),
+            has_state: Cell::new(purpose == Purpose::Messages),
             purpose,
-            hears_only_notifications: Cell::new(false),
+            subscriber: RefCell::default(),
             id_at_server: Cell::new(None),
             node,
             queue: RefCell::default(),
@@ -195,7 +202,7 @@ impl Link {
             self.interruption.set(None);
             self.is_retired.set(false);
             let (view, node, started) = (worker.view(), Rc::clone(&self.node.borrow()), Instant::now());
-            let is_checked = !matches!(self.purpose, Purpose::Rescue);
+            let is_checked = self.purpose != Purpose::Rescue;
             // Boxed, so that an open connection does not keep the memory of this future.
             let connected = Box::pin(greeting::connect(&view, &node, self.dialect, is_checked)).await;
             drop(view);
@@ -233,7 +240,7 @@ impl Link {
     fn give_up(&self, view: &View, node: &Node, since: Instant, unusable: &Unusable) {
         let is_over = since.elapsed() >= view.options.hold_time
             || self.is_retired.get()
-            || !matches!(self.purpose, Purpose::Commands);
+            || self.purpose != Purpose::Commands;
         let given_up = self.queue.borrow_mut().remove(|waiter| is_over || waiter.recipient.has_left());
         if self.has_state.get() && self.queue.borrow().first().is_none() {
             self.close();
@@ -252,7 +259,7 @@ impl Link {
             lost.extend(self.queue.borrow_mut().remove(|_| true));
             self.close();
         }
-        if let Purpose::Messages(client, _) = &self.purpose {
+        if let Some(Subscriber { client, .. }) = &*self.subscriber.borrow() {
             // Messages may be lost. Clients subscribe again on their next connection.
             client.entry.close(ConnectionEnd::Broken);
         }
