@@ -286,13 +286,14 @@ impl Workers {
             running.listeners.push(RunningListener { addresses: bound.addresses, tls });
         }
 
-        let mut start_results = Vec::new();
+        let (mut start_results, accepting) = (Vec::new(), watch::Sender::new(()));
         for ((reservation, make), listeners) in workers.into_iter().zip(listeners_of_workers) {
             let worker = reservation.id().0;
             let context = WorkerContext {
                 reservation,
                 options,
                 commands: commands.clone(),
+                accepting: accepting.clone(),
                 exit: exit.clone(),
                 failure_sender: Arc::clone(&failure_sender),
             };

@@ -116,6 +116,43 @@ async fn connection_limit_applies_to_all_listeners_together() {
     assert_eq!(counters.rejections[EdgeRejection::Connections.index()].value(), 1);
 }
 
+#[tokio::test]
+async fn drain_begins_after_a_slow_worker_has_stopped_accepting() {
+    let (orders, (answer, mut answers)) = (watch::Sender::new(()), mpsc::unbounded_channel());
+    let workers = [0, 1].map(|id| {
+        let (mut order, answer) = (orders.subscribe(), answer.clone());
+        let make = move |worker: &WorkerHandle| {
+            worker.tasks.spawn(async move {
+                if order.changed().await.is_ok() && id == 1 {
+                    answer.send(()).unwrap();
+                    #[expect(clippy::disallowed_methods, reason = "the worker must be blocked")]
+                    std::thread::sleep(worker::CLOSING_TIME_MAX / 4);
+                }
+            });
+            Visits::new(if id == 1 { 1 << 16 } else { 0 })
+        };
+        (WorkerReservation::new(WorkerId(id), &Arc::default()).unwrap(), make)
+    });
+    let listener = Listener::new(listen(1), |_, visits: &Rc<Visits>| Visit(Rc::clone(visits)));
+    let options = WorkerOptions { purpose: "test", connections_max: 1_000 };
+    let workers = Workers::start(options, vec![listener], workers.into()).unwrap();
+    let address = workers.listeners()[0].addresses[0];
+    let mut client_of_quick_worker = loop {
+        if let (client, 1) = visit(address).await {
+            break client;
+        }
+    };
+    orders.send_replace(());
+    answers.recv().await;
+    let started = Instant::now();
+    let (_, is_accepted) = tokio::join!(workers.shutdown(SOON), async {
+        client_of_quick_worker.read_u8().await.unwrap_err();
+        let is_in_time = started.elapsed() < worker::CLOSING_TIME_MAX;
+        TcpStream::connect(address).await.is_ok() && is_in_time
+    });
+    assert!(!is_accepted, "a client that was sent away has come back");
+}
+
 #[test]
 fn metric_counters_are_refused_to_a_second_worker_until_the_first_one_ends() {
     let counters = Arc::<WorkerCounters>::default();

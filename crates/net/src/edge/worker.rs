@@ -9,12 +9,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::{Arc, mpsc as blocking};
 use std::thread;
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::acceptor::{Acceptors, ListeningSocket};
 use super::connection::{Accepted, ListenerContext};
@@ -30,6 +31,8 @@ use crate::tls::TlsCell;
 /// Number of tasks that the runtime polls before it checks for I/O events. The number is low because one of these tasks
 /// runs the tasks of all connections ([`super::tasks`]), which is much work per poll.
 const POLLS_PER_EVENT_CHECK: u32 = 4;
+/// At the start of a drain, a worker waits at most this long for the others to close their listening sockets.
+pub(super) const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// An order to the workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +59,8 @@ pub(super) struct WorkerContext {
     pub(super) reservation: WorkerReservation,
     pub(super) options: WorkerOptions,
     pub(super) commands: watch::Receiver<WorkerCommand>,
+    /// Each worker holds a receiver while it accepts connections.
+    pub(super) accepting: watch::Sender<()>,
     pub(super) exit: mpsc::UnboundedSender<WorkerExit>,
     pub(super) failure_sender: Arc<watch::Sender<Option<WorkerFailure>>>,
 }
@@ -195,7 +200,7 @@ async fn serve(
             (listener.serve)(Accepted::new(tcp, peer, listener.context), guard);
         });
     };
-    let mut commands = context.commands.clone();
+    let (mut commands, accepting) = (context.commands.clone(), context.accepting.subscribe());
 
     let command = loop {
         tokio::select! {
@@ -212,6 +217,9 @@ async fn serve(
     // The kernel has completed the handshakes of clients in the accept queue. Closing the socket would reset their
     // connections.
     acceptors.close().into_iter().for_each(admit);
+    drop(accepting);
+    // A client that is told to connect anew must not reach another worker of this process.
+    let _ = timeout_at(deadline.min(Instant::now() + CLOSING_TIME_MAX), context.accepting.closed()).await;
     drain.begin();
     tokio::select! {
         drained = connections.drain(deadline, &mut commands) => drained,
