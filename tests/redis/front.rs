@@ -1,6 +1,7 @@
 //! The listener: logins, TLS, clients of a Redis Cluster, the stop, and what operators see.
 
 use std::fs;
+use std::net::TcpStream;
 use std::process::Command;
 
 use ringway_resp::reply::Reply;
@@ -141,6 +142,21 @@ fn stop_tells_clients_that_asked_to_move_and_serves_them_meanwhile() {
     assert_eq!([ordinary.read(), blocked.read()], ["closed", "closed"]);
     drop((with_address, without_address, ordinary, blocked));
     assert!(proxy.process.wait().success());
+}
+
+#[test]
+fn client_that_is_in_its_greeting_at_a_stop_is_told_to_move() {
+    let servers = [RedisServer::start()];
+    // A client has one second for its greeting, which a busy machine can exceed.
+    let is_told = |_| {
+        let proxy = RedisProxy::start(&config(&servers, "", "edge: { drain_time: 15s }"));
+        let mut client = proxy.client();
+        client.call("HELLO 3");
+        proxy.process.signal("TERM");
+        eventually("the port is closed", || TcpStream::connect(proxy.addresses[0]).err());
+        client.call("CLIENT MAINT_NOTIFICATIONS ON") == "OK" && client.read().starts_with("push[MOVING ")
+    };
+    assert!((0..10).any(is_told));
 }
 
 #[test]

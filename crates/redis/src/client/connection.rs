@@ -14,7 +14,7 @@ use ringway_net::edge::{ClientStream, Connection, DrainWatch, Transport as _};
 use ringway_resp::request::RequestParser;
 use ringway_resp::write;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use super::{Client, Replies};
 use crate::session::{Progress, Session};
@@ -31,6 +31,9 @@ const LOGIN_BYTES_MAX: usize = 16 << 10;
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// After the last reply, the client's input is dropped for at most this long. A reset could destroy that reply.
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
+/// A worker that stops serves a connection as usual until it has this age. A library that is still in its greeting cannot
+/// be told to move, and fails its first command if it is closed.
+const NEW_CLIENT_TIME: Duration = Duration::from_secs(1);
 
 /// Serves a client until it leaves or the worker stops.
 pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> ConnectionEnd {
@@ -87,6 +90,8 @@ struct ClientConnection {
 
 enum State {
     Open,
+    /// The worker stops. Nothing changes for the client until the timer ends.
+    Stopping(Pin<Box<Sleep>>),
     /// The worker stops, and the client has been told to connect anew. It is served until then, or until the timer ends.
     Moving(Pin<Box<Sleep>>),
     /// Nothing more is read. The connection ends when the commands that have arrived are answered.
@@ -207,6 +212,11 @@ impl ClientConnection {
             self.state = State::Closing(ConnectionEnd::HeaderTimeout);
         }
         if matches!(self.state, State::Open) && self.drain.is_draining(cx) {
+            self.state = State::Stopping(Box::pin(sleep_until(self.client.entry.since + NEW_CLIENT_TIME)));
+        }
+        if let State::Stopping(timer) = &mut self.state
+            && timer.as_mut().poll(cx).is_ready()
+        {
             self.state = match self.session.announce_move() {
                 Some(time) => State::Moving(Box::pin(sleep(time))),
                 None => State::Closing(ConnectionEnd::Finished),

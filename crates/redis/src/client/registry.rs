@@ -45,7 +45,7 @@ pub(crate) struct ClientEntry {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
-    since: Instant,
+    pub(super) since: Instant,
     details: Mutex<ClientDetails>,
     bytes: AtomicUsize,
     /// Set when the connection must end at once.
