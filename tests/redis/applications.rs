@@ -64,16 +64,16 @@ fn rolling_restart_of_two_proxies_behind_a_balancer_fails_no_command() {
     );
     eventually("the balancer listens", || TcpStream::connect(balancer).ok());
 
-    let arguments = [&balancer.to_string(), "90"];
+    let address = balancer.to_string();
     let mut clients =
-        Process::start_without_ready_file(script("rolling_restart.py"), dir.path(), "clients", &arguments);
+        Process::start_without_ready_file(script("rolling_restart.py"), dir.path(), "clients", &[&address]);
     clients.wait_for_output("started");
     for position in [0, 1, 0, 1] {
         proxies[position].process.stop();
         proxies[position] = start([one, other][position]);
         wait_for(Duration::from_secs(2));
     }
-    assert!(!clients.stdout().contains("failed"), "the clients have ended before the restarts");
+    clients.signal("TERM");
     let status = clients.wait();
     eprintln!("{}", clients.stdout());
     assert!(status.success(), "{}", clients.log());

@@ -1,14 +1,15 @@
 """Keeps INCR commands of redis-py, node-redis and ioredis under way, so that the caller can restart the server.
 
-    rolling_restart.py DIR HOST:PORT SECONDS
+    rolling_restart.py DIR HOST:PORT
 
 DIR is as for applications.py. The libraries use RESP3 and maintenance notifications, which are their defaults, and do
-not retry commands. Prints `started` once all three work, and SECONDS later a line for each library. Exits with 1 if
+not retry commands. Prints `started` once all three work, and after SIGTERM a line for each library. Exits with 1 if
 a command failed, or an INCR was done twice or lost.
 """
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -21,30 +22,31 @@ from pathlib import Path
 LIBRARIES = ["redis-py", "node-redis", "ioredis"]
 # Counters per library. Each counter has one command under way.
 COUNTERS = 4
-# Seconds for start and end together. Slowness alone must not fail a test.
-TIMEOUT = 120
+# Seconds for the whole run. Slowness alone must not fail a test.
+TIMEOUT = 900
 PAUSE_AFTER_FAILURE = 0.05
 HERE = Path(__file__).resolve()
 
 
 def main():
-    if len(sys.argv) != 4:
+    if len(sys.argv) != 3:
         sys.exit(__doc__)
-    packages, address, seconds = Path(sys.argv[1]).resolve(), sys.argv[2], float(sys.argv[3])
+    packages, address, stop = Path(sys.argv[1]).resolve(), sys.argv[2], threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stop.set())
     clients = {library: start(library, packages, address) for library in LIBRARIES}
 
     def kill_clients():
         for client in clients.values():
             client.kill()
 
-    watchdog = threading.Timer(seconds + TIMEOUT, kill_clients)
+    watchdog = threading.Timer(TIMEOUT, kill_clients)
     watchdog.start()
     try:
         for library, client in clients.items():
             if client.stdout.readline() != "started\n":
                 sys.exit(f"FAILED {library}: did not start")
         print("started", flush=True)
-        time.sleep(seconds)
+        stop.wait(TIMEOUT)
         for client in clients.values():
             client.stdin.close()
         passed = [report(library, client.stdout.readline()) for library, client in clients.items()]
