@@ -122,7 +122,7 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The pool {{ $labels.pool }} at {{ $labels.instance }} has a change that is not in force, or may lose keys"
+          summary: "The pool {{ $labels.pool }} at {{ $labels.instance }} needs attention: a change is not in force, keys may be lost, or commands wait"
           next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
 
       - alert: RingwayBackendUnresolved

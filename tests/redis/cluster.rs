@@ -138,6 +138,17 @@ fn cluster_looks_like_one_plain_server() {
 }
 
 #[test]
+fn status_warns_of_a_slot_that_stays_half_moved() {
+    let ([to, from], proxy) = cluster();
+    begin_move(&from, &to);
+    proxy.wait_for_status(&format!("slot {SLOT} has been moving for more than 10s"));
+    end_move(&from, &to);
+    eventually("the warning ends", || {
+        (!proxy.operate(&["status"]).contains("has been moving")).then_some(())
+    });
+}
+
+#[test]
 fn subscriber_hears_each_message_once_and_the_notifications_of_all_nodes() {
     let (_nodes, proxy) = cluster();
     let (mut subscriber, mut client) = (proxy.client(), proxy.client());

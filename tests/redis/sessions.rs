@@ -271,6 +271,7 @@ fn client_pause_holds_writes_of_all_clients_until_its_end_or_unpause() {
     assert_eq!(operator.call("CLIENT PAUSE 3600000 WRITE"), "OK");
     writer.send("PING; INCR n");
     assert_eq!([writer.read(), operator.call("GET n"), operator.call("GET n")], ["PONG", "nil", "nil"]);
+    proxy.wait_for_status("writes wait, because a client has sent `CLIENT PAUSE`");
     assert_eq!([operator.call("CLIENT UNPAUSE"), writer.read()], ["OK", "1"]);
     assert_eq!(operator.call("CLIENT PAUSE 100; GET n"), "OK; 1");
     assert_has(&operator.call("CLIENT PAUSE -1"), "-ERR timeout");

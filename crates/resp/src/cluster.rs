@@ -66,6 +66,8 @@ pub struct ClusterNode {
     pub epoch: u64,
     /// Its slots. A slot that is moving belongs to its source.
     pub slots: Vec<RangeInclusive<u32>>,
+    /// The slots that are on their way from or to this node. Only the sender has any.
+    pub moving_slots: Vec<u32>,
 }
 
 impl ClusterNode {
@@ -87,6 +89,9 @@ impl ClusterNode {
             Some(first.parse().ok()?..=last.parse().ok()?)
                 .filter(|range| !range.is_empty() && *range.end() < SLOTS)
         };
+        let moving = |text: &&str| {
+            text.strip_prefix('[')?.split_once('-')?.0.parse().ok().filter(|slot| *slot < SLOTS)
+        };
         let is_valid =
             id.bytes().all(|byte| byte.is_ascii_hexdigit()) && !id.is_empty() && !has_flag("handshake");
         is_valid.then_some(Self {
@@ -98,6 +103,7 @@ impl ClusterNode {
             has_failed: has_flag("fail"),
             epoch: epoch.parse().ok()?,
             slots: slots.iter().filter_map(range).collect(),
+            moving_slots: slots.iter().filter_map(moving).collect(),
         })
     }
 }
@@ -123,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn list_of_nodes_is_read_without_moving_slots_and_nodes_that_have_no_address() {
+    fn list_of_nodes_is_read_without_nodes_that_have_no_address() {
         let text = "aa :7000@17000 myself,master - 0 0 3 connected 0-99 200 [200->-bb] 9-16384\n\
                     bb 10.0.0.2:7000@17000,b.example,shard-id=x master,fail - 0 0 2 disconnected [200-<-aa]\n\
                     cc 10.0.0.3:7000@17000,,tls-port=0 slave aa 0 0 3 connected\n\
@@ -140,6 +146,7 @@ mod tests {
             (failed.host.as_deref(), failed.has_failed, failed.slots.len()),
             (Some("b.example"), true, 0)
         );
+        assert_eq!([&own.moving_slots, &failed.moving_slots], [&[200]; 2]);
         assert_eq!((replica.leader.as_deref(), replica.host.as_deref()), (Some("aa"), None));
     }
 }

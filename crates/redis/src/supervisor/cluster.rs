@@ -4,6 +4,7 @@
 //! that wait for it go to the new leader in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringway_backends::{Backend, CheckConnector};
@@ -13,6 +14,7 @@ use ringway_resp::cluster::ClusterNode;
 use ringway_resp::keys::SLOTS;
 use ringway_resp::reply::Reply;
 use ringway_topology::{NodeId, Weight};
+use tokio::time::Instant;
 
 use super::connection::{Connection, Endpoint};
 use crate::options::RedisOptions;
@@ -23,6 +25,8 @@ use crate::service::ServiceProblem;
 const ASKED_NODES_MAX: usize = 32;
 /// A server that is not listed is named by this many digits of its first leader's id.
 const NAME_DIGITS: usize = 8;
+/// The move of a slot gets a warning after this time.
+const MOVE_TIME_USUAL: Duration = Duration::from_secs(10);
 
 /// What is known of the cluster.
 #[derive(Default)]
@@ -32,6 +36,8 @@ pub(super) struct Cluster {
     nodes: Vec<ClusterNode>,
     /// The name of the server to which each node belongs, by the node's id.
     names: BTreeMap<String, NodeId>,
+    /// Since when each slot has been moving.
+    moving_slots: BTreeMap<u32, Instant>,
     /// Why no node has named the others.
     problem: Option<String>,
 }
@@ -60,6 +66,9 @@ impl Cluster {
                 return None;
             }
         }
+        let moving = lists.iter().flatten().flat_map(|node| &node.moving_slots);
+        let since = |slot: &u32| self.moving_slots.get(slot).copied().unwrap_or_else(Instant::now);
+        self.moving_slots = moving.map(|slot| (*slot, since(slot))).collect();
         let epoch = |list: &Vec<ClusterNode>| list.iter().map(|node| node.epoch).max();
         let before = std::mem::replace(&mut self.nodes, lists.into_iter().max_by_key(epoch)?);
         self.problem = None;
@@ -144,10 +153,20 @@ impl Cluster {
         let slots: usize =
             self.nodes.iter().flat_map(|node| &node.slots).map(|range| range.clone().count()).sum();
         let missing = (SLOTS as usize).saturating_sub(slots);
-        (missing > 0 && !self.nodes.is_empty()).then(|| {
-            let next = "`redis-cli --cluster fix` gives them one";
-            ServiceProblem::new(format!("{missing} slots of the Redis Cluster have no node"), next.to_owned())
-        })
+        if missing > 0 && !self.nodes.is_empty() {
+            let next = "`redis-cli --cluster fix` gives them one".to_owned();
+            return Some(ServiceProblem::new(
+                format!("{missing} slots of the Redis Cluster have no node"),
+                next,
+            ));
+        }
+        let (slot, _) = self.moving_slots.iter().find(|(_, since)| since.elapsed() > MOVE_TIME_USUAL)?;
+        Some(ServiceProblem::warning(
+            format!(
+                "slot {slot} has been moving for more than {MOVE_TIME_USUAL:?}; commands with several of its keys can fail"
+            ),
+            "if the program that moves it has ended, `redis-cli --cluster fix` completes the move",
+        ))
     }
 }
 

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::inspection::{Report, WatchedServer};
 use super::record::{Layout, Record, StoredRecord};
+use crate::client::registry::Pause;
 use crate::service::ServiceProblem;
 
 const DELETE_RECORD: &str = "`FUNCTION DELETE ringway`, or `DEL ringway:record` on Redis 6";
@@ -99,6 +100,15 @@ pub(super) fn of_layout(pool: &str, record: &Record, wanted: &Layout) -> Option<
     Some(ServiceProblem { what, next, is_warning, digest: Some(digest) })
 }
 
+/// The warning during `CLIENT PAUSE`.
+pub(super) fn of_pause(pause: Pause) -> ServiceProblem {
+    let commands = if pause.has_reads { "all commands" } else { "writes" };
+    ServiceProblem::warning(
+        format!("{commands} wait, because a client has sent `CLIENT PAUSE`"),
+        "`CLIENT UNPAUSE` at this proxy ends the pause before its time",
+    )
+}
+
 /// The problems of a server. `record`: `None` in a cache, and before the first placement.
 pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Record>) -> Vec<ServiceProblem> {
     let (id, address) = (&server.listed.id, server.leader.address);
@@ -144,9 +154,7 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
         problems.push(ServiceProblem { digest: Some(digest), ..ServiceProblem::new(what, next) });
     }
     problems.iter_mut().for_each(|problem| problem.is_warning = !is_member);
-    let mut warn = |what: String, next: &str| {
-        problems.push(ServiceProblem { is_warning: true, ..ServiceProblem::new(what, next.to_owned()) });
-    };
+    let mut warn = |what: String, next: &str| problems.push(ServiceProblem::warning(what, next));
     if record.is_some() && server.report.as_ref().is_ok_and(|report| report.evicts) {
         let next =
             "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
@@ -164,6 +172,10 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
 impl ServiceProblem {
     pub(super) fn new(what: String, next: String) -> Self {
         Self { what, next, is_warning: false, digest: None }
+    }
+
+    pub(super) fn warning(what: String, next: &str) -> Self {
+        Self { is_warning: true, ..Self::new(what, next.to_owned()) }
     }
 }
 

@@ -384,7 +384,8 @@ impl Supervisor {
             Err(problem) => vec![Observation::Failed(problem.clone())],
         };
         let of_servers = self.servers.values().flat_map(|server| judgement::of_server(pool, server, record));
-        self.report(of_layout.into_iter().chain(of_cluster).chain(of_servers).collect());
+        let of_pause = self.shared.clients.current_pause().map(judgement::of_pause);
+        self.report(of_layout.into_iter().chain(of_cluster).chain(of_servers).chain(of_pause).collect());
         self.shared.facts.send_if_modified(|published| {
             let is_same = match (&*published, &facts) {
                 (Ok(old), Ok(new)) => {
