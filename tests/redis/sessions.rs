@@ -191,15 +191,18 @@ fn subscribers_take_connections_that_are_open_already() {
         assert_has(list.lines().find(|line| line.contains(" sub=2 ")).unwrap(), &format!("{spare} "));
         second.call("UNSUBSCRIBE b; UNSUBSCRIBE c; PING");
     }
+    second.call(&["SUBSCRIBE b; UNSUBSCRIBE b"; 200].join(";"));
+    assert!(server.info("total_connections_received").parse::<u32>().unwrap() < 50);
 }
 
 #[test]
-fn blocked_client_gets_its_messages() {
+fn messages_reach_a_client_that_is_blocked_and_wants_no_replies() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);
     let mut subscriber = proxy.client();
-    subscriber.call("HELLO 3; SUBSCRIBE news");
-    subscriber.send("BLPOP empty 0");
+    subscriber.call("HELLO 3");
+    subscriber.send("CLIENT REPLY OFF; SUBSCRIBE news; BLPOP empty 0");
+    assert_eq!(subscriber.read(), "push[subscribe news 1]");
     wait_for_blocked_clients(&proxy, 1);
     assert_eq!(proxy.client().call("PUBLISH news now"), "1");
     assert_eq!(subscriber.read(), "push[message news now]");
