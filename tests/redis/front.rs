@@ -145,6 +145,26 @@ fn stop_tells_clients_that_asked_to_move_and_serves_them_meanwhile() {
 }
 
 #[test]
+fn notifications_of_two_proxies_have_different_numbers() {
+    let servers = [RedisServer::start()];
+    let [one, other] = [(); 2].map(|()| {
+        let proxy = RedisProxy::start(&config(
+            &servers,
+            "advertise: \"redis.example:6379\"",
+            "edge: { drain_time: 15s }",
+        ));
+        let mut client = proxy.client();
+        client.call("HELLO 3; CLIENT MAINT_NOTIFICATIONS ON");
+        proxy.process.signal("TERM");
+        client.read()
+    });
+    assert!(
+        one.starts_with("push[MOVING ") && other.starts_with("push[MOVING ") && one != other,
+        "{one}, {other}"
+    );
+}
+
+#[test]
 fn client_that_is_in_its_greeting_at_a_stop_is_told_to_move() {
     let servers = [RedisServer::start()];
     // A client has one second for its greeting, which a busy machine can exceed.

@@ -303,8 +303,9 @@ impl Session {
         };
         // The worker cuts its connections off at the end of the drain.
         let seconds = options.drain_time.min(MOVE_TIME_MAX).as_secs().saturating_sub(1).max(1);
-        let words =
-            [write::string("MOVING"), write::integer(self.client.entry.id), write::integer(seconds), address];
+        // redis-py ignores a number that it has seen, also from another proxy.
+        let number = getrandom::u32().map_or(self.client.entry.id, |random| u64::from(random >> 1));
+        let words = [write::string("MOVING"), write::integer(number), write::integer(seconds), address];
         self.client.push(&write::push(Version::Resp3, &words));
         Some(Duration::from_secs(seconds))
     }
