@@ -1,7 +1,7 @@
 //! Commands that give a connection state: transactions, blocking commands and subscriptions.
 
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
+use super::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
 use crate::support::eventually;
 
 fn wait_for_blocked_clients(proxy: &RedisProxy, count: usize) {
@@ -249,6 +249,27 @@ fn subscriber_is_closed_when_a_server_ends_and_hears_it_again_after_its_return()
         (servers[1].client().call("PUBLISH news back") == "1").then_some(())
     });
     assert_eq!(subscriber.read(), "[message news back]");
+}
+
+#[test]
+fn subscription_fails_if_a_server_that_is_up_does_not_take_it() {
+    let servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "", IMPATIENT));
+    eventually("the proxy keeps its connection for inspections", || {
+        let list = servers[1].client().call("CLIENT LIST");
+        list.lines().any(|line| !line.contains(" age=0 ") && !line.contains(" age=1 ")).then_some(())
+    });
+    let mut server = servers[1].client();
+    server.call("CONFIG SET maxclients 1");
+    proxy.wait_for_status("r2 takes no further connection");
+    let mut subscriber = proxy.client();
+    assert_has(&subscriber.call("SUBSCRIBE news"), "-ERR ringway: r2 at ");
+    assert_eq!(subscriber.read(), "closed");
+
+    server.call("CONFIG SET maxclients 1000; ACL SETUSER default resetchannels");
+    let mut subscriber = proxy.client();
+    assert_has(&subscriber.call("SUBSCRIBE news"), "-NOPERM");
+    assert_eq!(subscriber.read(), "closed");
 }
 
 #[test]

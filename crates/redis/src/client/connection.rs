@@ -211,6 +211,9 @@ impl ClientConnection {
         if self.login_deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             self.state = State::Closing(ConnectionEnd::HeaderTimeout);
         }
+        if self.client.has_lost_messages.get() {
+            self.state = State::Closing(ConnectionEnd::Broken);
+        }
         if matches!(self.state, State::Open) && self.drain.is_draining(cx) {
             self.state = State::Stopping(Box::pin(sleep_until(self.client.entry.since + NEW_CLIENT_TIME)));
         }

@@ -47,6 +47,8 @@ pub(crate) struct Client {
     redirected: RefCell<VecDeque<Redirected>>,
     /// The client has closed at least its own side of the connection.
     has_left: Cell<bool>,
+    /// A server lacks the client's subscriptions.
+    has_lost_messages: Cell<bool>,
     /// Replies at earlier places are dropped, after `CLIENT REPLY`.
     pub(crate) silent_until: Cell<u64>,
     /// Bytes of the client's input and of its open transaction.
@@ -157,6 +159,7 @@ impl Client {
             replies: RefCell::default(),
             redirected: RefCell::default(),
             has_left: Cell::new(false),
+            has_lost_messages: Cell::new(false),
             silent_until: Cell::new(0),
             input_bytes: Cell::new(0),
             arriving_bytes: Cell::new(0),
@@ -247,6 +250,12 @@ impl Client {
             replies.write(message);
             self.entry.wake();
         }
+    }
+
+    /// Ends the connection after the open replies. Clients subscribe again on their next connection.
+    pub(crate) fn lose_messages(&self) {
+        self.has_lost_messages.set(true);
+        self.entry.wake();
     }
 
     /// Takes a command that must go to another node.

@@ -16,14 +16,16 @@ use ringway_resp::{Version, write};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{Call, Lane, Progress, Session, Wait};
-use crate::client::gather::{Merge, Recipient, unless_all_fail};
+use crate::client::gather::{Merge, Recipient, unless_error};
 use crate::plan::is_impossible_in_cluster;
 use crate::server::link::{Dialect, Link, Purpose, Subscriber};
 use crate::server::{OwnLink, Sending};
 use crate::view::View;
 
-/// Pause between two looks for servers that lack the subscriptions: new ones, and those that were down.
+/// Pause between two looks for new servers.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while a server lacks the subscriptions. What it publishes between its return and the next look is not heard.
+const RENEWAL_INTERVAL_SHORT: Duration = Duration::from_millis(200);
 /// Memory of a subscription besides its name, roughly.
 const NAME_OVERHEAD_BYTES: usize = 64;
 
@@ -83,7 +85,7 @@ impl Session {
             return self.answer(Some(call), &write::not_possible(&call.command.name));
         }
         self.subscriptions.get_or_insert_with(|| {
-            let renewal = Box::pin(sleep(RENEWAL_INTERVAL));
+            let renewal = Box::pin(sleep(RENEWAL_INTERVAL_SHORT));
             // The links of the last subscription may still wait for its end.
             let links = std::mem::take(&mut self.borrowed);
             Box::new(Subscriptions { names: Default::default(), bytes: 0, links, renewal })
@@ -148,14 +150,18 @@ impl Session {
         Progress::Done
     }
 
-    /// Subscribes at servers that have come back or are new, every second.
+    /// Subscribes at servers that have come back or are new.
     #[inline]
     pub(super) fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
         while let Some(subscriptions) = &mut self.subscriptions
             && subscriptions.renewal.as_mut().poll(cx).is_ready()
         {
-            subscriptions.renewal.as_mut().reset(Instant::now() + RENEWAL_INTERVAL);
-            self.renew_links(&self.view());
+            let view = self.worker.view();
+            let has_all =
+                subscriptions.links.iter().filter(|link| !link.is_closed()).count() >= view.servers.len();
+            let pause = if has_all { RENEWAL_INTERVAL } else { RENEWAL_INTERVAL_SHORT };
+            subscriptions.renewal.as_mut().reset(Instant::now() + pause);
+            self.renew_links(&view);
         }
     }
 
@@ -197,7 +203,7 @@ fn confirm_with_messages(confirmations: Vec<u8>, server_count: usize, is_added: 
         let (replies, messages) = parts.split_at(server_count);
         let messages: Vec<u8> = messages.iter().flat_map(|message| message.0).copied().collect();
         match is_added {
-            true => [unless_all_fail(|_| confirmations)(replies), messages].concat(),
+            true => [unless_error(|_| confirmations)(replies), messages].concat(),
             false => [messages, confirmations].concat(),
         }
     })

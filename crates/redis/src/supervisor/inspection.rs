@@ -62,6 +62,8 @@ pub(super) struct Report {
     pub(super) evicts: bool,
     /// The server refuses writes, because its memory is full.
     pub(super) is_full: bool,
+    /// The server has reached `maxclients`.
+    pub(super) refuses_clients: bool,
 }
 
 impl WatchedServer {
@@ -198,6 +200,8 @@ impl WatchedServer {
                 .collect(),
             evicts: limit > 0 && policy.starts_with("allkeys"),
             is_full: limit > 0 && policy == "noeviction" && number("used_memory") > limit,
+            refuses_clients: (1..=number("connected_clients") + number("cluster_connections"))
+                .contains(&number("maxclients")),
         };
         if options.is_cluster {
             let state = connection.call(&["CLUSTER", "INFO"]).await?;

@@ -140,6 +140,10 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
                 "raise its `maxmemory`, or delete keys".to_owned(),
             );
         }
+        (Ok(Report { refuses_clients: true, .. }), _) => add(
+            format!("{id} takes no further connection, so new subscriptions and blocking commands fail"),
+            "raise its `maxclients`".to_owned(),
+        ),
         _ => {}
     }
     let is_member = record.is_none_or(|record| record.layout.servers.contains_key(id.as_str()));

@@ -125,9 +125,9 @@ impl Supervisor {
         let (mut lists, mut placed) = (mpsc::channel(1).1, mpsc::channel(1).0);
         let shared = Arc::clone(&self.shared);
         loop {
-            let awaits_successor =
-                self.options.is_cluster && self.servers.values().any(|server| server.report.is_err());
-            let is_urgent = awaits_successor || !self.options.sentinels.is_empty();
+            // Commands wait for the successor of a server that is down, and subscribers for its return.
+            let is_one_down = self.servers.values().any(|server| server.report.is_err());
+            let is_urgent = is_one_down || !self.options.sentinels.is_empty();
             let pause = if is_urgent { INSPECTION_INTERVAL_MIN } else { INSPECTION_INTERVAL };
             let mut commit = None;
             tokio::select! {

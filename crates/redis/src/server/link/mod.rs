@@ -15,8 +15,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use ringway_dispatch::Node;
-use ringway_net::counters::ConnectionEnd;
-use ringway_resp::Version;
+use ringway_resp::{Version, write};
 use ringway_route::Reason;
 use tokio::time::{Instant, sleep};
 
@@ -238,15 +237,32 @@ impl Link {
 
     /// Fails the commands that must not wait for the next attempt to connect. After the time of a hold, none waits.
     fn give_up(&self, view: &View, node: &Node, since: Instant, unusable: &Unusable) {
+        // A subscriber does without a server that is down, and subscribes there when it is back.
+        let is_node = |server: usize| view.servers[server].node().id == node.id;
+        if self.purpose == Purpose::Messages && !view.servers_up().into_iter().any(is_node) {
+            self.close();
+            let waiters = self.queue.borrow_mut().remove(|_| true);
+            return waiters
+                .into_iter()
+                .for_each(|waiter| waiter.recipient.deliver(write::OK, Duration::ZERO));
+        }
         let is_over = since.elapsed() >= view.options.hold_time
             || self.is_retired.get()
-            || self.purpose != Purpose::Commands;
+            || self.purpose == Purpose::Rescue;
         let given_up = self.queue.borrow_mut().remove(|waiter| is_over || waiter.recipient.has_left());
         if self.has_state.get() && self.queue.borrow().first().is_none() {
-            self.close();
+            self.lose_state();
         }
         let text = format!("{} at {} cannot be used: {}", node.id, node.addr, unusable.problem);
         fail(view, node, given_up, unusable.reason, &text);
+    }
+
+    /// Ends a link whose state the server does not have.
+    fn lose_state(&self) {
+        self.close();
+        if let Some(Subscriber { client, .. }) = &*self.subscriber.borrow() {
+            client.lose_messages();
+        }
     }
 
     fn end_connection(&self, worker: &Rc<Worker>, node: &Node, reason: Reason) {
@@ -257,11 +273,7 @@ impl Link {
         let mut lost = self.queue.borrow_mut().restart();
         if self.has_state.get() {
             lost.extend(self.queue.borrow_mut().remove(|_| true));
-            self.close();
-        }
-        if let Some(Subscriber { client, .. }) = &*self.subscriber.borrow() {
-            // Messages may be lost. Clients subscribe again on their next connection.
-            client.entry.close(ConnectionEnd::Broken);
+            self.lose_state();
         }
         let event = match reason {
             Reason::UpstreamTimeout => format!("{} did not answer in time", node.id),
