@@ -257,9 +257,8 @@ fn pool_with_tls_sends_no_clear_text_during_a_reload() {
     let printed = std::thread::scope(|scope| {
         let reloading = scope.spawn(|| reload(dir.path(), &proxy, &file(&[&web, &late])));
         // The reload still waits for the other list.
-        // For a moment, the old server is asked with TLS.
-        let is_new = |text: &String| text != "other" && !text.contains("urn:ringway:problem:upstream_tls");
-        let new_answer = || Some(client.get(&format!("{}/a", proxy.url)).text()).filter(is_new);
+        let new_answer =
+            || Some(client.get(&format!("{}/a", proxy.url)).text()).filter(|text| text != "other");
         let (answer, _) = eventually("the new settings", new_answer);
         assert_eq!(answer, "app", "the new server gets no clear text");
         reloading.join().unwrap()
