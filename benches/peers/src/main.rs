@@ -1,7 +1,7 @@
 //! The small programs that `cargo xtask peers` needs, in one binary, so that one build makes all of them.
 //!
 //! `bench-peer backend` answers requests. `bench-peer load` sends requests and checks the answers. `bench-peer floor`
-//! and `redis-floor` are proxies that do nothing but forward, and show the lowest possible cost. All share [`poll`] (epoll
+//! and `redis-floor` are proxies that do nothing but forward, and show what that alone costs. All share [`poll`] (epoll
 //! without a runtime), [`http`] and [`websocket`] (the parts of these protocols that they need) and [`arguments`].
 
 mod arguments;
