@@ -5,39 +5,23 @@
 //! | part | accepted |
 //! |---|---|
 //! | separator | a comma, a semicolon, a tab, or spaces: the first of these that the first row has |
-//! | fields | with or without quotes (RFC 4180) and spaces around them; empty columns at the end of a line |
+//! | fields | with or without quotes (RFC 4180) and spaces around them; empty ones in further columns |
 //! | lines | with LF or CR LF; empty lines, and comments that begin with `#` |
 //! | header | a first line with a usual name of a column of pools, such as `pool` or `shard`; the first other column has the keys, and further columns are ignored |
 //! | text | UTF-8, with or without a byte order mark |
+
+mod columns;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::{BufRead, Read};
 use std::ops::Bound::{Excluded, Unbounded};
 
+use self::columns::Columns;
 use crate::{KEY_BYTES_MAX, TableProblem, shown};
 
 /// Longest line, in bytes: two keys of which each byte is a quote.
 const LINE_BYTES_MAX: usize = 4 * KEY_BYTES_MAX + 64;
-/// Names of a column of pools. A first line with one of them is a header, unless it names a pool.
-const HEADERS: [&str; 16] = [
-    "backend",
-    "cell",
-    "cluster",
-    "database",
-    "db",
-    "destination",
-    "group",
-    "location",
-    "node",
-    "pod",
-    "pool",
-    "server",
-    "shard",
-    "target",
-    "upstream",
-    "value",
-];
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads all rows, and passes the line, the key and the target of each to `row`.
@@ -60,6 +44,7 @@ pub fn read_rows(
         }
         let at_line = |problem: String| TableProblem::Line { line, problem };
         let content = content_of(&buffer, line).map_err(at_line)?;
+        let (cells, content) = (content, content.trim());
         let is_empty = content.trim_matches([',', ';', '\t', ' ']).is_empty();
         // Spreadsheets read the separator from a first line like `sep=;`.
         if is_empty || content.starts_with('#') || (line == 1 && content.starts_with("sep=")) {
@@ -67,13 +52,15 @@ pub fn read_rows(
         }
         let is_first = separator.is_none();
         let separator = *separator.get_or_insert_with(|| separator_of(content));
-        if is_first && let Some(header) = Columns::of_header(content, separator, pools) {
+        // A tab at either end of the line belongs to an empty cell.
+        let cells = if separator == '\t' { cells } else { content };
+        if is_first && let Some(header) = Columns::of_header(cells, separator, pools) {
             columns = Some(header).filter(|header| !header.are_usual());
             continue;
         }
         let fields = match &columns {
             None => split(content, separator),
-            Some(columns) => columns.of_row(content, separator),
+            Some(columns) => columns.of_row(cells, pools),
         };
         let (key, target) = fields.map_err(at_line)?;
         if buffer.last() != Some(&b'\n') {
@@ -104,45 +91,11 @@ pub fn write_rows(rows: &[(String, String)]) -> String {
     text
 }
 
-/// The columns that a header names.
-struct Columns {
-    key: usize,
-    target: usize,
-    count: usize,
-}
-
-impl Columns {
-    /// `None` if the first row is no header.
-    fn of_header(row: &str, separator: char, pools: &BTreeSet<String>) -> Option<Self> {
-        let names = fields(row, separator).ok()?;
-        if names.iter().any(|name| pools.contains(&**name) || name.starts_with('=')) {
-            return None;
-        }
-        let is_target = |name: &Cow<'_, str>| HEADERS.contains(&&*name.to_ascii_lowercase());
-        // A name such as `node` may also be that of the keys.
-        let after_first = names.iter().skip(1).position(is_target).map(|at| at + 1);
-        let named_pool = names.iter().position(|name| name.eq_ignore_ascii_case("pool"));
-        let target = named_pool.or(after_first).or_else(|| is_target(names.first()?).then_some(0))?;
-        let count = names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
-        Some(Self { key: usize::from(target == 0), target, count })
-    }
-
-    fn are_usual(&self) -> bool {
-        (self.key, self.target, self.count) == (0, 1, 2)
-    }
-
-    fn of_row<'r>(&self, row: &'r str, separator: char) -> Result<(Cow<'r, str>, Cow<'r, str>), String> {
-        let mut fields = fields(row, separator)?;
-        let mut field = |at: usize| fields.get_mut(at).map(std::mem::take).unwrap_or_default();
-        named((field(self.key), field(self.target)), row)
-    }
-}
-
-/// All fields of a row.
+/// All fields of a row. With tabs as with commas, two separators in a row have an empty field between them.
 fn fields(row: &str, separator: char) -> Result<Vec<Cow<'_, str>>, String> {
-    let (mut fields, mut rest) = (Vec::new(), row);
-    while !rest.is_empty() {
-        let (next, after) = field(rest, separator)?;
+    let (mut fields, mut rest) = (Vec::new(), Some(row));
+    while let Some(text) = rest {
+        let (next, after) = field(text, separator)?;
         fields.push(next);
         rest = after;
     }
@@ -162,7 +115,7 @@ fn check_end(target: &str, pools: &BTreeSet<String>) -> Result<(), String> {
     }
 }
 
-/// The text of a line without its end and without spaces around it.
+/// The text of a line without its end and without spaces around it. Tabs stay.
 fn content_of(line: &[u8], number: usize) -> Result<&str, String> {
     let line = if number == 1 { line.strip_prefix(MARK).unwrap_or(line) } else { line };
     if number == 1 && (line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff")) {
@@ -175,11 +128,11 @@ fn content_of(line: &[u8], number: usize) -> Result<&str, String> {
         let start = shown(line.trim_ascii());
         format!("`{start}` is not UTF-8 text; save the file as UTF-8")
     })?;
-    let text = text.trim();
+    let text = text.trim_matches(|c: char| c.is_whitespace() && c != '\t');
     if text.contains('\0') {
         return Err("the line has a zero byte; save the file as UTF-8".to_owned());
     }
-    if text.contains('\r') {
+    if text.trim().contains('\r') {
         return Err("lines end with CR only; save the file with LF or CR LF".to_owned());
     }
     Ok(text)
@@ -196,16 +149,17 @@ fn separator_of(row: &str) -> char {
     found.unwrap_or(' ')
 }
 
-/// The key and the target of a row.
+/// The key and the target of a row with two columns. Several tabs between them only align the second one.
 fn split(row: &str, separator: char) -> Result<(Cow<'_, str>, Cow<'_, str>), String> {
     // Spreadsheets write a separator for each empty column.
     let row = row.trim_end_matches([',', ';', '\t', ' ']);
     let (key, rest) = field(row, separator)?;
+    let rest = rest.unwrap_or_default().trim_start();
     let (target, more) = match separator {
-        ' ' if !rest.starts_with('"') => (Cow::Borrowed(rest), ""),
+        ' ' if !rest.starts_with('"') => (Cow::Borrowed(rest), None),
         _ => field(rest, separator)?,
     };
-    if !more.is_empty() {
+    if more.is_some() {
         let row = shown(row.as_bytes());
         return Err(format!(
             "`{row}` has more than two columns; a first line with `pool` above the column of pools is needed"
@@ -229,12 +183,15 @@ fn named<'r>(
     Ok(fields)
 }
 
-/// The first field, and the rest after its separator.
-fn field(text: &str, separator: char) -> Result<(Cow<'_, str>, &str), String> {
+/// The first field, and the rest after its separator if it has one.
+fn field(text: &str, separator: char) -> Result<(Cow<'_, str>, Option<&str>), String> {
     let is_separator = |c: char| c == separator || (separator == ' ' && c.is_whitespace());
+    let is_padding = |c: char| c.is_whitespace() && (c, separator) != ('\t', '\t');
+    let text = text.trim_start_matches(is_padding);
     let Some(quoted) = text.strip_prefix('"') else {
-        let (field, rest) = text.split_once(is_separator).unwrap_or((text, ""));
-        return Ok((Cow::Borrowed(field.trim_end()), rest.trim_start()));
+        let (field, rest) =
+            text.split_once(is_separator).map_or((text, None), |(field, rest)| (field, Some(rest)));
+        return Ok((Cow::Borrowed(field.trim_end()), rest));
     };
     let mut end = 0;
     loop {
@@ -245,11 +202,12 @@ fn field(text: &str, separator: char) -> Result<(Cow<'_, str>, &str), String> {
         }
         end += 2;
     }
-    let (field, rest) = (&quoted[..end], quoted[end + 1..].trim_start());
+    let (field, rest) = (&quoted[..end], quoted[end + 1..].trim_start_matches(is_padding));
     let field = if field.contains('"') { field.replace("\"\"", "\"").into() } else { Cow::Borrowed(field) };
     match rest.strip_prefix(is_separator) {
-        Some(rest) => Ok((field, rest.trim_start())),
-        None if rest.is_empty() || separator == ' ' => Ok((field, rest)),
+        Some(rest) => Ok((field, Some(rest))),
+        None if rest.is_empty() => Ok((field, None)),
+        None if separator == ' ' => Ok((field, Some(rest))),
         None => Err(format!("text follows the quote after `{}`", shown(field.as_bytes()))),
     }
 }

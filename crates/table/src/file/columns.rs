@@ -1,0 +1,221 @@
+//! The header of a table's file, and the fields of a row that stand under its key and its pool.
+//!
+//! Tabs have two meanings. A program writes one tab after each cell, also after an empty one. A person writes as many
+//! tabs as align the next column. A row is refused if these readings give different pools and neither can be excluded.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use super::{fields, named};
+use crate::shown;
+
+/// Names of a column of pools. A first line with one of them is a header, unless it names a pool.
+const HEADERS: [&str; 16] = [
+    "backend",
+    "cell",
+    "cluster",
+    "database",
+    "db",
+    "destination",
+    "group",
+    "location",
+    "node",
+    "pod",
+    "pool",
+    "server",
+    "shard",
+    "target",
+    "upstream",
+    "value",
+];
+
+/// The columns that a header names.
+pub(super) struct Columns {
+    separator: char,
+    /// The position of each column among the header's fields. With tabs, a field without a name is no column.
+    positions: Vec<usize>,
+    /// Number of the header's fields, with the empty ones.
+    width: usize,
+    /// The column of keys, as an index into `positions`.
+    key: usize,
+    /// The column of pools, as an index into `positions`.
+    target: usize,
+}
+
+impl Columns {
+    /// `None` if the first row is no header.
+    pub(super) fn of_header(row: &str, separator: char, pools: &BTreeSet<String>) -> Option<Self> {
+        let header = fields(row, separator).ok()?;
+        if header.iter().any(|name| pools.contains(&**name) || name.starts_with('=')) {
+            return None;
+        }
+        let positions: Vec<usize> =
+            (0..filled_width(&header)).filter(|at| separator != '\t' || !header[*at].is_empty()).collect();
+        let names: Vec<String> = positions.iter().map(|at| header[*at].to_ascii_lowercase()).collect();
+        let is_target = |name: &String| HEADERS.contains(&name.as_str());
+        // A name such as `node` may also be that of the keys.
+        let after_first = names.iter().skip(1).position(is_target).map(|at| at + 1);
+        let named_pool = names.iter().position(|name| name == "pool");
+        let target = named_pool.or(after_first).or_else(|| is_target(names.first()?).then_some(0))?;
+        Some(Self { separator, positions, width: header.len(), key: usize::from(target == 0), target })
+    }
+
+    /// Whether the rows read as in a file without a header.
+    pub(super) fn are_usual(&self) -> bool {
+        (self.key, self.target, self.positions.len()) == (0, 1, 2)
+    }
+
+    /// The key and the target of a row.
+    pub(super) fn of_row<'r>(
+        &self,
+        row: &'r str,
+        pools: &BTreeSet<String>,
+    ) -> Result<(Cow<'r, str>, Cow<'r, str>), String> {
+        let mut fields = fields(row, self.separator)?;
+        let is_aligned = self.is_aligned(&fields).ok_or_else(|| unclear(row))?;
+        if is_aligned {
+            fields.retain(|field| self.separator == ' ' || !field.is_empty());
+            if self.may_be_shifted(&fields, pools) {
+                return Err(unclear(row));
+            }
+        }
+        let mut field = |column: usize| {
+            let at = if is_aligned { Some(&column) } else { self.positions.get(column) };
+            at.and_then(|at| fields.get_mut(*at)).map(std::mem::take).unwrap_or_default()
+        };
+        named((field(self.key), field(self.target)), row.trim())
+    }
+
+    /// Whether the separators of a row only align its columns, so that an empty cell leaves no trace. `None` if the row
+    /// has two meanings.
+    fn is_aligned(&self, fields: &[Cow<'_, str>]) -> Option<bool> {
+        if self.separator != '\t' {
+            return Some(self.separator == ' ');
+        }
+        let has_gaps = self.positions.last() != Some(&(self.positions.len() - 1));
+        if fields.len() != self.width {
+            return Some(has_gaps || filled_width(fields) > self.width);
+        }
+        let filled = || (0..fields.len()).filter(|at| !fields[*at].is_empty());
+        if !has_gaps || filled().all(|at| self.positions.binary_search(&at).is_ok()) {
+            return Some(false);
+        }
+        // A field stands under no name. The header is aligned, or a spreadsheet has a column without a name.
+        let [exported, aligned] = [
+            [self.key, self.target].map(|column| self.positions.get(column).copied()),
+            [self.key, self.target].map(|column| filled().nth(column)),
+        ];
+        let is_exported = exported.iter().all(|at| at.is_some_and(|at| !fields[at].is_empty()));
+        (!is_exported || exported == aligned).then_some(true)
+    }
+
+    /// Whether an aligned row has too few or too many fields, and another of its fields could be the pool.
+    fn may_be_shifted(&self, fields: &[Cow<'_, str>], pools: &BTreeSet<String>) -> bool {
+        let count = self.positions.len();
+        let (missing, surplus) = (count.saturating_sub(fields.len()), fields.len().saturating_sub(count));
+        // Only a column between the key and the pool can shift the pool.
+        let shifted = self.target.saturating_sub(missing).max(1)..=self.target + surplus;
+        let mut others = shifted.filter_map(|at| fields.get(at));
+        self.target > 1
+            && others.any(|field| {
+                Some(field) != fields.get(self.target) && (pools.contains(&**field) || field.starts_with('='))
+            })
+    }
+}
+
+/// Number of fields without the empty ones at the end.
+fn filled_width(fields: &[Cow<'_, str>]) -> usize {
+    fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1)
+}
+
+fn unclear(row: &str) -> String {
+    format!(
+        "the fields of `{}` do not match the columns of the first line, so its pool is unclear; give each line all \
+         columns, with one tab or comma between two of them",
+        shown(row.trim().as_bytes())
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use crate::file::read_rows;
+
+    fn read(text: &str) -> Result<String, String> {
+        let (pools, mut rows) = (["north", "south"].map(str::to_owned).into(), Vec::new());
+        let add = |_, key: &str, target: &str| {
+            rows.push(format!("{key}|{target}"));
+            Ok(())
+        };
+        read_rows(text.as_bytes(), &pools, add).map_err(|problem| problem.to_string())?;
+        Ok(rows.join(" "))
+    }
+
+    #[test]
+    fn empty_cell_between_tabs_shifts_no_column() {
+        for text in [
+            "tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\n",
+            "tenant\tnote\tpool\tprevious\tcity\r\nacme\t \tnorth\tsouth\r\n",
+            "tenant\tnote\tplan\tpool\tprevious\tfirst\nacme\t\t\tnorth\tsouth\tsouth\n",
+            "\"tenant\"\t\"note\"\t\"pool\"\t\"previous\"\n\"acme\"\t\"\"\t\"north\"\t\"south\"\n",
+            "tenant\t\tnote\tpool\tprevious\nacme\t\t\tnorth\tsouth\n",
+        ] {
+            assert_eq!(read(text).as_deref(), Ok("acme|north"), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn columns_that_are_aligned_with_tabs_or_spaces_are_read() {
+        for text in [
+            "acme\t\tnorth\n",
+            "\tacme\t\tnorth\t\n",
+            "tenant\t\tpool\nacme\t\t\tnorth\n",
+            "tenant\tpool\nacme\t\tnorth\n",
+            "tenant\tnote\tpool\nacme\t\tbig\t\tnorth\n",
+            "tenant\t\tpool\tprevious\nacme\tnorth\tsouth\n",
+            "tenant\t\tpool\tprevious\nacme\tnorth\t\tsouth\n",
+            "tenant\t\tnote\tpool\tprevious\nacme\tbig\tnorth\n",
+            "\ttenant\tnote\tpool\n\tacme\tbig\tnorth\n",
+            "tenant note pool  previous\nacme   big  north\n",
+            "tenant pool  note\nacme   north was in south\n",
+        ] {
+            assert_eq!(read(text).as_deref(), Ok("acme|north"), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn row_with_an_empty_key_or_pool_or_with_two_meanings_is_refused() {
+        for (text, cause) in [
+            ("tenant\tpool\tprevious\nacme\t\tsouth\n", "names no pool"),
+            ("tenant\tpool\tprevious\n\tnorth\tsouth\n", "has no key"),
+            ("pool\ttenant\tnote\n\tsouth\tbig\n", "names no pool"),
+            ("tenant\tnote\tpool\tprevious\nacme\t\t\tnorth\tsouth\n", "unclear"),
+            ("tenant\t\tpool\tprevious\tnote\nacme\tnorth\tsouth\t\tbig\n", "unclear"),
+            ("\tpool\tnote\nacme\tnorth\tbig\n", "unclear"),
+            ("tenant note pool  previous\nacme        north south\n", "unclear"),
+            ("tenant note      pool\nacme   was south north\n", "unclear"),
+        ] {
+            let problem = read(text).unwrap_err();
+            assert!(problem.starts_with("line 2: ") && problem.contains(cause), "{text:?}: {problem}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn export_with_tabs_reads_like_the_same_export_with_commas(
+            header in Just(vec!["tenant", "pool", "note", "previous", "plan"]).prop_shuffle(),
+            cells in prop::collection::vec(prop::sample::select(vec!["", " ", "north", "south", "a b"]), 5),
+            quote in prop::sample::select(vec!["", "\""]),
+            end in prop::sample::select(vec!["\n", "\r\n"]),
+        ) {
+            let [tabs, commas] = ["\t", ","].map(|separator| {
+                let line = |cells: &[&str]| {
+                    cells.iter().map(|cell| format!("{quote}{cell}{quote}")).collect::<Vec<_>>().join(separator)
+                };
+                read(&format!("{}{end}{}{end}", line(&header), line(&cells))).ok()
+            });
+            prop_assert_eq!(tabs, commas);
+        }
+    }
+}
