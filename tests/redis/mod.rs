@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 mod applications;
+mod backups;
 mod client;
 mod cluster;
 mod commands;

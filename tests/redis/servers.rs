@@ -54,6 +54,14 @@ impl RedisServer {
         self.process = spawn(self.dir.path(), self.address, self.is_sentinel);
     }
 
+    /// Ends the server, and starts it with a backup of another one.
+    pub(super) fn restore_from(&mut self, other: &Self) {
+        assert_eq!(other.client().call("SAVE"), "OK");
+        self.process.kill();
+        fs::copy(other.dir.path().join("dump.rdb"), self.dir.path().join("dump.rdb")).unwrap();
+        self.start_again();
+    }
+
     pub(super) fn client(&self) -> RedisClient {
         RedisClient::connect(self.address)
     }

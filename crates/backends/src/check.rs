@@ -79,7 +79,12 @@ impl HttpProbe {
 /// Starts TLS on the connections of health checks, with the settings that the data plane uses at that moment for
 /// requests.
 #[derive(Clone)]
-pub struct CheckConnector(Arc<Connect>);
+pub struct CheckConnector {
+    connect: Arc<Connect>,
+    refusal: Option<Arc<Refusal>>,
+}
+
+type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
 
 type Connect = dyn Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync;
 
@@ -95,13 +100,19 @@ impl CheckConnector {
     /// `connect` starts TLS on a new connection, or returns it unchanged.
     #[must_use]
     pub fn new(connect: impl Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync + 'static) -> Self {
-        Self(Arc::new(connect))
+        Self { connect: Arc::new(connect), refusal: None }
+    }
+
+    /// Lets a check fail without a connection whenever `refusal` names a problem.
+    #[must_use]
+    pub fn refusing(self, refusal: impl Fn(&CheckOrder) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { refusal: Some(Arc::new(refusal)), ..self }
     }
 
     /// Starts TLS on a connection to this backend, if requests use TLS.
     #[must_use]
     pub fn connect(&self, order: &CheckOrder, socket: TcpStream) -> ConnectFuture {
-        (self.0)(order, socket)
+        (self.connect)(order, socket)
     }
 
     /// A connector that never uses TLS.
@@ -121,6 +132,9 @@ impl HealthOptions {
     /// Checks a backend. Fails if the backend has failed the check. The message says why.
     pub(crate) async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
         let address = SocketAddr::new(order.address.ip(), self.port.unwrap_or(order.address.port()));
+        if let Some(problem) = connector.refusal.as_ref().and_then(|refusal| refusal(order)) {
+            return Err(format!("{address}: {problem}"));
+        }
         let check = async {
             let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;
             let mut stream: Box<dyn CheckStream> = match self.tls {

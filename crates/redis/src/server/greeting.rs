@@ -76,6 +76,12 @@ pub(super) async fn connect(
     dialect: Dialect,
     is_checked: bool,
 ) -> Result<(ConnectionLease, Option<i64>), Unusable> {
+    let facts =
+        view.keyspace(dialect.database).ok().and_then(|keyspace| keyspace.facts.servers.get(&node.id));
+    if facts.is_some_and(|facts| facts.leader != Some(node.addr)) {
+        let problem = "it is not known to be the primary; see `ringway status`".to_owned();
+        return Err(Unusable { reason: Reason::NoLiveOwner, problem });
+    }
     let lease = view.dispatcher().connections.lease(&node.pool).await;
     let mut lease = lease.map_err(|reason| {
         let problem = node.pool.detail(reason).unwrap_or(match reason {
@@ -100,9 +106,6 @@ async fn greet(
     is_checked: bool,
 ) -> Result<Option<i64>, String> {
     let facts = view.keyspace(dialect.database)?.facts.servers.get(&node.id);
-    if facts.is_some_and(|facts| facts.leader != Some(node.addr)) {
-        return Err("it is not known to be the leader; see `ringway status`".to_owned());
-    }
     let expected = facts.and_then(|facts| facts.record.as_ref()).filter(|_| is_checked);
     if expected.is_none() && is_checked && view.options.has_record() {
         return Err("the record of the pool does not name it".to_owned());

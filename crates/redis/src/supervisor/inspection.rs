@@ -1,6 +1,7 @@
 //! One listed server as the supervisor sees it: which of its addresses is the leader, and what the leader says.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::Commands;
+use super::access::Origin;
 use super::cluster::ask_for_nodes;
 use super::connection::{Connection, Endpoint, refusal};
 use super::record::{self, Record, StoredRecord};
@@ -34,12 +36,15 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 pub(super) struct WatchedServer {
     /// The server as it was last listed.
     pub(super) listed: Backend,
+    pub(super) origin: Origin,
     /// The address that was last found to be the leader, or else the listed one.
     pub(super) leader: Endpoint,
     /// A leader has been found. The listed address may be a former leader with old data.
     pub(super) has_leader: bool,
     /// The result of the last inspection.
     pub(super) report: Result<Report, String>,
+    /// An inspection has succeeded.
+    has_reported: bool,
     pub(super) commands: Option<Arc<Commands>>,
     /// The server has no functions, or has its record in a key for another reason.
     pub(super) has_record_key: bool,
@@ -67,18 +72,31 @@ pub(super) struct Report {
 }
 
 impl WatchedServer {
-    pub(super) fn new(listed: Backend) -> Self {
+    pub(super) fn new(listed: Backend, origin: Origin) -> Self {
         Self {
             leader: endpoint_of(&listed),
             has_leader: false,
             listed,
+            origin,
             report: Err("it has not been asked yet".to_owned()),
+            has_reported: false,
             commands: None,
             has_record_key: false,
             connection: None,
             sentinel: None,
             sentinel_problem: None,
         }
+    }
+
+    /// The addresses that the list, `replicas` or a sentinel names for this server.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        [self.listed.address].into_iter().chain(self.has_leader.then_some(self.leader.address))
+    }
+
+    /// The only address that may get commands. A server that only the record names must first show its own record: a
+    /// newer one may say that the listed servers have left the pool.
+    pub(super) fn usable_address(&self) -> Option<SocketAddr> {
+        (self.has_leader && (self.origin == Origin::List || self.has_reported)).then_some(self.leader.address)
     }
 
     /// Closes the connections, so that the next inspection logs in anew.
@@ -91,6 +109,7 @@ impl WatchedServer {
             Ok(()) => self.ask(options).await,
             Err(problem) => Err(problem),
         };
+        self.has_reported |= self.report.is_ok();
         if self.report.is_err() {
             self.connection = None;
         }
@@ -103,6 +122,13 @@ impl WatchedServer {
         connector: &CheckConnector,
     ) -> Result<(), String> {
         let id = self.listed.id.clone();
+        if self.origin == Origin::UnconfirmedRecord && options.sentinels.is_empty() {
+            return Err(format!(
+                "only the record names its address {}, and no listed server is at its recorded address, as after the \
+                 restore of a backup elsewhere",
+                self.listed.address
+            ));
+        }
         let candidates = match options.sentinels.is_empty() {
             true => {
                 let replicas = join_all(options.replicas.get(&id).into_iter().flatten().map(resolve)).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::access::Origin;
 use super::inspection::{Report, WatchedServer};
 use super::record::{Layout, Record, StoredRecord};
 use crate::client::registry::Pause;
@@ -41,13 +42,19 @@ impl<'a> Standing<'a> {
 }
 
 /// The record in force: the newest one of the pool. A proxy that has none in use takes the pool of most servers.
+/// `stored` has each server's record with the name under which the server is watched.
 ///
 /// # Errors
 /// As many servers belong to one pool as to another.
 pub(super) fn newest<'a>(
     in_use: Option<&'a Record>,
-    stored: &[&'a Record],
+    stored: &[(&str, &'a StoredRecord)],
 ) -> Result<Option<&'a Record>, ServiceProblem> {
+    // A server with the record of another name may be a restored copy, whose commits were not meant for this pool.
+    let is_own = |(name, stored): &&(&str, &StoredRecord)| stored.server == *name;
+    let is_any_known = in_use.is_some() || stored.iter().any(|server| is_own(&server));
+    let stored = stored.iter().filter(|server| is_own(server) || !is_any_known);
+    let stored: Vec<&Record> = stored.map(|(_, stored)| &stored.record).collect();
     let mut servers_of_pool: BTreeMap<&str, usize> = BTreeMap::new();
     stored.iter().for_each(|record| *servers_of_pool.entry(&record.pool).or_default() += 1);
     let most = servers_of_pool.values().max().copied();
@@ -115,6 +122,10 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
     let mut problems = Vec::new();
     let mut add = |what: String, next: String| problems.push(ServiceProblem::new(what, next));
     match (&server.report, record.map(|record| (record, Standing::of(server, record)))) {
+        (Err(problem), _) if server.origin == Origin::UnconfirmedRecord && !server.has_leader => add(
+            format!("{id} cannot be used: {problem}"),
+            "list it if it belongs to this pool; otherwise commit the list, which leaves it out".to_owned(),
+        ),
         (Err(problem), _) => {
             add(
                 format!("{id} cannot be used: {problem}"),
@@ -187,18 +198,28 @@ impl ServiceProblem {
 mod tests {
     use super::*;
 
-    fn record(pool: &str, version: u64) -> Record {
+    fn stored(pool: &str, version: u64) -> StoredRecord {
         let (placement, hash, together, spread_databases, servers) = Default::default();
         let layout = Layout { placement, hash, together, spread_databases, servers };
-        Record { pool: pool.to_owned(), version, layout, addresses: BTreeMap::new() }
+        let record = Record { pool: pool.to_owned(), version, layout, addresses: BTreeMap::new() };
+        StoredRecord { server: "r".to_owned(), record }
     }
 
     #[test]
     fn newer_record_of_another_pool_is_never_in_force() {
-        let [old, new, foreign] = [record("a", 1), record("a", 2), record("b", 9)];
-        assert_eq!(newest(None, &[&old, &foreign, &new]), Ok(Some(&new)));
-        assert_eq!(newest(Some(&new), &[&old, &foreign, &foreign]), Ok(Some(&new)));
-        assert!(newest(None, &[&old, &foreign]).is_err());
+        let stored = [stored("a", 1), stored("a", 2), stored("b", 9)];
+        let [old, new, foreign] = stored.each_ref().map(|stored| ("r", stored));
+        assert_eq!(newest(None, &[old, foreign, new]), Ok(Some(&new.1.record)));
+        assert_eq!(newest(Some(&new.1.record), &[old, foreign, foreign]), Ok(Some(&new.1.record)));
+        assert!(newest(None, &[old, foreign]).is_err());
         assert_eq!(newest(None, &[]), Ok(None));
+    }
+
+    #[test]
+    fn newer_record_of_a_server_with_another_name_counts_only_if_there_is_no_other() {
+        let [own, copy] = [stored("a", 1), stored("a", 2)];
+        assert_eq!(newest(None, &[("r", &own), ("added", &copy)]), Ok(Some(&own.record)));
+        assert_eq!(newest(Some(&own.record), &[("added", &copy)]), Ok(Some(&own.record)));
+        assert_eq!(newest(None, &[("added", &copy)]), Ok(Some(&copy.record)));
     }
 }

@@ -1,6 +1,7 @@
 //! The task that watches the servers of a pool. It stands between the list and the map: the map has the servers of the
 //! record, each at the address of its leader, whatever the list says.
 
+mod access;
 mod cluster;
 mod connection;
 mod first_placement;
@@ -23,6 +24,7 @@ use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use self::access::Origin;
 use self::cluster::Cluster;
 use self::first_placement::{Candidate, SampledKey};
 use self::inspection::WatchedServer;
@@ -211,15 +213,24 @@ impl Supervisor {
     fn watch_servers(&mut self) {
         let mut before = std::mem::take(&mut self.servers);
         for listed in &self.listed {
-            let mut server = before.remove(&listed.id).unwrap_or_else(|| WatchedServer::new(listed.clone()));
-            server.listed = listed.clone();
+            let known = before.remove(&listed.id).filter(|server| server.origin != Origin::UnconfirmedRecord);
+            let mut server = known.unwrap_or_else(|| WatchedServer::new(listed.clone(), Origin::List));
+            (server.listed, server.origin) = (listed.clone(), Origin::List);
             self.servers.insert(listed.id.clone(), server);
         }
-        for member in self.record.iter().flat_map(Record::members) {
-            let known = before.remove(&member.id);
+        let Some(record) = &self.record else { return };
+        let named =
+            self.servers.iter().flat_map(|(id, server)| server.addresses().map(|at| (id.as_str(), at)));
+        let origins = access::origins(&record.addresses, &named.collect::<Vec<_>>());
+        for member in record.members() {
+            let origin = origins[member.id.as_str()];
+            let known = before.remove(&member.id).filter(|server| {
+                server.origin == Origin::List
+                    || (server.origin, server.listed.address) == (origin, member.address)
+            });
             self.servers
                 .entry(member.id.clone())
-                .or_insert_with(|| known.unwrap_or_else(|| WatchedServer::new(member)));
+                .or_insert_with(|| known.unwrap_or_else(|| WatchedServer::new(member, origin)));
         }
     }
 
@@ -232,28 +243,34 @@ impl Supervisor {
         if !self.options.has_record() || self.listed.is_empty() {
             return Ok(());
         }
-        let Some(record) = self.newest_record()? else {
+        self.find_newest_record().await?;
+        let Some(record) = &self.record else {
             self.check_first_placement().await?;
             let next = "the proxy tries again every second".to_owned();
             return self.write_layout().await.map_err(|problem| ServiceProblem::new(problem, next));
         };
         for server in self.servers.values_mut() {
-            if Standing::of(server, &record) == Standing::Outdated {
+            if Standing::of(server, record) == Standing::Outdated {
                 // The server's identity is right, so it is usable also if this fails.
-                let _ = server.write_record(&record, true).await;
+                let _ = server.write_record(record, true).await;
             }
-        }
-        if self.record.replace(record.clone()) != Some(record) {
-            self.watch_servers();
-            self.inspect().await;
         }
         Ok(())
     }
 
-    fn newest_record(&self) -> Result<Option<Record>, ServiceProblem> {
-        let stored = self.servers.values().filter_map(|server| server.report.as_ref().ok()?.record.as_ref());
-        let stored: Vec<&Record> = stored.map(|stored| &stored.record).collect();
-        Ok(judgement::newest(self.record.as_ref(), &stored)?.cloned())
+    /// Takes the newest record, and asks its members until none has a newer one.
+    async fn find_newest_record(&mut self) -> Result<(), ServiceProblem> {
+        loop {
+            let stored = self.servers.iter().filter_map(|(id, server)| {
+                Some((id.as_str(), server.report.as_ref().ok()?.record.as_ref()?))
+            });
+            let newest = judgement::newest(self.record.as_ref(), &stored.collect::<Vec<_>>())?;
+            if newest == self.record.as_ref() {
+                return Ok(());
+            }
+            self.record = newest.cloned();
+            self.inspect().await;
+        }
     }
 
     fn configured(&self) -> Candidate {
@@ -447,7 +464,7 @@ impl Supervisor {
                 id.clone(),
                 ServerFacts {
                     is_up: server.report.is_ok() && record.is_none_or(is_right),
-                    leader: server.has_leader.then_some(server.leader.address),
+                    leader: server.usable_address(),
                     record: expected,
                 },
             )

@@ -43,13 +43,7 @@ pub async fn survey(
 impl Supervisor {
     async fn survey(mut self) -> Survey {
         let mut problems: Vec<ServiceProblem> = self.cluster.problem().into_iter().collect();
-        match self.newest_record() {
-            Ok(record) => self.record = record,
-            Err(problem) => problems.push(problem),
-        }
-        if self.record.is_some() {
-            self.inspect().await;
-        }
+        problems.extend(self.find_newest_record().await.err());
         let (pool, record) = (&self.shared.pool, self.record.as_ref());
         problems.extend(record.and_then(|record| judgement::of_layout(pool, record, &self.wanted_layout())));
         problems.extend(self.servers.values().flat_map(|server| judgement::of_server(pool, server, record)));

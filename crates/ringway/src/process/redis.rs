@@ -98,13 +98,10 @@ impl RedisPools {
         self.0.get(pool).map(|(service, _)| service)
     }
 
-    /// Lets the health checks of a pool fail also for servers that accept connections and get no commands.
+    /// Lets the health checks of a pool fail for servers that get no commands. Their addresses may be another pool's.
     pub(super) fn checking(&self, pool: &str, connector: CheckConnector) -> CheckConnector {
         let Some(service) = self.get(pool).cloned() else { return connector };
-        CheckConnector::new(move |order, socket| match service.why_unusable(&order.id) {
-            Some(problem) => Box::pin(std::future::ready(Err(problem))),
-            None => connector.connect(order, socket),
-        })
+        connector.refusing(move |order| service.why_unusable(&order.id))
     }
 
     /// Adds to the report of a reload with these pools: the changed passwords, whose files may have changed
