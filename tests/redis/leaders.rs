@@ -89,8 +89,8 @@ fn proxy_that_starts_without_a_certain_leader_does_not_use_the_listed_address() 
     assert_eq!(first.client().call("SET replicated 1; WAIT 1 0"), "OK; 1");
     second.client().call("REPLICAOF NO ONE");
     for (settings, problem) in [
-        (format!("replicas: {{ r1: [\"{}\"] }}", second.address), "say that they are its leader"),
-        (format!("sentinels: [\"127.0.0.1:{}\"]", free_port()), "no sentinel names its leader"),
+        (format!("replicas: {{ r1: [\"{}\"] }}", second.address), "say that they are its primary"),
+        (format!("sentinels: [\"127.0.0.1:{}\"]", free_port()), "the sentinels do not name its primary"),
     ] {
         let proxy = RedisProxy::start_unready(&config([&first, &other], &settings, IMPATIENT));
         proxy.wait_for_status(problem);

@@ -13,6 +13,7 @@ mod leaders;
 mod limits;
 mod load;
 mod placement;
+mod primaries;
 mod servers;
 mod sessions;
 mod tools;

@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ringway_backends::{CheckConnector, CheckOrder, CheckStream};
-use ringway_resp::reply::{Reply, ReplyScanner};
+use ringway_backends::{Backend, BackendAddress, CheckConnector, CheckOrder, CheckStream};
+use ringway_resp::reply::{Reply, ReplyScanner, info_field};
 use ringway_resp::write;
 use ringway_topology::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-/// Longest time to connect, and longest time for a reply.
+/// Longest time to resolve a name, to connect, and for a reply.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(2);
 /// Longest reply. That of `COMMAND` has some hundred kilobytes.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -21,6 +21,22 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Endpoint {
     pub(super) address: SocketAddr,
     pub(super) host: Option<String>,
+}
+
+impl Endpoint {
+    pub(super) fn of(listed: &Backend) -> Self {
+        Self { address: listed.address, host: listed.host.clone() }
+    }
+
+    pub(super) async fn resolve(address: &BackendAddress) -> Option<Self> {
+        match address {
+            BackendAddress::Ip(address) => Some(Self { address: *address, host: None }),
+            BackendAddress::Host(host, port) => {
+                let found = timeout(REPLY_TIME_MAX, lookup_host((host.as_str(), *port))).await;
+                Some(Self { address: found.ok()?.ok()?.min()?, host: Some(host.clone()) })
+            }
+        }
+    }
 }
 
 /// An open connection. Drop it after an error.
@@ -65,6 +81,17 @@ impl Connection {
     pub(super) async fn call(&mut self, words: &[&str]) -> Result<Vec<u8>, String> {
         let reply = self.send(&write::command(words)).await?;
         if Reply(&reply).is_error() { Err(refusal(words[0], Reply(&reply))) } else { Ok(reply) }
+    }
+
+    /// The reply to `INFO` of a server that has loaded its data.
+    pub(super) async fn info(&mut self) -> Result<String, String> {
+        let reply = self.call(&["INFO"]).await?;
+        let info = String::from_utf8_lossy(Reply(&reply).text().unwrap_or_default()).into_owned();
+        if info_field(&info, "loading") == Some("1") {
+            Err("it is loading its data".to_owned())
+        } else {
+            Ok(info)
+        }
     }
 }
 

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use ringway_backends::{Backend, BackendAddress, CheckConnector};
+use ringway_backends::{Backend, CheckConnector};
 use ringway_control::backends::PARTITIONS_LABEL;
 use ringway_resp::cluster::ClusterNode;
 use ringway_resp::command::CommandTable;
@@ -14,14 +12,12 @@ use ringway_resp::keys::DATABASES;
 use ringway_resp::merge::keyspace_line;
 use ringway_resp::reply::{Reply, info_field};
 use ringway_resp::{Version, write};
-use ringway_topology::NodeId;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
 use super::Commands;
 use super::access::Origin;
 use super::cluster::ask_for_nodes;
 use super::connection::{Connection, Endpoint, refusal};
+use super::primary::PrimaryWatch;
 use super::record::{self, Record, StoredRecord};
 use crate::options::RedisOptions;
 use crate::server::greeting::{REPLICA_PROBLEM, check_hello, hello};
@@ -29,8 +25,6 @@ use crate::server::greeting::{REPLICA_PROBLEM, check_hello, hello};
 /// Number of keys of each database that are examined before the first placement, and the most commands to find them.
 const SAMPLE_KEYS: usize = 1_000;
 const SAMPLE_SCANS_MAX: usize = 20;
-/// Longest wait for the address of a replica or a sentinel.
-const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A server, and the connection to its leader.
 pub(super) struct WatchedServer {
@@ -49,10 +43,7 @@ pub(super) struct WatchedServer {
     /// The server has no functions, or has its record in a key for another reason.
     pub(super) has_record_key: bool,
     connection: Option<Connection>,
-    /// The sentinel that answered last, by its position in the list.
-    sentinel: Option<(usize, Connection)>,
-    /// Why no sentinel named the leader.
-    pub(super) sentinel_problem: Option<String>,
+    pub(super) watch: PrimaryWatch,
 }
 
 /// What a leader has said.
@@ -74,7 +65,7 @@ pub(super) struct Report {
 impl WatchedServer {
     pub(super) fn new(listed: Backend, origin: Origin) -> Self {
         Self {
-            leader: endpoint_of(&listed),
+            leader: Endpoint::of(&listed),
             has_leader: false,
             listed,
             origin,
@@ -83,14 +74,16 @@ impl WatchedServer {
             commands: None,
             has_record_key: false,
             connection: None,
-            sentinel: None,
-            sentinel_problem: None,
+            watch: PrimaryWatch::Listed,
         }
     }
 
     /// The addresses that the list, `replicas` or a sentinel names for this server.
     pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        [self.listed.address].into_iter().chain(self.has_leader.then_some(self.leader.address))
+        [self.listed.address]
+            .into_iter()
+            .chain(self.has_leader.then_some(self.leader.address))
+            .chain(self.watch.addresses())
     }
 
     /// The only address that may get commands. A server that only the record names must first show its own record: a
@@ -101,11 +94,12 @@ impl WatchedServer {
 
     /// Closes the connections, so that the next inspection logs in anew.
     pub(super) fn disconnect(&mut self) {
-        (self.connection, self.sentinel) = (None, None);
+        self.connection = None;
+        self.watch.disconnect();
     }
 
-    pub(super) async fn inspect(&mut self, options: &RedisOptions, connector: &CheckConnector) {
-        self.report = match self.find_leader(options, connector).await {
+    pub(super) async fn inspect(&mut self, options: &Arc<RedisOptions>, connector: &CheckConnector) {
+        self.report = match self.connect_to_primary(options, connector).await {
             Ok(()) => self.ask(options).await,
             Err(problem) => Err(problem),
         };
@@ -115,104 +109,49 @@ impl WatchedServer {
         }
     }
 
-    /// Connects to the leader. Sentinels decide which address that is. Without them, the leader stays while it says so.
-    async fn find_leader(
+    async fn connect_to_primary(
         &mut self,
-        options: &RedisOptions,
+        options: &Arc<RedisOptions>,
         connector: &CheckConnector,
     ) -> Result<(), String> {
-        let id = self.listed.id.clone();
         if self.origin == Origin::UnconfirmedRecord && options.sentinels.is_empty() {
+            self.has_leader = false;
             return Err(format!(
                 "only the record names its address {}, and no listed server is at its recorded address, as after the \
                  restore of a backup elsewhere",
                 self.listed.address
             ));
         }
-        let candidates = match options.sentinels.is_empty() {
-            true => {
-                let replicas = join_all(options.replicas.get(&id).into_iter().flatten().map(resolve)).await;
-                [endpoint_of(&self.listed)].into_iter().chain(replicas.into_iter().flatten()).collect()
-            }
-            false => {
-                let named = self.ask_sentinels(options, connector).await;
-                self.sentinel_problem = named.as_ref().err().cloned();
-                match named {
-                    Ok(leader) => vec![leader],
-                    Err(_) if self.has_leader => vec![self.leader.clone()],
-                    Err(problem) => {
-                        self.sentinel_problem = None;
-                        return Err(format!("no sentinel names its leader: {problem}"));
-                    }
-                }
-            }
-        };
+        let in_use = self.report.is_ok().then_some(&self.leader);
+        let found = self.watch.find(&self.listed, in_use, options, connector).await;
+        self.has_leader = found.is_ok();
+        let primary = found.clone().unwrap_or_else(|_| Endpoint::of(&self.listed));
+        if std::mem::replace(&mut self.leader, primary) != self.leader {
+            self.connection = None;
+        }
+        found?;
         let greeting = hello(Version::Resp2, options.login.as_ref());
-        if let Some(connection) = self.connection.as_mut().filter(|_| candidates.contains(&self.leader))
-            && connection
-                .send(&greeting)
-                .await
-                .is_ok_and(|reply| check_hello(Reply(&reply), options.is_cluster).is_ok())
+        if let Some(connection) = &mut self.connection
+            && let Ok(reply) = connection.send(&greeting).await
+            && check_hello(Reply(&reply), options.is_cluster).is_ok()
         {
             return Ok(());
         }
-        let was_leader = self.has_leader.then(|| self.leader.clone());
-        if !options.replicas.contains_key(&id) {
-            (self.leader, self.has_leader) = (candidates[0].clone(), true);
-        }
-        let greetings: Vec<_> = candidates
-            .iter()
-            .map(|endpoint| greet(connector, &id, endpoint, &greeting, options.is_cluster))
-            .collect();
-        let (mut leaders, mut problems) = (Vec::new(), Vec::new());
-        for (endpoint, result) in candidates.iter().zip(join_all(greetings).await) {
-            match result {
-                Ok(leader) => leaders.push(leader),
-                Err(problem) => problems.push(format!("{}: {problem}", endpoint.address)),
-            }
-        }
-        if leaders.iter().any(|(endpoint, ..)| Some(endpoint) == was_leader.as_ref()) {
-            leaders.retain(|(endpoint, ..)| Some(endpoint) == was_leader.as_ref());
-        }
-        if let [(one, ..), (other, ..), ..] = leaders.as_slice() {
-            return Err(format!("both {} and {} say that they are its leader", one.address, other.address));
-        }
-        let (leader, mut connection, reply) = leaders.pop().ok_or_else(|| problems.join("; "))?;
-        (self.leader, self.has_leader) = (leader, true);
+        let greet = async {
+            let mut connection = Connection::open(connector, &self.listed.id, &self.leader).await?;
+            let reply = connection.send(&greeting).await?;
+            check_hello(Reply(&reply), options.is_cluster).map(|()| (connection, reply))
+        };
+        let (mut connection, reply) =
+            greet.await.map_err(|problem| format!("{}: {problem}", self.leader.address))?;
         self.commands = Some(Arc::new(read_commands(&mut connection, Reply(&reply)).await?));
         self.connection = Some(connection);
         Ok(())
     }
 
-    async fn ask_sentinels(
-        &mut self,
-        options: &RedisOptions,
-        connector: &CheckConnector,
-    ) -> Result<Endpoint, String> {
-        let (first, mut open) =
-            self.sentinel.take().map_or((0, None), |(position, open)| (position, Some(open)));
-        let mut problems = Vec::new();
-        for position in (0..options.sentinels.len()).map(|step| (first + step) % options.sentinels.len()) {
-            match ask_sentinel(open.take(), &options.sentinels[position], &self.listed.id, options, connector)
-                .await
-            {
-                Ok((connection, leader)) => {
-                    self.sentinel = Some((position, connection));
-                    return Ok(leader);
-                }
-                Err(problem) => problems.push(format!("{}: {problem}", options.sentinels[position])),
-            }
-        }
-        Err(problems.join("; "))
-    }
-
     async fn ask(&mut self, options: &RedisOptions) -> Result<Report, String> {
         let connection = self.connection.as_mut().ok_or("it is not connected")?;
-        let info = connection.call(&["INFO"]).await?;
-        let info = String::from_utf8_lossy(Reply(&info).text().unwrap_or_default());
-        if info_field(&info, "loading") == Some("1") {
-            return Err("it is loading its data".to_owned());
-        }
+        let info = connection.info().await?;
         let number = |name| info_field(&info, name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         let (limit, policy) =
             (number("maxmemory"), info_field(&info, "maxmemory_policy").unwrap_or_default());
@@ -319,34 +258,6 @@ impl WatchedServer {
     }
 }
 
-/// Connects to an address that may be the leader. Returns the address, the connection and the reply to `HELLO`.
-async fn greet(
-    connector: &CheckConnector,
-    id: &NodeId,
-    endpoint: &Endpoint,
-    hello: &[u8],
-    is_cluster: bool,
-) -> Result<(Endpoint, Connection, Vec<u8>), String> {
-    let mut connection = Connection::open(connector, id, endpoint).await?;
-    let reply = connection.send(hello).await?;
-    check_hello(Reply(&reply), is_cluster).map(|()| (endpoint.clone(), connection, reply))
-}
-
-fn endpoint_of(listed: &Backend) -> Endpoint {
-    Endpoint { address: listed.address, host: listed.host.clone() }
-}
-
-async fn resolve(address: &BackendAddress) -> Option<Endpoint> {
-    match address {
-        BackendAddress::Ip(address) => Some(Endpoint { address: *address, host: None }),
-        BackendAddress::Host(host, port) => {
-            let found = timeout(LOOKUP_TIME_MAX, lookup_host((host.as_str(), *port))).await;
-            let address = found.ok()?.ok()?.min()?;
-            Some(Endpoint { address, host: Some(host.clone()) })
-        }
-    }
-}
-
 async fn read_commands(connection: &mut Connection, hello: Reply<'_>) -> Result<Commands, String> {
     let field = |name| write::echo(hello.field(name).and_then(Reply::text).unwrap_or_default());
     let table = CommandTable::from_reply(Reply(&connection.call(&["COMMAND"]).await?));
@@ -355,38 +266,4 @@ async fn read_commands(connection: &mut Connection, hello: Reply<'_>) -> Result<
         server: field("server"),
         version: field("version"),
     })
-}
-
-async fn ask_sentinel(
-    open: Option<Connection>,
-    sentinel: &BackendAddress,
-    id: &NodeId,
-    options: &RedisOptions,
-    connector: &CheckConnector,
-) -> Result<(Connection, Endpoint), String> {
-    let mut connection = match open {
-        Some(connection) => connection,
-        None => {
-            let endpoint = resolve(sentinel).await.ok_or("its name does not resolve")?;
-            let mut connection = Connection::open(connector, id, &endpoint).await?;
-            if Reply(&connection.send(&hello(Version::Resp2, options.sentinel_login.as_ref())).await?)
-                .is_error()
-            {
-                return Err("it refuses the login; see `redis.sentinel_password`".to_owned());
-            }
-            connection
-        }
-    };
-    let reply = connection.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", id.as_str()]).await?;
-    let words: Vec<String> = Reply(&reply)
-        .items()
-        .filter_map(Reply::text)
-        .map(|word| String::from_utf8_lossy(word).into_owned())
-        .collect();
-    let [host, port] = words.as_slice() else {
-        return Err(format!("it watches no leader with the name `{id}`"));
-    };
-    let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let leader = resolve(&address.parse()?).await.ok_or("the leader's name does not resolve")?;
-    Ok((connection, leader))
 }

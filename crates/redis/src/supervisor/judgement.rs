@@ -1,6 +1,7 @@
 //! What the records of the servers mean: which one is in force, and what an operator must know. No IO.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -80,6 +81,11 @@ pub(super) fn layout_digest(pool: &str, record: Option<&Record>, wanted: &Layout
 /// The digest under which an operator accepts a server that has lost its record.
 pub(super) fn server_digest(pool: &str, record: &Record, server: &WatchedServer) -> String {
     digest(pool, &format!("{} {} {}", record.pool, server.listed.id, server.leader.address))
+}
+
+/// The digest under which an operator makes another address the primary of a server.
+pub(super) fn primary_digest(pool: &str, server: &WatchedServer, address: SocketAddr) -> String {
+    digest(pool, &format!("{} from {} to {address}", server.listed.id, server.leader.address))
 }
 
 fn digest(pool: &str, text: &str) -> String {
@@ -169,19 +175,38 @@ pub(super) fn of_server(pool: &str, server: &WatchedServer, record: Option<&Reco
         problems.push(ServiceProblem { digest: Some(digest), ..ServiceProblem::new(what, next) });
     }
     problems.iter_mut().for_each(|problem| problem.is_warning = !is_member);
+    problems
+        .extend(server.watch.unused_primaries().iter().map(|other| of_unused_primary(pool, server, *other)));
     let mut warn = |what: String, next: &str| problems.push(ServiceProblem::warning(what, next));
     if record.is_some() && server.report.as_ref().is_ok_and(|report| report.evicts) {
         let next =
             "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
         warn(format!("{id} deletes any keys when its memory is full"), next);
     }
-    if let Some(problem) = &server.sentinel_problem {
+    if let Some(problem) = server.watch.sentinel_problem().filter(|_| server.has_leader) {
         warn(
-            format!("no sentinel names the leader of {id}: {problem}"),
-            "until one does, the last leader stays in use",
+            format!("the sentinels do not confirm {address} as the primary of {id}: {problem}"),
+            "check these sentinels; this primary stays in use until a failover, or until all sentinels name another",
         );
     }
     problems
+}
+
+/// The warning about an address that calls itself a primary and gets no commands.
+fn of_unused_primary(pool: &str, server: &WatchedServer, other: SocketAddr) -> ServiceProblem {
+    let (id, digest) = (&server.listed.id, primary_digest(pool, server, other));
+    let what = match server.has_leader {
+        true => format!(
+            "{id} has two primaries: {} is in use, and {other} may lack its writes",
+            server.leader.address
+        ),
+        false => format!("{id} has the primary {other}, which may lack acknowledged writes"),
+    };
+    let next = format!(
+        "make the outdated one a replica with `REPLICAOF`; or run `ringway commit {digest}` at each proxy to use {other} \
+         and lose the writes that it lacks"
+    );
+    ServiceProblem { what, next, is_warning: true, digest: Some(digest) }
 }
 
 impl ServiceProblem {

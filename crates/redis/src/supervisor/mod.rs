@@ -7,6 +7,7 @@ mod connection;
 mod first_placement;
 mod inspection;
 mod judgement;
+mod primary;
 pub(crate) mod record;
 mod survey;
 
@@ -36,7 +37,7 @@ use crate::service::{ServiceProblem, Shared};
 
 /// Pause between two inspections.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest pause. With sentinels it is taken twice, because a former leader loses the writes that it takes after a failover.
+/// Shortest pause. With sentinels or replicas it is taken twice, because a former primary loses the writes that it takes.
 const INSPECTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Pause between two searches for misplaced keys, while the first placement is refused.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -129,7 +130,8 @@ impl Supervisor {
         loop {
             // Commands wait for the successor of a server that is down, and subscribers for its return.
             let is_one_down = self.servers.values().any(|server| server.report.is_err());
-            let is_urgent = is_one_down || !self.options.sentinels.is_empty();
+            let is_urgent =
+                is_one_down || !self.options.sentinels.is_empty() || !self.options.replicas.is_empty();
             let pause = if is_urgent { INSPECTION_INTERVAL_MIN } else { INSPECTION_INTERVAL };
             let mut commit = None;
             tokio::select! {
@@ -366,6 +368,16 @@ impl Supervisor {
     }
 
     async fn commit(&mut self, digest: &str) -> Result<(), String> {
+        for server in self.servers.values_mut() {
+            let is_meant = |address: &&SocketAddr| {
+                digest == judgement::primary_digest(&self.shared.pool, server, **address)
+            };
+            if let Some(&address) = server.watch.unused_primaries().iter().find(is_meant) {
+                server.watch.accept(address);
+                server.inspect(&self.options, &self.connector).await;
+                return Ok(());
+            }
+        }
         // Another proxy may have written a record since the operator has read the digest.
         let _ = self.follow_record().await;
         if digest == judgement::layout_digest(&self.shared.pool, self.record.as_ref(), &self.wanted_layout())

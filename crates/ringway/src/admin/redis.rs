@@ -36,7 +36,7 @@ pub(super) fn of_digest<'s>(sources: &'s AdminSources, digest: &str) -> Option<&
 pub(super) async fn commit(service: &Service, digest: &str, by: &str) -> Result<CommitView, AdminRefusal> {
     let next = "`ringway status` has the digest of each change that waits";
     service.commit(digest).await.map_err(|problem| AdminRefusal::conflict("not_committed", problem, next))?;
-    tracing::info!(digest, by, "an operator's order: write the record of a pool of Redis servers");
+    tracing::info!(digest, by, "an operator has committed a change of a pool of Redis servers");
     Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
 }
 
