@@ -24,6 +24,7 @@ mod idle;
 mod key_moves;
 mod keys;
 mod kubernetes;
+mod late_requests;
 mod lists;
 mod load;
 mod machine;

@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod commands;
 mod front;
+mod late_writes;
 mod leaders;
 mod limits;
 mod load;

@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
@@ -87,6 +88,17 @@ impl<T: TlsStream> Stream<T> {
     pub(crate) fn reset(&self) {
         // This fails only on a socket that is already broken.
         let _ = self.socket().set_zero_linger();
+    }
+
+    /// Undoes [`Self::reset`].
+    pub(crate) fn cancel_reset(&self) {
+        let _ = SockRef::from(self.socket()).set_linger(None);
+    }
+
+    /// Makes the connection end at the moment when the kernel would send unacknowledged bytes again.
+    pub(crate) fn stop_retransmitting(&self) {
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(std::time::Duration::from_millis(1)));
     }
 
     /// Makes the connection end if the peer's machine has gone.

@@ -15,6 +15,7 @@
 //! - The commands of one client reach one server in their order. Before a command takes another connection to that
 //!   server, all earlier commands have their replies.
 //! - A command that a server may have executed is sent again only if it changes nothing.
+//! - A write that the proxy has given up does not take effect after a later command: see `server::abandoned`.
 //! - Health never chooses a server. A key whose server is down gets an error.
 //! - Unless the pool is a cache or a Redis Cluster, a connection carries commands only after its server has shown the pool's record.
 

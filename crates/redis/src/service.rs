@@ -13,6 +13,7 @@ use tracing::Instrument as _;
 
 use crate::client::registry::Clients;
 use crate::options::RedisOptions;
+use crate::server::abandoned::AbandonedConnections;
 use crate::supervisor::{Facts, Order, Supervisor};
 use crate::worker::{Worker, WorkerParts};
 
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     /// Makes the supervisor look at the servers at once.
     pub(crate) inspection_wanted: Notify,
     pub(crate) clients: Clients,
+    pub(crate) abandoned: AbandonedConnections,
     /// The bound addresses, in the order of [`RedisOptions::addresses`].
     pub(crate) addresses: OnceLock<Vec<SocketAddr>>,
 }
@@ -60,6 +62,7 @@ impl Shared {
             problems: watch::Sender::default(),
             inspection_wanted: Notify::new(),
             clients: Clients::default(),
+            abandoned: AbandonedConnections::default(),
             addresses: OnceLock::new(),
         }
     }

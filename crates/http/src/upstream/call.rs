@@ -95,17 +95,29 @@ impl UpstreamCall {
 
     /// Waits until the node has answered a request that was given up, or has closed the connection. If the request is
     /// incomplete, the node learns that nothing more comes.
+    ///
+    /// Lost bytes are not sent again, because they could arrive after a later write. The wait then has no end: the node
+    /// may have the request although its acknowledgement is missing.
     pub async fn wait_for_answer(mut self) {
-        if self.upload.is_done() {
-            let _ = self.head(&Cell::new(true)).await;
-            return;
-        }
-        let Self { mut lease, mut input, upload } = self;
-        drop(upload);
-        let _ = poll_fn(|cx| Pin::new(&mut lease).poll_shutdown(cx)).await;
-        // The first bytes could be `100 Continue`. A node closes the connection after its answer.
-        while let Ok(1..) = poll_fn(|cx| lease.poll_receive(cx, &mut input)).await {
-            input.clear();
+        self.lease.stop_retransmitting();
+        let lease = if self.upload.is_done() {
+            if self.head(&Cell::new(true)).await.is_ok() {
+                return self.lease.settle();
+            }
+            self.lease
+        } else {
+            let Self { mut lease, mut input, upload } = self;
+            drop(upload);
+            let _ = poll_fn(|cx| Pin::new(&mut lease).poll_shutdown(cx)).await;
+            // The first bytes could be `100 Continue`. A node closes the connection after its answer.
+            while let Ok(1..) = poll_fn(|cx| lease.poll_receive(cx, &mut input)).await {
+                input.clear();
+            }
+            lease
+        };
+        if lease.has_timed_out() {
+            drop(lease);
+            std::future::pending().await
         }
     }
 
@@ -240,9 +252,11 @@ impl UpstreamCall {
     ///
     /// Extra bytes after a response belong to no request. The response stays valid and the connection is closed, as it
     /// is when such bytes arrive later.
-    fn complete(self, idle_max: Duration) {
-        if self.input.is_empty() && !idle_max.is_zero() && self.upload.is_done() {
-            self.lease.release(idle_max);
+    fn complete(mut self, idle_max: Duration) {
+        match self.upload.is_done() {
+            true if self.input.is_empty() && !idle_max.is_zero() => self.lease.release(idle_max),
+            true => self.lease.settle(),
+            false => {}
         }
     }
 }

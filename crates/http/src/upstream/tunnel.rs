@@ -80,6 +80,7 @@ impl Tunnel {
     /// Takes the connection out of its pool. It no longer counts towards the node's limit.
     pub(super) fn new(mut lease: ConnectionLease, input: PooledBuffer) -> Self {
         lease.leave_pool();
+        lease.settle();
         Self { lease, input, terms: None }
     }
 

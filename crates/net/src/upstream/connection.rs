@@ -1,4 +1,7 @@
 //! Connections to nodes: lent to one request at a time, pooled while idle. `pool` opens them.
+//!
+//! A connection ends in a reset unless it is idle or *settled*. After an orderly close, the kernel goes on sending for minutes.
+//! A write that has timed out could then arrive after a later one.
 
 use std::cell::Cell;
 use std::io;
@@ -62,10 +65,11 @@ impl UpstreamConnectionCount {
     }
 }
 
-/// A connection in its pool. It holds no buffer.
+/// A connection in its pool. It holds no buffer. Dropping it closes the connection in order.
 #[derive(Debug)]
 pub(super) struct IdleConnection {
-    connection: UpstreamConnection,
+    /// `None` once it is lent.
+    connection: Option<UpstreamConnection>,
     since: Instant,
     /// How long the connection may stay idle before the node might close it.
     idle_max: Duration,
@@ -73,14 +77,16 @@ pub(super) struct IdleConnection {
 
 impl UpstreamConnection {
     pub(super) fn new(stream: NodeStream, count_guard: UpstreamConnectionCount) -> Self {
+        // Set in advance, so that it also holds when the process is killed.
+        stream.reset();
         Self { stream, count_guard }
     }
 }
 
 impl IdleConnection {
     /// The connection, lent to another request.
-    pub(super) fn into_lease(self) -> ConnectionLease {
-        ConnectionLease::new(self.connection, true)
+    pub(super) fn into_lease(mut self) -> ConnectionLease {
+        ConnectionLease::new(self.connection.take().expect("it is lent once"), true)
     }
 
     pub(super) fn is_fresh(&self, now: Instant, idle_timeout: Duration) -> bool {
@@ -89,7 +95,16 @@ impl IdleConnection {
 
     /// [`NodeStream::is_quiet`].
     pub(super) fn is_quiet(&mut self) -> bool {
-        self.connection.stream.is_quiet()
+        self.connection.as_mut().is_some_and(|connection| connection.stream.is_quiet())
+    }
+}
+
+impl Drop for IdleConnection {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(connection) = &self.connection {
+            connection.stream.cancel_reset();
+        }
     }
 }
 
@@ -103,11 +118,13 @@ pub struct ConnectionLease {
     has_filled_buffer: bool,
     /// The last poll found nothing to read.
     is_waiting: bool,
+    /// A read has reported that the node did not acknowledge sent bytes.
+    has_timed_out: bool,
 }
 
 impl ConnectionLease {
     pub(super) fn new(connection: UpstreamConnection, reused: bool) -> Self {
-        Self { connection, reused, has_filled_buffer: false, is_waiting: false }
+        Self { connection, reused, has_filled_buffer: false, is_waiting: false, has_timed_out: false }
     }
 
     /// Whether the node sent an alert that refuses the router's certificate, or the lack of one.
@@ -142,7 +159,11 @@ impl ConnectionLease {
         let polled = self.connection.stream.poll_read(cx, input);
         match &polled {
             Poll::Ready(Ok(count)) => self.has_filled_buffer = *count >= capacity.min(BUFFER_BYTES),
-            _ => input.release_if_empty(),
+            Poll::Ready(Err(error)) => {
+                self.has_timed_out |= error.kind() == io::ErrorKind::TimedOut;
+                input.release_if_empty();
+            }
+            Poll::Pending => input.release_if_empty(),
         }
         polled
     }
@@ -162,16 +183,34 @@ impl ConnectionLease {
         self.connection.stream.watch(PeerWatch::NODE);
     }
 
-    /// Makes the connection end in a reset when it is dropped.
+    /// Lets the connection end in order when it is dropped. The kernel then delivers all written bytes, however late.
+    /// Do not release the connection afterwards.
+    pub fn settle(&mut self) {
+        self.connection.stream.cancel_reset();
+    }
+
+    /// Makes the connection end in a reset when it is dropped, also after [`Self::settle`].
     pub fn reset(&mut self) {
         self.connection.stream.reset();
     }
 
+    /// For a connection that stays open after its request was given up: the kernel does not send lost bytes again. If
+    /// there are such bytes, the connection ends with [`Self::has_timed_out`].
+    pub fn stop_retransmitting(&self) {
+        self.connection.stream.stop_retransmitting();
+    }
+
+    /// Whether the kernel has ended the connection because the node did not acknowledge sent bytes.
+    #[must_use]
+    pub fn has_timed_out(&self) -> bool {
+        self.has_timed_out
+    }
+
     /// Returns the connection to its pool, where it may stay idle for `idle_max`. Closes it if the pool is full or the
     /// node has left the map.
-    pub fn release(self, idle_max: Duration) {
-        let Some(pool) = self.connection.count_guard.pool.upgrade() else { return };
-        pool.put_back(IdleConnection { connection: self.connection, since: clock::now(), idle_max });
+    pub fn release(mut self, idle_max: Duration) {
+        let Some(pool) = self.connection.count_guard.pool.upgrade() else { return self.settle() };
+        pool.put_back(IdleConnection { connection: Some(self.connection), since: clock::now(), idle_max });
     }
 }
 

@@ -86,6 +86,9 @@ where
         // Without this option a small batch waits until the peer has acknowledged the previous one. If the option
         // cannot be set, only latency suffers.
         let _ = stream.set_nodelay(true);
+        // After an orderly close, the kernel would go on sending given-up batches for minutes. The protocol must bear
+        // late messages in any case, so a failure of this call does no harm.
+        let _ = stream.set_zero_linger();
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| unreachable(error.to_string()))?;
         let driver = tokio::spawn(async move {

@@ -13,6 +13,7 @@ use ringway_route::Reason;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
+use super::abandoned::{AbandonedConnections, KillCommand};
 use super::link::Dialect;
 use crate::options::{DEFAULT_USER, Login};
 use crate::supervisor::record;
@@ -30,6 +31,16 @@ pub(crate) const REPLICA_PROBLEM: &str = "it is a replica";
 pub(super) struct Unusable {
     pub(super) reason: Reason,
     pub(super) problem: String,
+}
+
+/// What the first commands have told about a connection.
+pub(super) struct Greeted {
+    /// The id of the connection at the server.
+    pub(super) id: Option<i64>,
+    /// `None` if the user may not send `CLIENT INFO`.
+    pub(super) kill: Option<KillCommand>,
+    /// The server has ended the abandoned connections up to this number.
+    pub(super) killed_through: u64,
 }
 
 /// `HELLO`, which logs in and tells the server's role.
@@ -69,13 +80,14 @@ pub(crate) fn check_login(reply: Reply<'_>, is_cluster: bool) -> Result<(), Stri
     })
 }
 
-/// Opens a connection, and returns it with its id at the server. With `is_checked`, the server must be a leader with the pool's record, and not busy.
+/// Opens a connection. With `is_checked`, the server must be a leader with the pool's record, and not busy.
 pub(super) async fn connect(
     view: &View,
     node: &Node,
     dialect: Dialect,
     is_checked: bool,
-) -> Result<(ConnectionLease, Option<i64>), Unusable> {
+    abandoned: &AbandonedConnections,
+) -> Result<(ConnectionLease, Greeted), Unusable> {
     let facts =
         view.keyspace(dialect.database).ok().and_then(|keyspace| keyspace.facts.servers.get(&node.id));
     if facts.is_some_and(|facts| facts.leader != Some(node.addr)) {
@@ -91,8 +103,8 @@ pub(super) async fn connect(
         Unusable { reason, problem: problem.to_owned() }
     })?;
     lease.leave_pool();
-    match timeout(GREETING_TIME_MAX, greet(view, node, &mut lease, dialect, is_checked)).await {
-        Ok(Ok(id)) => Ok((lease, id)),
+    match timeout(GREETING_TIME_MAX, greet(view, node, &mut lease, dialect, is_checked, abandoned)).await {
+        Ok(Ok(greeted)) => Ok((lease, greeted)),
         Ok(Err(problem)) => Err(Unusable { reason: Reason::NoLiveOwner, problem }),
         Err(_) => Err(Unusable { reason: Reason::UpstreamTimeout, problem: "it does not answer".to_owned() }),
     }
@@ -104,15 +116,19 @@ async fn greet(
     lease: &mut ConnectionLease,
     dialect: Dialect,
     is_checked: bool,
-) -> Result<Option<i64>, String> {
+    abandoned: &AbandonedConnections,
+) -> Result<Greeted, String> {
     let facts = view.keyspace(dialect.database)?.facts.servers.get(&node.id);
     let expected = facts.and_then(|facts| facts.record.as_ref()).filter(|_| is_checked);
     if expected.is_none() && is_checked && view.options.has_record() {
         return Err("the record of the pool does not name it".to_owned());
     }
     let mut commands = vec![hello(dialect.version, view.options.login.as_ref())];
+    let (kills, killed_through) = abandoned.kills(node.addr, 0);
     if is_checked {
+        commands.push(write::command(["CLIENT", "INFO"]));
         commands.push(write::command(["CLIENT", "SETNAME", "ringway"]));
+        commands.extend(kills.into_iter().map(|kill| kill.0));
         commands.extend(expected.into_iter().flat_map(|_| record::read_commands()));
         // A server that loads its data refuses this command.
         commands.push(write::command(["EXISTS", record::KEY]));
@@ -129,12 +145,14 @@ async fn greet(
     let has_text = |start: &str| {
         replies.iter().any(|reply| reply.text().is_some_and(|text| text.starts_with(start.as_bytes())))
     };
-    match expected {
-        Some(record) if !has_text(&record.first_line) => {
-            Err("it has lost its data, or is another server; see `ringway status`".to_owned())
-        }
-        _ => Ok(replies[0].field("id").and_then(Reply::integer)),
+    if expected.is_some_and(|record| !has_text(&record.first_line)) {
+        return Err("it has lost its data, or is another server; see `ringway status`".to_owned());
     }
+    if is_checked {
+        abandoned.forget(node.addr, killed_through);
+    }
+    let kill = replies.get(1).copied().and_then(KillCommand::from_client_info);
+    Ok(Greeted { id: replies[0].field("id").and_then(Reply::integer), kill, killed_through })
 }
 
 async fn exchange(

@@ -1,5 +1,6 @@
 //! One worker's connections to one server.
 
+pub(crate) mod abandoned;
 pub(crate) mod greeting;
 pub(crate) mod link;
 pub(crate) mod long_replies;

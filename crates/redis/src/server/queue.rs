@@ -50,6 +50,13 @@ pub(super) struct Waiter {
     is_lost: bool,
 }
 
+impl Waiter {
+    #[inline(always)]
+    fn new(command: &[u8], sending: Sending, recipient: Recipient) -> Self {
+        Self { recipient, sending, bytes: command.len(), repeats: 0, is_lost: false }
+    }
+}
+
 /// Commands stay in one buffer until they are answered, so a repeat costs nothing in advance.
 #[derive(Default)]
 pub(super) struct CommandQueue {
@@ -73,13 +80,7 @@ impl CommandQueue {
     #[inline(always)]
     pub(super) fn push(&mut self, command: &[u8], sending: Sending, recipient: Recipient) {
         self.bytes.extend_from_slice(command);
-        self.waiters.push_back(Waiter {
-            recipient,
-            sending,
-            bytes: command.len(),
-            repeats: 0,
-            is_lost: false,
-        });
+        self.waiters.push_back(Waiter::new(command, sending, recipient));
     }
 
     #[inline]
@@ -109,6 +110,35 @@ impl CommandQueue {
     /// Whether some replies to the first command have arrived, and its last one has not.
     pub(super) fn is_within_command(&self) -> bool {
         self.dropped.0 > 0
+    }
+
+    /// Whether the socket has taken bytes of a command that may change something and has no reply.
+    pub(super) fn has_sent_write(&self) -> bool {
+        self.waiters.range(..self.sent().0).any(|waiter| !waiter.sending.is_read)
+    }
+
+    /// Whether this connection is to carry a command of which the socket has taken no byte.
+    pub(super) fn has_unsent_command(&self) -> bool {
+        self.sent().1 < self.write_end.unwrap_or(self.bytes.len())
+    }
+
+    /// Queues a harmless command of the proxy's own ahead of all unsent commands.
+    pub(super) fn insert_before_unsent(&mut self, command: &[u8]) {
+        let (count, end) = self.sent();
+        let unsent = self.bytes.split_off(end);
+        self.bytes.extend_from_slice(command);
+        self.bytes.extend_from_slice(&unsent);
+        self.write_end = self.write_end.map(|end| end + command.len());
+        self.waiters.insert(count, Waiter::new(command, Sending::own(true), Recipient::Nobody));
+    }
+
+    /// The number of commands of which the socket has taken bytes, and their whole length.
+    fn sent(&self) -> (usize, usize) {
+        let (mut count, mut end) = (0, 0);
+        while end < self.written {
+            (count, end) = (count + 1, end + self.waiters[count].bytes);
+        }
+        (count, end)
     }
 
     /// Keeps all later commands for the next connection.
@@ -158,9 +188,7 @@ impl CommandQueue {
         let command = self.bytes.split_to(waiter.bytes).freeze();
         if self.refused.is_empty() {
             // A command that is written in part is completed, so that its reply says whether it was executed.
-            let mut ends =
-                self.waiters.iter().scan(0, |end, waiter| Some(std::mem::replace(end, *end + waiter.bytes)));
-            self.write_end = Some(ends.find(|end| *end >= self.written).unwrap_or(self.bytes.len()));
+            self.write_end = Some(self.sent().1);
         }
         waiter.repeats += 1;
         self.refused.push((waiter, command));
@@ -175,9 +203,7 @@ impl CommandQueue {
     /// Prepares for the next connection. Returns the commands that the server may have executed and that must not be
     /// repeated. Reads are repeated, unless a write of the same client followed them: they would see that write.
     pub(super) fn restart(&mut self) -> Vec<Waiter> {
-        let mut starts =
-            self.waiters.iter().scan(0, |end, waiter| Some(std::mem::replace(end, *end + waiter.bytes)));
-        let sent_count = starts.position(|start| start >= self.written).unwrap_or(self.waiters.len());
+        let (sent_count, _) = self.sent();
         let mut losing_clients = BTreeSet::new();
         for waiter in self.waiters.range_mut(..sent_count).rev() {
             let client = waiter.recipient.client().map(Rc::as_ptr);
@@ -255,6 +281,20 @@ mod tests {
         assert_eq!((queue.restart().len(), queue.unwritten()), (1, &b"w4"[..]), "a read is repeated once");
         queue.mark_written(1);
         assert_eq!((queue.restart().len(), queue.unwritten()), (1, &b""[..]));
+    }
+
+    #[test]
+    fn inserted_command_follows_a_partly_sent_one_and_precedes_all_unsent_ones() {
+        let mut queue = queue("r1 w2 w3", 2);
+        assert!(!queue.has_sent_write());
+        queue.mark_written(1);
+        assert!(queue.has_sent_write() && queue.has_unsent_command());
+        queue.finish();
+        queue.insert_before_unsent(b"kill");
+        assert_eq!(queue.unwritten(), b"2killw3");
+        queue.mark_written(7);
+        assert!(!queue.has_unsent_command());
+        assert!((0..4).all(|_| is_delivered(&mut queue, OK)) && queue.needs_leader());
     }
 
     #[test]

@@ -52,6 +52,8 @@ impl Connection {
             CheckOrder { id: id.clone(), address: endpoint.address, host: endpoint.host.clone(), round: 0 };
         let open = async {
             let socket = TcpStream::connect(order.address).await.map_err(|error| error.to_string())?;
+            // A record whose write has timed out must not arrive after a newer one.
+            socket.set_zero_linger().map_err(|error| error.to_string())?;
             connector.connect(&order, socket).await
         };
         timeout(REPLY_TIME_MAX, open).await.map_err(|_| "it cannot be reached".to_owned())?.map(Self)

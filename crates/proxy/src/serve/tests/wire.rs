@@ -543,7 +543,8 @@ fn upload_with_wrong_content_length_fails_and_closes_its_connection() {
                 read_until(&mut stream, &mut received, b"abc").await.unwrap();
                 feed.send(Bytes::from_static(parts[1].as_bytes())).unwrap();
                 drop(feed);
-                stream.read_to_end(&mut received).await.unwrap();
+                let end = stream.read_to_end(&mut received).await.unwrap_err();
+                assert_eq!(end.kind(), std::io::ErrorKind::ConnectionReset);
                 String::from_utf8(received).unwrap()
             };
             let ((result, sent), received) = tokio::join!(side.attempt_once(request), node);
@@ -555,7 +556,7 @@ fn upload_with_wrong_content_length_fails_and_closes_its_connection() {
 }
 
 #[test]
-fn cancelled_request_or_response_closes_its_upstream_connection() {
+fn cancelled_request_or_response_resets_its_upstream_connection() {
     run(async {
         for answered in [false, true] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -578,7 +579,10 @@ fn cancelled_request_or_response_closes_its_upstream_connection() {
                 tokio::select! { _ = attempt.as_mut() => panic!("answered"), stream = node => stream }
             };
             drop(attempt);
-            assert_eq!(stream.read(&mut [0; 9]).await.unwrap(), 0);
+            assert_eq!(
+                stream.read(&mut [0; 9]).await.unwrap_err().kind(),
+                std::io::ErrorKind::ConnectionReset
+            );
             assert!(side.cluster.counted("ringway_upstream_connections{node=\"n0\"} 0"));
         }
     });

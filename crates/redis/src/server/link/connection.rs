@@ -33,6 +33,8 @@ pub(super) struct Connection<'l> {
     worker: &'l Worker,
     node: &'l Rc<Node>,
     lease: ConnectionLease,
+    /// This connection has ended the abandoned connections up to this number.
+    killed_through: u64,
     input: PooledBuffer,
     scanner: ReplyScanner,
     /// Set while a long reply arrives.
@@ -54,9 +56,10 @@ impl<'l> Connection<'l> {
         worker: &'l Worker,
         node: &'l Rc<Node>,
         lease: ConnectionLease,
+        killed_through: u64,
     ) -> Self {
         let (input, scanner, long_reply, redirect) = Default::default();
-        Self { link, worker, node, lease, input, scanner, long_reply, redirect }
+        Self { link, worker, node, lease, killed_through, input, scanner, long_reply, redirect }
     }
 
     /// Writes commands and delivers replies. Ready with the reason when the connection must end.
@@ -76,6 +79,9 @@ impl<'l> Connection<'l> {
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.worker.shared.abandoned.last_number() != self.killed_through {
+            self.kill_abandoned();
+        }
         let mut queue = self.link.queue.borrow_mut();
         while !queue.unwritten().is_empty() {
             let written = match self.lease.write_last(queue.unwritten()) {
@@ -88,6 +94,18 @@ impl<'l> Connection<'l> {
         }
         queue.shrink();
         Pin::new(&mut self.lease).poll_flush(cx)
+    }
+
+    /// Ends the server's abandoned connections ahead of the next command.
+    #[cold]
+    fn kill_abandoned(&mut self) {
+        let mut queue = self.link.queue.borrow_mut();
+        if self.link.purpose == Purpose::Commands && queue.has_unsent_command() {
+            let kills;
+            (kills, self.killed_through) =
+                self.worker.shared.abandoned.kills(self.node.addr, self.killed_through);
+            kills.iter().for_each(|kill| queue.insert_before_unsent(&kill.0));
+        }
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Poll<Reason> {
@@ -236,6 +254,14 @@ impl<'l> Connection<'l> {
             self.redirect = None;
         }
         Some(true)
+    }
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        if !self.link.queue.borrow().has_sent_write() {
+            self.lease.settle();
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use ringway_route::Reason;
 use tokio::time::{Instant, sleep};
 
 use self::connection::Connection;
-use super::greeting::{self, Unusable};
+use super::greeting::{self, Greeted, Unusable};
 use super::queue::{CommandQueue, Sending, Waiter};
 use crate::client::Client;
 use crate::client::gather::Recipient;
@@ -203,21 +203,26 @@ impl Link {
             let (view, node, started) = (worker.view(), Rc::clone(&self.node.borrow()), Instant::now());
             let is_checked = self.purpose != Purpose::Rescue;
             // Boxed, so that an open connection does not keep the memory of this future.
-            let connected = Box::pin(greeting::connect(&view, &node, self.dialect, is_checked)).await;
+            let abandoned = &worker.shared.abandoned;
+            let connected =
+                Box::pin(greeting::connect(&view, &node, self.dialect, is_checked, abandoned)).await;
             drop(view);
             match connected {
                 // The leader has changed meanwhile.
                 Ok(_) if self.node.borrow().addr != node.addr => {}
-                Ok((lease, id)) => {
+                Ok((lease, Greeted { id, kill, killed_through })) => {
                     if unusable_since.take().is_some() {
                         self.drop_commands_of_clients_that_left(&worker.view(), &node);
                     }
                     self.interruption.set(None);
                     self.progress_at.set(Some(Instant::now()));
                     self.id_at_server.set(id);
-                    let mut connection = Connection::new(self, worker, &node, lease);
+                    let mut connection = Connection::new(self, worker, &node, lease, killed_through);
                     let reason = poll_fn(|cx| connection.poll(cx)).await;
                     drop(connection);
+                    if let Some(kill) = kill.filter(|_| self.queue.borrow().has_sent_write()) {
+                        abandoned.add(node.addr, kill);
+                    }
                     self.end_connection(worker, &node, reason);
                 }
                 Err(unusable) => {
