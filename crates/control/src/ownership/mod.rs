@@ -37,6 +37,7 @@
 //! | `moves` | planned moves to other owners |
 //! | `catch_up`, `copying` | full copies for new owners and for owners that are far behind |
 //! | `cleanup` | dropping the data of a partition that moved away |
+//! | `set_back` | detecting an owner whose disk has lost confirmed entries |
 //! | `forcing` | an operator's last resort after a majority was lost for good |
 //!
 //! All partitions of a node share what is in `node`: the disk queue, the `timers` and the `lease` table.
@@ -62,6 +63,7 @@ mod replica;
 mod replication;
 mod request;
 mod role;
+mod set_back;
 mod stats;
 mod takeover;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use super::lease::{LeaseRules, LeaseTable};
 use super::message::{Envelope, Message};
 use super::options::{OwnershipOptions, Timing, Wishes};
 use super::request::{Reply, Token, WriteOutcome};
+use super::set_back::SetBackDetector;
 use super::stats::Stats;
 use super::timers::Timers;
 use super::types::{Ballot, Claim, CopyTag, Position};
@@ -81,9 +82,6 @@ impl DiskQueue {
         Some(DiskBatch { ticket: Ticket(self.issued), ops, sync })
     }
 }
-
-/// Pause between two reports that the disk of one owner was set back. Thousands of partitions notice it together.
-const SET_BACK_PAUSE: Duration = Duration::from_secs(5);
 
 /// The maximum capacity that an empty queue retains. An empty queue that grew beyond this, for example at a start,
 /// frees its memory.
@@ -160,8 +158,7 @@ pub(super) struct Node {
     /// The partitions that this node owns and another node leads, by their primary.
     pub(super) followed: BTreeMap<Owner, BTreeSet<Partition>>,
     last_copy_number: u64,
-    /// When the last [`Event::StoreSetBack`] of each owner was reported.
-    set_back: BTreeMap<Owner, Duration>,
+    pub(super) set_back: SetBackDetector,
     /// How long each owner took to confirm the last append that was timed.
     pub(super) append_times: BTreeMap<Owner, Duration>,
     pub(super) is_disk_full: bool,
@@ -221,7 +218,7 @@ impl Node {
             owned: BTreeSet::new(),
             followed: BTreeMap::new(),
             last_copy_number: 0,
-            set_back: BTreeMap::new(),
+            set_back: SetBackDetector::default(),
             append_times: BTreeMap::new(),
             is_disk_full: false,
             is_disk_impaired: options.is_impaired,
@@ -318,14 +315,6 @@ impl Node {
 
     pub(super) fn event(&mut self, event: Event) {
         self.events.push_back(event);
-    }
-
-    /// Reports that the disk of an owner was set back, unless that was just reported.
-    pub(super) fn report_set_back(&mut self, partition: Partition, owner: &Owner) {
-        if self.set_back.get(owner).is_none_or(|reported_at| self.now >= *reported_at + SET_BACK_PAUSE) {
-            self.set_back.insert(owner.clone(), self.now);
-            self.event(Event::StoreSetBack { partition, owner: owner.clone() });
-        }
     }
 
     pub(super) fn reply(&mut self, token: Token, outcome: WriteOutcome) {

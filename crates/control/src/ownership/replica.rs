@@ -183,6 +183,7 @@ impl Replica {
     /// Installs a higher claim. Roles and leases of the old epoch end; the data stays.
     fn install(&mut self, node: &mut Node, claim: &Arc<Claim>, source: ClaimSource) {
         self.end_leader_term(node, Some(claim));
+        self.forget_outdated_confirmations(node, claim);
         self.end_candidacy(node);
         self.attempts = 0;
         self.forcing = ForceState::new(node.now);
@@ -246,6 +247,7 @@ impl Replica {
     /// answered.
     pub(super) fn end_leader_term(&mut self, node: &mut Node, next: Option<&Arc<Claim>>) {
         let Some(mut term) = self.role.take_leader() else { return };
+        self.remember_confirmations(node, &term);
         self.end_move(node, &mut term, next);
         self.report_unknown_outcomes(node, self.commit);
         let me = node.me().clone();

@@ -27,10 +27,6 @@ const WINDOW_ENTRIES_MAX: u64 = 1_024;
 /// each reach `pending_bytes_max` would use up the memory.
 const UNCOMMITTED_LOGS_FACTOR: usize = 4;
 
-/// A reply that arrives this much later than the last confirmation was sent after it. A network reorders replies within
-/// seconds at most.
-const LATE_REPLY_MAX: Duration = Duration::from_secs(5);
-
 /// How many times the pause between two repeats to a silent owner may double.
 const REPEAT_DOUBLINGS_MAX: u32 = 6;
 
@@ -607,6 +603,9 @@ impl Replica {
     /// Steps back to the last position at which the owner's log may match.
     fn handle_gap(&mut self, node: &mut Node, from: &Owner, last: Position) {
         node.stats.appends_nacked += 1;
+        if self.report_if_set_back(node, from, last) {
+            return;
+        }
         let candidate = self.log.last_up_to(last);
         let Some(term) = self.role.leader_mut() else { return };
         let is_owner = term.claim.names(from);
@@ -615,10 +614,9 @@ impl Replica {
             return; // Outdated reply.
         }
         if last.seq < progress.matched {
-            // Either the reply is outdated, or the owner has lost entries that it had confirmed.
-            let is_outdated = node.now < progress.confirmed_at.max(node.awake_since) + LATE_REPLY_MAX;
-            if is_owner && !is_outdated {
-                node.report_set_back(self.partition, from);
+            let confirmed_at = progress.confirmed_at;
+            if is_owner {
+                self.suspect_set_back(node, from, confirmed_at);
             }
             return;
         }

@@ -203,6 +203,9 @@ impl Replica {
             return;
         }
         self.forcing.record_promise(node.now, from, promise.0, promise.1.clone());
+        if self.report_if_set_back(node, from, promise.0) {
+            return; // The owner may have forgotten other promises, too.
+        }
         let Some(candidacy) = self.role.candidate_at(ballot) else { return };
         if candidacy.fetching.is_some() || candidacy.proposal.is_some() {
             return; // The claim of this ballot is chosen already.

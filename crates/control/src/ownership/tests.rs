@@ -13,6 +13,7 @@ mod forcing;
 mod full_disks;
 mod leaving;
 mod obstacles;
+mod set_back;
 mod takeover;
 mod unreadable;
 
@@ -693,22 +694,6 @@ fn primary_with_a_full_disk_hands_over_and_leads_again_once_it_has_space() {
     world.run(ms(5_000));
     assert_eq!(world.role(1), Role::Primary);
     assert_eq!(world.data(1).len(), 2, "it has caught up");
-}
-
-#[test]
-fn writes_are_refused_if_a_majority_of_disks_is_full() {
-    let mut world = World::serving(3);
-    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, true));
-    let first = world.send(1, 1, "a");
-    world.run(ms(100));
-    assert_eq!(world.outcome(1, first), None, "it is in the log, and waits for free disk space");
-    let second = world.send(1, 2, "b");
-    world.run(ms(10));
-    assert_eq!(world.outcome(1, second), Some(WriteOutcome::NotServed(Admission::DiskFull)));
-    world.set_disk_full(2, false);
-    world.run(ms(3_000));
-    assert!(matches!(world.outcome(1, first), Some(WriteOutcome::Applied { .. })));
-    world.write(1, 2, "b");
 }
 
 #[test]

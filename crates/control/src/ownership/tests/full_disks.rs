@@ -17,3 +17,19 @@ fn deletes_are_committed_even_if_disks_are_full() {
     assert!(matches!(world.outcome(1, delete), Some(WriteOutcome::Applied { .. })));
     assert!(matches!(world.outcome(1, write), Some(WriteOutcome::Applied { .. })), "the delete is behind it");
 }
+
+#[test]
+fn writes_are_refused_if_a_majority_of_disks_is_full() {
+    let mut world = World::serving(3);
+    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, true));
+    let first = world.send(1, 1, "a");
+    world.run(ms(100));
+    assert_eq!(world.outcome(1, first), None, "it is in the log, and waits for free disk space");
+    let second = world.send(1, 2, "b");
+    world.run(ms(10));
+    assert_eq!(world.outcome(1, second), Some(WriteOutcome::NotServed(Admission::DiskFull)));
+    world.set_disk_full(2, false);
+    world.run(ms(3_000));
+    assert!(matches!(world.outcome(1, first), Some(WriteOutcome::Applied { .. })));
+    world.write(1, 2, "b");
+}

@@ -86,45 +86,6 @@ fn primary_that_can_only_send_is_replaced_and_cannot_disrupt_its_successor() {
     assert_eq!(world.machine(1).disk.round, round, "it repeats its ballot");
 }
 
-/// Whether node 1 has reported that the disk of node 3 was set back.
-fn is_set_back(world: &mut World) -> bool {
-    let expected = Event::StoreSetBack { partition: P, owner: owner(3) };
-    world.machine(1).events.contains(&expected)
-}
-
-#[test]
-fn replica_that_lost_acknowledged_log_entries_is_reported() {
-    let mut world = World::serving(3);
-    world.write(1, 1, "a");
-    let snapshot = world.machine(3).disk.clone();
-    world.write(1, 2, "b");
-    world.run(ms(100));
-    world.crash(3);
-    world.machine(3).disk = snapshot;
-    world.start(3);
-    world.run(ms(1_000));
-    assert!(!is_set_back(&mut world), "a reply from before the crash may still arrive");
-    world.run(ms(10_000));
-    assert!(is_set_back(&mut world));
-}
-
-#[test]
-fn replica_that_lost_only_unacknowledged_log_entries_is_not_reported() {
-    let mut world = World::serving(3);
-    world.write(1, 1, "a");
-    world.run(ms(100));
-    world.machine(3).disk_stands_still = true;
-    world.write(1, 2, "b");
-    world.crash(3);
-    world.write(1, 3, "c");
-    world.run(ms(30_000));
-    world.machine(3).disk_stands_still = false;
-    world.start(3);
-    world.run(ms(20_000));
-    assert_eq!(world.data(3), ["a", "b", "c"]);
-    assert!(!is_set_back(&mut world));
-}
-
 #[test]
 fn cluster_resumes_in_the_same_epoch_after_all_nodes_were_suspended() {
     let mut world = World::serving(3);
