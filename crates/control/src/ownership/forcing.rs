@@ -18,6 +18,7 @@ use super::disk::DiskOp;
 use super::event::Event;
 use super::node::{DurableAction, Node};
 use super::replica::Replica;
+use super::takeover::Promise;
 use super::types::{Acceptor, Ballot, Claim, Copy, Position};
 
 /// The gap between the epoch to be decided and the epoch of a forced claim. The survivor's rank among the owners is
@@ -77,7 +78,9 @@ fn names(owners: &[Owner]) -> String {
 #[derive(Debug)]
 struct OwnerContact {
     at: Duration,
-    /// The last log position in its promise.
+    /// The ballot of its latest promise.
+    promised: Option<Ballot>,
+    /// The last log position in that promise.
     last: Option<Position>,
     accepted: Option<(Ballot, Arc<Claim>)>,
 }
@@ -100,7 +103,7 @@ impl ForceState {
     }
 
     fn contact(&mut self, now: Duration, from: &Owner) -> &mut OwnerContact {
-        let new_contact = OwnerContact { at: now, last: None, accepted: None };
+        let new_contact = OwnerContact { at: now, promised: None, last: None, accepted: None };
         let contact = self.contacts.entry(from.clone()).or_insert(new_contact);
         contact.at = now;
         contact
@@ -111,16 +114,20 @@ impl ForceState {
         self.contact(now, from);
     }
 
-    /// Records an owner's promise, with its log position and accepted claim.
+    /// Records an owner's promise, with its log position and accepted claim, unless a later promise is known. The
+    /// ballots that an owner promises and accepts only grow, so they give the order in which the promises were sent.
     pub(super) fn record_promise(
         &mut self,
         now: Duration,
         from: &Owner,
-        last: Position,
-        accepted: Option<(Ballot, Arc<Claim>)>,
+        ballot: &Ballot,
+        (last, accepted): Promise,
     ) {
         let contact = self.contact(now, from);
-        (contact.last, contact.accepted) = (Some(last), accepted);
+        let known = (contact.promised.as_ref(), contact.accepted.as_ref().map(|(ballot, _)| ballot));
+        if (Some(ballot), accepted.as_ref().map(|(ballot, _)| ballot)) >= known {
+            (contact.promised, contact.last, contact.accepted) = (Some(ballot.clone()), Some(last), accepted);
+        }
     }
 }
 

@@ -541,6 +541,9 @@ impl Replica {
             AppendResult::Stored { through } => self.handle_stored(node, from, through),
             AppendResult::Gap { last } => self.handle_gap(node, from, last),
             AppendResult::Sealed { ballot } => self.handle_sealed(node, from, &ballot),
+            // The reply is late: the owner has stored everything since. Only a further entry would clear the flag, and
+            // the flag may prevent further entries.
+            AppendResult::Full if progress.matched == self.log.last().seq => {}
             AppendResult::Full => {
                 progress.is_disk_full = true;
                 progress.state = ReplicationState::Probe;

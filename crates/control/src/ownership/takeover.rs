@@ -29,7 +29,7 @@ const ATTEMPT_DOUBLINGS_MAX: u32 = 8;
 const CANDIDACY_TRIES_MAX: u32 = 8;
 
 /// The contents of a promise: the owner's last log position, and the claim it has accepted.
-type Promise = (Position, Option<(Ballot, Arc<Claim>)>);
+pub(super) type Promise = (Position, Option<(Ballot, Arc<Claim>)>);
 
 /// The state of a candidate: an owner that tries to decide the next claim. The candidate seals itself only after enough
 /// other owners have promised.
@@ -202,7 +202,7 @@ impl Replica {
         if claim.next_epoch() != epoch || !claim.names(from) {
             return;
         }
-        self.forcing.record_promise(node.now, from, promise.0, promise.1.clone());
+        self.forcing.record_promise(node.now, from, ballot, promise.clone());
         if self.report_if_set_back(node, from, promise.0) {
             return; // The owner may have forgotten other promises, too.
         }

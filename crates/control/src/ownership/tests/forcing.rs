@@ -259,3 +259,16 @@ fn forced_recovery_keeps_an_accepted_change_of_owners() {
     world.run(ms(20));
     assert_eq!((world.epoch(3), world.epoch(4), world.epoch(5)), (forced.epoch, forced.epoch, forced.epoch));
 }
+
+/// A candidate fetches entries, so the log of a sealed owner can grow between two promises.
+#[test]
+fn late_promise_does_not_hide_the_longer_log_of_a_survivor() {
+    let mut world = two_of_five();
+    world.run(LONG);
+    let (ballot, last) = (Ballot { round: 1, proposer: owner(5) }, world.status(5).last);
+    let later = Ballot { round: 99, ..ballot.clone() };
+    for (ballot, last) in [(later, world.status(4).last), (ballot, last)] {
+        world.receive(4, 5, Message::Promise { partition: P, epoch: Epoch(2), ballot, last, accepted: None });
+    }
+    assert!(matches!(world.force(5), Err(ForceRefusal::LongerLog { .. })));
+}

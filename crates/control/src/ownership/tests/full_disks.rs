@@ -33,3 +33,18 @@ fn writes_are_refused_if_a_majority_of_disks_is_full() {
     assert!(matches!(world.outcome(1, first), Some(WriteOutcome::Applied { .. })));
     world.write(1, 2, "b");
 }
+
+#[test]
+fn late_replies_of_disks_that_were_full_do_not_block_writes() {
+    let mut world = World::serving(3);
+    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, true));
+    world.send(1, 1, "a");
+    let is_full = |it: &Message| matches!(it, Message::AppendReply { result: AppendResult::Full, .. });
+    let replies = [2, 3].map(|n| (n, world.duplicate(n, is_full)));
+    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, false));
+    world.run(ms(60_000));
+    replies.into_iter().for_each(|(n, reply)| world.receive(n, 1, reply));
+    world.run(ms(60_000));
+    world.write(1, 2, "b");
+    assert_eq!(world.data(1), ["a", "b"]);
+}
