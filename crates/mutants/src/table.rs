@@ -355,6 +355,16 @@ mutants! {
             => "(self.is_disk_full || self.is_disk_impaired) && !{on}",
     }
 
+    /// A reply that reports a short log is proof of a disk that was set back, if it arrives 5 s after the last
+    /// confirmation.
+    SetBackByArrival {
+        "set_back.rs": "if is_suspect && node.set_back.elections"
+            => "if is_suspect && {on} {
+            return node.event(Event::StoreSetBack { partition: self.partition, owner: owner.clone() });
+        }
+        if is_suspect && node.set_back.elections",
+    }
+
     /// Rule 1 of a row's move: the mover does not wait for a proxy that has not reported the hold.
     MoveSkipsSilentProxies {
         "../row_move/mover.rs": "if !open.is_some_and(OpenRequestCount::is_quiet) {"

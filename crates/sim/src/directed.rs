@@ -41,6 +41,7 @@ pub fn of(mutant: Mutant) -> Option<Directed> {
         Mutant::UntaggedCopies => copies_of_a_deposed_primary,
         Mutant::LeadWithFullDisk => full_disk_under_a_primary,
         Mutant::DiscardInPlace => entries_thrown_away_before_others_came,
+        Mutant::SetBackByArrival => late_replies_of_healthy_disks,
         _ => return None,
     };
     Some(directed)
@@ -51,6 +52,13 @@ fn full_disk_under_a_primary() -> Option<Violation> {
     let scenario = ClusterScenario::named("cluster-disk-full", 5)?;
     let options = ExploreOptions { seed: 1, ..ExploreOptions::default() };
     play(&scenario, options, 5).outcome.violation
+}
+
+/// Uses a whole cluster, because its timers have their real lengths.
+fn late_replies_of_healthy_disks() -> Option<Violation> {
+    let scenario = ClusterScenario::named("cluster-late-messages", 3)?;
+    let options = ExploreOptions { seed: 1, ..ExploreOptions::default() };
+    play(&scenario, options, 3).outcome.violation
 }
 
 // ---- building blocks of schedules

@@ -12,9 +12,9 @@
 //! - [`gossip`] runs up to thousands of gossip members, and measures them.
 //! - [`sweep`] runs many seeds in parallel.
 //!
-//! Three modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
+//! Four modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
 //! `script` is the language of schedules written by hand, and `directed` contains these schedules: one for each bug
-//! that random schedules rarely find.
+//! that random schedules rarely find. `set_back` sets disks back to snapshots.
 //!
 //! # Invariants
 //! - All randomness comes from the seed ([`rng`]), and nothing depends on hash order, threads or the real clock.
@@ -79,6 +79,8 @@ pub mod router;
 mod row_moves;
 #[cfg(test)]
 pub mod script;
+#[cfg(test)]
+mod set_back;
 pub mod show;
 pub mod store;
 pub mod story;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ringway_control::ownership::Timing;
+
 use crate::network::{NetworkConditions, ProcessIndex};
 
 /// The nodes that an event affects.
@@ -109,6 +111,8 @@ pub struct ClusterScenario {
     pub import_delay_max: Duration,
     /// Longest time between two operations of one router's clients.
     pub operation_gap_max: Duration,
+    /// Number of applied entries that a log retains for owners that lag behind.
+    pub log_entries_max: usize,
     /// Events with their times, counted from when the cluster has formed.
     pub timeline: Vec<(Duration, ClusterAction)>,
     /// Longest time in which the cluster must settle after the last fault.
@@ -146,6 +150,7 @@ impl ClusterScenario {
             inbox_max: INBOX_MAX,
             import_delay_max: MS(50),
             operation_gap_max: MS(20),
+            log_entries_max: Timing::default().log_entries_max,
             timeline: Vec::new(),
             converges_within: CONVERGES_WITHIN,
         }
@@ -186,6 +191,7 @@ pub fn table(nodes: usize) -> Vec<ClusterScenario> {
     let mut table = crashes(nodes);
     table.extend(lost_members());
     table.extend(bad_networks());
+    table.push(late_messages());
     table.extend(rebalances(nodes));
     table
 }
@@ -320,6 +326,32 @@ fn bad_networks() -> Vec<ClusterScenario> {
         new("router-crash", "a router's process ends and starts again, three times")
             .each(3, S(10), |_| vec![(S(0), ClusterAction::CrashRouter(S(2)))]),
     ]
+}
+
+/// A kernel repeats the data of a connection for minutes after its process has closed it, or has ended. So a message
+/// reaches whichever process runs by then, also across a cut.
+fn late_messages() -> ClusterScenario {
+    // Most messages also arrive in time, so that the cluster goes on.
+    let late = NetworkConditions { double_ppm: 1_000_000, late_ppm: 250_000, late_max: S(150), ..fair() };
+    let crash = |who, down, disk| ClusterAction::Crash { who, down, disk };
+    let scenario = ClusterScenario::new(
+        "cluster-late-messages",
+        "messages arrive up to 150 s late, from closed connections and earlier processes, while nodes fail",
+    );
+    // With short logs, a node that returns reports gaps and needs copies.
+    ClusterScenario { operation_gap_max: MS(100), log_entries_max: 2, ..scenario }
+        .at(S(0), ClusterAction::Weather(late))
+        .at(S(2), ClusterAction::FillDisk(ClusterTarget::Some(1), S(5)))
+        .at(S(10), crash(ClusterTarget::Some(1), S(20), true))
+        .at(S(35), ClusterAction::Weather(fair()))
+        .at(S(40), crash(ClusterTarget::Same, S(30), true))
+        .at(S(80), ClusterAction::Cut { who: ClusterTarget::Same, one_way: false })
+        .at(S(110), ClusterAction::Mend)
+        .at(S(125), ClusterAction::Pause(ClusterTarget::Some(1), S(10)))
+        .at(S(145), ClusterAction::Stop(ClusterTarget::Some(1)))
+        .at(S(160), crash(ClusterTarget::Some(1), S(5), false))
+        // The last late message has arrived.
+        .at(S(185), ClusterAction::Mend)
 }
 
 fn rebalances(nodes: usize) -> Vec<ClusterScenario> {

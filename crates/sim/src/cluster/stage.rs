@@ -14,7 +14,7 @@ use crate::checkers::Rule;
 use crate::clock::Clock;
 use crate::explorer::{ExploreOptions, Outcome};
 use crate::network::ProcessIndex;
-use crate::node::node_name;
+use crate::node::{NodeOptions, node_name};
 use crate::rng::Rng;
 use crate::story::{Timeline, names};
 use crate::world::{World, WorldOptions};
@@ -121,6 +121,9 @@ impl<'a> ClusterScenarioRun<'a> {
             import_delay_max: scenario.import_delay_max,
             operation_gap_max: scenario.operation_gap_max,
             inbox_max: scenario.inbox_max,
+            node: NodeOptions {
+                timing: Timing { log_entries_max: scenario.log_entries_max, ..Timing::default() },
+            },
             ..world_options(options, (founders, nodes), partitions, REPLICAS, replace_after)
         });
         if scenario.clocks_apart {
@@ -473,7 +476,13 @@ impl<'a> ClusterScenarioRun<'a> {
             }
             ClusterAction::Weather(conditions) => {
                 let loss = f64::from(conditions.loss_ppm) / 10_000.0;
-                self.log(format!("{loss} % of everything is lost from here on"));
+                let (late, late_max) = (f64::from(conditions.late_ppm) / 10_000.0, conditions.late_max);
+                let late = if late > 0.0 {
+                    format!(", and {late} % is up to {late_max:?} late")
+                } else {
+                    String::new()
+                };
+                self.log(format!("{loss} % of everything is lost from here on{late}"));
                 self.cluster.world.network.conditions = conditions.clone();
             }
             ClusterAction::Join(count) => {
