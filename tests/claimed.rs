@@ -431,6 +431,36 @@ fn node_refuses_to_start_from_an_older_copy_of_its_data_directory() {
 }
 
 #[test]
+fn readmitted_node_whose_disk_was_set_back_hides_no_acknowledged_write() {
+    let mut cluster = Cluster::claimed(3);
+    let (client, keys) = (Client::new(), keys(20));
+    cluster.node("n2").process.stop();
+    let dir = cluster.node("n2").data_dir.clone();
+    let snapshot = dir.with_file_name("n2.snapshot");
+    copy_directory(&dir, &snapshot);
+    cluster.restart("n2");
+    cluster.wait_until_settled("n2 is back");
+    cluster.node("n3").process.stop();
+    store_all(&client, &cluster.proxy.url, &keys);
+    cluster.node("n1").process.kill();
+    cluster.node("n2").process.kill();
+
+    // The snapshot of a running machine has all starts. Only n1 has the writes then.
+    fs::copy(dir.join("identity.json"), snapshot.join("identity.json")).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&snapshot, &dir).unwrap();
+    assert!(run(&["kv", "readmit", "--dir", dir.to_str().unwrap()]).status.success());
+    cluster.restart("n2");
+    cluster.restart("n3");
+    let response = client.get(&format!("{}/kv/{}", cluster.proxy.url, encode(&keys[0])));
+    assert!(response.status >= 500, "n2 and n3 must elect no primary, got {}", response.status);
+
+    cluster.restart("n1");
+    cluster.wait_until_settled("every owner is back");
+    assert_all_there(&client, &cluster.proxy.url, &keys);
+}
+
+#[test]
 fn node_refuses_to_join_a_second_cluster_or_to_change_its_bootstrap_list() {
     let mut cluster = Cluster::start_in(Mode::Claimed(1), 1);
     cluster.wait_until_settled("the cluster has formed");

@@ -1,4 +1,4 @@
-//! Ten jobs of an operator, done by the commands that docs/OPERATING.md gives for them.
+//! Eleven jobs of an operator, done by the commands that docs/OPERATING.md gives for them.
 //!
 //! Each test runs the page's own commands in a shell: first the commands that write the files and start the cluster,
 //! then the commands of one section. Afterwards the test checks that the cluster is whole and has all its data.
@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::support::workload::{assert_all_there, keys, store_all};
-use crate::support::{CLAIMED_PARTITIONS, Client, TIMEOUT, finish, now, pause, run_json};
+use crate::support::{CLAIMED_PARTITIONS, Client, TIMEOUT, eventually, finish, now, pause, run_json};
 
 const PAGE: &str = include_str!("../docs/OPERATING.md");
 /// The section whose commands write the files of the examples, and start the cluster.
@@ -303,6 +303,56 @@ fn documented_commands_recover_partitions_that_lost_their_quorum() {
     job.type_next();
     job.assert_done();
     assert!(job.read("n1.log").contains("an operator forced this claim"));
+}
+
+/// The latest nonce of a node, as the bytes of its start record.
+fn latest_nonce(job: &Job, node: &str) -> [u8; 16] {
+    let identity: Value = serde_json::from_str(&job.read(&format!("data/{node}/identity.json"))).unwrap();
+    let nonce = identity["starts"].as_array().unwrap().last().unwrap().as_str().unwrap();
+    u128::from_str_radix(nonce, 16).unwrap().to_be_bytes()
+}
+
+/// Changes a record file as a primary's refusal of the start with this nonce does.
+fn store_refusal(file: &Path, nonce: [u8; 16]) {
+    let mut bytes = fs::read(file).unwrap();
+    let at = bytes.windows(nonce.len()).position(|part| part == nonce).unwrap();
+    bytes[at..at + nonce.len()].copy_from_slice(&u128::from_be_bytes(nonce).wrapping_add(1).to_be_bytes());
+    // The file ends with the FNV-1a of its content.
+    bytes.truncate(bytes.len() - 8);
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    bytes.extend(bytes.iter().fold(0xcbf2_9ce4_8422_2325, mix).to_be_bytes());
+    fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn documented_commands_readmit_refused_nodes_that_cost_the_quorum() {
+    let mut job = Job::begin("A node is refused as an older copy");
+    let files = ["n1", "n2", "n3"].map(|node| job.dir.path().join(format!("data/{node}/records")));
+    let nonces = ["n2", "n3"].map(|node| latest_nonce(&job, node));
+    eventually("every node has stored the starts", || {
+        let mut contents = files.iter().map(|file| fs::read(file).unwrap_or_default());
+        let has_starts =
+            |bytes: Vec<u8>| nonces.iter().all(|nonce| bytes.windows(16).any(|part| part == nonce));
+        contents.all(has_starts).then_some(())
+    });
+    // Only the nodes that will be refused have the last writes.
+    job.run("kill $(cat data/n1/lock); flock data/n1/lock true");
+    job.keys = keys(200);
+    store_all(&Client::new(), &job.url(), &job.keys[100..]);
+    job.run("kill -9 $(cat data/n[23]/lock); for n in n2 n3; do flock data/$n/lock true; done");
+    files.iter().for_each(|file| nonces.into_iter().for_each(|nonce| store_refusal(file, nonce)));
+    job.run("ringway kv n1.yaml 2>> n1.log &");
+    for node in ["n2", "n3"] {
+        job.run(&format!("ringway kv {node}.yaml 2>> {node}.log || true"));
+        assert!(job.read(&format!("{node}.log")).contains("is an older copy"), "{node} is refused");
+    }
+
+    job.type_all();
+    job.assert_done();
+    job.run("while [ -e data/n2/readmitted ] || [ -e data/n3/readmitted ]; do sleep 0.1; done");
+    assert!(job.read("n2.log").contains("the probation is over"));
+    job.run("kill $(cat data/n2/lock); flock data/n2/lock true; ringway kv n2.yaml 2>> n2.log &");
+    job.assert_done();
 }
 
 #[test]

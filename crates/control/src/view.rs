@@ -329,7 +329,8 @@ impl fmt::Display for FatalReason {
                  of that store (generation {generation}, nonce {nonce}) that is not among the {known} starts recorded \
                  in this directory. The directory may lack promises and acknowledged writes, so it must not be used. \
                  Put the newest copy back; or move the directory away and start this node as a new store, to which \
-                 the other owners copy their data"
+                 the other owners copy their data. If the directory was never restored or set back, keep it, and see \
+                 `ringway kv readmit --help`"
             ),
             Self::ClaimsDiffer { differences } => {
                 write!(f, "this program does not derive the owners that the cluster started with: ")?;

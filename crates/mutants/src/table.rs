@@ -365,6 +365,11 @@ mutants! {
         if is_suspect && node.set_back.elections",
     }
 
+    /// The promise of a store on probation counts like any other.
+    NoProbation {
+        "probation.rs": "node.is_on_probation && !has_caught_up" => "node.is_on_probation && !has_caught_up && !{on}",
+    }
+
     /// Rule 1 of a row's move: the mover does not wait for a proxy that has not reported the hold.
     MoveSkipsSilentProxies {
         "../row_move/mover.rs": "if !open.is_some_and(OpenRequestCount::is_quiet) {"

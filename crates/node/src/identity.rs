@@ -237,8 +237,7 @@ impl Identity {
     /// The nonces of the announced starts of this directory, newest last.
     #[must_use]
     pub fn starts(&self) -> Vec<Nonce> {
-        // Checked when the record was read.
-        self.record.starts.iter().filter_map(|nonce| nonce.parse().ok()).collect()
+        self.record.nonces()
     }
 
     /// Gives this start a nonce. When this returns, the nonce is durable and may be announced to the cluster.
@@ -341,6 +340,11 @@ pub fn read_owner(dir: &Path) -> Result<(NodeId, StoreId), IdentityError> {
     }
 }
 
+/// The nonces of the announced starts of a data directory, newest last.
+pub(crate) fn read_starts(dir: &Path) -> Result<Vec<Nonce>, IdentityError> {
+    Ok(read(&dir.join(IDENTITY_FILE))?.map_or_else(Vec::new, |record| record.nonces()))
+}
+
 fn create_directory(dir: &Path) -> Result<(), IdentityError> {
     if dir.is_dir() {
         return Ok(());
@@ -409,6 +413,11 @@ impl IdentityRecord {
             generation: 0,
             starts: Vec::new(),
         })
+    }
+
+    fn nonces(&self) -> Vec<Nonce> {
+        // Checked when the record was read.
+        self.starts.iter().filter_map(|nonce| nonce.parse().ok()).collect()
     }
 
     fn check_well_formed(&self) -> Result<(), &'static str> {

@@ -47,6 +47,7 @@ pub mod priority;
 pub mod private;
 pub mod problem;
 mod range;
+pub mod readmission;
 pub mod replica;
 mod service;
 pub mod store;
@@ -66,6 +67,7 @@ pub use owner::{ForceOutcome, OwnerError, OwnerHandle, OwnerOptions, OwnerParts,
 pub use peer::{EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
 pub use precondition::{Etag, EtagList, FailedPrecondition, Precondition};
 pub use problem::NodeRefusal;
+pub use readmission::Readmission;
 pub use ringway_control::ownership;
 pub use store::{
     ContentType, DeleteOutcome, PartitionStore, PutOutcome, StoreError, StoreStats, Upload, ValueMeta,

@@ -328,7 +328,7 @@ impl RunArgs {
 /// Arguments of `kv`.
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
-    /// Back up or restore data, instead of running a node.
+    /// Back up or restore data, or readmit a node, instead of running a node.
     #[command(subcommand)]
     pub command: Option<KvCommand>,
     /// The node to run.
@@ -343,6 +343,20 @@ pub(crate) enum KvCommand {
     Dump(DumpArgs),
     /// Restore dumps into a running or new cluster: write missing keys, and list keys whose values differ.
     Restore(RestoreArgs),
+    /// Let a stopped node take part again that was wrongly refused as an older copy.
+    ///
+    /// Use it only for a directory that was never restored or set back. The node is on probation at its next start:
+    /// until it has caught up, an election that needs its vote needs every owner of the partition. So every write that
+    /// any owner has is kept. A directory that lacks a start of its store stays refused.
+    Readmit(ReadmitArgs),
+}
+
+/// Arguments of `kv readmit`.
+#[derive(Debug, Args)]
+pub(crate) struct ReadmitArgs {
+    /// The data_dir of the refused node.
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
 }
 
 /// Arguments of `kv dump`.

@@ -89,6 +89,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
                 None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin)),
             },
             Some(KvCommand::Restore(args)) => commands::runtime()?.block_on(commands::restore::run(&args)),
+            Some(KvCommand::Readmit(args)) => commands::kv::readmit(&args.dir),
             None => commands::kv::run(&args.run),
         },
         Command::Load(args) => commands::load::run(*args),

@@ -42,6 +42,7 @@ pub fn of(mutant: Mutant) -> Option<Directed> {
         Mutant::LeadWithFullDisk => full_disk_under_a_primary,
         Mutant::DiscardInPlace => entries_thrown_away_before_others_came,
         Mutant::SetBackByArrival => late_replies_of_healthy_disks,
+        Mutant::NoProbation => || crate::set_back::readmitted_after_a_set_back(0),
         _ => return None,
     };
     Some(directed)

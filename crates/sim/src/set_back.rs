@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checkers::{Rule, show};
+use crate::checkers::{Rule, Violation, show};
 use crate::disk::Disk;
 use crate::network::{NetworkConditions, ProcessIndex};
 use crate::rng::Rng;
@@ -55,5 +55,52 @@ fn set_back_disk_is_reported_despite_late_messages() {
         let is_report =
             violation.rule == Rule::Alarm && violation.what.starts_with(&format!("{owner} is said"));
         assert!(is_report, "seed {seed}: expected a report of {owner}, got {violation}");
+    }
+}
+
+fn readmit(script: &mut Script, index: ProcessIndex) {
+    script.start(index);
+    script.world.nodes[index].engine.as_mut().expect("it has started").begin_probation();
+}
+
+/// Only nodes 0 and 2 have the last writes, and the disk of node 2 loses them. Node 2 is readmitted all the same, and
+/// is alone with node 1 for a while. The seed decides whether the other nodes are on probation, too.
+pub(crate) fn readmitted_after_a_set_back(seed: u64) -> Option<Violation> {
+    let mut script = with_late_messages(seed);
+    write_some(&mut script);
+    let snapshot = script.world.nodes[2].disk.clone();
+    script.crash(1, usize::MAX);
+    write_some(&mut script);
+    script.crash(0, usize::MAX);
+    set_back(&mut script, 2, snapshot);
+    readmit(&mut script, 2);
+    for index in [1, 0] {
+        if seed >> index & 1 == 1 {
+            readmit(&mut script, index)
+        } else {
+            script.start(index)
+        }
+        script.run(3 * SETTLED);
+    }
+    script.run(3 * SETTLED);
+    script.update_router(0);
+    script.write(0, 0);
+    if !script.await_acknowledged(2 * SETTLED) {
+        let now = script.world.now;
+        script.world.checkers.violated(
+            now,
+            Rule::Convergence,
+            "no write is acknowledged after all owners returned",
+        );
+    }
+    script.end()
+}
+
+#[test]
+fn readmitted_set_back_disk_loses_no_acknowledged_write() {
+    for seed in 0..5 * SEEDS {
+        if let Some(violation) = readmitted_after_a_set_back(seed) {
+            panic!("seed {seed}: {violation}");
+        }
     }
 }

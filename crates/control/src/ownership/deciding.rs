@@ -90,6 +90,7 @@ impl Replica {
         let changed = self.acceptor.promised.as_ref() != Some(&ballot);
         self.acceptor.promised = Some(ballot.clone());
         let accepted = self.acceptor.accepted.clone();
+        let ballot = self.ballot_in_promise(node, ballot);
         let message =
             Message::Promise { partition: self.partition, epoch, ballot, last: self.log.last(), accepted };
         if changed {
@@ -133,6 +134,9 @@ impl Replica {
         if ballot.round == 0 && !is_from_primary {
             node.stats.malformed += 1;
             return;
+        }
+        if self.is_on_probation(node) && self.acceptor.promised.as_ref() != Some(&ballot) {
+            return; // This store may have forgotten its promise of a higher ballot.
         }
         if from != node.me() {
             self.end_leader_term(node, None);
@@ -198,7 +202,7 @@ impl Replica {
                 node.send(owner, Message::Decided { claim: claim.clone() });
             }
         }
-        self.learn(node, claim, ClaimSource::Owner);
+        self.learn(node, claim, ClaimSource::Decision);
     }
 
     /// Processes a refusal: because of a higher ballot, or (`None`) because of a valid lease.

@@ -18,7 +18,7 @@ use super::disk::DiskOp;
 use super::event::Event;
 use super::node::{DurableAction, Node};
 use super::replica::Replica;
-use super::takeover::Promise;
+use super::takeover::{Promise, is_quorum};
 use super::types::{Acceptor, Ballot, Claim, Copy, Position};
 
 /// The gap between the epoch to be decided and the epoch of a forced claim. The survivor's rank among the owners is
@@ -80,6 +80,8 @@ struct OwnerContact {
     at: Duration,
     /// The ballot of its latest promise.
     promised: Option<Ballot>,
+    /// Whether that promise was conditional: the owner is on probation.
+    is_conditional: bool,
     /// The last log position in that promise.
     last: Option<Position>,
     accepted: Option<(Ballot, Arc<Claim>)>,
@@ -103,7 +105,8 @@ impl ForceState {
     }
 
     fn contact(&mut self, now: Duration, from: &Owner) -> &mut OwnerContact {
-        let new_contact = OwnerContact { at: now, promised: None, last: None, accepted: None };
+        let new_contact =
+            OwnerContact { at: now, promised: None, is_conditional: false, last: None, accepted: None };
         let contact = self.contacts.entry(from.clone()).or_insert(new_contact);
         contact.at = now;
         contact
@@ -122,11 +125,13 @@ impl ForceState {
         from: &Owner,
         ballot: &Ballot,
         (last, accepted): Promise,
+        is_conditional: bool,
     ) {
         let contact = self.contact(now, from);
         let known = (contact.promised.as_ref(), contact.accepted.as_ref().map(|(ballot, _)| ballot));
         if (Some(ballot), accepted.as_ref().map(|(ballot, _)| ballot)) >= known {
             (contact.promised, contact.last, contact.accepted) = (Some(ballot.clone()), Some(last), accepted);
+            contact.is_conditional = is_conditional;
         }
     }
 }
@@ -169,7 +174,11 @@ impl Replica {
         let others =
             others.filter(|owner| node.desired.eligible.contains(owner) || was_in_contact(owner)).cloned();
         let survivors: Vec<Owner> = [me.clone()].into_iter().chain(others).collect();
-        if survivors.len() >= claim.majority() {
+        let is_on_probation = |owner: &&Owner| match *owner == me {
+            true => self.is_on_probation(node),
+            false => self.forcing.contacts.get(*owner).is_some_and(|contact| contact.is_conditional),
+        };
+        if is_quorum(claim, survivors.len(), survivors.iter().filter(is_on_probation).count()) {
             return Err(ForceRefusal::MajorityThere { there: survivors });
         }
         Ok(survivors)

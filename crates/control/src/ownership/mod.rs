@@ -38,6 +38,7 @@
 //! | `catch_up`, `copying` | full copies for new owners and for owners that are far behind |
 //! | `cleanup` | dropping the data of a partition that moved away |
 //! | `set_back` | detecting an owner whose disk has lost confirmed entries |
+//! | `probation` | the votes of a store that was refused as set back, and is readmitted |
 //! | `forcing` | an operator's last resort after a majority was lost for good |
 //!
 //! All partitions of a node share what is in `node`: the disk queue, the `timers` and the `lease` table.
@@ -59,6 +60,7 @@ mod moves;
 mod node;
 mod options;
 mod owner_map;
+mod probation;
 mod replica;
 mod replication;
 mod request;

@@ -161,6 +161,8 @@ pub(super) struct Node {
     pub(super) set_back: SetBackDetector,
     /// How long each owner took to confirm the last append that was timed.
     pub(super) append_times: BTreeMap<Owner, Duration>,
+    /// Whether this store was readmitted after a refusal, and has not caught up in all its partitions.
+    pub(super) is_on_probation: bool,
     pub(super) is_disk_full: bool,
     pub(super) is_disk_impaired: bool,
 }
@@ -220,6 +222,7 @@ impl Node {
             last_copy_number: 0,
             set_back: SetBackDetector::default(),
             append_times: BTreeMap::new(),
+            is_on_probation: false,
             is_disk_full: false,
             is_disk_impaired: options.is_impaired,
             options,

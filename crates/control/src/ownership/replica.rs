@@ -26,8 +26,10 @@ use super::types::{Acceptor, Ballot, Claim, Copy, CopyTag, Entry, Op, Position};
 pub(super) enum ClaimSource {
     /// Gossip or the bootstrap record. Every member learns the claim there.
     Gossip,
-    /// Another owner, or a decision of this node. Gossip has to spread the claim.
+    /// Another owner. Gossip has to spread the claim.
     Owner,
+    /// A decision of this process. Gossip has to spread the claim.
+    Decision,
 }
 
 /// One partition at one node. A node has thousands, so rarely used fields are boxed.
@@ -192,7 +194,9 @@ impl Replica {
         let copy = if is_owner { Copy::Owned } else { self.acceptor.copy.clone() };
         self.acceptor = Acceptor { claim: Some(claim.clone()), promised: None, accepted: None, copy };
         (self.drop_at, self.has_alarmed, self.claim_repeats) = (None, false, 0);
-        if claim.primary() == Some(node.me()) && self.can_lead_from(claim.end) {
+        // A store on probation may have forgotten that it has led under this claim before.
+        let may_lead = source == ClaimSource::Decision || !self.is_on_probation(node);
+        if claim.primary() == Some(node.me()) && may_lead && self.can_lead_from(claim.end) {
             self.start_leader_term(node, claim, claim.end);
         } else {
             self.persist_acceptor(node);
@@ -201,7 +205,7 @@ impl Replica {
         self.arm_takeover(node);
         self.arm_cleanup(node);
         self.schedule_claim_repeat(node);
-        if source == ClaimSource::Owner && claim.epoch > Epoch(1) {
+        if source != ClaimSource::Gossip && claim.epoch > Epoch(1) {
             node.event(Event::Decided(claim.clone()));
         }
     }

@@ -5,7 +5,7 @@
 //! for a moment, or that cannot receive, would cost an epoch in every partition that it follows. Raft's pre-vote has
 //! the same purpose (Ongaro 2014, §9.6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub(super) struct Candidacy {
     /// Whether the ballot's round is durable and the other owners were asked for promises.
     is_prepare_sent: bool,
     promises: BTreeMap<Owner, Promise>,
+    /// The owners whose promises count only if every owner has promised, because they are on probation.
+    conditional: BTreeSet<Owner>,
     /// The owner from which the candidate fetches missing entries, and the last position to fetch.
     fetching: Option<(Owner, Position)>,
     pub(super) proposal: Option<Proposal>,
@@ -139,6 +141,7 @@ impl Replica {
             ballot: ballot.clone(),
             is_prepare_sent: false,
             promises: BTreeMap::new(),
+            conditional: BTreeSet::new(),
             fetching: None,
             proposal: None,
             tries: 0,
@@ -202,7 +205,8 @@ impl Replica {
         if claim.next_epoch() != epoch || !claim.names(from) {
             return;
         }
-        self.forcing.record_promise(node.now, from, ballot, promise.clone());
+        let (ballot, is_conditional) = &self.promised_ballot(node, from, ballot);
+        self.forcing.record_promise(node.now, from, ballot, promise.clone(), *is_conditional);
         if self.report_if_set_back(node, from, promise.0) {
             return; // The owner may have forgotten other promises, too.
         }
@@ -211,9 +215,12 @@ impl Replica {
             return; // The claim of this ballot is chosen already.
         }
         candidacy.promises.insert(from.clone(), promise);
-        let promises = candidacy.promises.len();
+        if *is_conditional {
+            candidacy.conditional.insert(from.clone());
+        }
+        let (promises, conditional) = (candidacy.promises.len(), candidacy.conditional.len());
         if candidacy.promises.contains_key(node.me()) {
-            if promises >= claim.majority() {
+            if is_quorum(&claim, promises, conditional) {
                 self.choose_claim(node, &claim);
             }
         } else if promises + 1 >= claim.majority() && self.acceptor.promised.as_ref() != Some(ballot) {
@@ -386,4 +393,9 @@ impl Replica {
             node.timers.cancel(&Timer::Candidacy(self.partition));
         }
     }
+}
+
+/// Whether so many promises, of which some are conditional, allow a proposal.
+pub(super) fn is_quorum(claim: &Claim, promises: usize, conditional: usize) -> bool {
+    promises - conditional >= claim.majority() || promises == claim.owners.len()
 }

@@ -13,6 +13,7 @@ mod forcing;
 mod full_disks;
 mod leaving;
 mod obstacles;
+mod probation;
 mod set_back;
 mod takeover;
 mod unreadable;

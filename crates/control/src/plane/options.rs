@@ -89,6 +89,7 @@ pub struct PlaneOptions {
     pub cluster_uuid: Option<ClusterUuid>,
     /// The starts that this node's data directory has recorded (`claimed` only). If the group remembers another start
     /// of the store, the directory is an older copy and is refused: [`FatalReason::OlderCopy`](crate::FatalReason).
+    /// A readmitted store adds the [`Nonce::refusals`] of its refused starts.
     pub starts: Vec<Nonce>,
     /// How long a node may be away before the desired placement leaves it out, and its partitions are copied to other
     /// nodes (`claimed` only). Range 10 s – 24 h, default [`REPLACE_AFTER_DEFAULT`].

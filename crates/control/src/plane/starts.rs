@@ -25,12 +25,13 @@ use crate::view::{FatalReason, PlaneEvent};
 pub(super) struct Starts {
     /// This node and its store; `None` at a router.
     me: Option<Owner>,
-    /// The starts that the data directory has recorded.
+    /// The starts that the data directory has recorded, and their refusals if the store is readmitted.
     recorded: BTreeSet<Nonce>,
     /// A start that the group remembers and the directory lacks.
     unrecorded: Option<StartRecord>,
-    /// The stores that this member has made the group refuse.
-    refused: BTreeSet<Owner>,
+    /// The stores that this member has made the group refuse, each with the generation of the refused start. A store
+    /// that is readmitted starts again, and can be refused again.
+    refused: BTreeSet<(Owner, u64)>,
 }
 
 impl Starts {
@@ -69,7 +70,9 @@ impl Plane {
         }
         let Some(starts) = self.claimed.as_mut().map(|claimed| &mut claimed.starts) else { return };
         if let Some(met) = starts.unrecorded.take() {
-            let known = starts.recorded.len();
+            // A start and its refusals count once.
+            let known =
+                starts.recorded.iter().filter(|nonce| !starts.recorded.contains(&nonce.refusal())).count();
             self.fail(FatalReason::OlderCopy { met, known });
         }
     }
@@ -82,8 +85,8 @@ impl Plane {
         let (version, start) = (known.version, StartRecord::decode(known.value));
         let Some(start) = start.ok().filter(|start| start.store == owner.store) else { return };
         let Some(starts) = self.claimed.as_mut().map(|claimed| &mut claimed.starts) else { return };
-        if self.readiness.is_ready() && starts.refused.insert(owner.clone()) {
-            let start = StartRecord { nonce: Nonce(start.nonce.0.wrapping_add(1)), ..start };
+        if self.readiness.is_ready() && starts.refused.insert((owner.clone(), start.generation)) {
+            let start = StartRecord { nonce: start.nonce.refusal(), ..start };
             // `gossip_record` reports a refusal.
             let _ =
                 self.gossip_record(now, RecordUpdate { key, version: version + 1, value: start.encode() });

@@ -29,6 +29,23 @@ pub struct StartRecord {
     pub nonce: Nonce,
 }
 
+/// The maximum number of refusals of one start that a readmitted store overrides. Each primary refuses a start once.
+const REFUSALS_MAX: usize = 1_024;
+
+impl Nonce {
+    /// The nonce by which a primary refuses this start, because the disk was set back. No directory has recorded it.
+    #[must_use]
+    pub fn refusal(self) -> Self {
+        Self(self.0.wrapping_add(1))
+    }
+
+    /// The nonces that the group may remember after primaries have refused this start. A primary may refuse the nonce
+    /// of another primary's refusal. The nonce of a real start is random, and so not among them.
+    pub fn refusals(self) -> impl Iterator<Item = Self> {
+        std::iter::successors(Some(self.refusal()), |nonce| Some(nonce.refusal())).take(REFUSALS_MAX)
+    }
+}
+
 impl fmt::Display for Nonce {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

@@ -286,6 +286,41 @@ fn node_stops_if_primaries_report_its_data_as_outdated() {
 }
 
 #[test]
+fn readmitted_node_overrides_its_refusals_and_can_be_refused_again() {
+    let mut world = World::new();
+    let [mut n1, n2, n3] = three_started(&mut world);
+    let owner = Owner { node: node_id(1), store: n1.store };
+    n1.stop(&mut world);
+    for refusing in [n2.n, n3.n] {
+        world.command(address(refusing), Command::RefuseStore(owner.clone()));
+        world.run(SOON);
+    }
+    assert!(n1.is_known_as(&world, address(n2.n), 13), "the second primary refuses the first refusal");
+    n1.starts.extend(Nonce(11).refusals());
+    n1.come_back(&mut world, 5_000);
+    assert!(n1.is_known_as(&world, address(n2.n), 5_000));
+
+    world.command(address(n2.n), Command::RefuseStore(owner));
+    world.run_until("n1 ends", SOON, |world| refusal(world, address(1)).is_some());
+    let reason = refusal(&world, address(1));
+    assert!(matches!(reason, Some(FatalReason::OlderCopy { known: 2, .. })), "{reason:?}");
+}
+
+#[test]
+fn readmitted_copy_that_lacks_a_start_is_refused() {
+    let mut world = World::new();
+    let [mut n1, ..] = three_started(&mut world);
+    n1.stop(&mut world);
+    let mut copy = n1.clone();
+    n1.come_back(&mut world, 5_000);
+    n1.stop(&mut world);
+    copy.starts.extend(Nonce(11).refusals());
+    let at = copy.start(&mut world, 2);
+    world.run_until("it is refused", SOON, |world| refusal(world, at).is_some());
+    assert_refused(&world, at, 5_000);
+}
+
+#[test]
 fn unready_node_does_not_gossip_the_record_of_its_start() {
     let mut world = World::new();
     let at = world.start(founder(1, &LIST));

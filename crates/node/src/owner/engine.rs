@@ -93,6 +93,10 @@ pub(crate) enum EngineRequest {
     },
     /// Any read-only query.
     Query(OwnershipQuery),
+    /// Begin the probation of a readmitted store, and reply when it is in force.
+    BeginProbation(oneshot::Sender<()>),
+    /// End the probation if the store has caught up, and reply whether it is over.
+    TryEndProbation(oneshot::Sender<bool>),
     /// Hand over every led partition, regardless of the desired placement.
     HandOver,
     /// Force claims without a majority: for one partition, or for every stuck one.
@@ -267,6 +271,11 @@ impl<S: ReplicaStore> Engine<S> {
                 EngineRequest::Query(query) => query(&self.ownership, Clock::now()),
                 // The data of a node in standby may be outdated, so it must not decide a claim.
                 EngineRequest::Force { reply, .. } => drop(reply),
+                EngineRequest::BeginProbation(reply) => {
+                    self.ownership.begin_probation();
+                    let _ = reply.send(());
+                }
+                EngineRequest::TryEndProbation(reply) => drop(reply),
                 EngineRequest::HandOver => self.is_stopping = true,
             }
         }
@@ -364,6 +373,11 @@ impl<S: ReplicaStore> Engine<S> {
             }
             EngineRequest::Force { partition: None, reply } => {
                 let _ = reply.send(self.ownership.force_stuck(now));
+            }
+            // After standby the store may have voted already.
+            EngineRequest::BeginProbation(reply) => drop(reply),
+            EngineRequest::TryEndProbation(reply) => {
+                let _ = reply.send(self.ownership.try_end_probation());
             }
             EngineRequest::HandOver => {
                 self.is_stopping = true;

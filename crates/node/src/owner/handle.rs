@@ -28,6 +28,9 @@ const HAND_OVER_PERIOD: Duration = Duration::from_millis(20);
 /// cluster would otherwise wait for ever.
 const HAND_OVER_STALL_MAX: Duration = Duration::from_secs(2);
 
+/// Pause before each check whether a probation is over. Before the first check, the claims that gossip has arrive.
+const PROBATION_PERIOD: Duration = Duration::from_secs(1);
+
 /// The state of one partition at this node, and the totals of its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionReport {
@@ -76,6 +79,25 @@ impl OwnerHandle {
     /// Ends standby for good. Call it once the data directory is known to be the newest of its store.
     pub fn take_part(&self) {
         self.takes_part.send_replace(true);
+    }
+
+    /// Puts a readmitted store on probation ([`Ownership::begin_probation`]). Returns false if standby is over, or the
+    /// node has stopped.
+    pub async fn begin_probation(&self) -> bool {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(EngineRequest::BeginProbation(reply)).await.is_ok() && response.await.is_ok()
+    }
+
+    /// Waits until the store has caught up in all its partitions, and ends its probation. Call it after
+    /// [`Self::take_part`]. Returns false if the node stops first.
+    pub async fn finish_probation(&self) -> bool {
+        while !self.requests.is_closed() {
+            tokio::time::sleep(PROBATION_PERIOD).await;
+            if self.request(EngineRequest::TryEndProbation).await == Ok(true) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether standby is over.

@@ -1,4 +1,4 @@
-//! `ringway kv` runs a storage node; `ringway kv dump` backs one up.
+//! `ringway kv` runs a storage node; `ringway kv dump` backs one up; `ringway kv readmit` lets a refused one return.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ringway_config::Config;
 use ringway_kv::{DumpCounts, DumpError, KvStore};
+use ringway_node::Readmission;
 
 use crate::admin::api::PartitionsView;
 use crate::admin::client::AdminClient;
@@ -36,6 +37,21 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, Failure> {
         }
     };
     runtime()?.block_on(process::run(process::kv::start(config), args.ready_file.as_deref(), |_| ()))
+}
+
+/// Lets a stopped node take part again that a primary has refused.
+///
+/// # Errors
+/// The directory is in use or is not a data directory, or cannot be written.
+pub(crate) fn readmit(dir: &Path) -> Result<ExitCode, Failure> {
+    Readmission::grant(dir)?;
+    writeln!(
+        io::stdout(),
+        "{} is readmitted on probation. Every write that any owner has is kept; a write is lost if every disk that \
+         had it was really set back.\nnext: start this node and all others, then `ringway status --wait`",
+        dir.display()
+    )?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the data of a stopped node.

@@ -9,7 +9,7 @@ use ringway_config::{KvConfig, NodeSettings};
 use ringway_control::{Binding, Readiness};
 use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
 use ringway_node::{
-    EarlyCrashes, Identity, Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts,
+    EarlyCrashes, Identity, Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts, Readmission,
 };
 use ringway_proxy::metrics::Metrics;
 use ringway_proxy::{ClaimHints, ClusterFeed, RouteOptions, RoutingOptions};
@@ -69,6 +69,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     // Increments the generation on disk. This must happen before anything is sent with the new generation.
     let identity = Identity::open(&config.node.data_dir, &config.cluster.name, &config.node.id)?;
     let me = Owner { node: config.node.id.clone(), store: identity.store() };
+    let readmission = Readmission::read(identity.data_dir())?;
     let binding = match config.cluster.ownership {
         Ownership::Claimed => bind_store(&config, &me, &identity)?,
         Ownership::Derived => None,
@@ -98,12 +99,13 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
 
     let mut options = membership(config, &me, &data, &identity);
     options.binding = binding;
+    options.starts.extend(readmission.iter().flat_map(Readmission::refusals));
     options.admin = Some(admin.addr());
     options.snapshot = Some(snapshot);
     let member = Member::start(options).await?;
     bridge.connect(&member);
     let identity = Arc::new(Mutex::new(identity));
-    let links = links::connect(&member, data.owner(), hints, identity, early_crashes.clone());
+    let links = links::connect(&member, data.owner(), hints, identity, early_crashes.clone(), readmission);
 
     let unserved = super::UnservedPartitions::default();
     observe(&metrics, &member, Arc::clone(&unserved))?;

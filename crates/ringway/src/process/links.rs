@@ -7,7 +7,7 @@ use ringway_control::ClaimHint;
 use ringway_control::early_crashes::STEADY_AFTER;
 use ringway_member::{Keyring, Member, MemberHandle, Readiness};
 use ringway_node::owner::MemberBridge;
-use ringway_node::{EarlyCrashes, Identity, OwnerHandle};
+use ringway_node::{EarlyCrashes, Identity, OwnerHandle, Readmission};
 use ringway_proxy::ClaimHints;
 use ringway_topology::ClusterUuid;
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ pub(super) fn connect(
     hints: ClaimHints,
     identity: Arc<Mutex<Identity>>,
     early_crashes: EarlyCrashes,
+    readmission: Option<Readmission>,
 ) -> Links {
     let (failure_sender, failure) = watch::channel(None);
     let formed =
@@ -37,12 +38,21 @@ pub(super) fn connect(
         let keyring = member.keyring();
         let (readiness, member) = (member.readiness(), member.handle());
         tasks.push(tokio::spawn(pass_keys(keyring, owner.clone())));
-        let start =
-            start_ownership(readiness, member, owner, identity, early_crashes.clone(), failure_sender);
+        let start = start_ownership(
+            readiness,
+            member,
+            owner.clone(),
+            identity,
+            early_crashes.clone(),
+            failure_sender,
+        );
         tasks.push(tokio::spawn(async move {
-            if start.await {
-                tokio::time::sleep(STEADY_AFTER).await;
-                let _ = tokio::task::spawn_blocking(move || early_crashes.forget()).await;
+            let may_start = readmission.is_none() || owner.begin_probation().await;
+            if may_start && start.await {
+                tokio::join!(
+                    forget_crashes_when_steady(early_crashes),
+                    finish_probation(&owner, readmission)
+                );
             }
         }));
     }
@@ -127,6 +137,24 @@ async fn start_ownership(
         }
         // The task was cancelled because the process is ending.
         Err(_) => false,
+    }
+}
+
+async fn forget_crashes_when_steady(early_crashes: EarlyCrashes) {
+    tokio::time::sleep(STEADY_AFTER).await;
+    let _ = tokio::task::spawn_blocking(move || early_crashes.forget()).await;
+}
+
+/// Removes the readmission from the data directory once the store has caught up.
+async fn finish_probation(owner: &OwnerHandle, readmission: Option<Readmission>) {
+    let Some(readmission) = readmission else { return };
+    tracing::warn!(
+        "this store is readmitted and on probation: until it has caught up, an election that needs its vote needs \
+         every owner of the partition; start all nodes"
+    );
+    if owner.finish_probation().await {
+        tracing::info!("the probation is over: this store has caught up in all its partitions");
+        let _ = tokio::task::spawn_blocking(move || readmission.remove()).await;
     }
 }
 

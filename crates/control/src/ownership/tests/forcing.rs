@@ -6,13 +6,13 @@ use super::*;
 const LONG: Duration = Duration::from_secs(20);
 
 impl World {
-    fn force(&mut self, n: u128) -> Result<Arc<Claim>, ForceRefusal> {
+    pub(super) fn force(&mut self, n: u128) -> Result<Arc<Claim>, ForceRefusal> {
         let now = self.now;
         self.node(n).force_claim(now, P)
     }
 
     /// Sets which nodes gossip reports as alive.
-    fn alive(&mut self, alive: &[u128]) {
+    pub(super) fn alive(&mut self, alive: &[u128]) {
         let eligible = alive.iter().map(|n| owner(*n)).collect();
         self.desired = Arc::new(Wishes { eligible, ..Wishes::default() });
         self.send_desired();
