@@ -558,6 +558,9 @@ impl Ownership {
         grantor_generation: u64,
         seen: u64,
     ) {
+        if !self.node.leases.admit_request(from, generation, asked_at) {
+            return;
+        }
         let now = self.node.now;
         let (grant, expires_at) = self.node.leases.grant(now, from, generation, grantor_generation, seen);
         self.node.timers.set(Timer::GrantEnds(from.clone()), expires_at);

@@ -74,6 +74,8 @@ pub(super) struct LeaseTable {
     generation: u64,
     /// For each lease holder: until when this node promises no ballot to other candidates, by its own clock.
     granted: BTreeMap<Owner, Duration>,
+    /// For each lease holder: the generation and the time of its latest request.
+    latest_requests: BTreeMap<Owner, (u64, Duration)>,
     /// The number of changes of this node's exclusions since its start.
     version: u64,
     excluded: BTreeMap<Partition, (Epoch, u64)>,
@@ -89,6 +91,7 @@ impl LeaseTable {
             rules,
             generation,
             granted: BTreeMap::new(),
+            latest_requests: BTreeMap::new(),
             version: 0,
             excluded: BTreeMap::new(),
             by_version: BTreeMap::new(),
@@ -136,6 +139,14 @@ impl LeaseTable {
             let (generation, seen) = self.grantors.get(owner).map_or((0, 0), |g| (g.generation, g.seen));
             (owner.clone(), generation, seen)
         })
+    }
+
+    /// Records a request. Returns false if a later request shows that the lease would be of no use: the requester's
+    /// process or the lease has ended. A grant would only delay the takeover from a primary that has failed since.
+    pub(super) fn admit_request(&mut self, from: &Owner, generation: u64, asked_at: Duration) -> bool {
+        let latest = self.latest_requests.entry(from.clone()).or_default();
+        *latest = (generation, asked_at).max(*latest);
+        (generation, asked_at.saturating_add(self.rules.lease)) > *latest
     }
 
     /// Grants a lease for all partitions that are not excluded. Returns the grant to send, and when it expires.

@@ -178,3 +178,22 @@ fn all_partitions_of_a_dead_node_are_taken_over_concurrently() {
     world.run(ms(4_000));
     assert_eq!(world.node(2).led() + world.node(3).led(), COUNT as usize);
 }
+
+#[test]
+fn late_lease_requests_of_a_failed_primary_do_not_delay_the_takeover() {
+    for has_restarted in [false, true] {
+        let mut world = World::serving(3);
+        let request = world.duplicate(1, |message| matches!(message, Message::LeaseAsk { .. }));
+        if has_restarted {
+            world.start(1);
+        }
+        world.run(ms(if has_restarted { 1_000 } else { 10_000 }));
+        world.crash(1);
+        for _ in 0..5 {
+            world.run(ms(1_000));
+            [2, 3].into_iter().for_each(|n| world.receive(1, n, request.clone()));
+        }
+        let is_served = [2, 3].into_iter().any(|n| world.read(n) == Admission::Serve);
+        assert!(is_served, "no takeover; has_restarted: {has_restarted}");
+    }
+}
