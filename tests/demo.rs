@@ -22,11 +22,9 @@ fn embed_router() -> PathBuf {
     let products = Path::new(env!("CARGO_BIN_EXE_ringway")).parent().unwrap();
     let mut build = Command::new(env!("CARGO"));
     build.args(["build", "--quiet", "--locked", "--workspace", "--example", "embed_router"]);
-    // Cargo names the folder of a profile's products after the profile; only `dev` has the folder `debug`.
-    if let Some(profile) = products.file_name().and_then(|name| name.to_str()).filter(|name| *name != "debug")
-    {
-        build.args(["--profile", profile]);
-    }
+    // Cargo names the folder of a profile's products after the profile; only `test` shares the folder `debug`.
+    let folder = products.file_name().unwrap().to_str().unwrap();
+    build.args(["--profile", if folder == "debug" { "test" } else { folder }]);
     let built = finish_with(build, 10 * TIMEOUT, b"");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     products.join("examples/embed_router")

@@ -40,7 +40,7 @@ fn clippy() -> Result<()> {
 fn rustdoc() -> Result<()> {
     let fixed = ["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"];
     // With the examples, the dependencies have the same features as for clippy, so cargo reuses them.
-    let targets = ["--lib", "--bin", "ringway", "--bin", "xtask", "--examples"];
+    let targets = ["--lib", "--bin", "xtask", "--examples"];
     let mut command = run::command("cargo", &[&fixed[..], &targets[..]].concat());
     command.env("RUSTDOCFLAGS", "-D warnings");
     run::check_command(command)

@@ -1,121 +1,12 @@
-//! The `ringway` program: command line, admin listener and demo.
-//!
-//! # Where to start reading
-//! - [`cli`]: every command with its flags. Its doc comments are the `--help` texts.
-//! - [`commands`]: one file per command. Most commands ask the admin listener of a running process over HTTP.
-//! - [`process`]: the long-running commands (`proxy`, `kv`, `demo`), assembled from the library crates.
-//!   [`process::run`] starts, watches and stops them.
-//! - [`admin`]: the admin listener, with probes, metrics and a JSON API.
-//! - [`plan`]: previews how much data a change of the cluster would move, for `ringway plan` and `POST /v1/plans`.
-//!
-//! # Invariants
-//! - Requests run on runtimes of their own, one per core. Everything in this crate runs on a separate runtime, which
-//!   [`commands::runtime`] creates.
-//! - Text for stderr goes through [`log`], so that a slow or missing reader neither blocks nor ends the process.
-//! - Exit codes are part of the interface for scripts: see [`exit`].
-
-#![warn(clippy::print_stderr)]
-
-mod admin;
-mod cli;
-mod commands;
-mod demo;
-mod events;
-mod exit;
-mod log;
-mod page;
-mod plan;
-mod process;
-mod progress_line;
-mod terminal;
-mod text;
-
-use std::path::PathBuf;
-use std::process::ExitCode;
+//! The `ringway` program. Its code is a library, which cargo can compile beside its dependencies. A binary must wait for them.
 
 use mimalloc::MiMalloc;
-use ringway_backends::ClientTls;
-
-use crate::admin::OrderVerb;
-use crate::admin::client::{use_certificates, use_pool, use_token_file};
-use crate::cli::{Cli, Command, KvCommand};
-use crate::exit::Failure;
-
-/// The environment variable that holds the value of `--token-file`.
-const TOKEN_FILE_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN_FILE";
-/// The environment variable that holds the value of `--admin-ca`.
-const CA_VARIABLE: &str = "RINGWAY_ADMIN_CA";
-/// The environment variable that holds the value of `--admin-certificate`.
-const CERTIFICATE_VARIABLE: &str = "RINGWAY_ADMIN_CERTIFICATE";
 
 /// Requests often allocate memory on one thread and free it on another. With the system's allocator, that takes an
 /// eighth of a storage node's processor time under load, so this program uses mimalloc.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-fn main() -> ExitCode {
-    let cli = Cli::of_process();
-    let is_demo = matches!(&cli.command, Command::Demo(args) if args.command.is_none() && !args.redis);
-    let code = match log::init(cli.log_format, is_demo).and_then(|()| run(cli)) {
-        Ok(code) => code,
-        Err(failure) => failure.report(),
-    };
-    log::flush();
-    code
-}
-
-fn run(cli: Cli) -> Result<ExitCode, Failure> {
-    let file = |option: Option<PathBuf>, variable: &str| {
-        let value = || std::env::var_os(variable).filter(|file| !file.is_empty());
-        option.or_else(|| value().map(Into::into))
-    };
-    file(cli.token_file, TOKEN_FILE_VARIABLE).into_iter().for_each(use_token_file);
-    cli.pool.map(|pool| pool.to_string()).into_iter().for_each(use_pool);
-    if let Some(ca) = file(cli.admin_ca, CA_VARIABLE) {
-        let identity = file(cli.admin_certificate, CERTIFICATE_VARIABLE);
-        let identity = identity.map(|file| (file.clone(), file));
-        use_certificates(ClientTls { ca: Some(ca), identity, name: None });
-    }
-    match cli.command {
-        Command::Demo(args) => match args.command {
-            Some(command) => commands::runtime()?.block_on(commands::demo::run(&command)),
-            None if args.redis => commands::runtime()?.block_on(demo::redis::run(&args)),
-            None => commands::runtime()?.block_on(demo::run(args)),
-        },
-        Command::Proxy(args) => commands::proxy::run(&args),
-        Command::Kv(args) => match args.command {
-            Some(KvCommand::Dump(args)) => match &args.dir {
-                Some(dir) => commands::kv::dump(dir),
-                None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin)),
-            },
-            Some(KvCommand::Restore(args)) => commands::runtime()?.block_on(commands::restore::run(&args)),
-            Some(KvCommand::Readmit(args)) => commands::kv::readmit(&args.dir),
-            None => commands::kv::run(&args.run),
-        },
-        Command::Load(args) => commands::load::run(*args),
-        Command::Init(args) => commands::init::run(&args),
-        Command::Check(args) => commands::check::run(&args),
-        Command::Schema => commands::init::schema(),
-        Command::Status(args) => commands::runtime()?.block_on(commands::status::run(&args)),
-        Command::Top(args) => commands::runtime()?.block_on(commands::top::run(&args)),
-        Command::Members(args) => commands::runtime()?.block_on(commands::members::run(&args)),
-        Command::Events(args) => commands::runtime()?.block_on(commands::events::run(&args)),
-        Command::Explain(args) => commands::runtime()?.block_on(commands::explain::run(&args)),
-        Command::Plan(args) => commands::runtime()?.block_on(commands::plan::run(&args)),
-        Command::Commit(args) => commands::runtime()?.block_on(commands::plan::commit(&args)),
-        Command::Move(args) => commands::runtime()?.block_on(commands::move_key::run(&args)),
-        Command::Drain(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Drain, &args)),
-        Command::Evict(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Evict, &args)),
-        Command::Activate(args) => {
-            commands::runtime()?.block_on(commands::orders::run(OrderVerb::Activate, &args))
-        }
-        Command::Force(args) => commands::runtime()?.block_on(commands::force::run(&args)),
-        Command::Pause(args) => commands::runtime()?.block_on(commands::orders::pause(true, &args)),
-        Command::Keys(args) => commands::runtime()?.block_on(commands::keys::run(&args)),
-        Command::Resume(args) => commands::runtime()?.block_on(commands::orders::pause(false, &args)),
-        Command::Reload(args) => commands::runtime()?.block_on(commands::reload::run(&args)),
-        Command::Sim(args) => commands::sim::run(&args),
-        Command::Completion(args) => commands::completion::run(&args),
-        Command::Man(args) => commands::man::run(&args),
-    }
+fn main() -> std::process::ExitCode {
+    ringway::main()
 }
