@@ -129,7 +129,7 @@ fn load_run_with_keys_unreadable_at_its_end_gives_exit_code_1() {
 
 #[test]
 fn load_run_without_a_successful_request_gives_exit_code_1() {
-    let closed_address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed_address = std::net::SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()));
     let target = format!("http://{closed_address}");
     let load = ["load", "--target", &target, "--rate", "100", "--duration", "200ms"];
     let output = run(&load);

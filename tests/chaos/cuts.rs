@@ -14,8 +14,8 @@ use super::direct::{self, KeyRoute};
 use super::shop::{ChaosCluster, MemberNetwork, Scale, is_led_by, rest};
 use super::steady::SteadyWriter;
 use super::traffic::{AuditedLoad, UNTIL_STOPPED};
-use crate::support::namespaces::{NamespaceNames, Namespaces};
 use crate::support::{Answer, Client, eventually, now, ringway};
+use ringway_testkit::namespaces::{NamespaceNames, Namespaces};
 
 /// How long a cut lasts.
 const CUT: Duration = Duration::from_secs(30);

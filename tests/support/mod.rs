@@ -4,31 +4,27 @@
 
 pub mod alerts;
 pub mod etcd;
-pub(crate) mod namespaces;
 pub mod plain;
-mod ports;
 pub mod relay;
 pub mod workload;
 
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout, time};
 
-pub(crate) use ports::free_port;
-
-/// Longest wait for anything. Generous, because test machines are often busy: slowness alone must not fail a test.
-pub const TIMEOUT: Duration = Duration::from_secs(180);
+pub use ringway_testkit::ports::free_port;
+pub use ringway_testkit::process::{finish, finish_with, succeed};
+pub use ringway_testkit::wait::{TIMEOUT, eventually, now, pause, timed, wait_for};
 
 /// The built binary.
 pub fn ringway() -> Command {
@@ -53,90 +49,6 @@ pub fn run(args: &[&str]) -> Output {
     finish(command)
 }
 
-/// Runs a command to its end. A command that exceeds [`TIMEOUT`] is killed, and the panic shows its output.
-pub fn finish(command: Command) -> Output {
-    finish_with(command, TIMEOUT, b"")
-}
-
-/// [`finish`] with another time limit, and with input for stdin.
-pub fn finish_with(mut command: Command, timeout: Duration, input: &[u8]) -> Output {
-    let stdin = if input.is_empty() { Stdio::null() } else { Stdio::piped() };
-    let mut child = command
-        .stdin(stdin)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    // Threads serve the pipes: a full pipe would block the child, in either direction.
-    if let Some(mut pipe) = child.stdin.take() {
-        let input = input.to_vec();
-        // A failed write is no error: a child that ends early explains itself by its exit status.
-        std::thread::spawn(move || drop(pipe.write_all(&input)));
-    }
-    let mut stdout = PipeCapture::of(child.stdout.take().expect("a pipe"));
-    let mut stderr = PipeCapture::of(child.stderr.take().expect("a pipe"));
-    let deadline = now() + timeout;
-    let mut has_ended = false;
-    while !(has_ended && stdout.is_whole() && stderr.is_whole()) {
-        has_ended = has_ended || child.try_wait().expect("wait").is_some();
-        if now() >= deadline {
-            let _ = child.kill();
-            let _ = child.wait();
-            let [stdout, stderr] = [stdout.so_far(), stderr.so_far()];
-            let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-            panic!("{command:?} did not end within {timeout:?}; its output:\n{stdout}{stderr}");
-        }
-        pause();
-    }
-    let status = child.wait().expect("wait");
-    Output { status, stdout: stdout.so_far(), stderr: stderr.so_far() }
-}
-
-/// Collects what a child process writes to a pipe.
-struct PipeCapture {
-    chunks: mpsc::Receiver<Vec<u8>>,
-    bytes: Vec<u8>,
-}
-
-impl PipeCapture {
-    fn of(mut pipe: impl Read + Send + 'static) -> Self {
-        let (into, chunks) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut chunk = vec![0; 64 << 10];
-            while let Ok(length @ 1..) = pipe.read(&mut chunk) {
-                if into.send(chunk[..length].to_vec()).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { chunks, bytes: Vec::new() }
-    }
-
-    /// Stores the bytes that have arrived. True when every writer has closed the pipe.
-    fn is_whole(&mut self) -> bool {
-        loop {
-            match self.chunks.try_recv() {
-                Ok(chunk) => self.bytes.extend(chunk),
-                Err(error) => return error == mpsc::TryRecvError::Disconnected,
-            }
-        }
-    }
-
-    fn so_far(&mut self) -> Vec<u8> {
-        self.is_whole();
-        std::mem::take(&mut self.bytes)
-    }
-}
-
-/// Runs a command to its end, expects success and returns what it printed.
-pub fn succeed(command: Command) -> String {
-    let name = format!("{command:?}");
-    let Output { status, stdout, stderr } = finish(command);
-    let [stdout, stderr] = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-    assert!(status.success(), "{name}: {status}\n{stdout}{stderr}");
-    stdout
-}
-
 /// Runs the binary to its end, expects success and returns what it printed.
 pub fn run_ok(args: &[&str]) -> String {
     let mut command = ringway();
@@ -159,11 +71,9 @@ pub fn refused(args: &[&str]) -> String {
     error
 }
 
-/// A running `ringway` process; killed when dropped.
+/// A child process that may write a ready file, as `ringway` does.
 pub struct Process {
-    name: String,
-    child: Child,
-    log: PathBuf,
+    process: ringway_testkit::process::Process,
     ready_file: PathBuf,
 }
 
@@ -178,153 +88,35 @@ impl Process {
         let ready_file = dir.join(format!("{name}.ready"));
         let _ = fs::remove_file(&ready_file);
         command.args(args).arg("--ready-file").arg(&ready_file);
-        Self::spawn(command, dir, name, ready_file)
+        Self::start_without_ready_file(command, dir, name, &[])
     }
 
     /// [`Self::start_as`] for programs without `--ready-file`.
     pub fn start_without_ready_file(mut command: Command, dir: &Path, name: &str, args: &[&str]) -> Self {
         command.args(args);
-        Self::spawn(command, dir, name, dir.join(format!("{name}.ready")))
-    }
-
-    fn spawn(mut command: Command, dir: &Path, name: &str, ready_file: PathBuf) -> Self {
-        let log = dir.join(format!("{name}.log"));
-        let open =
-            |path: &Path| fs::OpenOptions::new().create(true).append(true).open(path).expect("log file");
-        let child = command
-            .stdout(open(&dir.join(format!("{name}.out"))))
-            .stderr(open(&log))
-            .spawn()
-            .expect("the binary starts");
-        Self { name: name.to_owned(), child, log, ready_file }
-    }
-
-    /// Waits until stdout or the log contains this text. Panics when the process ends before that.
-    pub fn wait_for_output(&mut self, text: &str) {
-        let deadline = now() + TIMEOUT;
-        while !(self.stdout().contains(text) || self.log().contains(text)) {
-            if let Some(status) = self.child.try_wait().expect("wait") {
-                panic!("{} ended with {status} before it printed {text:?}:\n{}", self.name, self.log());
-            }
-            assert!(now() < deadline, "{} did not print {text:?}:\n{}", self.name, self.log());
-            pause();
-        }
+        let process = ringway_testkit::process::Process::start(command, dir, name);
+        Self { process, ready_file: dir.join(format!("{name}.ready")) }
     }
 
     /// Waits for the ready file and returns its JSON.
     pub fn ready(&mut self) -> Value {
-        let deadline = now() + TIMEOUT;
-        loop {
-            // The process renames the finished file into place, so a visible file is complete.
-            if let Ok(text) = fs::read_to_string(&self.ready_file) {
-                return serde_json::from_str(&text).expect("the ready file is JSON");
-            }
-            if let Some(status) = self.child.try_wait().expect("wait") {
-                panic!("{} ended with {status} before it was ready:\n{}", self.name, self.log());
-            }
-            assert!(now() < deadline, "{} is not ready after {TIMEOUT:?}:\n{}", self.name, self.log());
-            pause();
-        }
-    }
-
-    /// The log (stderr) so far.
-    pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    /// The standard output so far.
-    pub fn stdout(&self) -> String {
-        fs::read_to_string(self.log.with_extension("out")).unwrap_or_default()
-    }
-
-    /// The process id.
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// `kill -9`.
-    pub fn kill(&mut self) {
-        self.child.kill().expect("kill");
-        self.child.wait().expect("wait");
-    }
-
-    /// Sends a signal by its name without `SIG`, such as `TERM`.
-    pub fn signal(&self, signal: &str) {
-        let mut kill = Command::new("kill");
-        kill.arg(format!("-{signal}")).arg(self.child.id().to_string());
-        assert!(finish(kill).status.success(), "kill -{signal}");
-    }
-
-    /// Waits for the end of the process.
-    pub fn wait(&mut self) -> ExitStatus {
-        self.wait_for(TIMEOUT)
-    }
-
-    /// [`Self::wait`] with another time limit.
-    pub fn wait_for(&mut self, timeout: Duration) -> ExitStatus {
-        let deadline = now() + timeout;
-        loop {
-            if let Some(status) = self.child.try_wait().expect("wait") {
-                return status;
-            }
-            assert!(now() < deadline, "{} did not end within {timeout:?}:\n{}", self.name, self.log());
-            pause();
-        }
-    }
-
-    /// Sends SIGTERM and expects a clean end.
-    pub fn stop(&mut self) {
-        self.signal("TERM");
-        let status = self.wait();
-        assert!(status.success(), "{}: {status} (signal {:?})\n{}", self.name, status.signal(), self.log());
+        // The process renames the finished file into place, so a visible file is complete.
+        let text = self.process.wait_until("its ready file", |_| fs::read_to_string(&self.ready_file).ok());
+        serde_json::from_str(&text).expect("the ready file is JSON")
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            eprintln!("---- log of {}:\n{}", self.name, self.log());
-        }
+impl Deref for Process {
+    type Target = ringway_testkit::process::Process;
+
+    fn deref(&self) -> &Self::Target {
+        &self.process
     }
 }
 
-/// Reads the clock, to bound a wait for real processes.
-pub fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "a test that waits for real processes")]
-    Instant::now()
-}
-
-/// Sleeps for 20 ms between two polls.
-pub fn pause() {
-    #[expect(clippy::disallowed_methods, reason = "a test that polls real processes")]
-    std::thread::sleep(Duration::from_millis(20));
-}
-
-/// Sleeps while processes run.
-pub fn wait_for(time: Duration) {
-    #[expect(clippy::disallowed_methods, reason = "a test that watches real processes")]
-    std::thread::sleep(time);
-}
-
-/// Runs a closure. Returns its result and how long it took.
-#[expect(clippy::disallowed_methods, reason = "measures real processes")]
-pub fn timed<T>(action: impl FnOnce() -> T) -> (T, Duration) {
-    let start = Instant::now();
-    let result = action();
-    (result, start.elapsed())
-}
-
-/// Polls `check` until it returns a value. Returns the value and how long that took.
-pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> (T, Duration) {
-    let start = now();
-    loop {
-        if let Some(value) = check() {
-            return (value, start.elapsed());
-        }
-        assert!(start.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        pause();
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.process
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, Weak};
 
-use super::{Process, run_ok};
+use super::{Process, free_port, run_ok};
 
 /// Makes the response to a request, given the request's head and its body.
 type Responder = Arc<dyn Fn(&str) -> String + Send + Sync>;
@@ -31,7 +31,11 @@ impl Server {
     }
 
     /// Starts a server whose answer depends on the request's head; see [`ok`].
-    pub fn answering(name: &'static str, address: SocketAddr, respond: Responder) -> Self {
+    pub fn answering(name: &'static str, mut address: SocketAddr, respond: Responder) -> Self {
+        // Tests stop servers. The address must then refuse connections, and stay free for the server's return.
+        if address.port() == 0 {
+            address.set_port(free_port());
+        }
         let listener = TcpListener::bind(address).expect("a port");
         let address = listener.local_addr().expect("an address");
         let is_over = Arc::new(AtomicBool::new(false));

@@ -244,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_and_invalid_answers_fail_the_health_check() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(("127.0.0.1", ringway_testkit::ports::free_port())).await.unwrap();
         let address = listener.local_addr().unwrap();
         assert_eq!(check(&HealthOptions::default(), address).await, Ok(()), "a connection is enough");
         let silent = HealthOptions { timeout: Duration::from_millis(50), ..asking(HttpProbe::get("/")) };

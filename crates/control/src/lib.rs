@@ -42,9 +42,6 @@ mod claims;
 mod debounce;
 pub mod desired;
 mod directory;
-#[cfg(test)]
-#[path = "../../../tests/support/document.rs"]
-mod document;
 pub mod early_crashes;
 pub mod health;
 pub mod keys;

@@ -2,10 +2,7 @@
 
 use std::path::Path;
 
-#[path = "../../../tests/support/document.rs"]
-mod document;
-
-use document::{CONTROL, Document, NODE_CONTRACT};
+use ringway_testkit::document::{CONTROL, Document, NODE_CONTRACT};
 
 /// The tests that read each block of examples.
 const READERS: [(Document, &str, &[&str]); 16] = [

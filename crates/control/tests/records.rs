@@ -2,14 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what went wrong by panicking")]
 
-#[path = "../../../tests/support/document.rs"]
-mod document;
-
 use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use document::{CONTROL, hex};
 use proptest::prelude::*;
 use ringway_control::bootstrap::form;
 use ringway_control::ownership::{Claim, Position};
@@ -23,6 +19,7 @@ use ringway_control::{
 };
 use ringway_gossip::wire::record_bytes;
 use ringway_gossip::{KEYS_MAX, Key, KeyMark, Keyring, RECORD_VALUE_BYTES_MAX};
+use ringway_testkit::document::{CONTROL, hex};
 use ringway_topology::{
     ClusterSettings, ClusterUuid, Epoch, NodeId, Owner, Ownership, Partition, PartitionCount, Phase,
     PlacementDigest, REPLICAS_MAX, StoreId, Weight, ZoneName,

@@ -246,7 +246,7 @@ fn every_ycsb_workload_runs_without_errors() {
 #[test]
 fn requests_to_an_unreachable_server_are_counted_as_errors() {
     let mut options = options(&Server::start(Fault::None));
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()));
     options.targets = vec![format!("http://{closed}").parse().unwrap()];
     options.audit = false;
     let summary = load(options.clone());

@@ -184,8 +184,8 @@ mod tests {
     use ringway_topology::StoreId;
 
     use super::*;
-    use crate::document::NODE_CONTRACT;
     use crate::precondition::Etag;
+    use ringway_testkit::document::NODE_CONTRACT;
 
     fn read(lines: &[(&HeaderName, &str)]) -> Result<Option<RouterHeaders>, NodeRefusal> {
         let mut headers = HeaderMap::new();

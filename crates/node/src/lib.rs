@@ -32,9 +32,6 @@
 mod answer;
 mod claimed;
 pub mod contract;
-#[cfg(test)]
-#[path = "../../../tests/support/document.rs"]
-mod document;
 pub mod early_crashes;
 mod former_names;
 mod front;

@@ -82,9 +82,6 @@ pub mod body {
     pub use ringway_http::body::{Body, BoxError};
 }
 pub mod claim;
-#[cfg(test)]
-#[path = "../../../tests/support/document.rs"]
-mod document;
 pub mod embed;
 pub mod error;
 mod exchange;

@@ -258,7 +258,7 @@ impl ClientSession {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::document::NODE_CONTRACT;
+    use ringway_testkit::document::NODE_CONTRACT;
 
     fn at(epoch: u64, seq: u64) -> LogPosition {
         LogPosition { epoch: Epoch(epoch), seq }

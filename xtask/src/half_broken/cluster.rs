@@ -1,19 +1,16 @@
 //! Three storage nodes, a proxy and a load, each in a network namespace of its own.
 
-#[path = "../../../tests/support/namespaces.rs"]
-mod namespaces;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result, ensure};
 
-use self::namespaces::Namespaces;
 use super::faults::Fault;
 use super::measured::Measured;
 use crate::processes::{LoggedProcess, now, sleep};
 use crate::run;
+use ringway_testkit::namespaces::Namespaces;
 
 /// The first three bytes of every address. `cargo xtask long cuts` has another subnet.
 const SUBNET: &str = "10.77.1";

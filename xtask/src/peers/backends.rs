@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::install::Programs;
-use super::peer::free_port;
 use super::process::{Machine, ProcessTree};
 use crate::run;
+use ringway_testkit::ports::free_port;
 
 /// Number of backends behind every proxy.
 pub(super) const BACKENDS: usize = 3;

@@ -1,8 +1,5 @@
 //! The proxies of the comparison, and how each of them is started.
 
-#[path = "../../../tests/support/ports.rs"]
-mod ports;
-
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -17,7 +14,7 @@ use super::row::Row;
 use super::variant::{Facts, Variant};
 use crate::run::{self, root};
 
-pub(super) use self::ports::free_port;
+use ringway_testkit::ports::free_port;
 
 /// Time limit for a proxy to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -165,7 +165,8 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
-    shell("xtask", &[]),
+    shell("ringway-testkit", &[]),
+    shell("xtask", &["ringway-testkit"]),
 ];
 
 /// Lock files of separate workspaces that use crates of this workspace. CI does not build these workspaces, so only

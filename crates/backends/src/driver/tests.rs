@@ -28,9 +28,8 @@ fn options(addresses: &[SocketAddr]) -> BackendsOptions {
 #[tokio::test]
 async fn backend_that_fails_its_health_check_is_marked_dead_but_keeps_its_partitions() {
     let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addresses = [alive.local_addr().unwrap(), closed.local_addr().unwrap()];
-    drop(closed);
+    let addresses =
+        [alive.local_addr().unwrap(), ([127, 0, 0, 1], ringway_testkit::ports::free_port()).into()];
     let backends = Backends::start(options(&addresses));
     let mut readiness = backends.readiness();
     readiness.wait_for(Readiness::is_ready).await.unwrap();

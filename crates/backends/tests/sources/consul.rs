@@ -1,16 +1,15 @@
 //! Tests against a mock of Consul's documented API, because Debian has no package of the real server.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use ringway_backends::{ConsulOptions, Endpoint, Observation, Source};
+use ringway_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
-use crate::support::{PATIENCE, Reports, resolver};
+use crate::support::{Reports, resolver};
 
 /// The agent's current responses.
 #[derive(Clone)]
@@ -54,11 +53,8 @@ impl Agent {
     }
 
     async fn wait_for_question(&self, part: &str) {
-        let deadline = Instant::now() + PATIENCE;
-        while !self.request_heads().iter().any(|head| head.contains(part)) {
-            assert!(Instant::now() < deadline, "no question with {part}: {:?}", self.request_heads());
-            sleep(Duration::from_millis(20)).await;
-        }
+        let is_asked = async || self.request_heads().iter().any(|head| head.contains(part));
+        until(&format!("a request with {part}"), is_asked).await;
     }
 
     fn request_heads(&self) -> Vec<String> {

@@ -1,17 +1,20 @@
 //! Starts the servers for the tests, and waits for reports of a source.
 
 use std::collections::BTreeMap;
-use std::net::{TcpListener, UdpSocket};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use ringway_backends::{Backend, Observation, ResolverOptions};
+pub(crate) use ringway_testkit::ports::free_port;
+use ringway_testkit::process::Process;
+use tempfile::TempDir;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// Longest wait of a test, enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = ringway_testkit::wait::TIMEOUT;
 
 /// The reports of a running source.
 pub(crate) struct Reports(mpsc::Receiver<Observation>);
@@ -64,50 +67,25 @@ fn summary(list: &[Backend]) -> String {
 }
 
 /// A server program. Dropping this value kills the program.
-pub(crate) struct Server(Child);
+pub(crate) struct Server {
+    _process: Process,
+    _logs: TempDir,
+}
 
 impl Server {
     /// Starts `program` and waits until it accepts connections on `port`.
-    pub(crate) async fn start(program: &str, port: u16, arguments: &[String]) -> Self {
+    pub(crate) async fn start(program: &'static str, port: u16, arguments: &[String]) -> Self {
         // `/usr/sbin` is not in every user's PATH.
         let system = format!("/usr/sbin/{program}");
-        let name = if Path::new(&system).exists() { &system } else { program };
-        let mut command = Command::new(name);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().unwrap_or_else(|error| {
-            panic!(
-                "{program} does not start ({error}); `cargo xtask test` installs it, or put it on the path"
-            )
-        });
-        let mut server = Self(child);
-        let deadline = Instant::now() + PATIENCE;
-        while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-            let ended = server.0.try_wait().expect("a child of ours");
-            assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "{program} {arguments:?} does not serve: {ended:?}"
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
-        server
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A port that is free for TCP and UDP.
-pub(crate) fn free_port() -> u16 {
-    loop {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let port = listener.local_addr().expect("an address").port();
-        if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
+        let mut command = Command::new(if Path::new(&system).exists() { &system } else { program });
+        command.args(arguments);
+        let start = move || {
+            let logs = TempDir::new().expect("a directory");
+            let mut process = Process::start(command, logs.path(), program);
+            process.wait_until("it accepts connections", |_| TcpStream::connect(("127.0.0.1", port)).ok());
+            Self { _process: process, _logs: logs }
+        };
+        tokio::task::spawn_blocking(start).await.expect("the server starts")
     }
 }
 

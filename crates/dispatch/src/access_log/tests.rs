@@ -128,9 +128,7 @@ fn log(worker_log: &Rc<WorkerLog>, text: &str) {
 }
 
 async fn eventually(mut condition: impl FnMut() -> bool) {
-    while !condition() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    ringway_testkit::wait::until("the condition holds", async || condition()).await;
 }
 
 #[test]

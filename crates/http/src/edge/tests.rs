@@ -149,13 +149,8 @@ fn value_of(counters: &EdgeCounters, series: &str) -> u64 {
 }
 
 async fn until(metrics: &TestMetrics, series: &str, value: u64) {
-    soon(async {
-        while metric(metrics, series) != value {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await
-    .unwrap_or_else(|| panic!("{series} is {}, not {value}", metric(metrics, series)));
+    ringway_testkit::wait::until(&format!("{series} is {value}"), async || metric(metrics, series) == value)
+        .await;
 }
 
 /// `None` after [`SOON`].

@@ -113,9 +113,7 @@ impl Running {
     fn wait_until_busy(&self) {
         let is_busy =
             || self.metrics.encode().unwrap().lines().any(|line| line == "ringway_requests_in_flight 1");
-        while !is_busy() {
-            std::thread::yield_now();
-        }
+        ringway_testkit::wait::eventually("a request is in flight", || is_busy().then_some(()));
     }
 
     /// Listens again, after a shutdown, where it listened before.

@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringway_gossip::Config;
-use ringway_member::clock::Clock;
 use ringway_member::{Member, NodeRecord, Readiness};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, PartitionCount, Phase, StoreId, Weight};
 
 /// Longest time for any step on a busy machine. The expected time is much shorter.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const LIMIT: Duration = ringway_testkit::wait::TIMEOUT;
 
 pub(crate) fn settings(partitions: u32, replicas: u8, ownership: Ownership) -> ClusterSettings {
     let settings = ClusterSettings::new("shop".parse().unwrap(), PartitionCount::new(partitions).unwrap());
@@ -48,14 +47,7 @@ pub(crate) fn is_ready(member: &Member) -> bool {
     *member.readiness().borrow() == Readiness::Ready
 }
 
-/// Polls until `done` returns true. Returns the time that this took.
-pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) -> Duration {
-    let start = Clock::now();
-    while !done() {
-        assert!(Clock::now() - start < LIMIT, "{what}: not within {LIMIT:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let took = Clock::now() - start;
-    println!("{what}: {} ms", took.as_millis());
-    took
+/// Polls until `done` returns true.
+pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
+    ringway_testkit::wait::until(what, async || done()).await;
 }

@@ -214,7 +214,8 @@ mod tests {
 
     #[tokio::test]
     async fn data_port_reached_on_the_same_machine_is_reported_as_local() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener =
+            tokio::net::TcpListener::bind(("127.0.0.1", ringway_testkit::ports::free_port())).await.unwrap();
         let address = listener.local_addr().unwrap();
         assert_eq!(connect(address).await, Some(Reached::OnThisMachine));
         drop(listener);

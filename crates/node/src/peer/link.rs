@@ -351,7 +351,7 @@ mod tests {
     use ringway_topology::{Epoch, Partition, StoreId};
 
     use super::*;
-    use crate::document::{NODE_CONTRACT, hex};
+    use ringway_testkit::document::{NODE_CONTRACT, hex};
 
     fn message(partition: u32) -> Message {
         Message::MayDrop { partition: Partition(partition), epoch: Epoch(1) }

@@ -340,7 +340,7 @@ mod tests {
     use ringway_topology::StoreId;
 
     use super::*;
-    use crate::document::{NODE_CONTRACT, hex};
+    use ringway_testkit::document::{NODE_CONTRACT, hex};
 
     fn owner(name: &str, store: u128) -> Owner {
         Owner { node: name.parse().unwrap(), store: StoreId(store) }

@@ -7,9 +7,9 @@ use ringway_topology::{Epoch, KEY_BYTES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
-use crate::document::{NODE_CONTRACT, hex};
 use crate::precondition::{ETAGS_MAX, Etag, EtagList, FailedPrecondition, ListedTag, Precondition};
 use crate::store::{ContentType, PutOutcome};
+use ringway_testkit::document::{NODE_CONTRACT, hex};
 
 fn bytes(len: std::ops::Range<usize>) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), len).prop_map(Bytes::from)

@@ -17,6 +17,7 @@ use ringway_proxy::ClaimHints;
 use ringway_proxy::ClusterFeed;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::metrics::Metrics;
+pub(crate) use ringway_testkit::wait::until as wait_until;
 use ringway_topology::settings::Ownership;
 use ringway_topology::{
     ClusterSettings, Epoch, Health, Map, NodeEntry, NodeIndex, Owner, Partition, PartitionCount, Phase,
@@ -30,7 +31,7 @@ use tokio::task::AbortHandle;
 use crate::store::MemoryStore;
 
 /// Longest time that a test waits for anything.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = ringway_testkit::wait::TIMEOUT;
 pub(crate) const PARTITIONS: u32 = 8;
 /// Shorter than the configuration allows, so that the test is quick.
 pub(crate) const DISK_SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -417,16 +418,6 @@ pub(crate) async fn exchange(addr: SocketAddr, request: Request<Full<Bytes>>) ->
     let body = response.into_body().collect().await.unwrap().to_bytes();
     driver.abort();
     WholeResponse { status, headers, body: String::from_utf8_lossy(&body).into_owned(), bytes: body }
-}
-
-/// Waits until `check` returns true, and panics after [`WAIT_MAX`].
-pub(crate) async fn wait_until(what: &str, mut check: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !check().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(WAIT_MAX, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 fn timing(lease: Duration) -> Timing {

@@ -7,7 +7,7 @@ use http::{Method, StatusCode};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, WholeResponse, send, wait_until};
-use crate::document::NODE_CONTRACT;
+use ringway_testkit::document::NODE_CONTRACT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_accepts_requests_and_every_owner_stores_the_value() {

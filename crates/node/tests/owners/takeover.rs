@@ -11,7 +11,7 @@ use ringway_node::OwnerHandle;
 use ringway_topology::Partition;
 
 use crate::cluster::{Cluster, DISK_SILENCE_MAX, PARTITIONS, send, wait_until};
-use crate::document::NODE_CONTRACT;
+use ringway_testkit::document::NODE_CONTRACT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn takeover_keeps_acknowledged_writes_and_the_old_primary_catches_up() {
@@ -86,7 +86,7 @@ async fn node_with_a_blocked_data_port_hands_over_its_partitions() {
     cluster.set_desired_placement(&BTreeMap::new());
 
     // A port without a listener refuses connections.
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()));
     cluster.redirect_data_of(0, closed);
     wait_until("the others lead everything", async || !(0..PARTITIONS).any(is_led_by_first)).await;
 }
@@ -96,7 +96,7 @@ async fn stopping_node_with_a_closed_data_port_does_not_count_as_impaired() {
     let cluster = Cluster::start(3, 3).await;
     let [stopping, blocked] = [0, 1].map(|at: usize| cluster.slots[at].owner_handle().clone());
     stopping.hand_over(Duration::from_secs(60)).await;
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()));
     (0..2).for_each(|at| cluster.redirect_data_of(at, closed));
     let is_impaired = |owner: &OwnerHandle| owner.impaired().borrow().is_some();
     wait_until("the other node counts as blocked", async || is_impaired(&blocked)).await;

@@ -6,8 +6,8 @@ use http::Request;
 use ringway_http::fields::ADDED_FIELDS_MAX;
 
 use super::*;
-use crate::document::NODE_CONTRACT;
 use crate::ids::RequestIds;
+use ringway_testkit::document::NODE_CONTRACT;
 
 fn identity() -> Identity {
     Identity::new("me".into())

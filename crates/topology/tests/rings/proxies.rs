@@ -2,22 +2,18 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::Duration;
+use std::process::Command;
+
+use ringway_testkit::process::Process;
 
 use super::WEIGHTS;
 
-/// Longest time until a proxy listens, in steps of [`STEP`].
-const STEPS_MAX: u32 = 6_000;
-const STEP: Duration = Duration::from_millis(10);
-
 /// A running proxy. Dropping this value kills it.
 pub(crate) struct Running {
-    process: Child,
+    _process: Process,
     socket: PathBuf,
 }
 
@@ -25,40 +21,15 @@ impl Running {
     /// Starts a program of this name with a file `config` in the directory of its socket, and waits until it listens.
     fn start(dir: &Path, program: &str, args: &[&str], config: &str) -> Self {
         fs::write(dir.join("config"), config).unwrap();
-        let log = dir.join("log");
-        let open = || fs::OpenOptions::new().create(true).append(true).open(&log).unwrap();
-        let process = Command::new(program)
-            .args(args)
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(open())
-            .stderr(open())
-            .spawn()
-            .unwrap_or_else(|error| {
-                panic!("{program} does not start ({error}): run `cargo xtask test`, which installs it")
-            });
-        let mut running = Self { process, socket: dir.join("socket") };
-        for _ in 0..STEPS_MAX {
-            if UnixStream::connect(&running.socket).is_ok() {
-                return running;
-            }
-            let ended = running.process.try_wait().unwrap();
-            assert!(ended.is_none(), "{program} ended: {}", fs::read_to_string(&log).unwrap());
-            #[expect(clippy::disallowed_methods, reason = "a test that waits for another program")]
-            thread::sleep(STEP);
-        }
-        panic!("{program} does not listen: {}", fs::read_to_string(&log).unwrap());
+        let (mut command, socket) = (Command::new(program), dir.join("socket"));
+        command.args(args).current_dir(dir);
+        let mut process = Process::start(command, dir, "proxy");
+        process.wait_until("it listens", |_| UnixStream::connect(&socket).ok());
+        Self { _process: process, socket }
     }
 
     pub(crate) fn connect(&self) -> UnixStream {
         UnixStream::connect(&self.socket).unwrap()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -117,7 +88,7 @@ pub(crate) fn twemproxy(dir: &Path, addresses: &[SocketAddr]) -> (Running, Vec<S
         dir.join("socket").display()
     );
     // twemproxy always opens a port for statistics, and that port must be configured.
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let free = ringway_testkit::ports::free_port().to_string();
     let args = ["-c", "config", "-o", "log", "-a", "127.0.0.1", "-s", &free];
     let proxy = Running::start(dir, "nutcracker", &args, &config);
     let configured_name = |(at, address): (usize, &SocketAddr)| match name(at) {

@@ -5,7 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
-use crate::document::{NODE_CONTRACT, hex};
+use ringway_testkit::document::{NODE_CONTRACT, hex};
 
 fn owner() -> impl Strategy<Value = Owner> {
     ("[a-z0-9][a-z0-9.-]{0,8}[a-z0-9]", any::<u128>())

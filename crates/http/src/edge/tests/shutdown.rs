@@ -9,13 +9,10 @@ fn shutdown(edge: Edge, drain: Duration) -> tokio::task::JoinHandle<DrainOutcome
 
 /// Waits until nobody listens on `addr`.
 async fn until_refused(addr: SocketAddr) {
-    soon(async {
-        while TcpStream::connect(addr).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+    ringway_testkit::wait::until("new connections are refused", async || {
+        TcpStream::connect(addr).await.is_err()
     })
-    .await
-    .expect("new connections are refused");
+    .await;
 }
 
 #[tokio::test]

@@ -201,9 +201,7 @@ fn set_free(store: &ReplicatedStore, bytes: Option<u64>) {
 }
 
 async fn wait_until(mut holds: impl FnMut() -> bool) {
-    while !holds() {
-        tokio::task::yield_now().await;
-    }
+    ringway_testkit::wait::until("the condition holds", async || holds()).await;
 }
 
 #[tokio::test]

@@ -150,13 +150,7 @@ fn custom_protocol_listener_shares_nodes_metrics_and_access_log_with_http() {
     assert_eq!((response.as_str(), seen.recv().unwrap().as_str()), ("answer to get a\n", "get a\n"));
     let counted = metrics.encode().unwrap();
     assert!(counted.contains("ringway_upstream_answers_total{node=\"n1\",status=\"2xx\"} 1"), "{counted}");
-    let logged = loop {
-        let logged = std::fs::read_to_string(log.path()).unwrap();
-        if logged.ends_with('\n') {
-            break logged;
-        }
-        #[expect(clippy::disallowed_methods, reason = "the test's own thread, which serves no requests")]
-        std::thread::sleep(Duration::from_millis(10));
-    };
+    let read = || std::fs::read_to_string(log.path()).ok().filter(|logged| logged.ends_with('\n'));
+    let (logged, _) = ringway_testkit::wait::eventually("the line is logged", read);
     assert!(logged.starts_with("get a at 1"), "{logged}");
 }

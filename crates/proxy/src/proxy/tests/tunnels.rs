@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use ringway_http::tls::UpstreamTls;
 
+use ringway_testkit::wait::eventually;
+
 use super::*;
 use crate::sticky::StickyCookie;
 use crate::test_tls::{Authority, server_config};
@@ -63,11 +65,7 @@ fn tunnel(proxy: &Proxy, early: &str) -> TcpStream {
 }
 
 pub(super) fn until(metrics: &Metrics, line: &str) {
-    let started = Instant::now();
-    while !metrics.encode().unwrap().lines().any(|found| found == line) {
-        assert!(started.elapsed() < SOON, "{line}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    eventually(line, || metrics.encode().unwrap().lines().any(|found| found == line).then_some(()));
 }
 
 #[test]

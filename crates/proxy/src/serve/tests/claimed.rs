@@ -367,7 +367,7 @@ fn write_is_relayed_by_another_node_if_an_unreachable_primary_is_not_replaced() 
 #[test]
 fn write_on_a_hanging_connection_to_the_primary_is_relayed_by_another_node() {
     run(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(("127.0.0.1", ringway_testkit::ports::free_port())).await.unwrap();
         let other = FakeNode::start([]).await;
         let nodes = [(listener.local_addr().unwrap(), Alive), (other.addr, Alive)];
         let cluster = Cluster::at_epoch_1(&nodes);

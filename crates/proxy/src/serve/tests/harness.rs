@@ -326,7 +326,7 @@ pub(super) fn sent_header(head: &str, name: &str) -> Option<String> {
 }
 
 pub(super) async fn refused_addr() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+    SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()))
 }
 
 /// Lets this much time pass at once for the timers that are already set.
@@ -337,7 +337,5 @@ pub(super) async fn skip(time: Duration) {
 }
 
 pub(super) async fn eventually(mut condition: impl FnMut() -> bool) {
-    while !condition() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    ringway_testkit::wait::until("the condition holds", async || condition()).await;
 }

@@ -420,7 +420,8 @@ fn idle_connection_is_not_reused_after_its_node_closed_it_or_sent_data() {
 fn request_counts_as_unsent_if_its_connection_accepted_no_byte() {
     run(async {
         for back in [true, false] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let listener =
+                TcpListener::bind(("127.0.0.1", ringway_testkit::ports::free_port())).await.unwrap();
             let addr = listener.local_addr().unwrap();
             let side = Side::of(addr);
             let first = async {

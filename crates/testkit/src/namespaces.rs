@@ -1,13 +1,13 @@
 //! A network namespace for each process of a cluster, and a bridge that connects them. nft rules inside a namespace
 //! drop some of its packets. Needs root, `ip` and `nft`.
 //!
-//! The end-to-end tests and `cargo xtask long half-broken` share this file.
+//! The end-to-end tests and `cargo xtask long half-broken` use them.
 
 use std::process::{Command, Stdio};
 
 /// The names of the namespaces and the addresses in them.
 #[derive(Debug, Clone)]
-pub(crate) struct NamespaceNames {
+pub struct NamespaceNames {
     /// The beginning of every name: other runs on this machine have another one.
     tag: String,
     /// The first three bytes of every address.
@@ -16,18 +16,18 @@ pub(crate) struct NamespaceNames {
 
 /// The namespaces and their bridge. Dropping this removes them.
 #[derive(Debug)]
-pub(crate) struct Namespaces {
+pub struct Namespaces {
     names: NamespaceNames,
 }
 
 impl NamespaceNames {
     /// The address of a member: `proxy`, or a node from `n1` to `n99`.
-    pub(crate) fn host(&self, id: &str) -> String {
+    pub fn host(&self, id: &str) -> String {
         format!("{}.{}", self.subnet, number(id))
     }
 
     /// The beginning of a command line that runs a program in the namespace of a member.
-    pub(crate) fn enter(&self, id: &str) -> [String; 4] {
+    pub fn enter(&self, id: &str) -> [String; 4] {
         ["ip".to_owned(), "netns".to_owned(), "exec".to_owned(), self.space(id)]
     }
 
@@ -52,7 +52,7 @@ fn number(id: &str) -> u8 {
 impl Namespaces {
     /// Creates a namespace for each member. This machine reaches them through the bridge. `subnet` is the beginning of
     /// their addresses, such as `10.77.0`.
-    pub(crate) fn new(subnet: &'static str, ids: &[&str]) -> Result<Self, String> {
+    pub fn new(subnet: &'static str, ids: &[&str]) -> Result<Self, String> {
         let names = NamespaceNames { tag: format!("rw{}", std::process::id() % 10_000), subnet };
         let namespaces = Self { names };
         namespaces.remove();
@@ -67,7 +67,7 @@ impl Namespaces {
     }
 
     /// The names and addresses, which stay valid as long as the namespaces exist.
-    pub(crate) fn names(&self) -> &NamespaceNames {
+    pub fn names(&self) -> &NamespaceNames {
         &self.names
     }
 
@@ -85,7 +85,7 @@ impl Namespaces {
 
     /// Drops the packets of a member that match a rule, until [`Self::heal`]. A rule is a hook (`input` or `output`) and a
     /// match of nft, such as `tcp dport 80`.
-    pub(crate) fn drop_packets(&self, id: &str, rules: &[(&str, String)]) -> Result<(), String> {
+    pub fn drop_packets(&self, id: &str, rules: &[(&str, String)]) -> Result<(), String> {
         let mut script = "add table inet cut".to_owned();
         for hook in ["input", "output"] {
             script += &format!(
@@ -99,7 +99,7 @@ impl Namespaces {
     }
 
     /// Ends the effect of [`Self::drop_packets`].
-    pub(crate) fn heal(&self, id: &str) -> Result<(), String> {
+    pub fn heal(&self, id: &str) -> Result<(), String> {
         self.nft(id, "delete table inet cut")
     }
 

@@ -1,5 +1,4 @@
-//! Reads the examples in the documentation, so that tests can compare them with the code. Crates with such tests
-//! include this file by its path.
+//! Reads the examples in the documentation, so that tests can compare them with the code.
 //!
 //! Examples stand in named blocks:
 //!
@@ -12,34 +11,30 @@
 //! Each line is a label, a colon, a space, and the value that the code writes or reads: bytes in hex, or text.
 //! crates/control/tests/documents.rs checks that a test reads every block, and that hex examples stand in blocks only.
 
-#![allow(dead_code, reason = "each crate's tests read their own part of the documents")]
-
 /// The protocol that a storage node speaks.
-pub(crate) const NODE_CONTRACT: Document =
-    Document { path: "docs/NODE_CONTRACT.md", text: include_str!("../../docs/NODE_CONTRACT.md") };
+pub const NODE_CONTRACT: Document = Document { path: "docs/NODE_CONTRACT.md" };
 /// The records that gossip carries.
-pub(crate) const CONTROL: Document =
-    Document { path: "docs/CONTROL.md", text: include_str!("../../docs/CONTROL.md") };
+pub const CONTROL: Document = Document { path: "docs/CONTROL.md" };
 
 /// The first line of a block of examples begins with this; the block's name follows.
 const OPENING: &str = "```text example ";
 
 /// A document and its examples.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Document {
-    pub(crate) path: &'static str,
-    text: &'static str,
+pub struct Document {
+    /// The path below the root of the workspace.
+    pub path: &'static str,
 }
 
 /// A block of examples: its name, and its lines as (label, value).
-pub(crate) type Block = (&'static str, Vec<(&'static str, &'static str)>);
+pub type Block = (&'static str, Vec<(&'static str, &'static str)>);
 
 impl Document {
     /// Every block of examples, in order.
-    pub(crate) fn blocks(&self) -> Vec<Block> {
+    pub fn blocks(&self) -> Vec<Block> {
         let mut blocks: Vec<Block> = Vec::new();
         let mut inside = false;
-        for line in self.text.lines() {
+        for line in self.text().lines() {
             if let Some(name) = line.strip_prefix(OPENING) {
                 blocks.push((name, Vec::new()));
                 inside = true;
@@ -56,17 +51,17 @@ impl Document {
     }
 
     /// The document without its examples.
-    pub(crate) fn prose(&self) -> Vec<&'static str> {
+    pub fn prose(&self) -> Vec<&'static str> {
         let mut inside = false;
         let outside = |line: &&'static str| {
             inside = line.starts_with(OPENING) || (inside && !line.starts_with("```"));
             !inside
         };
-        self.text.lines().filter(outside).collect()
+        self.text().lines().filter(outside).collect()
     }
 
     /// The lines of the block with this name. Exactly one block must have the name.
-    pub(crate) fn block(&self, name: &str) -> Vec<(&'static str, &'static str)> {
+    pub fn block(&self, name: &str) -> Vec<(&'static str, &'static str)> {
         let mut found: Vec<Block> = self.blocks();
         found.retain(|(block, _)| *block == name);
         assert!(found.len() == 1, "{} has {} blocks of examples `{name}`, not one", self.path, found.len());
@@ -74,7 +69,7 @@ impl Document {
     }
 
     /// The value of one line.
-    pub(crate) fn value(&self, block: &str, what: &str) -> &'static str {
+    pub fn value(&self, block: &str, what: &str) -> &'static str {
         match self.block(block).iter().find(|(line, _)| *line == what) {
             Some((_, value)) => value,
             None => panic!("{}, block `{block}`, has no `{what}`", self.path),
@@ -82,7 +77,7 @@ impl Document {
     }
 
     /// The value of one line of hex, as bytes.
-    pub(crate) fn bytes(&self, block: &str, what: &str) -> Vec<u8> {
+    pub fn bytes(&self, block: &str, what: &str) -> Vec<u8> {
         let hex = self.value(block, what);
         let byte = |at: usize| hex.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
         let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>();
@@ -90,7 +85,7 @@ impl Document {
     }
 
     /// Fails unless the block holds exactly these lines, in this order.
-    pub(crate) fn shows(&self, block: &str, expected: &[(&str, String)]) {
+    pub fn shows(&self, block: &str, expected: &[(&str, String)]) {
         let text = |lines: &mut dyn Iterator<Item = (&str, &str)>| -> String {
             lines.map(|(what, value)| format!("{what}: {value}\n")).collect()
         };
@@ -98,9 +93,15 @@ impl Document {
         let expected = text(&mut expected.iter().map(|(what, value)| (*what, value.as_str())));
         assert!(found == expected, "{}, block `{block}`, should be\n{expected}and is\n{found}", self.path);
     }
+
+    /// Read at run time, so that a change of the docs compiles nothing.
+    fn text(&self) -> &'static str {
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(self.path);
+        std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", self.path)).leak()
+    }
 }
 
 /// Bytes in lower-case hex, as in the documents.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
