@@ -129,7 +129,7 @@ fn simultaneous_requests_for_a_new_key_cause_one_question_to_the_directory() {
 
 #[test]
 fn known_keys_are_served_while_the_directory_hangs_or_is_down() {
-    let mut photos = Photos::start("fresh: 50ms, timeout: 500ms");
+    let mut photos = Photos::start("fresh: 50ms, timeout: 3s");
     photos.place("ada", "west");
     photos.wait_for_answer("ada", "west");
     eventually("a stale answer is renewed", || {

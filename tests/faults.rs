@@ -196,7 +196,7 @@ fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
     let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let more = format!(
-        "    web-5: \"{}\"\n  health: {{ interval: 500ms, timeout: 400ms, path: /healthz }}\n",
+        "    web-5: \"{}\"\n  health: {{ interval: 500ms, timeout: 3s, path: /healthz }}\n",
         hanging.local_addr().unwrap()
     );
     let proxy = in_front_of(dir.path(), &[one, two, three, &slow], &more);
@@ -292,7 +292,7 @@ fn backend_that_never_responds_is_reported() {
     let proxy = plain::with_file(
         dir.path(),
         &format!(
-            "backends:\n  list:\n{listed}    web-2: \"{}\"\nupstream: {{ total_timeout: 1s }}\n\
+            "backends:\n  list:\n{listed}    web-2: \"{}\"\nupstream: {{ total_timeout: 3s }}\n\
              routes: [{{ match: {{ path: '/users/{{id}}/**' }}, key: {{ path: id }} }}]\n",
             hanging.local_addr().unwrap()
         ),

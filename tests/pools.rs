@@ -257,9 +257,10 @@ fn pool_with_tls_sends_no_clear_text_during_a_reload() {
     let printed = std::thread::scope(|scope| {
         let reloading = scope.spawn(|| reload(dir.path(), &proxy, &file(&[&web, &late])));
         // The reload still waits for the other list.
-        let new_answer =
-            || Some(client.get(&format!("{}/a", proxy.url)).text()).filter(|text| text != "other");
-        let (answer, _) = eventually("the new settings", new_answer);
+        eventually("the new list", || {
+            result(&["status", "--pool", "web", "--admin", admin]).1.contains(address).then_some(())
+        });
+        let answer = client.get(&format!("{}/a", proxy.url)).text();
         assert_eq!(answer, "app", "the new server gets no clear text");
         reloading.join().unwrap()
     });

@@ -1,7 +1,5 @@
 //! Clients that close their connection while the node has nothing to send.
 
-#![expect(clippy::disallowed_methods, reason = "a test waits for what threads of the proxy do not do")]
-
 use std::net::Shutdown;
 
 use super::tunnels::{ASKED, SOON, SWITCHED, until};
@@ -78,18 +76,24 @@ fn websocket_is_closed_soon_after_either_side_half_closes_its_connection() {
 #[test]
 fn half_closed_tunnel_of_a_non_websocket_protocol_stays_open() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (proxy, _version, metrics) =
-        proxy_on(listener.local_addr().unwrap(), |options| options.upstream.upgrades = vec!["tcp".into()]);
-    let mut client = TcpStream::connect(proxy.addr()).unwrap();
-    client.write_all(ASKED.replace("websocket", "tcp").as_bytes()).unwrap();
-    let mut node = listener.accept().unwrap().0;
-    read_head(&mut node);
-    node.write_all(SWITCHED.replace("websocket", "tcp").as_bytes()).unwrap();
-    read_head(&mut client);
-    client.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(node.read(&mut [0]).unwrap(), 0);
-    // Longer than a WebSocket would stay.
-    std::thread::sleep(Duration::from_secs(7));
+    let (proxy, _version, metrics) = proxy_on(listener.local_addr().unwrap(), |options| {
+        options.upstream.upgrades = vec!["tcp".into(), "websocket".into()]
+    });
+    let half_closed = |protocol: &str| {
+        let mut client = TcpStream::connect(proxy.addr()).unwrap();
+        client.write_all(ASKED.replace("websocket", protocol).as_bytes()).unwrap();
+        let mut node = listener.accept().unwrap().0;
+        read_head(&mut node);
+        node.write_all(SWITCHED.replace("websocket", protocol).as_bytes()).unwrap();
+        read_head(&mut client);
+        client.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(node.read(&mut [0]).unwrap(), 0);
+        (client, node)
+    };
+    let (mut client, mut node) = half_closed("tcp");
+    // A WebSocket that was half closed later ends first.
+    let _websocket = half_closed("websocket");
+    until(&metrics, "ringway_tunnels_ended_total{cause=\"finished\"} 1");
     until(&metrics, "ringway_tunnels 1");
     node.write_all(b"result").unwrap();
     drop(node);
