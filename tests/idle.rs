@@ -25,6 +25,7 @@ fn memory_kib(pid: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "measures a resource: cargo xtask long resources"]
 #[expect(clippy::disallowed_methods, reason = "an idle node is looked at over some time")]
 fn idle_node_with_thousands_of_partitions_uses_little_memory_and_cpu() {
     let dir = tempfile::tempdir().expect("directory");

@@ -60,6 +60,7 @@ async fn upload(addr: SocketAddr, key: usize) {
 }
 
 #[test]
+#[ignore = "measures a resource: cargo xtask long resources"]
 fn slow_clients_use_limited_memory_and_do_not_delay_other_clients() {
     let dir = tempfile::tempdir().expect("directory");
     let mut node = start_with(dir.path(), ":", Mode::Claimed(1), &dir.path().join("data"));

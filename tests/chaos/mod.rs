@@ -4,7 +4,7 @@
 //!
 //! The tests run at two scales. `cargo xtask test` uses the small one. `cargo xtask long chaos` uses the full one:
 //! five nodes with 100 MB each, 2,000 requests/s, three runs. The tests in `cuts` need root, for network namespaces.
-//! Only `cargo xtask long cuts` runs them, at full scale.
+//! Only `cargo xtask long cuts` runs them, at full scale. The two tests that need minutes at either scale are long runs, too.
 
 mod crash;
 mod cuts;

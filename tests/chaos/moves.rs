@@ -55,6 +55,7 @@ const QUIET: &str = "nothing";
 ///
 /// The latencies are printed. They are checked at full scale only, because otherwise other tests keep the machine busy.
 #[test]
+#[ignore = "needs minutes: cargo xtask long chaos"]
 fn planned_cluster_changes_cause_no_failed_request_and_no_lost_write() {
     let scale = Scale::chosen();
     let mut changes = PlannedChanges::start(scale);

@@ -38,6 +38,7 @@ const TARGET: &str = "n5";
 /// At full scale, each victim is killed in every phase. Otherwise, each victim is killed only once, and each in a
 /// different phase.
 #[test]
+#[ignore = "needs minutes: cargo xtask long chaos"]
 fn requests_stay_linearizable_if_a_process_dies_during_a_partition_move() {
     let scale = Scale::chosen();
     let mut cluster = ChaosCluster::start();

@@ -49,7 +49,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "messages" => messages(),
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
-        "chaos" => chaos(&["chaos::"]),
+        "resources" => resources(),
+        "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
         "cuts" => cuts(),
         "lists" => lists(),
         "key-moves" => key_moves(),
@@ -92,6 +93,7 @@ fn unknown(problem: &str) -> Result<()> {
          messages     {MESSAGES} generated requests and as many responses, valid and broken, through a proxy\n  \
          full-disk    the store on a file system that is really full; mounts a tmpfs, needs root\n  \
          failing-disk a disk that fails to write, then a power cut; makes a loop device, needs root\n  \
+         resources    memory and CPU time of an idle node, and memory with slow clients of the store\n  \
          chaos        moves, crashes and pauses of a whole cluster under an audited load, at full scale\n  \
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
@@ -157,6 +159,11 @@ fn full_disk() -> Result<()> {
 /// Runs the end-to-end test of a disk that fails to write.
 fn failing_disk() -> Result<()> {
     run_tests("test", &ALL_PROCESSES, &["--ignored", "failing_disk::"], None)
+}
+
+/// Runs the end-to-end tests that measure memory or CPU time, one after the other.
+fn resources() -> Result<()> {
+    run_tests("test", &ALL_PROCESSES, &["--ignored", "--test-threads", "1", "idle::", "slow_clients::"], None)
 }
 
 /// Runs the end-to-end tests of claimed ownership at full scale, one after the other.
