@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
+
+use crate::test::END_TO_END;
 
 /// The workspace root.
 pub(crate) fn root() -> &'static Path {
@@ -23,18 +25,18 @@ pub(crate) fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), |dir| root().join(dir))
 }
 
-/// Whether the target directory holds nothing but this program, which `cargo xtask` has just compiled.
+/// Whether the end-to-end tests have never been compiled incrementally, as they are when a person works on them.
 fn is_first_build() -> bool {
     static IS_FIRST: LazyLock<bool> = LazyLock::new(|| {
         let compiled =
             std::fs::read_dir(target_dir().join("debug/incremental")).into_iter().flatten().flatten();
-        compiled.map(|entry| entry.file_name()).all(|name| name.to_string_lossy().starts_with("xtask-"))
+        compiled.map(|entry| entry.file_name()).all(|name| !name.to_string_lossy().starts_with(END_TO_END))
     });
     *IS_FIRST
 }
 
 /// Variables that make a first build quicker, because it then stores nothing for later builds. They are not set if
-/// there are build products already: cargo would compile everything again with changed settings.
+/// there are incremental products of the tests: cargo would compile everything again with changed settings.
 const FIRST_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
 
 /// A command that runs in the workspace root with the installed tools first on its path.
@@ -80,30 +82,13 @@ pub(crate) fn capture(program: &str, args: &[&str]) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("`{line}` wrote something else than UTF-8"))
 }
 
-/// Runs a command. Returns what it wrote to stdout, even when it failed.
-pub(crate) fn capture_with_outcome(program: &str, args: &[&str]) -> (String, Result<()>) {
-    let mut command = command(program, args);
-    let line = show(&command);
-    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start `{line}`"));
-    match output {
-        Ok(output) if output.status.success() => {
-            (String::from_utf8_lossy(&output.stdout).into_owned(), Ok(()))
-        }
-        Ok(output) => {
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            (text, Err(anyhow!("`{line}` failed: {}", output.status)))
-        }
-        Err(error) => (String::new(), Err(error)),
-    }
-}
-
 /// Whether a command exits with 0; its output is dropped.
 pub(crate) fn succeeds(program: &str, args: &[&str]) -> bool {
     let mut command = command(program, args);
     command.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
-/// Shows and runs a command, passes its stdout through and hands every line of it to `on_line`. Fails if it could not
+/// Shows and runs a command, passes its stdout and stderr through and hands every line to `on_line`. Fails if it could not
 /// be started, or did not exit with 0.
 pub(crate) fn watch(program: &str, args: &[&str], on_line: impl FnMut(&str)) -> Result<()> {
     watch_command(command(program, args), on_line)
@@ -113,10 +98,12 @@ pub(crate) fn watch(program: &str, args: &[&str], on_line: impl FnMut(&str)) -> 
 pub(crate) fn watch_command(mut command: Command, mut on_line: impl FnMut(&str)) -> Result<()> {
     let line = show(&command);
     println!("$ {line}");
-    let mut child =
-        command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot start `{line}`"))?;
-    let stdout = child.stdout.take().context("stdout was piped")?;
-    for text in BufReader::new(stdout).split(b'\n') {
+    let (output, writer) = std::io::pipe().context("making a pipe")?;
+    let child = command.stdout(writer.try_clone()?).stderr(writer).spawn();
+    // The command holds the pipe open.
+    drop(command);
+    let mut child = child.with_context(|| format!("cannot start `{line}`"))?;
+    for text in BufReader::new(output).split(b'\n') {
         let text = text.context("reading the command's output")?;
         let text = String::from_utf8_lossy(&text);
         println!("{text}");

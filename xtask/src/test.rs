@@ -10,11 +10,20 @@ use crate::tools;
 /// The test binary that holds all end-to-end tests.
 pub(crate) const END_TO_END: &str = "end_to_end";
 
-/// Arguments of cargo that select the whole workspace. The choice of targets follows them.
-const TEST: [&str; 4] = ["test", "--workspace", "--locked", "--no-fail-fast"];
+/// Arguments of cargo that select the whole workspace. A single package enables fewer features of shared dependencies, and
+/// cargo would then compile them again.
+const WORKSPACE: [&str; 2] = ["--workspace", "--locked"];
 
-/// All test targets but [`END_TO_END`] and the doc tests, selected by patterns of their names.
-const OTHER_TARGETS: [&str; 6] = ["--lib", "--bins", "--test", "[!e]*", "--test", "e[!n]*"];
+/// The examples are left out: clippy checks them, and the test that runs an example builds it.
+const TARGETS: [&str; 3] = ["--lib", "--bins", "--tests"];
+
+/// The tests that keep a core busy, as a filter of nextest. They run first and alone. The others have real sockets, timers
+/// and processes, and would be starved beside them.
+const CPU_BOUND: &str = "(package(/^ringway-(codec|config|control|gossip|linearizability|reason|resp|route|sim|table|topology)$/) \
+                         - binary(rings)) + (binary(end_to_end) & test(/^sim::/))";
+
+/// Number of other tests that run at a time for each core. They mostly wait.
+const WAITING_TESTS_PER_CORE: usize = 2;
 
 /// `cargo xtask test`.
 ///
@@ -30,42 +39,32 @@ pub(crate) fn run() -> Result<ExitCode> {
 }
 
 /// Runs every test.
-///
-/// Every command covers the whole workspace. A single package enables fewer features of shared dependencies, and cargo
-/// would then compile them again.
 pub(crate) fn all(tally: &mut Tally) -> Result<()> {
     // The tests' tools are installed while the tests compile.
     std::thread::scope(|scope| {
-        // The examples are left out: clippy checks them, and the test that runs an example builds it.
-        let build = ["test", "--workspace", "--locked", "--no-run", "--lib", "--bins", "--tests"];
-        let built = scope.spawn(move || run::check("cargo", &build));
-        let installed = tools::test_tools();
+        let built =
+            scope.spawn(|| run::check("cargo", &[&["test", "--no-run"][..], &WORKSPACE, &TARGETS].concat()));
+        let installed = tools::test_tools().and_then(|()| tools::nextest());
         installed.and(built.join().unwrap_or_else(|_| Err(anyhow!("xtask panicked"))))
     })?;
-    // The end-to-end tests and the others run at the same time: end-to-end tests mostly wait for processes, and the
-    // others often wait for one long test.
-    let (others, output) = std::thread::scope(|scope| {
-        let others =
-            scope.spawn(|| run::capture_with_outcome("cargo", &[&TEST[..], &OTHER_TARGETS].concat()));
-        let end_to_end = [&TEST[..], &["--test", END_TO_END]].concat();
-        let outcome = run::watch("cargo", &end_to_end, |line| tally.add_line(line));
-        let (output, others) =
-            others.join().unwrap_or_else(|_| (String::new(), Err(anyhow!("xtask panicked"))));
-        (outcome.and(others), output)
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut run =
+        |arguments: &[&[&str]]| run::watch("cargo", &arguments.concat(), |line| tally.add_line(line));
+    let groups =
+        [(CPU_BOUND.to_owned(), cores), (format!("not ({CPU_BOUND})"), cores * WAITING_TESTS_PER_CORE)];
+    let [cpu_bound, others] = groups.map(|(filter, threads)| {
+        run(&[&["nextest", "run"], &WORKSPACE, &TARGETS, &["-E", &filter, "-j", &threads.to_string()]])
     });
-    output.lines().for_each(|line| {
-        println!("{line}");
-        tally.add_line(line);
-    });
-    others?;
-    run::watch("cargo", &[&TEST[..], &["--doc"]].concat(), |line| tally.add_line(line))
+    cpu_bound.and(others).and(run(&[&["test", "--doc", "--no-fail-fast"], &WORKSPACE]))
 }
 
 /// Lets the test that compares docs/METRICS.md with running processes write the page.
 pub(crate) fn write_metrics_page() -> Result<()> {
     const TEST_OF_PAGE: &str = "metrics::metrics_page_describes_every_scraped_metric";
-    let mut command =
-        run::command("cargo", &[&TEST[..], &["--test", END_TO_END, "--", TEST_OF_PAGE]].concat());
+    let mut command = run::command(
+        "cargo",
+        &[&["test"][..], &WORKSPACE, &["--test", END_TO_END, "--", TEST_OF_PAGE]].concat(),
+    );
     command.env("RINGWAY_WRITE_METRICS_PAGE", "1");
     run::watch_command(command, |_| ())
 }
@@ -79,18 +78,24 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Counts a line if it is the result of a test binary: `test result: ok. 5 passed; 0 failed; …`.
+    /// Counts a line if it closes a run: `test result: ok. 5 passed; 0 failed; …` of cargo, or
+    /// `Summary [0.2s] 6 tests run: 5 passed (1 slow), 1 timed out, …` of nextest.
     pub(crate) fn add_line(&mut self, line: &str) {
-        let Some(counts) = line.strip_prefix("test result: ") else { return };
+        // nextest indents the output of a failed test, which has a `test result` of its own.
+        if !line.starts_with("test result: ") && !line.trim_start().starts_with("Summary [") {
+            return;
+        }
         self.lines.push(line.to_owned());
+        let words: Vec<&str> = line.split([' ', ',', ';']).collect();
         let count_of = |what: &str| {
-            counts
-                .split([';', '.'])
-                .filter_map(|part| part.trim().strip_suffix(what)?.trim().parse::<u64>().ok())
+            words
+                .windows(2)
+                .filter(|pair| pair[1] == what)
+                .flat_map(|pair| pair[0].parse::<u64>())
                 .sum::<u64>()
         };
         self.passed += count_of("passed");
-        self.failed += count_of("failed");
+        self.failed += count_of("failed") + count_of("timed") + count_of("exec");
     }
 
     /// Number of tests that passed. It is 0 when a filter matched none, which cargo calls a success.
@@ -113,15 +118,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn test_command_selects_every_integration_test_of_the_crates() {
-        let crates = std::fs::read_dir(run::root().join("crates")).unwrap();
-        let tests = crates.filter_map(|entry| std::fs::read_dir(entry.unwrap().path().join("tests")).ok());
-        let names = tests.flatten().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let left_out: Vec<_> = names.filter(|name| name.starts_with("en")).collect();
-        assert!(left_out.is_empty(), "OTHER_TARGETS does not match {left_out:?}");
-    }
-
-    #[test]
     fn test_result_lines_are_collected_and_summed() {
         let mut tally = Tally::default();
         tally.add_line("running 2 tests");
@@ -132,6 +128,10 @@ mod tests {
         tally.add_line(
             "test result: FAILED. 3 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.20s",
         );
-        assert_eq!((tally.passed, tally.failed, tally.lines.len()), (15, 2, 2));
+        tally.add_line("    test result: FAILED. 0 passed; 1 failed; 0 ignored");
+        tally.add_line(
+            "     Summary [  1.500s] 7 tests run: 5 passed (1 slow), 1 failed, 1 timed out, 9 skipped",
+        );
+        assert_eq!((tally.passed, tally.failed, tally.lines.len()), (20, 4, 3));
     }
 }

@@ -18,6 +18,8 @@ pub(crate) struct CargoTool {
 
 pub(crate) const CARGO_DENY: CargoTool = CargoTool { name: "cargo-deny", version: "0.20.2" };
 pub(crate) const CARGO_FUZZ: CargoTool = CargoTool { name: "cargo-fuzz", version: "0.13.2" };
+/// The newest version that the workspace's oldest Rust can build.
+const CARGO_NEXTEST: CargoTool = CargoTool { name: "cargo-nextest", version: "0.9.128" };
 
 /// The machine's word list, which the end-to-end tests store and read back.
 const WORDS: &str = "/usr/share/dict/words";
@@ -127,6 +129,15 @@ pub(crate) fn cargo_tool(tool: &CargoTool) -> Result<()> {
         println!("note: left {} behind: {error}", build.display());
     }
     fs::write(&stamp, "").with_context(|| format!("writing {}", stamp.display()))
+}
+
+/// Builds the test runner, unless the machine has one that `.config/nextest.toml` accepts.
+pub(crate) fn nextest() -> Result<()> {
+    if run::succeeds("cargo", &["nextest", "show-config", "version"]) {
+        Ok(())
+    } else {
+        cargo_tool(&CARGO_NEXTEST)
+    }
 }
 
 /// Installs everything that the tests call: [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, Redis, a browser,
