@@ -37,7 +37,7 @@ fn is_first_build() -> bool {
 
 /// Variables that make a first build quicker, because it then stores nothing for later builds. They are not set if
 /// there are incremental products of the tests: cargo would compile everything again with changed settings.
-const FIRST_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+const FIRST_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_TEST_DEBUG", "false")];
 
 /// A command that runs in the workspace root with the installed tools first on its path.
 pub(crate) fn command(program: &str, args: &[&str]) -> Command {
