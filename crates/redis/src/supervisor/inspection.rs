@@ -267,3 +267,21 @@ async fn read_commands(connection: &mut Connection, hello: Reply<'_>) -> Result<
         version: field("version"),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_that_only_the_record_names_gets_no_commands_before_its_first_report() {
+        let address = SocketAddr::from(([10, 0, 0, 1], 6379));
+        let (id, weight, metadata) = ("r1".parse().unwrap(), ringway_topology::Weight::ONE, BTreeMap::new());
+        let listed = Backend { id, address, host: None, weight, zone: None, drain: false, metadata };
+        let usable = |origin, has_reported| {
+            let server = WatchedServer::new(listed.clone(), origin);
+            WatchedServer { has_leader: true, has_reported, ..server }.usable_address()
+        };
+        assert_eq!(usable(Origin::Record, false), None);
+        assert_eq!([usable(Origin::Record, true), usable(Origin::List, false)], [Some(address); 2]);
+    }
+}

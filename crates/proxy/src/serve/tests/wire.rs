@@ -11,7 +11,7 @@ use http_body_util::StreamBody;
 use ringway_dispatch::Node;
 use ringway_dispatch::nodes::Nodes;
 use ringway_http::body::replayable::AttemptBody;
-use ringway_http::upstream::{CONNECTS_PER_NODE_MAX, UpstreamPools};
+use ringway_http::upstream::{CONNECTS_PER_NODE_MAX, PreparedRequest, UpstreamCall, UpstreamPools};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -586,6 +586,34 @@ fn cancelled_request_or_response_resets_its_upstream_connection() {
             );
             assert!(side.cluster.counted("ringway_upstream_connections{node=\"n0\"} 0"));
         }
+    });
+}
+
+/// A move waits for such a write. The node's receive buffer is full, which stalls the write as lost packets do.
+#[test]
+fn given_up_write_that_stays_open_is_not_retransmitted_and_counts_as_unanswered() {
+    run(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        socket2::SockRef::from(&listener).set_recv_buffer_size(2_048).unwrap();
+        let side = Side::of(listener.local_addr().unwrap());
+        let value = "x".repeat(32 << 10);
+        let (mut parts, body) = put(value.clone()).into_parts();
+        headers::frame_body(&mut parts.headers, &parts.method, false, &body);
+        let body = ReplayableBody::new(body, 64 << 10);
+        let request = PreparedRequest::new(plain_request(&parts, body.start_attempt())).unwrap();
+        let mut call = UpstreamCall::new(side.connections.lease(&side.node.pool).await.unwrap(), request);
+        let (mut node, sent) = (listener.accept().await.unwrap().0, Cell::new(false));
+        tokio::select! { _ = call.head(&sent) => panic!("answered"), _ = node.readable() => {} }
+
+        let is_closed = || side.cluster.counted("ringway_upstream_connections{node=\"n0\"} 0");
+        tokio::select! {
+            biased;
+            () = call.wait_for_answer() => panic!("the node may have the write, so the wait must go on"),
+            () = eventually(is_closed) => {}
+        }
+        let mut received = Vec::new();
+        let _ = node.read_to_end(&mut received).await;
+        assert!(received.len() < value.len(), "the whole write has arrived");
     });
 }
 
