@@ -30,8 +30,8 @@ fn wait_for_writes_at(proxy: &RedisProxy, primary: &RedisServer) {
 }
 
 #[test]
-fn former_primary_gets_no_commands_while_its_successor_is_frozen() {
-    let (mut first, second, proxy) = with_replica(IMPATIENT);
+fn former_primary_gets_no_commands_while_its_successor_is_frozen_or_dead() {
+    let (mut first, mut second, proxy) = with_replica(IMPATIENT);
     first.client().call("SAVE");
     first.process.kill();
     second.client().call("REPLICAOF NO ONE");
@@ -47,6 +47,9 @@ fn former_primary_gets_no_commands_while_its_successor_is_frozen() {
     second.process.signal("CONT");
     wait_for_writes_at(&proxy, &second);
     assert_eq!(proxy.client().call("GET a"), "second");
+    second.process.kill();
+    proxy.wait_for_status(&format!("{}: Connection refused", second.address));
+    assert_has(&proxy.client().call("GET a"), "-ERR ringway: ");
 }
 
 #[test]
