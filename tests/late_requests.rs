@@ -7,16 +7,16 @@ use crate::support::plain::{Proxy, with_file};
 use crate::support::{Client, addr_of};
 
 /// More than the backend's receive buffer, so the rest waits in the proxy's kernel as lost packets do.
-const BODY: [u8; 32 << 10] = [b'x'; 32 << 10];
+static BODY: [u8; 32 << 10] = [b'x'; 32 << 10];
 
 /// A backend that reads only when the test does, and a proxy in front of it.
 fn stalled_backend(dir: &tempfile::TempDir, head_timeout: &str) -> (TcpListener, Proxy) {
-    let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    rustix::net::sockopt::set_socket_recv_buffer_size(&backend, 2_048).unwrap();
+    let backend = TcpListener::bind("127.0.0.1:0").expect("a port");
+    rustix::net::sockopt::set_socket_recv_buffer_size(&backend, 2_048).expect("a small buffer");
     let text = format!(
         "backends: {{ list: {{ web: '{}' }}, health: {{ check: none }} }}\nroutes: [{{ key: {{ header: x-key }} }}]\n\
          upstream: {{ head_timeout: {head_timeout}, total_timeout: 3m, retries: 0 }}\n",
-        backend.local_addr().unwrap()
+        backend.local_addr().expect("an address")
     );
     (backend, with_file(dir.path(), &text))
 }

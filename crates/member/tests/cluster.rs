@@ -1,10 +1,6 @@
 //! Members in `derived` ownership.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test says what went wrong by panicking, and how long things took by printing"
-)]
+#![expect(clippy::unwrap_used, reason = "a test says what went wrong by panicking")]
 
 mod members;
 

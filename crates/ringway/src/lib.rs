@@ -15,6 +15,7 @@
 //! - Exit codes are part of the interface for scripts: see [`exit`].
 
 #![warn(clippy::print_stderr)]
+#![allow(rustdoc::private_intra_doc_links, reason = "these docs are for people who change the program")]
 
 mod admin;
 mod cli;
