@@ -131,7 +131,7 @@ fn placement() -> Result<()> {
 }
 
 /// Removes each rule of the ownership protocol in turn, and prints which schedule of the simulator detects that.
-/// `cargo xtask test` runs the same test in the development build, and does not print this.
+/// `cargo xtask test` runs the same test in its own build, and does not print this.
 fn mutants() -> Result<()> {
     run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--nocapture"], None)
 }

@@ -15,7 +15,7 @@ pub(crate) const MIXED_LINKS_SEEDS: u64 = 1_000;
 /// Number of seeds of the mixture that continuous integration runs.
 const SWEEP_SEEDS: u64 = 256;
 
-/// `cargo xtask sweep [--seeds N]`: runs N seeds of the mixture, on every core. It uses the development build,
+/// `cargo xtask sweep [--seeds N]`: runs N seeds of the mixture, on every core. It uses the build of the tests,
 /// whose simulator is optimised, because linking the build that ships takes longer than these runs. `long mixture` is
 /// for thousands of seeds.
 pub(crate) fn sweep(args: &[&str]) -> Result<()> {
@@ -50,7 +50,7 @@ pub(crate) fn links() -> Result<()> {
     seeds("mixed-links", MIXED_LINKS_SEEDS)
 }
 
-/// Compares runs in the build that ships with the recorded digests. The tests do the same in the development build.
+/// Compares runs in the build that ships with the recorded digests. The tests do the same in their own build.
 pub(crate) fn digests() -> Result<()> {
     run::check("cargo", &[&["test", "--locked"], &SHIPPED_SIMULATOR[..], &["--test", "digests"]].concat())
 }
