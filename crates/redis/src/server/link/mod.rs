@@ -202,8 +202,8 @@ impl Link {
             self.is_retired.set(false);
             let (view, node, started) = (worker.view(), Rc::clone(&self.node.borrow()), Instant::now());
             let is_checked = self.purpose != Purpose::Rescue;
-            // Boxed, so that an open connection does not keep the memory of this future.
             let abandoned = &worker.shared.abandoned;
+            // Boxed, so that an open connection does not keep the memory of this future.
             let connected =
                 Box::pin(greeting::connect(&view, &node, self.dialect, is_checked, abandoned)).await;
             drop(view);
