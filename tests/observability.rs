@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 use std::fs;
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -126,7 +127,13 @@ fn alerts_fire_for_failed_requests_missing_replicas_and_few_file_descriptors() {
     let mut proxy =
         Process::start_as(shell, two_for_three.dir.path(), "few", &["proxy", file.to_str().unwrap()]);
     let ready = proxy.ready();
-    let connect = |_| TcpStream::connect(addr_of(ready["url"].as_str().unwrap())).unwrap();
+    // The proxy must have taken or refused each connection before the first scrape: a later refusal raises another alert.
+    let connect = |_| {
+        let mut connection = TcpStream::connect(addr_of(ready["url"].as_str().unwrap())).unwrap();
+        let _ = connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: a\r\n\r\n");
+        let _ = connection.peek(&mut [0]);
+        connection
+    };
     let _idle: Vec<TcpStream> = (0..250).map(connect).collect();
     let targets = [("few", ready["admin"].as_str().unwrap())];
     Targets(&targets).assert_alerts(&["RingwayCopiesMissing", "RingwayFilesRunOut"], wait);

@@ -603,7 +603,8 @@ fn given_up_write_that_stays_open_is_not_retransmitted_and_counts_as_unanswered(
         let request = PreparedRequest::new(plain_request(&parts, body.start_attempt())).unwrap();
         let mut call = UpstreamCall::new(side.connections.lease(&side.node.pool).await.unwrap(), request);
         let (mut node, sent) = (listener.accept().await.unwrap().0, Cell::new(false));
-        tokio::select! { _ = call.head(&sent) => panic!("answered"), _ = node.readable() => {} }
+        let mut first_byte = [0];
+        tokio::select! { _ = call.head(&sent) => panic!("answered"), _ = node.peek(&mut first_byte) => {} }
 
         let is_closed = || side.cluster.counted("ringway_upstream_connections{node=\"n0\"} 0");
         tokio::select! {
