@@ -74,6 +74,7 @@ fn peak_memory(proxy: &RedisProxy) -> u64 {
 }
 
 #[test]
+#[ignore = "measures a resource: cargo xtask long resources"]
 fn ten_thousand_clients_with_200_slow_readers_keep_the_proxy_within_its_bounds() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);

@@ -93,7 +93,7 @@ fn unknown(problem: &str) -> Result<()> {
          messages     {MESSAGES} generated requests and as many responses, valid and broken, through a proxy\n  \
          full-disk    the store on a file system that is really full; mounts a tmpfs, needs root\n  \
          failing-disk a disk that fails to write, then a power cut; makes a loop device, needs root\n  \
-         resources    memory and CPU time of an idle node, and memory with slow clients of the store\n  \
+         resources    memory and CPU time of an idle node, and memory with slow clients of the store and of Redis\n  \
          chaos        moves, crashes and pauses of a whole cluster under an audited load, at full scale\n  \
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
@@ -163,7 +163,9 @@ fn failing_disk() -> Result<()> {
 
 /// Runs the end-to-end tests that measure memory or CPU time, one after the other.
 fn resources() -> Result<()> {
-    run_tests("test", &ALL_PROCESSES, &["--ignored", "--test-threads", "1", "idle::", "slow_clients::"], None)
+    tools::test_tools()?;
+    let options = ["--ignored", "--test-threads", "1", "idle::", "slow_clients::", "redis::limits::"];
+    run_tests("test", &ALL_PROCESSES, &options, None)
 }
 
 /// Runs the end-to-end tests of claimed ownership at full scale, one after the other.

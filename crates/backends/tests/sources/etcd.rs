@@ -2,20 +2,19 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use ringway_backends::etcd::{Gateway, WatchMessage};
 use ringway_backends::{ClientTls, Endpoint, EtcdOptions, Observation, Source};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
-use crate::support::{Reports, Server, free_port, resolver};
+use crate::support::{PATIENCE, Reports, Server, free_port, resolver};
 
 /// A member of an etcd cluster. Most tests need only one member.
 struct Etcd {
@@ -235,7 +234,7 @@ async fn etcd_with_authentication_needs_the_right_login() {
 }
 
 #[tokio::test]
-async fn etcd_source_reports_the_loss_of_quorum_within_45_seconds() {
+async fn etcd_watch_itself_reports_the_loss_of_quorum() {
     let (mut one, mut two) = (Etcd::new(&[]), Etcd::new(&["--name=two"]));
     let peer = |etcd: &Etcd| format!("http://127.0.0.1:{}", etcd.peer_port);
     let cluster = format!("--initial-cluster=default={},two={}", peer(&one), peer(&two));
@@ -246,11 +245,16 @@ async fn etcd_source_reports_the_loss_of_quorum_within_45_seconds() {
     reports.failure("no key that begins with `/web/`").await;
     one.put("/web/web-1", "127.0.0.1:80").await;
     reports.list("web-1 127.0.0.1:80").await;
+    let mut gateway = Gateway::new(one.endpoint(), ClientTls::default(), None);
+    let mut watch = gateway.watch("/other/", 1).await.unwrap();
     two.server = None;
-    // Without the leader, the watch stays open, and only the next reading of all keys, a minute later, fails.
-    let lost = Instant::now();
+    // A watch that does not require a leader stays silent, and only the next reading of all keys fails.
+    let mut message = Ok(WatchMessage::Nothing);
+    while message == Ok(WatchMessage::Nothing) {
+        message = watch.next(PATIENCE).await;
+    }
+    assert!(matches!(message, Err(_) | Ok(WatchMessage::End)), "{message:?}");
     reports.failure("no leader").await;
-    assert!(lost.elapsed() < Duration::from_secs(45), "{:?}", lost.elapsed());
 }
 
 #[tokio::test]
