@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::thread::JoinHandle;
 
 use super::{Process, free_port, run_ok};
 
@@ -17,6 +18,7 @@ pub struct Server {
     pub address: SocketAddr,
     is_over: Arc<AtomicBool>,
     connections: Arc<Mutex<Vec<Weak<TcpStream>>>>,
+    acceptor: Option<JoinHandle<()>>,
 }
 
 impl Server {
@@ -41,7 +43,7 @@ impl Server {
         let is_over = Arc::new(AtomicBool::new(false));
         let connections = Arc::new(Mutex::new(Vec::new()));
         let (stopped, open) = (Arc::clone(&is_over), Arc::clone(&connections));
-        std::thread::spawn(move || {
+        let acceptor = std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok).map(Arc::new) {
                 if stopped.load(Ordering::SeqCst) {
                     return;
@@ -51,7 +53,7 @@ impl Server {
                 std::thread::spawn(move || answer_requests(&respond, &stream));
             }
         });
-        Self { name, address, is_over, connections }
+        Self { name, address, is_over, connections, acceptor: Some(acceptor) }
     }
 
     /// Number of connections accepted so far.
@@ -63,8 +65,9 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::SeqCst);
-        // Wakes the accepting thread, which then ends.
+        // Wakes the accepting thread, which then ends. Until then, the address would take connections and reset them.
         drop(TcpStream::connect(self.address));
+        let _ = self.acceptor.take().map(JoinHandle::join);
         for connection in self.connections.lock().expect("no panic").iter().filter_map(Weak::upgrade) {
             let _ = connection.shutdown(std::net::Shutdown::Both);
         }
