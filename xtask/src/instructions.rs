@@ -27,6 +27,11 @@ const CASES: [&str; 10] = [
     "table-get-128",
     "movable-get-128",
 ];
+/// The example program that forwards commands of Redis, and its cases: one `GET` at a time, and sixteen in a row.
+const REDIS_EXAMPLE: &str = "forward_commands";
+const REDIS_CASES: [&str; 2] = ["redis-get", "redis-pipeline"];
+/// As [`REQUESTS`], in multiples of the commands that are open at a time.
+const REDIS_COMMANDS: [u64; 2] = [2_560, 28_160];
 /// Requests in the two runs of a case. Their difference is counted, so that the start-up does not count.
 pub(crate) const REQUESTS: [u64; 2] = [500, 2_500];
 /// How far a figure may exceed the recorded one, in percent. A change that costs more must record its figures with
@@ -44,13 +49,14 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         bail!("instructions takes --write and nothing else");
     }
     tools::install_missing(&[tools::VALGRIND])?;
-    let program = build()?;
+    crate::redis::install_server()?;
+    let (of_http, of_redis) = (build()?, build_example("ringway-redis", REDIS_EXAMPLE)?);
     let mut counted = BTreeMap::new();
     // Each run of callgrind uses one core, so two cases run at the same time.
-    for pair in CASES.chunks(2) {
+    for pair in CASES.chunks(2).chain([&REDIS_CASES[..]]) {
         let figures = std::thread::scope(|scope| {
             let count = |case: &'static str| {
-                let program = &program;
+                let program = if REDIS_CASES.contains(&case) { &of_redis } else { &of_http };
                 (case, scope.spawn(move || per_request(program, case, &[])))
             };
             let counting: Vec<_> = pair.iter().copied().map(count).collect();
@@ -72,15 +78,18 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
 
 /// Builds [`EXAMPLE`] in the profile that is counted. Returns the path of its program. Fails if it does not compile.
 pub(crate) fn build() -> Result<PathBuf> {
-    let build = ["build", "--locked", "--profile", RELEASE, "--package", "ringway-proxy"];
-    check("cargo", &[&build[..], &["--example", EXAMPLE]].concat())?;
-    Ok(target_dir().join(RELEASE).join("examples").join(EXAMPLE))
+    build_example("ringway-proxy", EXAMPLE)
+}
+
+fn build_example(package: &str, example: &str) -> Result<PathBuf> {
+    check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", package, "--example", example])?;
+    Ok(target_dir().join(RELEASE).join("examples").join(example))
 }
 
 /// Counts the worker's instructions per request of a case. `more` are further arguments of the example. Fails if a
 /// request failed, or nothing could be counted.
 pub(crate) fn per_request(program: &Path, case: &str, more: &[&str]) -> Result<u64> {
-    let [few, many] = REQUESTS;
+    let [few, many] = if REDIS_CASES.contains(&case) { REDIS_COMMANDS } else { REQUESTS };
     let count = |requests| -> Result<u64> {
         let text = profile(program, case, requests, &[], more)?;
         total(&text).with_context(|| format!("{case}: no `totals:` in what callgrind wrote"))
@@ -126,7 +135,7 @@ fn total(profile: &str) -> Option<u64> {
 fn show(counted: &BTreeMap<String, u64>) -> String {
     let mut text = String::from(
         "# Instructions of one worker per request, by `cargo xtask instructions --write`.\n\
-         # Sixteen connections. Each has one request at a time, or sixteen with HTTP/2 (h2).\n",
+         # Sixteen connections. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n",
     );
     for (case, instructions) in counted {
         let _ = writeln!(text, "{case} {instructions}");
@@ -147,12 +156,12 @@ fn parse(text: &str) -> Result<BTreeMap<String, u64>> {
 
 fn compare(counted: &BTreeMap<String, u64>, recorded: &BTreeMap<String, u64>) -> Result<()> {
     let mut too_expensive = Vec::new();
-    println!("instructions of the worker per request:\n{:<12} {:>8} {:>8}", "", "now", "recorded");
+    println!("instructions of the worker per request:\n{:<16} {:>8} {:>8}", "", "now", "recorded");
     for (case, current) in counted {
         let Some(recorded_cost) = recorded.get(case) else {
             bail!("benches/instructions.txt has no figure for {case}: record one with --write")
         };
-        println!("{case:<12} {current:>8} {recorded_cost:>8}");
+        println!("{case:<16} {current:>8} {recorded_cost:>8}");
         if current * 100 > recorded_cost * (100 + TOLERANCE_PERCENT) {
             too_expensive.push(format!("{case} costs {current} instead of {recorded_cost}"));
         }
