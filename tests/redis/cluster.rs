@@ -226,6 +226,20 @@ fn command_whose_keys_are_on_both_sides_of_a_move_waits_and_a_watch_fails() {
 }
 
 #[test]
+fn waiting_reader_follows_its_stream_unless_it_would_miss_entries() {
+    let ([to, from], proxy) = cluster();
+    let (mut from_end, mut from_id) = (proxy.client(), proxy.client());
+    from_end.send("XREAD BLOCK 0 STREAMS {a}s $");
+    from_id.send("XREAD BLOCK 0 STREAMS {a}s 0");
+    eventually("both wait", || (from.client().info("blocked_clients") == "2").then_some(()));
+    begin_move(&from, &to);
+    end_move(&from, &to);
+    assert_eq!(to.client().call("XADD {a}s 1-1 f first"), "1-1");
+    assert_has(&from_id.read(), "first");
+    assert_has(&from_end.read(), "-UNBLOCKED");
+}
+
+#[test]
 fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
     let ([to, from], proxy) = cluster();
     let mut client = proxy.client();

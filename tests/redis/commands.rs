@@ -212,6 +212,7 @@ fn commands_that_would_give_wrong_results_are_refused_and_the_connection_stays()
         assert!(reply.contains(refusal) || reply.contains("unknown command 'POST'"), "{command}: {reply}");
     }
     assert_eq!(client.call("PING"), "PONG");
+    assert_eq!(proxy.metric("ringway_errors_total{reason=\"crossslot\"}"), 6.0);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
 use crate::support::eventually;
 
 #[test]
@@ -122,6 +122,23 @@ fn reply_above_the_memory_of_all_clients_closes_its_client_and_is_not_stored() {
     proxy.process.wait_for_output("more memory than `redis.clients_memory_max` allows");
     assert!(peak_memory(&proxy) - before < 50, "{} MiB more", peak_memory(&proxy) - before);
     assert!(!proxy.process.log().contains("broke"), "the connection to the server stays");
+}
+
+#[test]
+fn parts_that_wait_for_a_frozen_server_are_freed_with_their_client() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 8MiB", PATIENT));
+    proxy.client().fill(100);
+    let [late, long] = servers.each_ref().map(key_on);
+    assert_eq!(proxy.client().call(&format!("SETRANGE {long} 49999 x")), "50000");
+    let before = peak_memory(&proxy);
+    servers[0].process.signal("STOP");
+    for _ in 0..25 {
+        let mut client = proxy.client();
+        client.send(&vec![format!("MGET {late} {long}"); 200].join("; "));
+        assert_eq!(client.read_bytes(), None);
+    }
+    assert!(peak_memory(&proxy) - before < 80, "{} MiB more", peak_memory(&proxy) - before);
 }
 
 #[test]

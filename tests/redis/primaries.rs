@@ -48,7 +48,7 @@ fn former_primary_gets_no_commands_while_its_successor_is_frozen_or_dead() {
     wait_for_writes_at(&proxy, &second);
     assert_eq!(proxy.client().call("GET a"), "second");
     second.process.kill();
-    proxy.wait_for_status(&format!("{}: Connection refused", second.address));
+    proxy.wait_for_status(&format!("{}: it refuses connections", second.address));
     assert_has(&proxy.client().call("GET a"), "-ERR ringway: ");
 }
 
@@ -96,7 +96,7 @@ fn highest_epoch_of_all_sentinels_decides_and_stays_in_force_when_its_sentinel_i
     proxy.wait_for_status(&format!("{}: it names {} at epoch 3", addresses[0], first.address));
 
     sentinels[2].process.kill();
-    let status = proxy.wait_for_status(&format!("{}: Connection refused", addresses[2]));
+    let status = proxy.wait_for_status(&format!("{}: it refuses connections", addresses[2]));
     assert_has(&status, &format!("do not confirm {} as the primary of r1", second.address));
     assert_eq!(proxy.client().call("SET a last"), "OK");
     assert_eq!([&first, &second].map(|server| server.client().call("GET a")), ["first", "last"]);

@@ -62,6 +62,12 @@ impl RedisServer {
         self.start_again();
     }
 
+    /// Lets a snapshot fail, after which the server refuses writes.
+    pub(super) fn break_snapshots(&self) {
+        fs::create_dir(self.dir.path().join("dump.rdb")).unwrap();
+        self.client().call("CONFIG SET save '3600 1'; BGSAVE");
+    }
+
     pub(super) fn client(&self) -> RedisClient {
         RedisClient::connect(self.address)
     }
@@ -183,11 +189,16 @@ impl RedisProxy {
             .0
     }
 
-    /// Commits the change that `ringway status` offers after this text.
-    pub(super) fn commit_offer(&self, part: &str) {
+    /// The digest that `ringway status` offers after this text.
+    pub(super) fn offered_digest(&self, part: &str) -> String {
         let status = self.wait_for_status(part);
         let offer = status.split_once(part).unwrap().1.split_once("`ringway commit ").unwrap().1;
-        self.operate(&["commit", offer.split('`').next().unwrap()]);
+        offer.split('`').next().unwrap().to_owned()
+    }
+
+    /// Commits the change that `ringway status` offers after this text.
+    pub(super) fn commit_offer(&self, part: &str) {
+        self.operate(&["commit", &self.offered_digest(part)]);
     }
 
     /// The value of a series, or 0.

@@ -51,11 +51,11 @@ fn clients_that_add_by_watch_lose_no_update() {
 
 #[test]
 fn transaction_is_not_executed_if_its_keys_were_not_watched_all_the_time() {
-    let servers = [RedisServer::start()];
+    let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);
     let mut client = proxy.client();
     client.call("WATCH a");
-    servers[0].client().call("CLIENT KILL TYPE normal");
+    servers.iter().for_each(|server| _ = server.client().call("CLIENT KILL TYPE normal"));
     assert!(!client.call("MULTI; SET a 1; EXEC").ends_with("[OK]"));
     assert!(client.call("WATCH a b; MULTI; SET a 1; EXEC").ends_with("; nil"));
     assert!(client.call("WATCH a; SELECT 1; SELECT 0; MULTI; SET a 1; EXEC").ends_with("; nil"));
@@ -182,7 +182,9 @@ fn subscribers_take_connections_that_are_open_already() {
     first.call("SUBSCRIBE a");
     let (spare, _) = eventually("a connection is ready", || {
         let list = server.call("CLIENT LIST");
-        let line = list.lines().find(|line| line.contains(" sub=0 ") && line.contains(" cmd=ping "))?;
+        let line = list.lines().find(|line| {
+            line.contains(" name=ringway:any ") && line.contains(" sub=0 ") && line.contains(" cmd=hello ")
+        })?;
         line.split(' ').next().map(str::to_owned)
     });
     for _ in 0..3 {
@@ -263,7 +265,7 @@ fn subscription_fails_if_a_server_that_is_up_does_not_take_it() {
     server.call("CONFIG SET maxclients 1");
     proxy.wait_for_status("r2 takes no further connection");
     let mut subscriber = proxy.client();
-    assert_has(&subscriber.call("SUBSCRIBE news"), "-ERR ringway: r2 at ");
+    assert_has(&subscriber.call("SUBSCRIBE news"), "-ERR ringway: r2 cannot be used: ");
     assert_eq!(subscriber.read(), "closed");
 
     server.call("CONFIG SET maxclients 1000; ACL SETUSER default resetchannels");

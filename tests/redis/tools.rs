@@ -110,3 +110,19 @@ fn dashboard_shows_every_metric_of_redis() {
     let shown = names.inspect(|(name, _)| assert_has(&dashboard, &format!("{name}{{"))).count();
     assert_eq!(shown, 4);
 }
+
+#[test]
+fn error_about_the_command_line_never_repeats_a_password() {
+    for server in ["redis://:hunter2@h", "rediss://u:hunter2,x@h:1", "u:hunter2@h:1", "http://u:hunter2/x@h"]
+    {
+        for arguments in [
+            &["proxy", "--to", server][..],
+            &["proxy", &format!("--to={server}")],
+            &["proxy", "--too", server],
+        ] {
+            let output = run(arguments);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(2) && !error.contains("hunter2"), "{arguments:?}: {error}");
+        }
+    }
+}

@@ -30,6 +30,8 @@ const SCHEDULES: u64 = 100_000;
 const CLUSTERS: u64 = 1_000;
 /// Number of larger clusters that `mixture` simulates.
 const MIXTURES: u64 = 10_000;
+/// Number of schedules that `redis-seeds` simulates.
+const REDIS_SEEDS: u64 = 10_000;
 
 /// `cargo xtask long NAME [--seconds N]`.
 pub(crate) fn run(args: &[&str]) -> Result<()> {
@@ -56,6 +58,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "key-moves" => key_moves(),
         "redis-servers" => redis_servers(),
         "redis-applications" => redis_applications(),
+        "redis-faults" => redis_faults(),
+        "redis-seeds" => sim::seeds("redis", REDIS_SEEDS),
         "busy-servers" => busy_servers(),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
@@ -100,9 +104,11 @@ fn unknown(problem: &str) -> Result<()> {
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
+         redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
+         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
-         mutants      removes each rule of the ownership protocol in turn; a check must notice\n  \
+         mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
          seeds        {CLUSTERS} simulated whole clusters\n  \
          mixture      {MIXTURES} simulated clusters of five to nine nodes\n  \
@@ -211,6 +217,14 @@ fn redis_applications() -> Result<()> {
     tools::test_tools()?;
     let (dir, options) = (redis::install_libraries()?, ["redis::applications", "--ignored", "--nocapture"]);
     run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_REDIS_LIBRARIES", &dir)))
+}
+
+/// Audits two proxies in front of real servers, while these fail. `RINGWAY_REDIS_SERVER` names another server.
+fn redis_faults() -> Result<()> {
+    tools::test_tools()?;
+    check("cargo", &["build", "--locked", "--package", "ringway"])?;
+    let program = run::target_dir().join("debug/ringway");
+    check("python3", &["-B", "tests/clients/redis/faults/main.py", &program.to_string_lossy()])
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.

@@ -10,7 +10,8 @@
 //!
 //! The build script copies the sources of `ringway-control` to the build folder and makes the edits of all mutants in
 //! the copy. Each edit takes effect only while its mutant is [switched on](with_mutant). This crate is the copy. When
-//! the simulator is compiled for its own unit tests, it uses this crate by the name `ringway_control`.
+//! the simulator is compiled for its own unit tests, it uses this crate by the name `ringway_control`. The
+//! module `redis` is such a copy of `ringway-redis-core`, with the edits of [`RedisMutant`].
 //!
 //! # Why a copy
 //!
@@ -24,14 +25,23 @@
 #[cfg(not(any(test, doc)))]
 include!(concat!(env!("OUT_DIR"), "/control/lib.rs"));
 
+/// The copy of `ringway-redis-core`.
+#[cfg(not(any(test, doc)))]
+pub mod redis {
+    include!(concat!(env!("OUT_DIR"), "/redis-core/lib.rs"));
+}
+
+mod redis_table;
 mod table;
 
 use std::cell::Cell;
 
+pub use redis_table::RedisMutant;
 pub use table::{Edit, INVARIANTS, Mutant};
 
 thread_local! {
     static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
+    static REDIS_ON: Cell<Option<RedisMutant>> = const { Cell::new(None) };
 }
 
 /// Runs `run` with a mutant switched on in this thread, or with none.
@@ -59,5 +69,18 @@ impl Mutant {
     #[must_use]
     pub fn is_any_on() -> bool {
         ON.get().is_some()
+    }
+}
+
+impl RedisMutant {
+    /// Switches a mutant on in this thread, in place of any other one.
+    pub fn switch_on(mutant: Option<Self>) {
+        REDIS_ON.set(mutant);
+    }
+
+    /// Whether this mutant is switched on in this thread.
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        REDIS_ON.get() == Some(self)
     }
 }

@@ -7,7 +7,7 @@
 /// A replacement in one file of the protocol.
 #[derive(Debug)]
 pub struct Edit {
-    /// The file, relative to `crates/control/src/ownership/`.
+    /// The file, relative to the folder that its table names.
     pub file: &'static str,
     /// The original text.
     pub text: &'static str,
@@ -16,14 +16,14 @@ pub struct Edit {
 }
 
 macro_rules! mutants {
-    ($($(#[$about:meta])+ $name:ident { $($file:literal: $text:literal => $instead:literal,)+ })+) => {
+    ($kind:ident: $($(#[$about:meta])+ $name:ident { $($file:literal: $text:literal => $instead:literal,)+ })+) => {
         /// The protocol without one of its rules. Each variant says what happens instead.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Mutant {
+        pub enum $kind {
             $($(#[$about])+ $name,)+
         }
 
-        impl Mutant {
+        impl $kind {
             /// Every mutant.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
@@ -38,7 +38,11 @@ macro_rules! mutants {
     };
 }
 
+pub(crate) use mutants;
+
 mutants! {
+    Mutant:
+
     /// A sealed owner continues to append and to acknowledge.
     NoSeal {
         "following.rs": "append.copy.is_none() && self.acceptor.is_sealed()"

@@ -1,6 +1,6 @@
 //! The reasons for all errors that ringway itself returns.
 //!
-//! [`Reason`] is the only item. The status, the problem document, `Proxy-Status`, the log line and the metric label all
+//! [`finding`] has what operators are told. [`Reason`] is what clients are told. The status, the problem document, `Proxy-Status`, the log line and the metric label all
 //! come from it by exhaustive matches, so they cannot contradict each other.
 //!
 //! # Invariants
@@ -8,6 +8,8 @@
 //! - [`Reason::label`] is stable: metrics, logs and clients depend on it.
 //! - This crate uses no other one. The crate that speaks HTTP and the crates that route requests share it, and know
 //!   nothing of each other's types.
+
+pub mod finding;
 
 use std::fmt;
 

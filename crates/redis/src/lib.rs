@@ -7,23 +7,21 @@
 //!                                             view ◀── map, facts ────────────────┘
 //! ```
 //!
-//! [`Service`] is the entry point. Start reading in `session/mod.rs`, which follows a command.
+//! [`Service`] is the entry point. Start reading in `session/mod.rs`, which follows a command. The decisions about
+//! primaries, the record and repeats are in `ringway-redis-core`. This crate carries their bytes and timers.
 //!
 //! # Invariants
 //!
 //! - A connection that clients share has no state but its database and its version of the protocol.
 //! - The commands of one client reach one server in their order. Before a command takes another connection to that
 //!   server, all earlier commands have their replies.
-//! - A command that a server may have executed is sent again only if it changes nothing.
-//! - A write that the proxy has given up does not take effect after a later command: see `server::abandoned`.
 //! - Health never chooses a server. A key whose server is down gets an error.
-//! - Unless the pool is a cache or a Redis Cluster, a connection carries commands only after its server has shown the pool's record.
+//! - A view's map and facts belong to the same edition of the record. When that changes, unsent commands are routed again.
 
 mod client;
 mod log_line;
 mod options;
 mod plan;
-mod scripts;
 mod server;
 mod service;
 mod session;
@@ -31,8 +29,10 @@ mod supervisor;
 mod view;
 mod worker;
 
-pub use options::{Login, Password, RedisOptions};
+pub use options::RedisOptions;
+pub use ringway_reason::finding::Finding;
+pub use ringway_redis_core::{CommitError, Login, Password};
 pub use ringway_resp::keys::{DATABASES, KeyHash, KeyRules, SLOTS};
-pub use service::{Service, ServiceProblem};
+pub use service::Service;
 pub use supervisor::{Survey, survey};
 pub use worker::{SharedDispatcher, WorkerParts};

@@ -1,17 +1,14 @@
 //! The settings of a pool of Redis servers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringway_backends::BackendAddress;
+use ringway_redis_core::{Address, Login, Password, Settings};
 use ringway_resp::keys::KeyRules;
-use ringway_topology::NodeId;
+use ringway_topology::{ClusterSettings, NodeId};
 use subtle::ConstantTimeEq as _;
-
-/// The user of clients that name none.
-pub(crate) const DEFAULT_USER: &str = "default";
 
 /// The settings of a pool of Redis servers, besides those that every pool has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,11 +31,11 @@ pub struct RedisOptions {
     pub has_strict_transactions: bool,
     /// Whether keys may be lost. Then a change of the list needs no commit, and servers keep no record.
     pub is_cache: bool,
-    /// Whether the listed servers are nodes of a Redis Cluster, which names its leaders and places the keys itself.
+    /// Whether the listed servers are nodes of a Redis Cluster, which names its primaries and places the keys itself.
     pub is_cluster: bool,
-    /// Further addresses of a listed server. The one that is the leader gets the commands.
+    /// Further addresses of a listed server. The one that is the primary gets the commands.
     pub replicas: BTreeMap<NodeId, Vec<BackendAddress>>,
-    /// Sentinels that know the leader of each listed server by its name.
+    /// Sentinels that know the primary of each listed server by its name.
     pub sentinels: Vec<BackendAddress>,
     /// How the proxy logs in at the sentinels.
     pub sentinel_login: Option<Login>,
@@ -88,30 +85,30 @@ impl RedisOptions {
     pub fn addresses(&self) -> Vec<SocketAddr> {
         [self.listen.as_slice(), &self.cluster_listen].concat()
     }
-}
 
-/// A user and its password at a server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Login {
-    /// `None`: the default user.
-    pub user: Option<String>,
-    /// The user's password.
-    pub password: Password,
-}
-
-/// A password, which no log shows.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Password(pub String);
-
-impl Password {
-    /// Compares in a time that does not tell how much of the text is right.
-    pub(crate) fn is(&self, text: &[u8]) -> bool {
-        self.0.as_bytes().ct_eq(text).into()
+    /// What the supervisor needs to know.
+    pub(crate) fn settings(&self, pool: &str, placement: ClusterSettings) -> Settings {
+        let address = |address: &BackendAddress| match address {
+            BackendAddress::Ip(address) => Address::from(*address),
+            BackendAddress::Host(host, port) => Address::Host(host.clone(), *port),
+        };
+        let replicas = self.replicas.iter().map(|(id, all)| (id.clone(), all.iter().map(address).collect()));
+        Settings {
+            pool: pool.to_owned(),
+            placement,
+            keys: self.keys.clone(),
+            login: self.login.clone(),
+            is_cache: self.is_cache,
+            is_cluster: self.is_cluster,
+            replicas: replicas.collect(),
+            sentinels: self.sentinels.iter().map(address).collect(),
+            sentinel_login: self.sentinel_login.clone(),
+            is_read_only: false,
+        }
     }
-}
 
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Password(…)")
+    /// Checks a client's login in a time that does not tell how much of the password is right.
+    pub(crate) fn has_user(&self, user: &str, password: &[u8]) -> bool {
+        self.users.get(user).is_some_and(|known| known.0.as_bytes().ct_eq(password).into())
     }
 }

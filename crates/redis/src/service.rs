@@ -2,19 +2,26 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ringway_backends::{CheckConnector, ListFilter};
 use ringway_net::edge::{Listener, ListenerOptions};
+use ringway_reason::finding::Finding;
+use ringway_redis_core::link::AbandonedConnections;
+use ringway_redis_core::scripts::{ScriptDigest, Scripts};
+use ringway_redis_core::{CommitError, Facts, Usage};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::client::registry::Clients;
 use crate::options::RedisOptions;
-use crate::server::abandoned::AbandonedConnections;
-use crate::supervisor::{Facts, Order, Supervisor};
+use crate::supervisor::{Driver, Order};
 use crate::worker::{Worker, WorkerParts};
 
 /// A pool of Redis servers. Clones are handles of the same pool.
@@ -31,26 +38,22 @@ pub(crate) struct Shared {
     pub(crate) options: watch::Sender<Arc<RedisOptions>>,
     /// What the supervisor knows of the servers, or why the pool cannot be served.
     pub(crate) facts: watch::Sender<Result<Arc<Facts>, String>>,
-    pub(crate) problems: watch::Sender<Vec<ServiceProblem>>,
-    /// Makes the supervisor look at the servers at once.
-    pub(crate) inspection_wanted: Notify,
+    pub(crate) findings: watch::Sender<Vec<Finding>>,
+    /// The origin of the times in the facts.
+    pub(crate) started: Instant,
+    /// Makes the supervisor look at the servers soon.
+    pub(crate) doubt: Notify,
+    /// When a client has first sent `FUNCTION` while a record was a function library.
+    pub(crate) functions_needed_since: OnceLock<Duration>,
     pub(crate) clients: Clients,
     pub(crate) abandoned: AbandonedConnections,
+    scripts: RwLock<Scripts>,
+    /// The number of commands that a second server would break, and the name of the first.
+    single_server_commands: (AtomicU64, OnceLock<String>),
+    /// The digest of the first script that uses data without naming a key.
+    pub(crate) keyless_script: OnceLock<String>,
     /// The bound addresses, in the order of [`RedisOptions::addresses`].
     pub(crate) addresses: OnceLock<Vec<SocketAddr>>,
-}
-
-/// Something that an operator must know about a pool.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceProblem {
-    /// What is wrong.
-    pub what: String,
-    /// The next step.
-    pub next: String,
-    /// No command fails because of this.
-    pub is_warning: bool,
-    /// The digest for [`Service::commit`] that `next` names.
-    pub digest: Option<String>,
 }
 
 impl Shared {
@@ -59,13 +62,58 @@ impl Shared {
             pool: pool.to_owned(),
             options: watch::Sender::new(Arc::new(options)),
             facts: watch::Sender::new(Err("the servers have not been asked yet".to_owned())),
-            problems: watch::Sender::default(),
-            inspection_wanted: Notify::new(),
+            findings: watch::Sender::default(),
+            started: Instant::now(),
+            doubt: Notify::new(),
+            functions_needed_since: OnceLock::new(),
             clients: Clients::default(),
             abandoned: AbandonedConnections::default(),
+            scripts: RwLock::default(),
+            single_server_commands: Default::default(),
+            keyless_script: OnceLock::new(),
             addresses: OnceLock::new(),
         }
     }
+
+    /// The time as the facts count it.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(crate) fn scripts(&self) -> RwLockReadGuard<'_, Scripts> {
+        self.scripts.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn remember_script(&self, text: &[u8]) {
+        let digest = script_digest(text);
+        if !self.scripts().has(&digest) {
+            self.scripts.write().unwrap_or_else(PoisonError::into_inner).add(digest, text);
+        }
+    }
+
+    pub(crate) fn forget_scripts(&self) {
+        self.scripts.write().unwrap_or_else(PoisonError::into_inner).flush();
+    }
+
+    /// Counts a command that works only because the pool has one server.
+    pub(crate) fn count_single_server_command(&self, name: &str) {
+        let (count, first) = &self.single_server_commands;
+        first.get_or_init(|| name.to_ascii_uppercase());
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let (count, first) = &self.single_server_commands;
+        Usage {
+            pause: self.clients.current_pause().map(|pause| pause.has_reads),
+            single_server_commands: first.get().map(|name| (count.load(Ordering::Relaxed), name.clone())),
+            keyless_script: self.keyless_script.get().cloned(),
+        }
+    }
+}
+
+pub(crate) fn script_digest(text: &[u8]) -> ScriptDigest {
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref().try_into().unwrap_or_default()
 }
 
 impl Service {
@@ -80,12 +128,12 @@ impl Service {
     ) -> Self {
         let shared = Arc::new(Shared::new(pool, options));
         let (orders, receiver) = mpsc::unbounded_channel();
-        let supervisor = Supervisor::new(Arc::clone(&shared), settings, connector);
+        let supervisor = Driver::new(Arc::clone(&shared), settings, connector, false);
         tokio::spawn(supervisor.run(receiver).instrument(tracing::info_span!("pool", name = pool)));
         Self { shared, orders }
     }
 
-    /// Turns the listed servers into those that keys are placed on, each at the address of its leader.
+    /// Turns the listed servers into those that keys are placed on, each at the address of its primary.
     #[must_use]
     pub fn list_filter(&self) -> ListFilter {
         let orders = self.orders.clone();
@@ -119,7 +167,6 @@ impl Service {
     /// Applies new options. The addresses and whether the pool is a cache or a Redis Cluster must stay.
     pub fn configure(&self, options: RedisOptions) {
         self.shared.options.send_replace(Arc::new(options));
-        self.shared.inspection_wanted.notify_one();
     }
 
     /// The options in force.
@@ -137,8 +184,8 @@ impl Service {
 
     /// What the last look at the servers has found.
     #[must_use]
-    pub fn problems(&self) -> Vec<ServiceProblem> {
-        self.shared.problems.borrow().clone()
+    pub fn findings(&self) -> Vec<Finding> {
+        self.shared.findings.borrow().clone()
     }
 
     /// Why no key can be served. `None` if some can.
@@ -150,9 +197,16 @@ impl Service {
     /// Why a server gets no commands. `None` if it does, or if that is not known yet.
     #[must_use]
     pub fn why_unusable(&self, id: &NodeId) -> Option<String> {
-        self.shared.facts.borrow().as_ref().ok()?.servers.get(id).filter(|server| !server.is_up)?;
-        let prefix = format!("{id} ");
-        self.problems().iter().find_map(|problem| Some(problem.what.strip_prefix(&prefix)?.to_owned()))
+        let facts = self.shared.facts.borrow().clone().ok()?;
+        match facts.servers.get(id) {
+            // The check adds the address itself.
+            Some(server) => {
+                let problem = server.verdict.obstacle()?.1;
+                Some(problem.strip_prefix(&format!("{}: ", server.address)).unwrap_or(problem).to_owned())
+            }
+            // The map follows a commit a moment later.
+            None => facts.stamp.map(|_| "it has left the pool".to_owned()),
+        }
     }
 
     /// The number of clients, and the bytes that count towards [`RedisOptions::clients_bytes_max`].
@@ -161,13 +215,15 @@ impl Service {
         (self.shared.clients.count(), self.shared.clients.bytes())
     }
 
-    /// Makes the change that a problem offers under this digest. Stored keys may not be found afterwards.
+    /// Makes the change that a finding offers under this digest. Stored keys may not be found afterwards.
     ///
     /// # Errors
-    /// No problem has this digest any more, or a server cannot take the new record.
-    pub async fn commit(&self, digest: &str) -> Result<(), String> {
+    /// No finding has this digest any more, a server cannot take the new record, or the change is not complete in time.
+    pub async fn commit(&self, digest: &str) -> Result<(), CommitError> {
         let (reply, result) = oneshot::channel();
         let _ = self.orders.send(Order::Commit(digest.to_owned(), reply));
-        result.await.map_err(|_| "the task that watches the servers has ended".to_owned())?
+        result
+            .await
+            .map_err(|_| CommitError::Incomplete("the task that watches the servers has ended".to_owned()))?
     }
 }

@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use ringway_dispatch::metrics::StatusClass;
 use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
+use ringway_redis_core::link::{Conditions, route_again};
+use ringway_redis_core::record::Stamp;
+use ringway_redis_core::{Facts, ServerFacts, Verdict};
 use ringway_resp::write;
 use ringway_route::Reason;
 use ringway_topology::{KeyHasher, Map, NodeIndex, Partition};
@@ -13,19 +16,23 @@ use tokio::time::Instant;
 
 use crate::options::RedisOptions;
 use crate::server::Server;
+use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
-use crate::supervisor::{Facts, ServerFacts};
-use crate::worker::SharedDispatcher;
+use crate::worker::{SharedDispatcher, Worker};
 
 /// How every error begins that the proxy or a server has caused, and not the command.
 pub(crate) const FAILURE_PREFIX: &str = "ERR ringway: ";
+const MAP_INCOMPLETE: &str = "the map is not complete yet";
 
 /// The state of a pool at one moment. Each command is routed by one view.
 pub(crate) struct View {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) long_replies: Rc<LongReplies>,
     dispatcher: SharedDispatcher,
     pool_index: usize,
     pub(crate) options: Arc<RedisOptions>,
     facts: Result<Arc<Facts>, String>,
+    is_any_server_usable: bool,
     map: Arc<Map>,
     /// Counts the maps of this worker.
     pub(crate) map_number: u64,
@@ -45,37 +52,52 @@ pub(crate) struct Keyspace<'v> {
 }
 
 impl View {
-    /// Servers that `previous` has by the same name keep their connections, unless their address has changed.
-    pub(crate) fn new(shared: &Shared, dispatcher: SharedDispatcher, previous: Option<&Self>) -> Self {
+    /// The view of this moment, or `previous` while the map has not followed the record yet. Servers that `previous` has by
+    /// the same name keep their links.
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        dispatcher: SharedDispatcher,
+        previous: Option<&Rc<Self>>,
+    ) -> Rc<Self> {
         let is_own = |pool: &Pool| pool.name.as_deref() == Some(&shared.pool);
         let pool_index =
             dispatcher.pools.iter().position(is_own).expect("a reload keeps pools with a listener");
         let pool = &dispatcher.pools[pool_index];
+        // In this order, the facts are at least as new as the map.
+        let (map, mut facts) = (pool.map(), shared.facts.borrow().clone());
+        if facts.as_ref().is_ok_and(|facts| !facts.fits(&map)) {
+            match previous.filter(|view| view.facts.is_ok()) {
+                Some(previous) => return Rc::clone(previous),
+                None => facts = Err(MAP_INCOMPLETE.to_owned()),
+            }
+        }
         let mut known: Vec<Rc<Server>> =
             previous.into_iter().flat_map(|view| view.servers.iter().chain(&view.removed)).cloned().collect();
-        let (map, options) = (pool.map(), Arc::clone(&shared.options.borrow()));
         let nodes = (0..map.nodes().len()).filter_map(|index| pool.nodes.at(NodeIndex(index as u16)));
-        let servers = nodes.map(|node| match known.iter().position(|server| server.node().id == node.id) {
-            Some(position) => {
-                let server = known.swap_remove(position);
-                server.set_node(node, options.is_cluster);
-                server
-            }
-            None => Rc::new(Server::new(node)),
+        let servers = nodes.map(|node| {
+            let position = known.iter().position(|server| server.node().id == node.id);
+            let server =
+                position.map_or_else(|| Rc::new(Server::new(Rc::clone(&node))), |at| known.swap_remove(at));
+            server.update(node, facts.as_deref().ok());
+            server
         });
-        let servers = servers.collect();
+        let servers: Vec<_> = servers.collect();
         known.retain(|server| server.has_links());
-        Self {
+        known.iter().for_each(|server| server.update(server.node(), None));
+        Rc::new(Self {
+            shared: Arc::clone(shared),
+            long_replies: previous.map(|view| Rc::clone(&view.long_replies)).unwrap_or_default(),
             pool_index,
-            options,
+            options: Arc::clone(&shared.options.borrow()),
             map_number: previous.map_or(0, |view| view.map_number + u64::from(!Arc::ptr_eq(&view.map, &map))),
-            facts: shared.facts.borrow().clone(),
+            facts,
+            is_any_server_usable: servers.iter().any(|server| is_usable(server)),
             hasher: KeyHasher::new(map.settings()),
             map,
             servers,
             removed: known,
             dispatcher,
-        }
+        })
     }
 
     #[inline]
@@ -92,15 +114,28 @@ impl View {
     #[inline]
     pub(crate) fn keyspace(&self, database: u8) -> Result<Keyspace<'_>, &str> {
         match &self.facts {
-            Ok(_) if self.servers.is_empty() => Err("the map is not complete yet"),
+            Ok(_) if self.servers.is_empty() => Err(MAP_INCOMPLETE),
             Ok(facts) => Ok(Keyspace { view: self, facts, database }),
             Err(problem) => Err(problem),
         }
     }
 
-    /// What the supervisor knows of a server.
-    pub(crate) fn facts_of(&self, server: &Server) -> Option<&ServerFacts> {
-        self.facts.as_ref().ok()?.servers.get(&server.node().id)
+    /// The edition of the record that this view routes by.
+    pub(crate) fn stamp(&self) -> Option<Stamp> {
+        self.facts.as_ref().ok()?.stamp
+    }
+
+    /// What the links to a server must obey now.
+    pub(crate) fn conditions<'a>(&self, server: Option<&'a ServerFacts>) -> Conditions<'a> {
+        Conditions {
+            now: self.shared.now(),
+            server,
+            stamp: self.stamp(),
+            is_any_server_usable: self.is_any_server_usable,
+            is_cluster: self.options.is_cluster,
+            hold_time: self.options.hold_time,
+            reply_time_max: self.pool().limits.attempt,
+        }
     }
 
     pub(crate) fn host_name(&self, node: &Node) -> Option<&str> {
@@ -119,10 +154,10 @@ impl View {
         self.hasher.partition_of(hash)
     }
 
-    /// The servers that answered the supervisor. All servers if none did.
+    /// The servers that are usable. All servers if none is.
     pub(crate) fn servers_up(&self) -> Vec<usize> {
-        let is_up = |index: &usize| self.facts_of(&self.servers[*index]).is_some_and(|facts| facts.is_up);
-        let up: Vec<usize> = (0..self.servers.len()).filter(is_up).collect();
+        let up: Vec<usize> =
+            (0..self.servers.len()).filter(|index| is_usable(&self.servers[*index])).collect();
         if up.is_empty() { (0..self.servers.len()).collect() } else { up }
     }
 
@@ -143,14 +178,43 @@ impl View {
         write::error(&format!("{FAILURE_PREFIX}{text}"))
     }
 
-    /// Ends connections that are idle or hang, and those to servers that have left the map.
+    /// Lets all links obey their verdicts and timers, and closes spare ones that are old.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.servers.iter().for_each(|server| server.sweep(now, self.pool().limits.attempt));
-        for server in &self.removed {
-            server.sweep(now, self.pool().limits.attempt);
-            server.retire();
+        self.servers.iter().chain(&self.removed).for_each(|server| server.sweep(self, now));
+        self.long_replies.sweep(now);
+    }
+
+    /// Gives the commands that were routed by another edition to the servers of their keys. No client may run between the
+    /// change of the view and this call, or its next command would overtake them.
+    pub(crate) fn route_again(&self, worker: &Rc<Worker>) {
+        let links = self.servers.iter().chain(&self.removed).flat_map(|server| {
+            server.routed_links().into_iter().map(move |link| (server, link.take_for_routing(self), link))
+        });
+        for (former, commands, link) in links.collect::<Vec<_>>() {
+            for (ticket, sending, command) in commands {
+                let keys = self.keyspace(link.dialect.database).ok();
+                let server = keys.and_then(|keys| {
+                    route_again(&command, &keys.facts.commands.table, |key| keys.server(key))
+                });
+                match server.map(|server| &self.servers[server]) {
+                    Some(server) if Rc::ptr_eq(server, former) => {
+                        link.send_any(self, &command, sending, ticket)
+                    }
+                    Some(server) if !sending.is_blocking => {
+                        server.shared_link(worker, link.dialect).send_any(self, &command, sending, ticket);
+                    }
+                    _ => {
+                        let text = "a commit has given the keys other servers, and the command was not sent";
+                        ticket.deliver(&self.failure(Reason::Superseded, None, text));
+                    }
+                }
+            }
         }
     }
+}
+
+fn is_usable(server: &Server) -> bool {
+    server.facts().is_some_and(|facts| facts.verdict == Verdict::Usable)
 }
 
 impl Keyspace<'_> {

@@ -18,8 +18,6 @@ use tokio::time::{Instant, sleep};
 use crate::client::connection;
 use crate::client::pipelines::HeldPipelines;
 use crate::log_line::LogLine;
-use crate::scripts::Scripts;
-use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
 use crate::view::View;
 
@@ -43,8 +41,6 @@ pub struct WorkerParts {
 pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) tasks: Tasks,
-    pub(crate) scripts: RefCell<Scripts>,
-    pub(crate) long_replies: LongReplies,
     pub(crate) held_pipelines: Rc<HeldPipelines>,
     /// The servers are nodes of a Redis Cluster.
     pub(crate) is_cluster: bool,
@@ -78,8 +74,8 @@ impl Protocol for Worker {
 impl Worker {
     pub(crate) fn new(shared: Arc<Shared>, tasks: Tasks, parts: WorkerParts) -> Self {
         let is_cluster = shared.options.borrow().is_cluster;
-        let (scripts, long_replies, held_pipelines, running) = Default::default();
-        Self { shared, tasks, scripts, long_replies, held_pipelines, is_cluster, parts, running }
+        let (held_pipelines, running) = Default::default();
+        Self { shared, tasks, held_pipelines, is_cluster, parts, running }
     }
 
     /// The map, the servers and the options of this moment.
@@ -101,7 +97,7 @@ impl Worker {
                 self.parts.access_log.as_ref().map(|log| Rc::new(WorkerAccessLog::new(log, &metrics)));
             self.tasks.spawn(Rc::clone(self).follow());
             self.tasks.spawn(Rc::clone(&self.held_pipelines).release_late());
-            Running { view: RefCell::new(Rc::new(view)), counters: Rc::new(Counters { metrics, access_log }) }
+            Running { view: RefCell::new(view), counters: Rc::new(Counters { metrics, access_log }) }
         })
     }
 
@@ -111,9 +107,11 @@ impl Worker {
         let (mut facts, mut options) = (self.shared.facts.subscribe(), self.shared.options.subscribe());
         loop {
             let view = View::new(&self.shared, (self.parts.dispatcher)(), Some(&self.view()));
+            if self.running().view.replace(Rc::clone(&view)).stamp() != view.stamp() {
+                view.route_again(&self);
+            }
             view.sweep(Instant::now());
-            self.long_replies.sweep(Instant::now());
-            self.running().view.replace(Rc::new(view));
+            drop(view);
             tokio::select! {
                 Ok(()) = maps.changed() => {}
                 Ok(()) = facts.changed() => {}

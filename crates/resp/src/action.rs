@@ -9,6 +9,12 @@ pub enum Action {
     Script,
     /// Like [`Self::ByKey`] for `EVALSHA`, whose script the server may lack.
     ScriptByDigest,
+    /// Like [`Self::ByKey`] for `FCALL`.
+    Function,
+    /// Like [`Self::ByKey`] for a command about a search index, whose documents must be on the index's server.
+    Search,
+    /// Sends it to the server of its database, if one server has all keys. It is a module's command over many keys.
+    Keyless,
     /// Like [`Self::ByKey`] on a connection of its own, because the command may wait.
     Blocking,
     /// Like [`Self::Blocking`] with the option `BLOCK`, and like [`Self::ByKey`] without it.
@@ -30,6 +36,8 @@ pub enum Action {
 pub enum Split {
     /// `MGET`
     Get,
+    /// `JSON.MGET`, whose last word is a path.
+    GetPath,
     /// `MSET`
     Set,
     /// `DEL`, `EXISTS`, `TOUCH` and `UNLINK`, whose replies add up.
@@ -48,8 +56,11 @@ pub enum ServerCommand {
     DbSize,
     FlushAll,
     FlushDb,
+    /// `FT._LIST`
+    Indexes,
     Info,
     Keys,
+    LastSave,
     RandomKey,
     Scan,
     Wait,
@@ -113,6 +124,7 @@ impl Action {
         Some(match name {
             "eval" | "eval_ro" => Self::Script,
             "evalsha" | "evalsha_ro" => Self::ScriptByDigest,
+            "fcall" | "fcall_ro" => Self::Function,
             "blmove" | "blpop" | "brpop" | "brpoplpush" | "bzpopmax" | "bzpopmin" => Self::Blocking,
             "xread" | "xreadgroup" => Self::ReadStreams,
             "publish" | "spublish" => Self::Publish,
@@ -120,24 +132,32 @@ impl Action {
             "mset" => Self::Split(Split::Set),
             "del" | "exists" | "touch" | "unlink" => Self::Split(Split::Count),
             // These have keys. Commands without keys are refused unless they are named here.
-            "migrate" | "move" | "pfdebug" | "restore-asking" | "debug" => Self::Refuse,
+            "migrate" | "pfdebug" | "restore-asking" | "debug" => Self::Refuse,
             _ => return server_command(name).map(Self::Servers).or(session_command(name).map(Self::Session)),
         })
     }
 }
 
+/// Whether a command may change the state of its connection, on which later commands rely.
+#[must_use]
+pub fn sets_state(name: &[u8]) -> bool {
+    use SessionCommand::{Echo, Ping, Role};
+    let kind = session_command(&crate::write::echo(name).to_ascii_lowercase());
+    kind.is_some_and(|kind| !matches!(kind, Echo | Ping | Role))
+}
+
 fn server_command(name: &str) -> Option<ServerCommand> {
     Some(match name {
-        "command" | "lastsave" | "lolwut" | "pubsub" | "time" => ServerCommand::Any,
-        "commandlog" | "config" | "function" | "latency" | "memory" | "script" | "slowlog" => {
-            ServerCommand::BySubcommand
-        }
+        "command" | "lolwut" | "time" => ServerCommand::Any,
+        "commandlog" | "config" | "function" | "latency" | "memory" | "module" | "pubsub" | "script"
+        | "slowlog" => ServerCommand::BySubcommand,
         "bgsave" => ServerCommand::BackgroundSave,
         "dbsize" => ServerCommand::DbSize,
         "flushall" => ServerCommand::FlushAll,
         "flushdb" => ServerCommand::FlushDb,
         "info" => ServerCommand::Info,
         "keys" => ServerCommand::Keys,
+        "lastsave" => ServerCommand::LastSave,
         "randomkey" => ServerCommand::RandomKey,
         "scan" => ServerCommand::Scan,
         "wait" | "waitaof" => ServerCommand::Wait,

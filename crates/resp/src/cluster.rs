@@ -6,6 +6,14 @@ use std::ops::RangeInclusive;
 use crate::keys::SLOTS;
 use crate::reply::Reply;
 
+/// The whole texts with which a node refuses a command for now. A script that has written can return the same codes.
+const REFUSALS: [&str; 4] = [
+    "TRYAGAIN Multiple keys request during rehashing of slot",
+    "CLUSTERDOWN The cluster is down",
+    "CLUSTERDOWN The cluster is down and only accepts read commands",
+    "CLUSTERDOWN Hash slot not served",
+];
+
 /// A node's refusal of a command that can succeed elsewhere or later. The command has changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Redirect {
@@ -31,15 +39,16 @@ impl Redirect {
     #[must_use]
     pub fn of(reply: Reply<'_>) -> Option<Self> {
         let text = str::from_utf8(reply.text().filter(|_| reply.is_error())?).ok()?;
-        let mut words = text.split(' ');
-        let code = words.next()?;
-        if matches!(code, "TRYAGAIN" | "CLUSTERDOWN") {
+        if REFUSALS.contains(&text) {
             return Some(Self::Later);
         }
+        let mut words = text.split(' ');
+        let code = words.next()?;
         let slot = words.next()?.parse().ok().filter(|slot| *slot < SLOTS)?;
         let (host, port) = words.next()?.rsplit_once(':')?;
         let node = NodeAddress { host: host.to_owned(), port: port.parse().ok()? };
         match code {
+            _ if words.next().is_some() => None,
             "MOVED" => Some(Self::Moved(slot, node)),
             "ASK" => Some(Self::Ask(node)),
             _ => None,
@@ -120,6 +129,8 @@ mod tests {
             ("-MOVED 12 ::1:7000\r\n", Some(Redirect::Moved(12, node("::1")))),
             ("-ASK 12 :7000\r\n", Some(Redirect::Ask(node("")))),
             ("-CLUSTERDOWN The cluster is down\r\n", Some(Redirect::Later)),
+            ("-TRYAGAIN too many attempts\r\n", None),
+            ("-MOVED 12 a:7000 script: 0a1b, on @user_script:1.\r\n", None),
             ("-MOVED 16384 a:7000\r\n", None),
             ("+MOVED 12 a:7000\r\n", None),
             ("-ERR 12 a:7000\r\n", None),

@@ -1,7 +1,8 @@
 //! The commands that a server has, from its reply to `COMMAND`. So commands of modules and of later versions need no
 //! change here.
 
-use crate::action::{Action, SessionCommand};
+use crate::action::{Action, ServerCommand, SessionCommand};
+use crate::modules::{self, Keys};
 use crate::parse_integer;
 use crate::reply::Reply;
 use crate::request::Request;
@@ -22,7 +23,9 @@ pub struct Command {
     pub action: Action,
     /// The command changes nothing, so it may be sent twice.
     pub is_read: bool,
-    /// The options of the command can name keys that the server does not describe: `COPY` and `SORT`.
+    /// What the command may change, if it does not block.
+    pub effect: Effect,
+    /// The command can use keys that the server does not describe: `COPY`, `MOVE` and `SORT`.
     pub has_hidden_keys: bool,
     /// The word after the name is the only key, and the command neither waits nor needs anything else of the proxy.
     pub is_simple: bool,
@@ -30,6 +33,24 @@ pub struct Command {
     arity: i64,
     keys: Vec<KeySpec>,
     subcommands: Vec<Command>,
+}
+
+/// What a command may change. This decides whether it can be sent again. A transaction has the greatest effect of its
+/// commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// Nothing.
+    Read,
+    /// Nothing that a replica would refuse.
+    Other,
+    /// Data. A replica refuses the command.
+    Write,
+    /// Anything. A replica runs a script until it writes, and a script can invent errors.
+    Script,
+    /// What subscribers hear, also at a replica.
+    Publish,
+    /// `WAIT` and `WAITAOF`, whose reply counts only if the write before them has succeeded.
+    Wait,
 }
 
 /// Where some keys of a command are.
@@ -71,6 +92,7 @@ impl CommandTable {
             name: "quit".to_owned(),
             action: Action::Session(SessionCommand::Quit),
             is_read: false,
+            effect: Effect::Other,
             has_hidden_keys: false,
             is_simple: false,
             arity: -1,
@@ -131,26 +153,42 @@ impl Command {
             keys.extend(KeySpec::from_positions(first.integer()?, last.integer()?, step.integer()?));
             keys.extend(KeySpec::of_redis_6(&name));
         }
-        let own_action = Action::of_name(&name);
+        let correction = modules::correct(&name);
+        let keys = correction.map_or(keys, |(_, keys)| KeySpec::of_module(keys));
+        let own_action = correction.map(|(action, _)| action).or_else(|| Action::of_name(&name));
         let subcommands =
             more.get(3).filter(|_| own_action.is_none()).into_iter().flat_map(|all| all.items());
-        let subcommands: Vec<Self> =
-            subcommands.filter_map(Self::from_reply).filter(|command| !command.keys.is_empty()).collect();
+        let is_of_module = flags.contains("module") || name.contains('.');
+        let subcommands: Vec<Self> = subcommands
+            .filter_map(Self::from_reply)
+            .filter(|command| is_of_module || !command.keys.is_empty())
+            .collect();
+        let has_no_keys = keys.is_empty() && subcommands.is_empty();
         let action = own_action.unwrap_or(match flags.contains("blocking") {
+            false if has_no_keys && is_of_module && !flags.contains("admin") => Action::Keyless,
             // A command without keys may change the state of a connection that clients share.
-            _ if keys.is_empty() && subcommands.is_empty() => Action::Refuse,
+            _ if has_no_keys => Action::Refuse,
             true => Action::Blocking,
             false => Action::ByKey,
         });
         // A script may publish messages, even if it only reads keys.
         let is_read = flags.contains("readonly") && !flags.contains("noscript");
-        let has_hidden_keys = matches!(name.as_str(), "copy" | "sort" | "sort_ro");
+        let has_hidden_keys = matches!(name.as_str(), "copy" | "move" | "sort" | "sort_ro");
+        let effect = match action {
+            Action::Script | Action::ScriptByDigest | Action::Function => Effect::Script,
+            Action::Publish => Effect::Publish,
+            Action::Servers(ServerCommand::Wait) => Effect::Wait,
+            _ if is_read => Effect::Read,
+            _ if flags.contains("write") => Effect::Write,
+            _ => Effect::Other,
+        };
         let first_word = KeySpec { start: KeyStart::At(1), count: KeyCount::Span(0), step: 1 };
         let is_simple = action == Action::ByKey && !has_hidden_keys && keys == [first_word];
         Some(Self {
             name,
             action,
             is_read,
+            effect,
             has_hidden_keys,
             is_simple,
             arity: arity.integer()?,
@@ -203,6 +241,17 @@ impl KeySpec {
     fn from_positions(first: i64, last: i64, step: i64) -> Option<Self> {
         let count = KeyCount::until(if last < 0 { last } else { last.saturating_sub(first) }, 0);
         (first > 0).then(|| Self { start: KeyStart::At(first as usize), count, step: step.max(1) as usize })
+    }
+
+    fn of_module(keys: Keys) -> Vec<Self> {
+        let range = |first, last| Self::from_positions(first, last, 1).into_iter();
+        let sources =
+            Self { start: KeyStart::At(2), count: KeyCount::Given { number: 0, first: 1 }, step: 1 };
+        match keys {
+            Keys::None => Vec::new(),
+            Keys::Range(first, last) => range(first, last).collect(),
+            Keys::TargetAndSources => range(1, 1).chain([sources]).collect(),
+        }
     }
 
     /// The keys that Redis 6 does not describe.
@@ -268,6 +317,12 @@ pub fn has_block_option(request: Request<'_>) -> bool {
     false
 }
 
+/// Whether `XREAD` asks for the entries after the end of a stream, or for its last entry, wherever that is.
+#[must_use]
+pub fn reads_from_end(request: Request<'_>) -> bool {
+    request.has_word(0, "XREAD") && request.words_from(1).any(|word| matches!(word, b"$" | b"+"))
+}
+
 /// A word of `SORT` that stands for further keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortKey<'a> {
@@ -322,6 +377,14 @@ mod tests {
             ("zunionstore", "write", [-4, 1, 1, 1]),
             ("xreadgroup", "write", [-7, 0, 0, 0]),
             ("monitor", "admin", [1, 0, 0, 0]),
+            ("JSON.MGET", "readonly", [-1, 1, 1, 1]),
+            ("TS.CREATERULE", "write", [-1, 1, 1, 1]),
+            ("TDIGEST.MERGE", "write", [-1, 1, 1, 1]),
+            ("FT.CURSOR", "readonly", [-1, 0, 0, 0]),
+            ("TS.MRANGE", "readonly", [-1, 1, 1, 1]),
+            ("MY.LIST", "readonly", [-1, 0, 0, 0]),
+            ("MY.CONFIG", "admin", [-1, 0, 0, 0]),
+            ("mysize", "module", [1, 0, 0, 0]),
         ];
         CommandTable::from_reply(Reply(&array(&commands.map(describe)))).unwrap()
     }
@@ -342,6 +405,11 @@ mod tests {
             ("eval text -1 a", ""),
             ("zunionstore a 2 b c WEIGHTS 1 2", "a b c"),
             ("xreadgroup group streams c streams a b > >", "a b"),
+            ("json.mget a b $", "a b"),
+            ("ts.createrule a b AGGREGATION avg 1", "a b"),
+            ("tdigest.merge a 2 b c OVERRIDE", "a b c"),
+            ("ft.cursor READ index 7", "index"),
+            ("ts.mrange - + FILTER a=b", ""),
         ] {
             let (request, mut keys) = (request(line), Vec::new());
             table().find(request.request()).unwrap().for_each_key(request.request(), |key| keys.push(key));
@@ -355,6 +423,21 @@ mod tests {
         assert_eq!(action("monitor"), Some(Action::Refuse));
         assert_eq!(action("QUIT"), Some(Action::Session(SessionCommand::Quit)));
         assert_eq!(action("gets"), None);
+        assert_eq!(["my.list", "my.config"].map(action), [Some(Action::Keyless), Some(Action::Refuse)]);
+        assert_eq!(action("mysize"), Some(Action::Keyless));
+    }
+
+    #[test]
+    fn subcommand_of_a_module_without_keys_concerns_all_keys() {
+        let describe = |name, key, subcommands: &[Vec<u8>]| {
+            let (flags, none, key) = (command(["module"]), b"*0\r\n".to_vec(), integer(key));
+            let start = [string(name), integer(-2), flags, key.clone(), key, integer(1)];
+            array(&[&start[..], &[none.clone(), none.clone(), none, array(subcommands)]].concat())
+        };
+        let container = describe("box", 0, &[describe("box|get", 2, &[]), describe("box|size", 0, &[])]);
+        let table = CommandTable::from_reply(Reply(&array(&[container]))).unwrap();
+        let action = |line| table.find(request(line).request()).unwrap().action;
+        assert_eq!(["box get a", "box size"].map(action), [Action::ByKey, Action::Keyless]);
     }
 
     #[test]

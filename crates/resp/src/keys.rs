@@ -1,21 +1,22 @@
 //! Maps a key to its hash, whose top bits are its partition. A change here would lose stored keys.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use ringway_topology::{KeyHasher, PartitionCount};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Number of databases.
+/// Number of databases of a server with default settings. Only these can be spread.
 pub const DATABASES: u8 = 16;
+/// Largest number of databases that clients can select.
+pub const DATABASES_MAX: u16 = 256;
 /// Number of slots of a Redis Cluster.
 pub const SLOTS: u32 = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 14;
 
-/// The texts that are hashed for the keys of a database that lives whole on one server.
-const DATABASE_NAMES: [&str; DATABASES as usize] = [
-    "db0", "db1", "db2", "db3", "db4", "db5", "db6", "db7", "db8", "db9", "db10", "db11", "db12", "db13",
-    "db14", "db15",
-];
+/// The texts that are hashed for the keys of a database that lives whole on one server: `db0`, `db1` and so on.
+static DATABASE_NAMES: LazyLock<Vec<String>> =
+    LazyLock::new(|| (0..DATABASES_MAX).map(|database| format!("db{database}")).collect());
 
 /// The function that hashes keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,11 +65,22 @@ impl KeyRules {
         if !self.is_spread(database) {
             return DATABASE_NAMES[usize::from(database)].as_bytes();
         }
+        self.shared_text(key).unwrap_or(key)
+    }
+
+    /// The text that a key of a spread database shares with other keys: that of its group, or its hash tag.
+    #[inline]
+    #[must_use]
+    pub fn shared_text<'a>(&'a self, key: &'a [u8]) -> Option<&'a [u8]> {
+        self.group_of(key).or_else(|| hash_tag(key))
+    }
+
+    /// The first pattern of the group in `together` that a key belongs to.
+    #[inline]
+    #[must_use]
+    pub fn group_of(&self, key: &[u8]) -> Option<&[u8]> {
         let has_key = |group: &&Vec<String>| group.iter().any(|pattern| matches(pattern.as_bytes(), key));
-        match self.together.iter().find(has_key) {
-            Some(group) => group[0].as_bytes(),
-            None => hash_tag(key).unwrap_or(key),
-        }
+        self.together.iter().find(has_key).map(|group| group[0].as_bytes())
     }
 
     /// The hash of a key. The bits below those of the partition differ between keys, so that hot keys can be told apart.
@@ -88,7 +100,7 @@ impl KeyRules {
     #[inline]
     #[must_use]
     pub fn is_spread(&self, database: u8) -> bool {
-        self.spread[usize::from(database)]
+        self.spread.get(usize::from(database)) == Some(&true)
     }
 
     /// Whether all keys that begin with this text are in the partition of the text itself.

@@ -7,6 +7,8 @@
 //! | [`write`](mod@write) | writes commands and replies |
 //! | [`command`] | knows the commands that the servers have, and where their keys are |
 //! | [`action`] | says what a proxy does with each command |
+//! | [`modules`] | corrects the keys that modules declare |
+//! | [`script`] | finds which data a script uses |
 //! | [`keys`] | maps a key to its hash |
 //! | [`merge`] | makes one reply of the replies of several servers |
 //!
@@ -22,9 +24,11 @@ pub mod command;
 mod inline;
 pub mod keys;
 pub mod merge;
+pub mod modules;
 mod number;
 pub mod reply;
 pub mod request;
+pub mod script;
 pub mod write;
 
 pub use number::parse_integer;

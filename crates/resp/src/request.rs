@@ -86,6 +86,16 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Calls `visit` with each complete request at the start of `bytes`.
+pub fn for_each(mut bytes: &[u8], mut visit: impl FnMut(Request<'_>)) {
+    let mut parser = RequestParser::default();
+    while let Ok(Some(length)) = parser.parse(bytes) {
+        visit(parser.request(bytes));
+        bytes = &bytes[length..];
+        parser.reset();
+    }
+}
+
 /// A [`Request`] with its own memory.
 #[derive(Debug, Clone)]
 pub struct OwnedRequest {

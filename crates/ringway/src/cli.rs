@@ -88,7 +88,12 @@ pub(crate) fn admin_option(admin: &str) -> String {
 impl Cli {
     /// Parses the command line of this process. Ends the process if the command line is invalid, or asks for help.
     pub(crate) fn of_process() -> Self {
-        let matches = command().get_matches();
+        let matches = command().try_get_matches().unwrap_or_else(|error| {
+            // The error quotes the argument, which may be a URL with a password.
+            let arguments =
+                std::env::args_os().map(|word| addresses::without_password(&word.to_string_lossy()));
+            command().try_get_matches_from(arguments).err().unwrap_or(error).exit()
+        });
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 }

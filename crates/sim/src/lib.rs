@@ -2,7 +2,7 @@
 //! that the design must survive.
 //!
 //! A run is determined by its scenario, its seed and its number of nodes. The simulator drives the pure crates that
-//! ship (`ringway-control`, `ringway-gossip`, `ringway-route`), and replaces sockets, disks and clocks by models.
+//! ship (`ringway-control`, `ringway-gossip`, `ringway-redis-core`, `ringway-route`), and replaces sockets, disks and clocks by models.
 //! `docs/SIMULATOR.md` describes the scenarios, the rules and the reports.
 //!
 //! # Entry points
@@ -10,6 +10,7 @@
 //! - [`explorer`] runs one partition on four or five nodes through a random schedule of faults.
 //! - [`cluster`] runs whole clusters with their control planes, by random faults or by scenarios that are data.
 //! - [`gossip`] runs up to thousands of gossip members, and measures them.
+//! - [`redis`] runs proxies in front of Redis servers, replicas and sentinels.
 //! - [`sweep`] runs many seeds in parallel.
 //!
 //! Four modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
@@ -73,6 +74,7 @@ pub mod network;
 pub mod node;
 pub mod plane;
 pub mod play;
+pub mod redis;
 pub mod rng;
 pub mod router;
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! All scenarios of the simulator by name, and one kind of report for all of them. `ringway sim` is built on this
 //! module.
 //!
-//! There are five kinds of scenarios: membership ([`crate::gossip`]), a whole cluster with fixed faults
+//! There are six kinds of scenarios: membership ([`crate::gossip`]), a whole cluster with fixed faults
 //! ([`crate::cluster::scenario`]), with random faults ([`crate::cluster`]) or with broken links
-//! ([`crate::cluster::links`]), and a random schedule of one partition ([`crate::explorer`]). The report of a violation contains the last events before it. If the run did
+//! ([`crate::cluster::links`]), a random schedule of one partition ([`crate::explorer`]), and proxies in front of Redis
+//! ([`crate::redis`]). The report of a violation contains the last events before it. If the run did
 //! not record these events, it is repeated with a tape.
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use crate::gossip;
 use crate::gossip::meters::quantile;
 use crate::story::Timeline;
 use crate::trace::{Tape, Trace};
-use crate::{cluster, sweep};
+use crate::{cluster, redis, sweep};
 
 /// Largest number of members. Larger groups take too long per virtual second for interactive use.
 pub const MEMBERS_MAX: usize = 10_000;
@@ -38,6 +39,8 @@ pub enum ScenarioGroup {
     Cluster,
     /// One partition without a control plane.
     Partition,
+    /// Proxies in front of Redis servers.
+    Redis,
 }
 
 impl ScenarioGroup {
@@ -48,6 +51,7 @@ impl ScenarioGroup {
             Self::Membership => "membership",
             Self::Cluster => "cluster",
             Self::Partition => "partition",
+            Self::Redis => "redis",
         }
     }
 }
@@ -59,6 +63,7 @@ enum ScenarioKind {
     Mixture(ClusterSizes),
     Links(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
     Schedule,
+    Redis,
 }
 
 /// A scenario of any kind.
@@ -147,6 +152,15 @@ pub fn scenarios() -> Vec<Scenario> {
             nodes_range: None,
             converges_within: explorer::CONVERGENCE_MAX,
             kind: ScenarioKind::Schedule,
+        },
+        Scenario {
+            name: "redis".to_owned(),
+            about: "two proxies in front of Redis servers, through random faults, failovers and commits",
+            group: ScenarioGroup::Redis,
+            nodes: None,
+            nodes_range: None,
+            converges_within: redis::CONVERGENCE_MAX,
+            kind: ScenarioKind::Redis,
         },
     ];
     membership.chain(clusters).chain(random).collect()
@@ -290,6 +304,7 @@ fn run_once(scenario: &Scenario, seed: u64, nodes: Option<usize>, trace: Trace) 
             let (outcome, timeline) = explorer::explore_with_timeline(options(seed, trace));
             ownership_report(outcome, timeline)
         }
+        ScenarioKind::Redis => redis_report(redis::run(seed, trace)),
     };
     let report = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let what = sweep::panic_message(panic.as_ref());
@@ -361,6 +376,23 @@ fn ownership_report(outcome: explorer::Outcome, timeline: Timeline) -> Report {
         lasted: outcome.lasted,
         timeline,
         counts: outcome.tally.counts.into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+        violation,
+        ..Report::empty()
+    }
+}
+
+fn redis_report(outcome: redis::Outcome) -> Report {
+    let violation = outcome.violation.map(|redis::Violation { invariant, at, what }| ReportedViolation {
+        rule: format!("{invariant:?}"),
+        at,
+        what,
+    });
+    Report {
+        digest: outcome.digest,
+        steps: outcome.steps,
+        lasted: outcome.lasted,
+        timeline: outcome.timeline,
+        counts: outcome.counts.into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
         violation,
         ..Report::empty()
     }

@@ -39,6 +39,9 @@ const HASH: &[&str] = &["xxhash-rust"];
 /// CRC32 and MD5, with which the rings of other proxies place their servers.
 const RINGS: &[&str] =
     &["block-buffer", "cfg-if", "crc32fast", "crypto-common", "digest", "hybrid-array", "md-5", "typenum"];
+/// The buffers of links, and the JSON of the record, for Redis.
+const REDIS: &[&str] =
+    &["bytes", "itoa", "memchr", "serde", "serde_core", "serde_derive", "serde_json", "zmij"];
 /// The snapshot cell.
 const SNAPSHOT: &[&str] = &["arc-swap", "rustversion"];
 /// XChaCha20-Poly1305 for gossip packets. `libc` is needed only on platforms where the system must be asked for the
@@ -76,6 +79,11 @@ const RULES: &[Rule] = &[
         &["ringway-codec", "ringway-gossip", "ringway-table", "ringway-topology"],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
     ),
+    pure(
+        "ringway-redis-core",
+        &["ringway-control", "ringway-reason", "ringway-resp", "ringway-topology"],
+        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
+    ),
     // Pure like the crates that it drives: the seed alone must determine a run.
     pure(
         "ringway-sim",
@@ -83,16 +91,27 @@ const RULES: &[Rule] = &[
             "ringway-control",
             "ringway-gossip",
             "ringway-linearizability",
+            "ringway-reason",
+            "ringway-redis-core",
+            "ringway-resp",
             "ringway-route",
             "ringway-topology",
         ],
-        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
+        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
     ),
-    // For tests: a changed copy of `ringway-control`.
+    // For tests: a changed copy of `ringway-control` and of `ringway-redis-core`.
     pure(
         "ringway-mutants",
-        &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-table", "ringway-topology"],
-        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
+        &[
+            "ringway-codec",
+            "ringway-control",
+            "ringway-gossip",
+            "ringway-reason",
+            "ringway-resp",
+            "ringway-table",
+            "ringway-topology",
+        ],
+        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
     // `ringway-backends` uses only the clock of `ringway-member`.
@@ -122,6 +141,8 @@ const RULES: &[Rule] = &[
             "ringway-control",
             "ringway-dispatch",
             "ringway-net",
+            "ringway-reason",
+            "ringway-redis-core",
             "ringway-resp",
             "ringway-route",
             "ringway-topology",

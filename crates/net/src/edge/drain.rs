@@ -1,4 +1,4 @@
-//! The drain signal of one worker to its connections.
+//! The signals of one worker to its connections: the drain, and the order to give up a place.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,6 +17,8 @@ pub struct DrainSignal {
     is_announced: Cell<bool>,
     next: Cell<u64>,
     wakers: RefCell<BTreeMap<u64, Waker>>,
+    /// The connections whose clients have left, and that only finish their work.
+    departed: RefCell<BTreeMap<u64, Waker>>,
 }
 
 impl DrainSignal {
@@ -41,12 +43,17 @@ impl DrainSignal {
         self.is_announced.get() || self.has_begun.get()
     }
 
+    /// Ends the oldest connection whose client has left. `false` if there is none.
+    pub(super) fn free_place(&self) -> bool {
+        self.departed.borrow_mut().pop_first().map(|(_, waker)| waker.wake()).is_some()
+    }
+
     /// A connection's view of the flag.
     #[must_use]
     pub fn watch(self: &Rc<Self>) -> DrainWatch {
         let id = self.next.get();
         self.next.set(id + 1);
-        DrainWatch { drain: Rc::clone(self), id, is_registered: false }
+        DrainWatch { drain: Rc::clone(self), id, is_registered: false, has_departed: false }
     }
 }
 
@@ -56,6 +63,7 @@ pub struct DrainWatch {
     drain: Rc<DrainSignal>,
     id: u64,
     is_registered: bool,
+    has_departed: bool,
 }
 
 impl DrainWatch {
@@ -72,6 +80,16 @@ impl DrainWatch {
         false
     }
 
+    /// For a connection whose client has left: whether a new client has taken its place at the limit of connections. If
+    /// not, the calling task is woken when that happens.
+    pub fn has_lost_place(&mut self, context: &Context<'_>) -> bool {
+        let mut departed = self.drain.departed.borrow_mut();
+        if !std::mem::replace(&mut self.has_departed, true) {
+            departed.insert(self.id, context.waker().clone());
+        }
+        !departed.contains_key(&self.id)
+    }
+
     #[cold]
     fn register(&mut self, context: &Context<'_>) {
         self.is_registered = true;
@@ -82,5 +100,8 @@ impl DrainWatch {
 impl Drop for DrainWatch {
     fn drop(&mut self) {
         self.drain.wakers.borrow_mut().remove(&self.id);
+        if self.has_departed {
+            self.drain.departed.borrow_mut().remove(&self.id);
+        }
     }
 }

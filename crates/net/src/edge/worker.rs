@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::acceptor::{Acceptors, ListeningSocket};
 use super::connection::{Accepted, ListenerContext};
+use super::drain::DrainSignal;
 use super::tasks::Tasks;
 use super::{
     DrainOutcome, ListenerOptions, MakeProtocol, ServeConnection, StartError, WorkerFailure, WorkerHandle,
@@ -192,6 +193,7 @@ async fn serve(
     let connections = WorkerConnections {
         tasks,
         open: Rc::default(),
+        drain: Rc::clone(&drain),
         connections_max: context.options.connections_max,
         counters: Arc::clone(context.reservation.counters()),
     };
@@ -264,6 +266,7 @@ async fn next_command(commands: &mut watch::Receiver<WorkerCommand>) -> WorkerCo
 struct WorkerConnections {
     tasks: Tasks,
     open: Rc<OpenConnections>,
+    drain: Rc<DrainSignal>,
     connections_max: usize,
     counters: Arc<WorkerCounters>,
 }
@@ -312,7 +315,7 @@ impl Drop for WorkerConnections {
 
 impl WorkerConnections {
     /// Serves a connection. Closes it immediately when the worker has `connections_max` already or the process is short
-    /// of file descriptors.
+    /// of file descriptors, unless a connection whose client has left gives up its place.
     fn admit(&self, tcp: TcpStream, serve: impl FnOnce(TcpStream, ConnectionGuard)) {
         self.counters.connections_accepted.increment();
         let rejection = if self.open.count.get() >= self.connections_max {
@@ -320,7 +323,7 @@ impl WorkerConnections {
         } else {
             DescriptorLimits::of_process().is_exhausted_for_client(&tcp).then_some(EdgeRejection::OpenFiles)
         };
-        if let Some(rejection) = rejection {
+        if let Some(rejection) = rejection.filter(|_| !self.drain.free_place()) {
             counters::count(&self.counters.rejections, rejection);
             return;
         }
@@ -394,6 +397,7 @@ mod tests {
         let connections = WorkerConnections {
             tasks: Tasks::counted(&counters),
             open: Rc::default(),
+            drain: Rc::default(),
             connections_max: 1,
             counters: Arc::clone(&counters),
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Buf as _;
 use ringway_net::buffers::PooledBuffer;
+use ringway_net::clock;
 use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::{ClientStream, Connection, DrainWatch, Transport as _};
 use ringway_resp::request::RequestParser;
@@ -56,12 +57,16 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         input: PooledBuffer::none(),
         parser: RequestParser::default(),
         is_stalled: false,
+        is_broken: false,
         state: State::Open,
     };
     poll_fn(|cx| Poll::Ready(connection.client.entry.waker.get_or_init(|| cx.waker().clone()))).await;
     let end = poll_fn(|cx| connection.poll(cx)).await;
     connection.session.end();
-    if matches!(connection.state, State::Closing(_)) && connection.client.entry.end.get().is_none() {
+    if matches!(connection.state, State::Closing(_))
+        && !connection.is_broken
+        && !connection.client.entry.is_ending()
+    {
         Box::pin(linger(&mut connection.stream)).await;
     }
     end
@@ -84,6 +89,8 @@ struct ClientConnection {
     parser: RequestParser,
     /// The next command is complete, and waits for the replies to earlier ones.
     is_stalled: bool,
+    /// No reply can be written. The commands that have arrived whole are still executed, as at a server.
+    is_broken: bool,
     login_deadline: Option<Pin<Box<Sleep>>>,
     state: State,
 }
@@ -111,21 +118,35 @@ impl ClientConnection {
         }
         self.client.replies.borrow_mut().is_task_woken = false;
         if self.read(cx).is_err() {
-            return Poll::Ready(ConnectionEnd::Broken);
+            self.client.entry.set_has_left();
+            (self.is_broken, self.state) = (true, State::Closing(ConnectionEnd::Broken));
         }
         self.execute();
         self.follow_state(cx);
-        // The next element of a list must go to a client that still waits.
-        if self.session.is_blocked() && matches!(self.state, State::Closing(_)) {
+        let is_ending = self.is_broken || matches!(self.state, State::Closing(_));
+        if self.session.is_blocked() && is_ending && !self.session.interrupt_blocking_command() {
             self.session.end();
+            if !matches!(self.state, State::Closing(_)) {
+                self.state = State::Closing(ConnectionEnd::Broken);
+            }
         }
         let written = self.write(cx);
         self.client.input_bytes.set(self.input.len() + self.session.queued_bytes());
         self.client.may_grow(&self.client.replies.borrow(), 0);
-        match (ready!(written), &self.state) {
-            (Err(_), _) => Poll::Ready(ConnectionEnd::Broken),
-            (Ok(()), State::Closing(end)) if self.session.is_idle() => Poll::Ready(*end),
-            (Ok(()), _) => Poll::Pending,
+        if let Poll::Ready(Err(_)) = written {
+            self.client.entry.set_has_left();
+            self.is_broken = true;
+            self.client.entry.wake();
+        }
+        match self.state {
+            State::Closing(end) if written.is_ready() && self.session.is_idle() => {
+                Poll::Ready(if self.is_broken { ConnectionEnd::Broken } else { end })
+            }
+            _ if self.client.entry.has_left() && self.drain.has_lost_place(cx) => {
+                self.is_broken = true;
+                Poll::Ready(ConnectionEnd::Broken)
+            }
+            _ => Poll::Pending,
         }
     }
 
@@ -148,7 +169,7 @@ impl ClientConnection {
                 // Many clients close TLS without its closing message.
                 Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
                 Poll::Ready(_) => {
-                    self.client.has_left.set(true);
+                    self.client.entry.set_has_left();
                     self.state = State::Closing(ConnectionEnd::Finished);
                     break;
                 }
@@ -163,6 +184,7 @@ impl ClientConnection {
         self.session.resume();
         self.is_stalled = false;
         if !self.input.is_empty() {
+            self.client.entry.set_active(clock::now());
             let (view, was_answered, mut done) = (self.session.view(), self.client.is_answered(), 0);
             let problem = loop {
                 let rest = &self.input[done..];
@@ -211,7 +233,7 @@ impl ClientConnection {
         if self.login_deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             self.state = State::Closing(ConnectionEnd::HeaderTimeout);
         }
-        if self.client.has_lost_messages.get() {
+        if self.client.must_close() && !matches!(self.state, State::Closing(_)) {
             self.state = State::Closing(ConnectionEnd::Broken);
         }
         if matches!(self.state, State::Open) && self.drain.is_draining(cx) {
@@ -236,6 +258,10 @@ impl ClientConnection {
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Replies { output, early, .. } = &mut *self.client.replies.borrow_mut();
         early.release_if_empty();
+        if self.is_broken {
+            *output = PooledBuffer::none();
+            return Poll::Ready(Ok(()));
+        }
         while !output.is_empty() {
             let written = match self.stream.write_last(output) {
                 Some(written) => written?,

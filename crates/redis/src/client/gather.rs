@@ -1,6 +1,6 @@
 //! The way of a server's reply to its client, alone or as one part of several.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,15 +33,12 @@ pub(crate) enum Recipient {
     Client(Rc<Client>, u64),
     /// To this part of a command.
     Part(Rc<Gather>, usize),
-    /// The proxy has sent the command for itself.
-    Nobody,
 }
 
-/// The replies to the parts of one command.
+/// A command with several parts. Its client keeps their replies, so they are freed when it is closed.
 pub(crate) struct Gather {
     client: Rc<Client>,
     place: u64,
-    replies: RefCell<Vec<Vec<u8>>>,
     missing: Cell<usize>,
     merge: Cell<Option<Merge>>,
 }
@@ -54,10 +51,10 @@ impl Recipient {
         count: usize,
         merge: Merge,
     ) -> impl Iterator<Item = Self> + use<> {
+        client.parts.borrow_mut().insert(place, vec![Vec::new(); count]);
         let gather = Rc::new(Gather {
             client: Rc::clone(client),
             place,
-            replies: RefCell::new(vec![Vec::new(); count]),
             missing: Cell::new(count),
             merge: Cell::new(Some(merge)),
         });
@@ -70,38 +67,32 @@ impl Recipient {
         match self {
             Self::Client(client, place) => client.deliver(place, reply, elapsed),
             Self::Part(gather, part) => gather.deliver(part, reply, elapsed),
-            Self::Nobody => {}
         }
     }
 
-    pub(crate) fn client(&self) -> Option<&Rc<Client>> {
+    pub(crate) fn client(&self) -> &Rc<Client> {
         match self {
-            Self::Client(client, _) => Some(client),
-            Self::Part(gather, _) => Some(&gather.client),
-            Self::Nobody => None,
+            Self::Client(client, _) => client,
+            Self::Part(gather, _) => &gather.client,
         }
     }
 
     /// The place of the reply among those of the client.
-    pub(crate) fn place(&self) -> Option<u64> {
+    pub(crate) fn place(&self) -> u64 {
         match self {
-            Self::Client(_, place) => Some(*place),
-            Self::Part(gather, _) => Some(gather.place),
-            Self::Nobody => None,
+            Self::Client(_, place) => *place,
+            Self::Part(gather, _) => gather.place,
         }
-    }
-
-    /// Whether the client has closed its connection, or at least its own side.
-    pub(crate) fn has_left(&self) -> bool {
-        self.client().is_some_and(|client| client.has_left.get())
     }
 }
 
 impl Gather {
     /// Keeps a message for the merge, which gets it after the replies to all parts.
     pub(crate) fn add_message(&self, message: &[u8]) {
-        if self.client.keep(message.len()) {
-            self.replies.borrow_mut().push(message.to_vec());
+        if self.client.keep(message.len())
+            && let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.place)
+        {
+            replies.push(message.to_vec());
         }
     }
 
@@ -110,12 +101,14 @@ impl Gather {
         if !self.client.keep(reply.len()) {
             return;
         }
-        self.replies.borrow_mut()[part] = reply.to_vec();
+        if let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.place) {
+            replies[part] = reply.to_vec();
+        }
         self.missing.set(self.missing.get() - 1);
         if self.missing.get() == 0
             && let Some(merge) = self.merge.take()
         {
-            let replies = self.replies.take();
+            let replies = self.client.parts.borrow_mut().remove(&self.place).unwrap_or_default();
             self.client.release(replies.iter().map(Vec::len).sum());
             let merged = merge(&replies.iter().map(|reply| Reply(reply)).collect::<Vec<_>>());
             self.client.deliver(self.place, &merged, elapsed);

@@ -6,7 +6,7 @@ pub(crate) mod pipelines;
 pub(crate) mod registry;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ use std::time::Duration;
 use ringway_dispatch::metrics::{RequestClass, StatusClass};
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::counters::ConnectionEnd;
+use ringway_redis_core::durability::Writes;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
 
@@ -43,12 +44,16 @@ pub(crate) struct Client {
     shared: Arc<Shared>,
     held_pipelines: Rc<HeldPipelines>,
     replies: RefCell<Replies>,
+    /// The replies to the parts of split commands, by place.
+    parts: RefCell<BTreeMap<u64, Vec<Vec<u8>>>>,
     /// Commands that a node of a Redis Cluster has sent back.
     redirected: RefCell<VecDeque<Redirected>>,
-    /// The client has closed at least its own side of the connection.
-    has_left: Cell<bool>,
-    /// A server lacks the client's subscriptions.
-    has_lost_messages: Cell<bool>,
+    /// The servers that the client has written to.
+    pub(crate) writes: RefCell<Writes>,
+    /// A server lacks the client's subscriptions, or may lack its writes.
+    must_close: Cell<bool>,
+    /// The proxy ends the blocking command, so the error about that is not for the client.
+    pub(crate) is_interrupted: Cell<bool>,
     /// Replies at earlier places are dropped, after `CLIENT REPLY`.
     pub(crate) silent_until: Cell<u64>,
     /// Bytes of the client's input and of its open transaction.
@@ -157,9 +162,11 @@ impl Client {
             shared: Arc::clone(&worker.shared),
             held_pipelines: Rc::clone(&worker.held_pipelines),
             replies: RefCell::default(),
+            parts: RefCell::default(),
             redirected: RefCell::default(),
-            has_left: Cell::new(false),
-            has_lost_messages: Cell::new(false),
+            writes: RefCell::default(),
+            must_close: Cell::new(false),
+            is_interrupted: Cell::new(false),
             silent_until: Cell::new(0),
             input_bytes: Cell::new(0),
             arriving_bytes: Cell::new(0),
@@ -208,6 +215,10 @@ impl Client {
         let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
         replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
         let status = status_of(Reply(reply));
+        if status != StatusClass::Success && self.is_interrupted.get() && reply.starts_with(b"-UNBLOCKED") {
+            command.is_silent = true;
+            self.must_close.set(true);
+        }
         self.counters.metrics.no_route().response(command.class, status, elapsed);
         if let Some(logged) = command.logged.take() {
             self.log(*logged, status, Reply(reply));
@@ -253,9 +264,13 @@ impl Client {
     }
 
     /// Ends the connection after the open replies. Clients subscribe again on their next connection.
-    pub(crate) fn lose_messages(&self) {
-        self.has_lost_messages.set(true);
+    pub(crate) fn close_after_replies(&self) {
+        self.must_close.set(true);
         self.entry.wake();
+    }
+
+    pub(crate) fn must_close(&self) -> bool {
+        self.must_close.get()
     }
 
     /// Takes a command that must go to another node.
@@ -319,8 +334,8 @@ impl Client {
         let options = Arc::clone(&self.shared.options.borrow());
         let (entry, setting) = if unread > options.unread_bytes_max {
             (Arc::clone(&self.entry), "unread_max")
-        } else if let Some(largest) = self.shared.clients.take_largest(options.clients_bytes_max) {
-            (largest, "clients_memory_max")
+        } else if let Some(victim) = self.shared.clients.take_victim(options.clients_bytes_max) {
+            (victim, "clients_memory_max")
         } else {
             return;
         };
@@ -358,9 +373,10 @@ impl Client {
 
     /// Frees the memory of a closed connection. Connections to servers may still refer to the client.
     fn end(&self) {
-        self.has_left.set(true);
+        self.entry.set_has_left();
         self.entry.close(ConnectionEnd::Finished);
         self.redirected.take();
+        self.parts.take();
         let mut replies = self.replies.borrow_mut();
         (replies.output, replies.early, replies.places) = Default::default();
         self.shared.clients.remove(&self.entry);

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 
 use ringway_net::counters::ConnectionEnd;
+use ringway_redis_core::memory::{Charge, choose_victim};
 use ringway_resp::Version;
 use tokio::time::Instant;
 
@@ -48,6 +49,10 @@ pub(crate) struct ClientEntry {
     pub(super) since: Instant,
     details: Mutex<ClientDetails>,
     bytes: AtomicUsize,
+    /// Seconds from `since` to the client's last command.
+    active_at: AtomicU64,
+    /// The client has closed at least its own side of the connection.
+    has_left: AtomicBool,
     /// Set when the connection must end at once.
     pub(super) end: OnceLock<ConnectionEnd>,
     /// Wakes the client's task.
@@ -80,6 +85,8 @@ impl Clients {
             since: Instant::now(),
             details: Mutex::default(),
             bytes: AtomicUsize::new(0),
+            active_at: AtomicU64::new(0),
+            has_left: AtomicBool::new(false),
             end: OnceLock::new(),
             waker: OnceLock::new(),
         });
@@ -141,15 +148,19 @@ impl Clients {
         self.bytes.fetch_sub(entry.bytes.swap(bytes, Ordering::AcqRel), Ordering::Relaxed);
     }
 
-    /// The client with the most memory, if all together have more than `bytes_max`. Its memory counts as free from now on.
-    pub(super) fn take_largest(&self, bytes_max: usize) -> Option<Arc<ClientEntry>> {
+    /// The client to drop, if all together have more than `bytes_max`. Its memory counts as free from now on, and the links
+    /// drop its unsent commands in their next sweep.
+    pub(super) fn take_victim(&self, bytes_max: usize) -> Option<Arc<ClientEntry>> {
         if self.bytes() <= bytes_max {
             return None;
         }
-        let largest =
-            self.entries().values().max_by_key(|entry| entry.bytes.load(Ordering::Relaxed)).cloned()?;
-        self.set_bytes(&largest, 0);
-        Some(largest)
+        let charge = |entry: &ClientEntry| Charge {
+            bytes: entry.bytes.load(Ordering::Relaxed),
+            has_left: entry.has_left(),
+        };
+        let victim = choose_victim(self.entries().values().map(|entry| (entry, charge(entry)))).cloned()?;
+        self.set_bytes(&victim, 0);
+        Some(victim)
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ClientEntry>>> {
@@ -167,6 +178,24 @@ impl ClientEntry {
         let is_first = self.end.set(end).is_ok();
         self.wake();
         is_first
+    }
+
+    pub(crate) fn is_ending(&self) -> bool {
+        self.end.get().is_some()
+    }
+
+    #[inline]
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_has_left(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn set_active(&self, now: Instant) {
+        self.active_at.store(now.saturating_duration_since(self.since).as_secs(), Ordering::Relaxed);
     }
 
     #[inline]
@@ -187,7 +216,8 @@ impl ClientEntry {
         details.is_blocked
     }
 
-    /// The client's line in `CLIENT LIST`.
+    /// The client's line in `CLIENT LIST`. It has every field that exporters and libraries read. Those about a server's
+    /// buffers and the last command have their empty values.
     pub(crate) fn describe(&self) -> String {
         let Self { id, peer, local, .. } = self;
         let ClientDetails {
@@ -209,11 +239,13 @@ impl ClientEntry {
         } else {
             'P'
         };
+        let age = self.since.elapsed().as_secs();
         format!(
-            "id={id} addr={peer} laddr={local} name={name} age={} flags={flags} db={database} sub={channels} \
-             psub={patterns} ssub={shard_channels} tot-mem={} user={user} resp={} lib-name={library} \
-             lib-ver={library_version}\n",
-            self.since.elapsed().as_secs(),
+            "id={id} addr={peer} laddr={local} fd=-1 name={name} age={age} idle={} flags={flags} db={database} \
+             sub={channels} psub={patterns} ssub={shard_channels} multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 \
+             multi-mem=0 obl=0 oll=0 omem=0 tot-mem={} events=r cmd=NULL user={user} redir=-1 resp={} \
+             lib-name={library} lib-ver={library_version}\n",
+            age.saturating_sub(self.active_at.load(Ordering::Relaxed)),
             self.bytes.load(Ordering::Relaxed),
             version.number(),
         )

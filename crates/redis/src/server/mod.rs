@@ -1,27 +1,26 @@
 //! One worker's connections to one server.
 
-pub(crate) mod abandoned;
-pub(crate) mod greeting;
+mod greeting;
 pub(crate) mod link;
 pub(crate) mod long_replies;
-mod queue;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{OnceCell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ringway_dispatch::Node;
-use ringway_resp::keys::DATABASES;
+use ringway_redis_core::{Facts, ServerFacts, Verdict};
+use ringway_resp::keys::DATABASES_MAX;
 use ringway_resp::{Version, write};
-use ringway_route::Reason;
 use tokio::time::Instant;
 
 use self::link::{Dialect, Link, Purpose};
-pub(crate) use self::queue::Sending;
-use crate::client::gather::Recipient;
+use crate::view::View;
 use crate::worker::Worker;
 
+/// A command that every server answers to every user, also when it refuses writes and `PING`. It keeps RESP3.
+pub(crate) const HARMLESS_COMMAND: &[u8] = b"*1\r\n$5\r\nHELLO\r\n";
 /// A longer command gets a link of its own, so that other clients' commands do not wait behind it. So does a read whose
 /// last reply was longer.
 pub(crate) const SHARED_BYTES_MAX: usize = 64 << 10;
@@ -30,14 +29,21 @@ const SPARE_LINKS_MAX: usize = 64;
 /// A spare connection is closed after this time, except one for the next subscriber.
 const SPARE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// A listed server. Its address changes with its leader.
+/// A listed server. Its address changes with its primary.
 pub(crate) struct Server {
-    node: Rc<RefCell<Rc<Node>>>,
+    target: Rc<RefCell<Target>>,
     /// The connections that all clients share, for each database and each version of the protocol.
-    shared: [[OnceCell<Rc<Link>>; 2]; DATABASES as usize],
+    shared: [[OnceCell<Rc<Link>>; 2]; DATABASES_MAX as usize],
     /// Connections that clients have borrowed and returned, with the time of the return.
     spare: RefCell<Vec<(Rc<Link>, Instant)>>,
     all: RefCell<Vec<Weak<Link>>>,
+}
+
+/// Where the links to a server lead, in the newest view.
+struct Target {
+    node: Rc<Node>,
+    /// `None` if the server has left the map, or if the pool cannot be served.
+    facts: Option<ServerFacts>,
 }
 
 /// A connection that one client has for itself. Dropping it closes the connection, which ends what the server does for it.
@@ -51,23 +57,43 @@ pub(crate) struct OwnLink {
 
 impl Server {
     pub(crate) fn new(node: Rc<Node>) -> Self {
-        let (shared, spare, all) = Default::default();
-        Self { node: Rc::new(RefCell::new(node)), shared, spare, all }
+        let (target, shared) = (Target { node, facts: None }, std::array::from_fn(|_| Default::default()));
+        Self {
+            target: Rc::new(RefCell::new(target)),
+            shared,
+            spare: RefCell::default(),
+            all: RefCell::default(),
+        }
     }
 
     pub(crate) fn node(&self) -> Rc<Node> {
-        Rc::clone(&self.node.borrow())
+        Rc::clone(&self.target.borrow().node)
     }
 
-    /// Follows a new map. All connections to another address end at once: a former leader may go on to acknowledge writes,
-    /// and all of these would be lost. In a Redis Cluster they end after their open commands.
-    pub(crate) fn set_node(&self, node: Rc<Node>, is_cluster: bool) {
-        let address = node.addr;
-        if self.node.replace(node).addr != address {
-            let end =
-                |link: &Rc<Link>| if is_cluster { link.finish() } else { link.interrupt(Reason::Superseded) };
-            self.links().iter().for_each(end);
-        }
+    /// What the supervisor knows of the server.
+    pub(crate) fn facts(&self) -> Option<Ref<'_, ServerFacts>> {
+        Ref::filter_map(self.target.borrow(), |target| target.facts.as_ref()).ok()
+    }
+
+    /// Follows a new view.
+    pub(crate) fn update(&self, node: Rc<Node>, pool: Option<&Facts>) {
+        let target = &mut *self.target.borrow_mut();
+        // The map of a cache keeps a server for some time after the list has lost it. Nothing watches the server then.
+        let unwatched = || ServerFacts {
+            verdict: Verdict::Usable,
+            held_since: None,
+            address: node.addr,
+            process: String::new(),
+            term: target.facts.as_ref().map_or(0, |facts| facts.term),
+            may_former_term_finish: true,
+            has_eval: true,
+            has_save_points: false,
+            record: None,
+        };
+        let facts = pool.and_then(|pool| {
+            pool.servers.get(&node.id).cloned().or_else(|| pool.stamp.is_none().then(unwatched))
+        });
+        *target = Target { node, facts };
     }
 
     /// The connection that all clients with this dialect share.
@@ -99,7 +125,7 @@ impl Server {
         // Some libraries do not wait for the reply to `SUBSCRIBE`. So the next subscriber must find an open connection.
         if purpose == Purpose::Messages && !spare.iter().any(fits) {
             let next = self.start_link(worker, dialect, purpose);
-            next.send(&write::command(["PING"]), Sending::own(true), Recipient::Nobody);
+            next.send_own(HARMLESS_COMMAND);
             spare.push((next, Instant::now()));
         }
         OwnLink { server: Rc::clone(self), link, is_returned: false, is_unblocked: false }
@@ -107,13 +133,13 @@ impl Server {
 
     #[cold]
     fn start_link(&self, worker: &Rc<Worker>, dialect: Dialect, purpose: Purpose) -> Rc<Link> {
-        let link = Link::start(worker, Rc::clone(&self.node), dialect, purpose);
+        let link = Link::start(worker, Rc::clone(&self.target), dialect, purpose);
         self.all.borrow_mut().push(Rc::downgrade(&link));
         link
     }
 
-    /// Ends spare connections that are old, and connections on which the server has been silent for `reply_time_max`.
-    pub(crate) fn sweep(&self, now: Instant, reply_time_max: Duration) {
+    /// Ends spare connections that are old, and lets all others obey the verdict and their timers.
+    pub(crate) fn sweep(&self, view: &View, now: Instant) {
         self.all.borrow_mut().retain(|link| link.strong_count() > 0);
         let mut spare = self.spare.borrow_mut();
         spare.retain(|(link, _)| !link.is_closed());
@@ -121,12 +147,13 @@ impl Server {
             *since = now;
         }
         spare.extract_if(.., |(_, since)| now > *since + SPARE_TIME_MAX).for_each(|(link, _)| link.close());
-        self.links().iter().for_each(|link| link.check_silence(now, reply_time_max));
+        drop(spare);
+        self.links().iter().for_each(|link| link.follow(view));
     }
 
-    /// Ends the connections to a server that has left the map, as soon as their ordinary commands are answered.
-    pub(crate) fn retire(&self) {
-        self.links().iter().filter(|link| link.silent_since().is_none()).for_each(|link| link.retire());
+    /// The links whose commands are routed by their keys.
+    pub(crate) fn routed_links(&self) -> Vec<Rc<Link>> {
+        self.links().into_iter().filter(|link| link.purpose == Purpose::Commands).collect()
     }
 
     /// Whether a connection is still open, or has commands.
@@ -135,7 +162,7 @@ impl Server {
     }
 
     fn links(&self) -> Vec<Rc<Link>> {
-        self.all.borrow().iter().filter_map(Weak::upgrade).collect()
+        self.all.borrow().iter().filter_map(Weak::upgrade).filter(|link| !link.is_closed()).collect()
     }
 }
 
@@ -152,7 +179,7 @@ impl OwnLink {
         let is_ordinary = self.link.purpose != Purpose::Rescue && !self.is_unblocked;
         self.is_returned = spare.len() < SPARE_LINKS_MAX && is_ordinary;
         if self.is_returned {
-            self.link.has_state.set(self.link.purpose == Purpose::Messages);
+            self.link.set_has_state(self.link.purpose == Purpose::Messages);
             self.link.subscriber.take();
             spare.push((Rc::clone(&self.link), Instant::now()));
         }
@@ -160,14 +187,10 @@ impl OwnLink {
 
     /// Tells the server to end the wait of this connection, with `TIMEOUT` or `ERROR`.
     pub(crate) fn unblock(&mut self, worker: &Rc<Worker>, kind: &str) {
-        if let Some(id) = self.link.id_at_server.get() {
+        if let Some(id) = self.link.id_at_server() {
             self.is_unblocked = true;
             let command = write::command(["CLIENT", "UNBLOCK", &id.to_string(), kind]);
-            self.server.shared_link(worker, self.link.dialect).send(
-                &command,
-                Sending::own(false),
-                Recipient::Nobody,
-            );
+            self.server.shared_link(worker, self.link.dialect).send_own(&command);
         }
     }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use ringway_backends::BackendAddress;
 use ringway_net::counters::ConnectionEnd;
+use ringway_redis_core::DEFAULT_USER;
 use ringway_resp::action::SessionCommand;
-use ringway_resp::keys::DATABASES;
 use ringway_resp::request::Request;
 use ringway_resp::{Version, parse_integer, write};
 
 use super::{Call, Session, cluster};
 use crate::client::registry::ClientEntry;
-use crate::options::{DEFAULT_USER, RedisOptions};
+use crate::options::RedisOptions;
 
 /// Longest name of a client or of its library.
 const NAME_BYTES_MAX: usize = 1_024;
@@ -47,7 +47,7 @@ impl Session {
             }
             SessionCommand::Auth => self.auth(options, request),
             SessionCommand::Hello => self.hello(call),
-            SessionCommand::Select => self.select(request),
+            SessionCommand::Select => self.select(request, planner.keys.facts.databases),
             SessionCommand::Acl => Ok(self.acl(request)),
             SessionCommand::Client => self.client_command(options, request),
             SessionCommand::Cluster | SessionCommand::ClusterMode if self.cluster_port.is_none() => {
@@ -92,7 +92,7 @@ impl Session {
     fn log_in(&mut self, options: &RedisOptions, user: &[u8], password: &[u8]) -> Answer {
         let user = str::from_utf8(user).unwrap_or_default();
         let is_open = options.users.is_empty() && user == DEFAULT_USER;
-        if !is_open && !options.users.get(user).is_some_and(|known| known.is(password)) {
+        if !is_open && !options.has_user(user, password) {
             self.client.counters.metrics.error("wrong_password");
             return Err("WRONGPASS invalid username-password pair or user is disabled.");
         }
@@ -132,6 +132,16 @@ impl Session {
         }
         self.set_dialect(self.dialect.database, version);
         let commands = &planner.keys.facts.commands;
+        let module = |(name, number): &(String, i64)| {
+            let (path, arguments) = (write::string(""), b"*0\r\n".to_vec());
+            let fields = [
+                ("name", write::string(name)),
+                ("ver", write::integer(*number)),
+                ("path", path),
+                ("args", arguments),
+            ];
+            write::map(version, &fields)
+        };
         let fields = [
             ("server", write::string(&commands.server)),
             ("version", write::string(&commands.version)),
@@ -139,17 +149,17 @@ impl Session {
             ("id", write::integer(self.client.entry.id)),
             ("mode", write::string(if self.cluster_port.is_some() { "cluster" } else { "standalone" })),
             ("role", write::string("master")),
-            ("modules", b"*0\r\n".to_vec()),
+            ("modules", write::array(&commands.modules.iter().map(module).collect::<Vec<_>>())),
         ];
         Ok(write::map(version, &fields))
     }
 
-    fn select(&mut self, request: Request<'_>) -> Answer {
+    fn select(&mut self, request: Request<'_>, databases: u16) -> Answer {
         let number = parse_integer(request.word(1)).ok_or("ERR value is not an integer or out of range")?;
         if self.worker.is_cluster && number != 0 {
             return Err("ERR SELECT is not allowed in cluster mode");
         }
-        let database = u8::try_from(number).ok().filter(|database| *database < DATABASES);
+        let database = u8::try_from(number).ok().filter(|database| u16::from(*database) < databases);
         self.set_dialect(database.ok_or("ERR DB index is out of range")?, self.dialect.version);
         Ok(write::OK.to_vec())
     }

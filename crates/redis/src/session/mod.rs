@@ -5,10 +5,12 @@
 
 mod client_commands;
 mod cluster;
+mod hold;
 mod pause;
 mod redirects;
 mod subscriptions;
 mod transaction;
+mod wait;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,10 +19,11 @@ use std::time::Duration;
 
 use ringway_dispatch::metrics::RequestClass;
 use ringway_net::clock;
-use ringway_resp::action::{Action, ServerCommand, SessionCommand};
-use ringway_resp::command::{Command, has_block_option};
+use ringway_redis_core::{DEFAULT_USER, record};
+use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
+use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
 use ringway_resp::request::Request;
-use ringway_resp::{Version, merge, write};
+use ringway_resp::{Version, write};
 use ringway_route::Reason;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -28,13 +31,12 @@ use self::client_commands::MoveNotice;
 pub(crate) use self::redirects::Redirected;
 use self::subscriptions::Subscriptions;
 use self::transaction::{Transaction, Watch};
-use crate::client::gather::{Merge, Recipient, unless_error};
+use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::log_line::push_text;
-use crate::options::DEFAULT_USER;
 use crate::plan::{ClusterPort, Part, Plan, Planner};
-use crate::server::link::{Dialect, Link, Purpose};
-use crate::server::{OwnLink, SHARED_BYTES_MAX, Sending};
+use crate::server::link::{Dialect, Link, Purpose, Sending, Ticket};
+use crate::server::{OwnLink, SHARED_BYTES_MAX};
 use crate::view::{Keyspace, View};
 use crate::worker::Worker;
 
@@ -95,8 +97,14 @@ pub(crate) struct Session {
     transaction: Option<Transaction>,
     watch: Option<Watch>,
     subscriptions: Option<Box<Subscriptions>>,
-    /// A bit for each server that got a write since the last `WAIT`, by its index modulo 64.
-    written: u64,
+    /// A bit for each of the first 64 servers whose writes since the last `WAIT` the client has noted.
+    noted_servers: u64,
+    /// The next command waits until the record has changed.
+    is_held: bool,
+    /// The blocking command is `WAIT` or `WAITAOF`, which takes nothing from other clients.
+    is_waiting_for_copies: bool,
+    /// When the connection ends although a server has not ended the blocking command.
+    interruption_deadline: Option<Instant>,
     /// The place of the next command, if the last one was `PUBLISH`.
     after_publish: Option<u64>,
     move_notice: Option<MoveNotice>,
@@ -125,7 +133,10 @@ impl Session {
             transaction: None,
             watch: None,
             subscriptions: None,
-            written: 0,
+            noted_servers: 0,
+            is_held: false,
+            is_waiting_for_copies: false,
+            interruption_deadline: None,
             after_publish: None,
             move_notice: None,
             map_number: 0,
@@ -148,7 +159,7 @@ impl Session {
 
     /// Whether no reply will follow.
     pub(crate) fn is_idle(&self) -> bool {
-        self.wait == Wait::Forever || self.client.is_answered()
+        self.wait == Wait::Forever || (self.client.is_answered() && !self.is_held)
     }
 
     /// Bytes of the commands between `MULTI` and `EXEC`, and of the subscriptions.
@@ -160,6 +171,7 @@ impl Session {
     /// Lets commands go on if the replies that they waited for have arrived.
     #[inline]
     pub(crate) fn resume(&mut self) {
+        self.is_held = false;
         if self.client.has_redirected() && self.wait != Wait::Forever {
             self.follow_redirects();
         }
@@ -167,7 +179,8 @@ impl Session {
             if self.is_blocked() {
                 self.client.entry.set_blocked(false);
             }
-            (self.wait, self.redirect_series) = (Wait::Nothing, None);
+            self.wait = if self.client.must_close() { Wait::Forever } else { Wait::Nothing };
+            (self.redirect_series, self.interruption_deadline) = (None, None);
             self.borrowed.drain(..).for_each(OwnLink::give_back);
         }
         if self.is_blocked() {
@@ -213,7 +226,7 @@ impl Session {
             if self.worker.is_cluster && !self.client.is_answered() {
                 return Progress::Later;
             }
-            self.map_number = view.map_number;
+            (self.map_number, self.noted_servers) = (view.map_number, 0);
         }
         if request.word_count() == 0 {
             return Progress::Done;
@@ -222,8 +235,9 @@ impl Session {
             Ok(keys) => keys,
             Err(problem) => {
                 let problem = if self.is_logged_in { problem } else { "see `ringway status`" };
-                return self
-                    .refuse(None, &view.failure(Reason::NotReady, None, &format!("not ready: {problem}")));
+                self.refuse(None, &view.failure(Reason::NotReady, None, &format!("not ready: {problem}")));
+                // Libraries go on after a refused `SELECT`, and would write to database 0 when the pool is ready.
+                return if sets_state(request.word(0)) { Progress::Quit } else { Progress::Done };
             }
         };
         let Some(command) = keys.facts.commands.table.find(request) else {
@@ -233,27 +247,36 @@ impl Session {
         let is_simple = command.is_simple
             && !is_special
             && command.has_arity(request)
-            && !self.needs_own_link(request)
+            && !needs_own_link(view, request)
+            && keys.facts.held_since.is_none()
+            && request.word(1) != record::KEY.as_bytes()
             && self.client.counters.access_log.is_none()
             && !self.worker.shared.clients.may_be_paused();
         if is_simple {
             self.forward_simple(keys, command, request);
             return Progress::Done;
         }
-        let planner = Planner { view, keys, version: self.dialect.version, cluster_port: self.cluster_port };
+        let (version, port) = (self.dialect.version, self.client.entry.local.port());
+        let planner = Planner { view, keys, version, cluster_port: self.cluster_port, port };
         self.execute_any(Call { planner, command, request }, is_special)
     }
 
     /// The short way of most commands. It does what [`Self::forward`] would do.
     #[inline(always)]
     fn forward_simple(&mut self, keys: Keyspace<'_>, command: &Command, request: Request<'_>) {
-        let (view, hash, is_read) = (keys.view, keys.hash(request.word(1)), command.is_read);
+        let (view, hash, sending) = (keys.view, keys.hash(request.word(1)), Sending::of(command.effect));
         view.pool().count_key(hash, &view.dispatcher().metrics);
         let server = view.owner(view.partition_of(hash));
-        self.written |= u64::from(!is_read) << (server % 64);
+        if !command.is_read {
+            self.note_write(keys, server);
+        }
         let place = self.client.open(OpenCommand::new(class_of(command), request.bytes().len(), None));
-        let link = view.servers[server].shared_link(&self.worker, self.dialect);
-        link.send(request.bytes(), Sending::own(is_read), Recipient::Client(Rc::clone(&self.client), place));
+        let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
+        view.servers[server].shared_link(&self.worker, self.dialect).send(
+            request.bytes(),
+            sending,
+            Some(ticket),
+        );
     }
 
     #[inline(never)]
@@ -266,6 +289,9 @@ impl Session {
         }
         if self.worker.shared.clients.may_be_paused() && self.waits_for_pause(call.command) {
             return Progress::Later;
+        }
+        if let Some(progress) = self.hold(call) {
+            return progress;
         }
         match call.command.action {
             Action::Session(kind) => self.execute_own(kind, call),
@@ -300,9 +326,9 @@ impl Session {
 
     /// Executes a command about the connection itself.
     fn execute_own(&mut self, kind: SessionCommand, call: Call<'_>) -> Progress {
-        use SessionCommand::{Hello, Reset, Subscribe, Unsubscribe, Watch};
+        use SessionCommand::{Hello, Reset, Select, Subscribe, Unsubscribe, Watch};
         // The commands after these take other links.
-        let changes_links = matches!(kind, Hello | Reset | Subscribe(_) | Unsubscribe(_) | Watch);
+        let changes_links = matches!(kind, Hello | Reset | Select | Subscribe(_) | Unsubscribe(_) | Watch);
         if changes_links && self.wait != Wait::Confirmations && !self.client.is_answered() {
             return Progress::Later;
         }
@@ -331,31 +357,24 @@ impl Session {
         if lane != Lane::Shared && !self.client.is_answered() {
             return Progress::Later;
         }
-        let server = match (planner.plan(command, request), command.action) {
-            (Plan::Reply(reply), _) => return self.answer(Some(call), &reply),
-            (_, Action::Servers(ServerCommand::Wait)) => {
-                self.wait_for_replicas(call);
+        if command.effect == Effect::Wait && !self.worker.is_cluster {
+            return self.wait_for_copies(call);
+        }
+        self.note_scripts(call);
+        let server = match planner.plan(command, request) {
+            Plan::Reply(reply) => return self.answer(Some(call), &reply),
+            Plan::Parts(parts, merge) => {
+                self.send_parts(call, parts, merge, lane);
                 return Progress::Done;
             }
-            (Plan::Parts(parts, merge), _) => {
-                self.follow_script_command(request);
-                self.send_parts(call, parts, merge, lane, 0);
-                return Progress::Done;
-            }
-            (Plan::Owner(partition), _) => planner.view.owner(partition),
-            (Plan::Anywhere(server), _) => server,
+            Plan::Owner(partition) => planner.view.owner(partition),
+            Plan::Anywhere(server) => server,
         };
         let (place, sending) = self.open(call, Some(server), lane);
-        let link = self.link(call, server, lane);
-        self.prepare_script(&link, call);
-        link.send(request.bytes(), sending, Recipient::Client(Rc::clone(&self.client), place));
+        let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
+        self.link(call, server, lane).send_any(planner.view, request.bytes(), sending, ticket);
         self.after_publish = (command.action == Action::Publish).then_some(place + 1);
         Progress::Done
-    }
-
-    #[inline]
-    fn needs_own_link(&self, request: Request<'_>) -> bool {
-        request.bytes().len() > SHARED_BYTES_MAX || self.worker.long_replies.has(request.bytes())
     }
 
     #[inline]
@@ -363,9 +382,10 @@ impl Session {
         match command.action {
             Action::Blocking | Action::Servers(ServerCommand::Wait) => Lane::Blocking,
             Action::ReadStreams if has_block_option(request) => Lane::Blocking,
-            _ if self.needs_own_link(request) => Lane::Own,
-            // It concerns the links of all databases.
+            _ if needs_own_link(planner.view, request) => Lane::Own,
+            // These concern the links of all databases.
             Action::Servers(ServerCommand::FlushAll) => Lane::Alone,
+            Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "FLUSH") => Lane::Alone,
             Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "KILL") => Lane::Rescue,
             // A subscriber must find what the client has written before, also on other servers.
             Action::Publish if planner.keys.servers().len() > 1 && !self.may_publish() => Lane::Alone,
@@ -378,46 +398,29 @@ impl Session {
         self.client.is_answered() || self.after_publish == Some(self.client.next_place())
     }
 
-    /// Sends the parts of a command. Each part's last reply counts, after `dropped_replies` others.
-    fn send_parts(
-        &mut self,
-        call: Call<'_>,
-        parts: Vec<Part<'_>>,
-        merge: Merge,
-        lane: Lane,
-        dropped_replies: u32,
-    ) {
+    fn send_parts(&mut self, call: Call<'_>, parts: Vec<Part<'_>>, merge: Merge, lane: Lane) {
         let (place, sending) = self.open(call, None, lane);
         let recipients = Recipient::parts(&self.client, place, parts.len(), merge);
         for (part, recipient) in parts.into_iter().zip(recipients) {
             let link = self.link(call, part.server, lane);
-            link.send(&part.command, Sending { dropped_replies, ..sending }, recipient);
-            if part.deletes_record {
-                restore_record(call.planner.view, part.server, &link, sending);
+            link.send(&part.command, sending, Some(Ticket::new(recipient, sending)));
+            // `FLUSHALL` has written a snapshot before the record was back.
+            let has_save_points =
+                || call.planner.view.servers[part.server].facts().is_some_and(|facts| facts.has_save_points);
+            if call.command.action == Action::Servers(ServerCommand::FlushAll)
+                && has_save_points()
+                && call.planner.view.stamp().is_some()
+            {
+                link.send_own(&write::command(["SAVE"]));
             }
         }
     }
 
-    /// `WAIT` at the servers that the client has written to. A server waits only for the writes of the same connection, so
-    /// a `PUBLISH`, which replicas get, comes first.
-    fn wait_for_replicas(&mut self, call: Call<'_>) {
-        let written = std::mem::take(&mut self.written);
-        let servers: Vec<usize> = match written {
-            0 => call.planner.keys.servers().collect(),
-            _ => (0..call.planner.view.servers.len())
-                .filter(|server| written >> (server % 64) & 1 == 1)
-                .collect(),
-        };
-        let commands = [&write::command(["PUBLISH", "ringway:wait", ""]), call.request.bytes()].concat();
-        let servers = if servers.is_empty() { vec![0] } else { servers };
-        let parts = servers.into_iter().map(|server| Part::new(server, commands.as_slice())).collect();
-        self.send_parts(call, parts, unless_error(merge::minimum), Lane::Blocking, 1);
-        self.written = 0;
-    }
-
     /// The link to a server for a command in this lane.
     fn link(&mut self, call: Call<'_>, server: usize, lane: Lane) -> Rc<Link> {
-        self.written |= u64::from(!call.command.is_read) << (server % 64);
+        if matches!(call.command.effect, Effect::Write | Effect::Script) || call.command.name == "function" {
+            self.note_write(call.planner.keys, server);
+        }
         let server = &call.planner.view.servers[server];
         let purpose = match lane {
             Lane::Shared | Lane::Alone => return Rc::clone(server.shared_link(&self.worker, self.dialect)),
@@ -430,43 +433,36 @@ impl Session {
         link
     }
 
-    /// Remembers the script of `EVAL`, and loads that of `EVALSHA` if the server may lack it.
-    fn prepare_script(&self, link: &Link, Call { command, request, .. }: Call<'_>) {
+    /// Remembers the script of `EVAL` and `SCRIPT LOAD`, and forgets all at `SCRIPT FLUSH`.
+    fn note_scripts(&self, Call { command, request, .. }: Call<'_>) {
+        let shared = &self.worker.shared;
         match command.action {
-            Action::Script => self.worker.scripts.borrow_mut().remember(request.word(1)),
-            Action::ScriptByDigest => self.load_script(link, request.word(1)),
+            Action::Script => shared.remember_script(request.word(1)),
+            _ if command.name != "script" => {}
+            _ if request.has_word(1, "LOAD") => shared.remember_script(request.word(2)),
+            _ if request.has_word(1, "FLUSH") => shared.forget_scripts(),
             _ => {}
-        }
-    }
-
-    fn load_script(&self, link: &Link, digest: &[u8]) {
-        if let Some((name, load)) = self.worker.scripts.borrow().find(digest) {
-            link.load_script(name, load);
-        }
-    }
-
-    fn follow_script_command(&self, request: Request<'_>) {
-        if request.has_word(0, "SCRIPT") && request.has_word(1, "LOAD") {
-            self.worker.scripts.borrow_mut().remember(request.word(2));
-        } else if request.has_word(0, "SCRIPT") && request.has_word(1, "FLUSH") {
-            self.worker.scripts.take();
         }
     }
 
     /// Reserves the place for the reply to a command that servers get. Later commands wait if its lane is not shared.
     #[inline]
     fn open(&mut self, call: Call<'_>, server: Option<usize>, lane: Lane) -> (u64, Sending) {
-        let (started, is_read, is_blocking) = (clock::now(), call.command.is_read, lane == Lane::Blocking);
+        let is_blocking = lane == Lane::Blocking;
         if lane != Lane::Shared {
             self.wait = if is_blocking { Wait::BlockingCommand } else { Wait::Replies };
         }
         if is_blocking {
             self.client.entry.set_blocked(true);
+            self.is_waiting_for_copies = call.command.effect == Effect::Wait;
         }
         let (class, bytes) = (class_of(call.command), call.request.bytes().len());
         let place = self.client.open(OpenCommand::new(class, bytes, self.logged(Some(call), server)));
-        // A second `XREAD` from the stream's end would miss entries.
-        (place, Sending { started, is_read: is_read && !is_blocking, is_blocking, dropped_replies: 0 })
+        // A blocking command is not repeated after a broken connection.
+        let effect = if is_blocking { call.command.effect.max(Effect::Other) } else { call.command.effect };
+        let reads_from_end =
+            is_blocking && call.command.action == Action::ReadStreams && reads_from_end(call.request);
+        (place, Sending { effect, is_blocking, reads_from_end, dropped_replies: 0 })
     }
 
     /// Answers a command in the proxy.
@@ -508,11 +504,9 @@ fn class_of(command: &Command) -> RequestClass {
     if command.is_read { RequestClass::Read } else { RequestClass::Write }
 }
 
-/// Writes a server's record again, right behind a command that may delete it.
-fn restore_record(view: &View, server: usize, link: &Link, sending: Sending) {
-    if let Some(record) = view.facts_of(&view.servers[server]).and_then(|facts| facts.record.as_ref()) {
-        link.send(&record.write_command, Sending { dropped_replies: 0, ..sending }, Recipient::Nobody);
-    }
+#[inline]
+fn needs_own_link(view: &View, request: Request<'_>) -> bool {
+    request.bytes().len() > SHARED_BYTES_MAX || view.long_replies.has(request.bytes())
 }
 
 /// Clients look for the words `ERR` and `unknown`.

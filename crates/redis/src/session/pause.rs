@@ -16,6 +16,8 @@ use crate::client::registry::{Pause, Unblock};
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The order to unblock is repeated after this time, because it may reach the server before the blocking command.
 const UNBLOCK_INTERVAL: Duration = Duration::from_millis(50);
+/// A connection that ends waits this long for a server to end its blocking command.
+const INTERRUPTION_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Session {
     /// `CLIENT PAUSE MILLISECONDS [WRITE|ALL]`.
@@ -63,6 +65,21 @@ impl Session {
         };
         let client = self.worker.shared.clients.find(id as u64);
         Ok(write::integer(u8::from(client.is_some_and(|client| client.unblock(kind)))))
+    }
+
+    /// Ends the blocking command of a connection that is ending. Returns whether its reply is awaited: the server may have
+    /// taken an element for it already. The next element must not go to a client that has left, so that one ends at once.
+    pub(crate) fn interrupt_blocking_command(&mut self) -> bool {
+        let now = Instant::now();
+        let deadline = *self.interruption_deadline.get_or_insert(now + INTERRUPTION_TIME_MAX);
+        if now >= deadline || (self.client.entry.has_left() && !self.is_waiting_for_copies) {
+            return false;
+        }
+        self.client.is_interrupted.set(true);
+        if self.client.entry.details().unblock.is_none() {
+            self.client.entry.unblock(Unblock::Error);
+        }
+        true
     }
 
     /// Lets the servers end this client's wait, if another client has asked for that. To close the connection instead could

@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use ringway_dispatch::Node;
 use ringway_resp::cluster::{NodeAddress, Redirect};
-use ringway_resp::request::RequestParser;
+use ringway_resp::write;
 use ringway_route::Reason;
 use ringway_topology::Partition;
 use tokio::time::Instant;
 
 use super::{Session, Wait};
-use crate::client::gather::Recipient;
-use crate::server::link::Purpose;
-use crate::server::{SHARED_BYTES_MAX, Sending, Server};
+use crate::server::link::{Purpose, Sending, Ticket};
+use crate::server::{SHARED_BYTES_MAX, Server};
 use crate::view::View;
 
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
+const STREAM_HAS_MOVED: &str =
+    "UNBLOCKED ringway: the stream has another server now, read on from the last ID";
 /// Pause before a command is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Redirects with less time between them count towards one `hold.time`.
@@ -34,7 +35,7 @@ pub(crate) struct Redirected {
     pub(crate) at: Instant,
     pub(crate) command: Vec<u8>,
     pub(crate) sending: Sending,
-    pub(crate) recipient: Recipient,
+    pub(crate) ticket: Ticket,
 }
 
 impl Session {
@@ -54,17 +55,19 @@ impl Session {
         while let Some(redirected) = self.client.take_redirected() {
             let is_later = redirected.redirect == Redirect::Later;
             // Commands that the client has sent after this one would overtake it.
-            let is_last = redirected.recipient.place() == Some(self.client.next_place() - 1);
-            let elapsed = redirected.sending.elapsed(now);
+            let is_last = redirected.ticket.recipient.place() == self.client.next_place() - 1;
             if is_later && (is_over || !is_last) {
-                redirected.recipient.deliver(&redirected.reply, elapsed);
+                redirected.ticket.deliver(&redirected.reply);
+            } else if redirected.sending.reads_from_end && !matches!(redirected.redirect, Redirect::Ask(_)) {
+                // The node may have let the command wait before this reply.
+                redirected.ticket.deliver(&write::error(STREAM_HAS_MOVED));
             } else if is_over {
                 let text =
                     format!("{} sends the command to a node that does not take it", redirected.from.id);
                 let reply = view.failure(Reason::Misdirected, Some(redirected.from.pool.name()), &text);
-                redirected.recipient.deliver(&reply, elapsed);
+                redirected.ticket.deliver(&reply);
             } else if let Some(server) = target(&view, &redirected, now) {
-                self.send_again(server, redirected);
+                self.send_again(&view, server, redirected);
             } else {
                 self.client.put_back(redirected);
                 return self.wake_at(now + RETRY_PAUSE);
@@ -72,8 +75,8 @@ impl Session {
         }
     }
 
-    fn send_again(&mut self, server: &Rc<Server>, redirected: Redirected) {
-        let Redirected { redirect, command, mut sending, recipient, .. } = redirected;
+    fn send_again(&mut self, view: &View, server: &Rc<Server>, redirected: Redirected) {
+        let Redirected { redirect, command, mut sending, ticket, .. } = redirected;
         let link = if sending.is_blocking || command.len() > SHARED_BYTES_MAX {
             let own = server.borrow_link(&self.worker, self.dialect, Purpose::Commands);
             let link = Rc::clone(&own);
@@ -86,16 +89,7 @@ impl Session {
         let was_asking = bare.len() < command.len();
         let is_asking = matches!(redirect, Redirect::Ask(_)) || (redirect == Redirect::Later && was_asking);
         sending.dropped_replies = sending.dropped_replies + u32::from(is_asking) - u32::from(was_asking);
-        let (mut parser, mut rest) = (RequestParser::default(), bare);
-        while let Ok(Some(length)) = parser.parse(rest) {
-            let request = parser.request(rest);
-            if request.has_word(0, "EVALSHA") || request.has_word(0, "EVALSHA_RO") {
-                self.load_script(&link, request.word(1));
-            }
-            rest = &rest[length..];
-            parser.reset();
-        }
-        link.send(&[if is_asking { ASKING } else { &[] }, bare].concat(), sending, recipient);
+        link.send_any(view, &[if is_asking { ASKING } else { &[] }, bare].concat(), sending, ticket);
     }
 }
 

@@ -11,6 +11,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use ringway_resp::action::{Action, SessionCommand, Subscription};
+use ringway_resp::command::Effect;
 use ringway_resp::request::Request;
 use ringway_resp::{Version, write};
 use tokio::time::{Instant, Sleep, sleep};
@@ -18,8 +19,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::{Call, Lane, Progress, Session, Wait};
 use crate::client::gather::{Merge, Recipient, unless_error};
 use crate::plan::is_impossible_in_cluster;
-use crate::server::link::{Dialect, Link, Purpose, Subscriber};
-use crate::server::{OwnLink, Sending};
+use crate::server::link::{Dialect, Link, Purpose, Sending, Subscriber, Ticket};
+use crate::server::{HARMLESS_COMMAND, OwnLink};
 use crate::view::View;
 
 /// Pause between two looks for new servers.
@@ -145,7 +146,7 @@ impl Session {
         self.client.expect_confirmation();
         let merge = confirm_with_messages(confirmations, links.len(), is_added);
         for (link, recipient) in links.iter().zip(Recipient::parts(&self.client, place, links.len(), merge)) {
-            send_confirmed(link, call.request.bytes(), sending, recipient);
+            send_confirmed(link, call.request.bytes(), Some(Ticket::new(recipient, sending)));
         }
         Progress::Done
     }
@@ -182,7 +183,7 @@ impl Session {
                     .into_iter()
                     .chain(names.iter().map(Vec::as_slice))
                     .collect();
-                send_confirmed(&link, &write::command(words), Sending::own(false), Recipient::Nobody);
+                send_confirmed(&link, &write::command(words), None);
             }
             subscriptions.links.push(link);
         }
@@ -209,8 +210,8 @@ fn confirm_with_messages(confirmations: Vec<u8>, server_count: usize, is_added: 
     })
 }
 
-/// Sends a command that a server confirms with pushed messages only, and a `PING` whose reply stands for it. If the server
+/// Sends a command that a server confirms with pushed messages only, and another one whose reply stands for it. If the server
 /// refuses the command, its error takes the place of that reply, and the surplus reply ends the link and its client.
-fn send_confirmed(link: &Link, command: &[u8], sending: Sending, recipient: Recipient) {
-    link.send(&[command, &write::command(["PING"])].concat(), sending, recipient);
+fn send_confirmed(link: &Link, command: &[u8], ticket: Option<Ticket>) {
+    link.send(&[command, HARMLESS_COMMAND].concat(), Sending::of(Effect::Other), ticket);
 }

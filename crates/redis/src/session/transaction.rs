@@ -3,17 +3,19 @@
 
 use std::rc::Rc;
 
+use ringway_redis_core::record::Stamp;
 use ringway_resp::action::{Action, SessionCommand};
+use ringway_resp::command::Effect;
 use ringway_resp::reply::Reply;
 use ringway_resp::request::OwnedRequest;
 use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
-use super::{Call, Lane, Progress, Session, restore_record};
+use super::{Call, Lane, Progress, Session};
 use crate::client::gather::{Merge, Recipient};
 use crate::plan::{Part, Partitions, Plan};
-use crate::server::link::Purpose;
-use crate::server::{OwnLink, SHARED_BYTES_MAX, Sending};
+use crate::server::link::{Purpose, Sending, Ticket};
+use crate::server::{OwnLink, SHARED_BYTES_MAX};
 
 /// Memory of a queued command besides its bytes, roughly.
 const QUEUED_OVERHEAD_BYTES: usize = 96;
@@ -26,6 +28,8 @@ pub(super) struct Transaction {
     partitions: Partitions,
     has_publish: bool,
     is_aborted: bool,
+    /// The edition and the number of servers by which the commands were checked.
+    routing: (Option<Stamp>, usize),
 }
 
 /// The keys that a client watches.
@@ -37,14 +41,13 @@ pub(super) enum Watch {
 }
 
 /// The commands of a transaction for one server, or for one slot of a Redis Cluster.
-struct Block<'a> {
+struct Block {
     server: usize,
     /// As [`Part::group`].
     group: Option<usize>,
     bytes: Vec<u8>,
     count: usize,
-    deletes_record: bool,
-    scripts: Vec<Call<'a>>,
+    effect: Effect,
 }
 
 /// Where the result of a queued command comes from. A pair is a block and a position in it.
@@ -69,7 +72,7 @@ impl Session {
         if self.transaction.is_some() {
             return self.answer(Some(call), &write::error("ERR MULTI calls can not be nested"));
         }
-        self.transaction = Some(Transaction::default());
+        self.transaction = Some(Transaction { routing: routing(call), ..Transaction::default() });
         self.answer(Some(call), write::OK)
     }
 
@@ -84,7 +87,15 @@ impl Session {
     pub(super) fn queue(&mut self, call: Call<'_>) -> Progress {
         use SessionCommand::{Client, Echo, Ping, Role, Unwatch};
         let Call { planner, command, request } = call;
-        let (own, _) = planner.partitions(command, request);
+        let own = match command.action {
+            Action::Session(Client | Echo | Ping | Role | Unwatch) => Ok((Partitions::None, 0)),
+            Action::Session(_) => Err(write::error("ERR Command not allowed inside a transaction")),
+            _ => planner.route(command, request),
+        };
+        let own = match own {
+            Ok((own, _)) => own,
+            Err(refusal) => return self.refuse(Some(call), &refusal),
+        };
         let watched = if let Some(Watch::At(partition, _)) = self.watch {
             Partitions::One(partition)
         } else {
@@ -93,16 +104,8 @@ impl Session {
         let Some(transaction) = &mut self.transaction else { return Progress::Done };
         let all = transaction.partitions.and(own).and(watched);
         let needs_one_partition = self.watch.is_some() || planner.view.options.has_strict_transactions;
-        let refusal = match command.action {
-            Action::Refuse => Some(write::not_possible(&command.name)),
-            Action::Session(Client | Echo | Ping | Role | Unwatch) | Action::Publish => None,
-            Action::Session(_) => Some(write::error("ERR Command not allowed inside a transaction")),
-            _ if needs_one_partition && all == Partitions::Several => Some(write::CROSSSLOT.to_vec()),
-            Action::Split(_) => None,
-            _ => (own == Partitions::Several).then(|| write::CROSSSLOT.to_vec()),
-        };
-        if let Some(refusal) = refusal {
-            return self.refuse(Some(call), &refusal);
+        if needs_one_partition && all == Partitions::Several && !planner.relies_on_one_server(command) {
+            return self.refuse(Some(call), write::CROSSSLOT);
         }
         if command.action == Action::Publish {
             transaction.has_publish = true;
@@ -127,7 +130,16 @@ impl Session {
             return Progress::Later;
         }
         let transaction = self.transaction.take().unwrap_or_default();
-        if transaction.is_aborted {
+        // A command that could be queued may need a server that it no longer has.
+        let is_outdated = |request: &OwnedRequest| {
+            let command = call.planner.keys.facts.commands.table.find(request.request());
+            let command = command.filter(|command| !matches!(command.action, Action::Session(_)));
+            call.planner.view.options.has_strict_transactions
+                || command.is_some_and(|command| call.planner.route(command, request.request()).is_err())
+        };
+        if transaction.is_aborted
+            || (transaction.routing != routing(call) && transaction.commands.iter().any(is_outdated))
+        {
             self.unwatch();
             let refusal = write::error("EXECABORT Transaction discarded because of previous errors.");
             return self.answer(Some(call), &refusal);
@@ -170,7 +182,7 @@ impl Session {
         exec: Call<'a>,
         commands: &'a [OwnedRequest],
         mut server: Option<usize>,
-    ) -> (Vec<Block<'a>>, Vec<Outcome>) {
+    ) -> (Vec<Block>, Vec<Outcome>) {
         let (mut blocks, mut outcomes) = (Vec::new(), Vec::new());
         for request in commands.iter().map(OwnedRequest::request) {
             let Some(command) = exec.planner.keys.facts.commands.table.find(request) else {
@@ -178,11 +190,11 @@ impl Session {
                 continue;
             };
             let call = Call { command, request, ..exec };
+            self.note_scripts(call);
             let plan = match command.action {
                 Action::Session(kind) => Plan::Reply(self.own_reply(kind, call)),
                 _ => call.planner.plan(command, request),
             };
-            self.follow_script_command(request);
             let mut add = |part: Part<'_>| add_part(&mut blocks, call, &part);
             outcomes.push(match plan {
                 Plan::Reply(reply) => Outcome::Known(reply),
@@ -200,7 +212,7 @@ impl Session {
     fn send_blocks(
         &mut self,
         call: Call<'_>,
-        blocks: Vec<Block<'_>>,
+        blocks: Vec<Block>,
         outcomes: Vec<Outcome>,
         lane: Lane,
         watching: Option<OwnLink>,
@@ -209,19 +221,15 @@ impl Session {
         let merge = Box::new(move |replies: &[Reply<'_>]| assemble(outcomes, replies));
         let recipients = Recipient::parts(&self.client, place, blocks.len(), merge);
         for (mut block, recipient) in blocks.into_iter().zip(recipients) {
-            self.written |= 1 << (block.server % 64);
+            if block.effect > Effect::Other {
+                self.note_write(call.planner.keys, block.server);
+            }
             let link =
                 watching.as_ref().map_or_else(|| self.link(call, block.server, lane), |own| Rc::clone(own));
-            block.scripts.iter().for_each(|script| self.prepare_script(&link, *script));
             block.bytes.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
-            link.send(
-                &block.bytes,
-                Sending { dropped_replies: block.count as u32 + 1, ..sending },
-                recipient,
-            );
-            if block.deletes_record {
-                restore_record(call.planner.view, block.server, &link, sending);
-            }
+            let sending =
+                Sending { effect: block.effect, dropped_replies: block.count as u32 + 1, ..sending };
+            link.send_any(call.planner.view, &block.bytes, sending, Ticket::new(recipient, sending));
         }
         self.borrowed.extend(watching);
     }
@@ -231,29 +239,34 @@ impl Session {
             return self.answer(Some(call), &write::error("ERR WATCH inside MULTI is not allowed"));
         }
         let view = call.planner.view;
-        let (partition, link) =
-            match (call.planner.partitions(call.command, call.request).0, self.watch.take()) {
-                (Partitions::One(partition), None) => {
-                    let server = &view.servers[view.owner(partition)];
-                    (partition, server.borrow_link(&self.worker, self.dialect, Purpose::Commands))
-                }
-                (Partitions::One(partition), Some(Watch::At(watched, link)))
-                    if partition == watched && !link.is_closed() =>
-                {
-                    (partition, link)
-                }
-                (partitions, watch) => {
-                    let has_failed_before = match watch {
-                        Some(Watch::At(_, link)) => link.is_closed(),
-                        watch => watch.is_some(),
-                    };
-                    self.watch = Some(Watch::Failed);
-                    let is_fine = has_failed_before && partitions != Partitions::Several;
-                    return self.answer(Some(call), if is_fine { write::OK } else { write::CROSSSLOT });
-                }
-            };
+        let watched = if let Some(Watch::At(partition, _)) = self.watch { Some(partition) } else { None };
+        let mut partitions = call.planner.partitions(call.command, call.request).0;
+        let all = watched.map_or(partitions, |watched| partitions.and(Partitions::One(watched)));
+        if all == Partitions::Several && call.planner.relies_on_one_server(call.command) {
+            partitions = Partitions::One(watched.unwrap_or(Partition(0)));
+        }
+        let (partition, link) = match (partitions, self.watch.take()) {
+            (Partitions::One(partition), None) => {
+                let server = &view.servers[view.owner(partition)];
+                (partition, server.borrow_link(&self.worker, self.dialect, Purpose::Commands))
+            }
+            (Partitions::One(partition), Some(Watch::At(watched, link)))
+                if partition == watched && !link.is_closed() =>
+            {
+                (partition, link)
+            }
+            (partitions, watch) => {
+                let has_failed_before = match watch {
+                    Some(Watch::At(_, link)) => link.is_closed(),
+                    watch => watch.is_some(),
+                };
+                self.watch = Some(Watch::Failed);
+                let is_fine = has_failed_before && partitions != Partitions::Several;
+                return self.answer(Some(call), if is_fine { write::OK } else { write::CROSSSLOT });
+            }
+        };
         let (place, sending) = self.open(call, Some(view.owner(partition)), Lane::Own);
-        link.has_state.set(true);
+        link.set_has_state(true);
         let watching = Rc::downgrade(&link);
         let merge = Box::new(move |replies: &[Reply<'_>]| {
             if let Some(link) = watching.upgrade().filter(|_| replies[0].is_error()) {
@@ -262,7 +275,7 @@ impl Session {
             replies[0].0.to_vec()
         });
         for recipient in Recipient::parts(&self.client, place, 1, merge) {
-            link.send(call.request.bytes(), sending, recipient);
+            link.send(call.request.bytes(), sending, Some(Ticket::new(recipient, sending)));
         }
         self.watch = Some(Watch::At(partition, link));
         Progress::Done
@@ -272,7 +285,7 @@ impl Session {
         if let Some(Watch::At(_, link)) = self.watch.take()
             && !link.is_closed()
         {
-            link.send(&write::command(["UNWATCH"]), Sending::own(true), Recipient::Nobody);
+            link.send_own(&write::command(["UNWATCH"]));
             link.give_back();
         }
     }
@@ -289,29 +302,30 @@ impl Session {
     }
 }
 
+fn routing(Call { planner, .. }: Call<'_>) -> (Option<Stamp>, usize) {
+    (planner.view.stamp(), planner.view.servers.len())
+}
+
 /// The position of the block for a server and a group of keys. The block is added if it is missing.
-fn block_of(blocks: &mut Vec<Block<'_>>, server: usize, group: Option<usize>) -> usize {
-    let fits = |block: &Block<'_>| {
+fn block_of(blocks: &mut Vec<Block>, server: usize, group: Option<usize>) -> usize {
+    let fits = |block: &Block| {
         block.server == server && block.group.zip(group).is_none_or(|(own, other)| own == other)
     };
     let index = blocks.iter().rposition(fits).unwrap_or_else(|| {
         let bytes = write::command(["MULTI"]);
-        blocks.push(Block { server, group, bytes, count: 0, deletes_record: false, scripts: Vec::new() });
+        blocks.push(Block { server, group, bytes, count: 0, effect: Effect::Other });
         blocks.len() - 1
     });
     blocks[index].group = blocks[index].group.or(group);
     index
 }
 
-fn add_part<'a>(blocks: &mut Vec<Block<'a>>, call: Call<'a>, part: &Part<'_>) -> (usize, usize) {
+fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize, usize) {
     let index = block_of(blocks, part.server, part.group);
     let block = &mut blocks[index];
     block.bytes.extend_from_slice(&part.command);
     block.count += 1;
-    block.deletes_record |= part.deletes_record;
-    if matches!(call.command.action, Action::Script | Action::ScriptByDigest) {
-        block.scripts.push(call);
-    }
+    block.effect = block.effect.max(call.command.effect);
     (index, block.count - 1)
 }
 

@@ -50,7 +50,9 @@ pub(super) fn describe_misplaced(configured: &Candidate, sample: &[SampledKey]) 
 
 fn alternatives(configured: &Candidate, sample: &[SampledKey]) -> [(&'static str, Candidate); 3] {
     let mut spread = configured.clone();
-    sample.iter().for_each(|key| spread.rules.spread[usize::from(key.database)] = true);
+    for (database, is_spread) in (0..).zip(&mut spread.rules.spread) {
+        *is_spread |= sample.iter().any(|key| key.database == database);
+    }
     let mut by_address = spread.clone();
     by_address.settings.algorithm = Algorithm::Ring(ProxyRing::Ketama);
     by_address.settings.partitions =

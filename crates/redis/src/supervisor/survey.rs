@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use ringway_backends::{CheckConnector, Observation};
+use ringway_reason::finding::{Code, Finding, Subject};
+use ringway_redis_core::{Input, KeyCheck};
 use ringway_topology::ClusterSettings;
 
-use super::first_placement::Candidate;
-use super::inspection::WatchedServer;
-use super::{Supervisor, judgement};
+use super::{Driver, sample};
 use crate::options::RedisOptions;
-use crate::service::{ServiceProblem, Shared};
+use crate::service::Shared;
 
 /// What a proxy would find at its start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Survey {
     /// A sentence for each server that answers, and one about the placement.
     pub findings: Vec<String>,
     /// What `ringway status` would name.
-    pub problems: Vec<ServiceProblem>,
+    pub problems: Vec<Finding>,
 }
 
 /// Asks the servers of a list what they hold, and whether these settings find their keys.
@@ -28,78 +28,53 @@ pub async fn survey(
     connector: CheckConnector,
     list: Observation,
 ) -> Survey {
-    let mut supervisor = Supervisor::new(Arc::new(Shared::new(pool, options)), settings, connector);
-    supervisor.take_list(list);
-    if let Some(problem) = supervisor.list_problem {
-        let problem =
-            ServiceProblem::new(format!("the list cannot be used: {problem}"), "correct it".to_owned());
+    let mut driver = Driver::new(Arc::new(Shared::new(pool, options)), settings, connector, true);
+    driver.handle(Input::List(list));
+    driver.tick();
+    if let [Observation::Failed(problem)] = driver.observations.0.as_slice() {
+        let fault = format!("the list cannot be used: {problem}");
+        let problem = Finding::problem(Code::ListUnusable, Subject::Pool, fault, "correct it");
         return Survey { findings: Vec::new(), problems: vec![problem] };
     }
-    supervisor.inspect().await;
-    supervisor.follow_cluster().await;
-    supervisor.survey().await
+    let found = loop {
+        match driver.supervisor.survey() {
+            Some(found) => break found,
+            None => driver.wait().await,
+        }
+        driver.tick();
+    };
+    let mut survey = Survey { findings: found.servers, problems: driver.shared.findings.borrow().clone() };
+    if !driver.settings.is_cluster && survey.problems.iter().all(Finding::is_warning) {
+        match check_keys(&driver, found.check, found.version).await {
+            Ok(finding) => survey.findings.push(finding),
+            Err(problem) => survey.problems.push(*problem),
+        }
+    }
+    survey
 }
 
-impl Supervisor {
-    async fn survey(mut self) -> Survey {
-        let mut problems: Vec<ServiceProblem> = self.cluster.problem().into_iter().collect();
-        problems.extend(self.find_newest_record().await.err());
-        let (pool, record) = (&self.shared.pool, self.record.as_ref());
-        problems.extend(record.and_then(|record| judgement::of_layout(pool, record, &self.wanted_layout())));
-        problems.extend(self.servers.values().flat_map(|server| judgement::of_server(pool, server, record)));
-        let mut findings: Vec<String> = self.servers.values().filter_map(describe_keys).collect();
-        if !self.options.is_cluster && problems.iter().all(|problem| problem.is_warning) {
-            match self.check_keys().await {
-                Ok(finding) => findings.push(finding),
-                Err(problem) => problems.push(problem),
-            }
-        }
-        Survey { findings, problems }
-    }
-
-    /// Compares a sample of the keys with the placement that would be in force.
-    async fn check_keys(&mut self) -> Result<String, ServiceProblem> {
-        let in_force = match &self.record {
-            Some(record) => Candidate {
-                settings: self.settings.clone(),
-                rules: record.layout.rules(),
-                servers: record.members(),
-            },
-            None => self.configured(),
-        };
-        let Some(misplaced) = self.find_misplaced(in_force).await? else {
-            let record = match (&self.record, self.options.has_record()) {
-                (Some(record), _) => format!("; the servers have version {} of the record", record.version),
-                (None, true) => "; the first proxy will write the record".to_owned(),
-                (None, false) => String::new(),
+/// Compares a sample of the keys with the placement that would be in force.
+async fn check_keys(driver: &Driver, check: KeyCheck, version: Option<u64>) -> Result<String, Box<Finding>> {
+    let is_first_placement = version.is_none() && !driver.settings.is_cache;
+    Err(Box::new(match sample::check_keys(check, &driver.settings, &driver.connector).await {
+        Ok(None) => {
+            let record = match version {
+                Some(version) => format!("; the servers have version {version} of the record"),
+                None if is_first_placement => "; the first proxy will write the record".to_owned(),
+                None => String::new(),
             };
             return Ok(format!("every examined key is at its place{record}"));
-        };
-        let is_first_placement = self.record.is_none() && self.options.has_record();
-        let next = match is_first_placement {
-            true => "set the placement that has put them there; until then a proxy serves no key",
-            false => {
-                "clients do not find these keys; a script, a commit or a client past the proxy has left them there"
-            }
-        };
-        Err(ServiceProblem {
-            is_warning: !is_first_placement,
-            ..ServiceProblem::new(misplaced, next.to_owned())
-        })
-    }
-}
-
-fn describe_keys(server: &WatchedServer) -> Option<String> {
-    let report = server.report.as_ref().ok()?;
-    let record_keys = u64::from(server.has_record_key && report.record.is_some());
-    let counts = report
-        .keys
-        .iter()
-        .map(|(database, keys)| (database, keys.saturating_sub(record_keys * u64::from(*database == 0))));
-    let counts: Vec<String> = counts
-        .filter(|(_, keys)| *keys > 0)
-        .map(|(database, keys)| format!("{keys} in database {database}"))
-        .collect();
-    let keys = if counts.is_empty() { "no keys".to_owned() } else { format!("keys: {}", counts.join(", ")) };
-    Some(format!("{} at {} has {keys}", server.listed.id, server.leader.address))
+        }
+        Ok(Some(misplaced)) if is_first_placement => {
+            let remedy = "set the placement that has put them there; until then a proxy serves no key";
+            Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+        }
+        Ok(Some(misplaced)) => {
+            let remedy = "clients do not find these keys; a script, a commit or a client past the proxy has left them there";
+            Finding::warning(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+        }
+        Err(problem) => {
+            Finding::problem(Code::NotPlaced, Subject::Pool, problem, "let the proxy's user send `SCAN`")
+        }
+    }))
 }

@@ -275,6 +275,10 @@ fn response_failure(url: &str, status: StatusCode, body: &[u8]) -> Failure {
         Ok(Problem { reason, detail, next }) if reason == "starting" => {
             Failure::unreachable(anyhow::anyhow!("{detail} ({reason})\n  next: {next}"))
         }
+        // A refusal would promise that nothing has changed.
+        Ok(Problem { reason, detail, next }) if reason == "commit_incomplete" => {
+            Failure::from(anyhow::anyhow!("{detail} ({reason})\n  next: {next}"))
+        }
         Ok(Problem { reason, detail, next }) if next.is_empty() => {
             Failure::from(anyhow::anyhow!("{detail} ({reason})"))
         }

@@ -37,7 +37,7 @@ impl Problem {
         Self { fault: fault.into(), next: Some(next.into()), node: None }
     }
 
-    fn without_next_step(fault: impl Into<String>) -> Self {
+    pub(super) fn without_next_step(fault: impl Into<String>) -> Self {
         Self { fault: fault.into(), next: None, node: None }
     }
 

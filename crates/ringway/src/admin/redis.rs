@@ -1,6 +1,6 @@
 //! What status pages and `ringway commit` add for a pool of Redis servers.
 
-use ringway_redis::{Service, ServiceProblem};
+use ringway_redis::{CommitError, Finding, Service};
 use ringway_topology::{KeyHasher, Map};
 
 use super::answer::AdminRefusal;
@@ -11,9 +11,12 @@ use super::{AdminSources, CommitView};
 
 /// The problems of the pool's servers, or its warnings.
 pub(super) fn problems(sources: &AdminSources, are_warnings: bool) -> Vec<Problem> {
-    let all = sources.redis.iter().flat_map(Service::problems);
-    let chosen = all.filter(|problem| problem.is_warning == are_warnings);
-    chosen.map(|ServiceProblem { what, next, .. }| Problem::new(what, next)).collect()
+    let all = sources.redis.iter().flat_map(Service::findings);
+    let problem = |Finding { fault, remedy, .. }| match remedy {
+        Some(remedy) => Problem::new(fault, remedy),
+        None => Problem::without_next_step(fault),
+    };
+    all.filter(|finding| finding.is_warning() == are_warnings).map(problem).collect()
 }
 
 /// Why a process with nothing but pools of Redis servers serves no key. A rolling update must not go on then.
@@ -34,8 +37,18 @@ pub(super) fn of_digest<'s>(sources: &'s AdminSources, digest: &str) -> Option<&
 /// # Errors
 /// The digest is outdated, or a server cannot take the change.
 pub(super) async fn commit(service: &Service, digest: &str, by: &str) -> Result<CommitView, AdminRefusal> {
-    let next = "`ringway status` has the digest of each change that waits";
-    service.commit(digest).await.map_err(|problem| AdminRefusal::conflict("not_committed", problem, next))?;
+    service.commit(digest).await.map_err(|error| match error {
+        CommitError::Refused(problem) => AdminRefusal::conflict(
+            "not_committed",
+            problem,
+            "`ringway status` has the digest of each change that waits",
+        ),
+        CommitError::Incomplete(problem) => AdminRefusal::conflict(
+            "commit_incomplete",
+            problem,
+            "the change may still come into force; see `ringway status`",
+        ),
+    })?;
     tracing::info!(digest, by, "an operator has committed a change of a pool of Redis servers");
     Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
 }

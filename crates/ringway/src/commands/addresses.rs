@@ -27,6 +27,15 @@ pub(crate) fn target(text: &str) -> Result<Target, String> {
     Ok(Target { address: authority.parse().or_else(with_port)?, is_redis: true })
 }
 
+/// An argument with `…` in place of a URL's login, if that may have a password.
+pub(crate) fn without_password(argument: &str) -> String {
+    let Some((before, host)) = argument.rsplit_once('@') else { return argument.to_owned() };
+    let option = before.find('=').filter(|_| before.starts_with("--")).map_or(0, |at| at + 1);
+    let start = before.find("://").map_or(option, |at| at + 3);
+    let is_secret = before[start..].contains(':') || before[..start].contains("redis");
+    if is_secret { format!("{}:…@{host}", &before[..start]) } else { argument.to_owned() }
+}
+
 /// Parses a server to send requests to. A port alone is a port of this machine.
 pub(crate) fn server(text: &str) -> Result<BackendAddress, String> {
     if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u16>() {

@@ -4,7 +4,6 @@
 use std::process::ExitCode;
 
 use ringway_config::{Config, Problem};
-use ringway_redis::ServiceProblem;
 use serde::Serialize;
 
 use crate::cli::CheckArgs;
@@ -122,8 +121,8 @@ async fn ask_servers(config: &Config) -> Vec<PoolReport> {
     for (name, pool) in &proxy.pools {
         let Some(survey) = redis::survey(name, pool).await else { continue };
         let texts = |are_warnings| {
-            let chosen = survey.problems.iter().filter(|problem| problem.is_warning == are_warnings);
-            chosen.map(|ServiceProblem { what, next, .. }| format!("{what}; {next}")).collect()
+            let chosen = survey.problems.iter().filter(|problem| problem.is_warning() == are_warnings);
+            chosen.map(ToString::to_string).collect()
         };
         let (problems, warnings) = (texts(false), texts(true));
         reports.push(PoolReport { pool: name.clone(), findings: survey.findings, problems, warnings });

@@ -40,14 +40,14 @@ const METRICS: [(Family, Value); 4] = [
             "redis_problems",
             "Problems of each pool of Redis servers that make commands fail. `ringway status` names them.",
         ),
-        |service| service.problems().iter().filter(|problem| !problem.is_warning).count(),
+        |service| service.findings().iter().filter(|finding| !finding.is_warning()).count(),
     ),
     (
         gauge(
             "redis_warnings",
             "Warnings about each pool of Redis servers, such as a changed list that is not in force.",
         ),
-        |service| service.problems().iter().filter(|problem| problem.is_warning).count(),
+        |service| service.findings().iter().filter(|finding| finding.is_warning()).count(),
     ),
 ];
 

@@ -11,36 +11,44 @@ use ringway_dispatch::Node;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::clock;
 use ringway_net::upstream::ConnectionLease;
+use ringway_redis_core::{durability, record};
 use ringway_resp::cluster::Redirect;
+use ringway_resp::command::Effect;
 use ringway_resp::reply::{Reply, ReplyScanner};
 use ringway_resp::write;
 use ringway_route::Reason;
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 
-use super::{Link, Purpose, Subscriber};
+use super::{Link, Purpose, Sending, Subscriber, Ticket};
+use crate::client::gather::Recipient;
 use crate::client::{ArrivingReply, status_of};
 use crate::server::SHARED_BYTES_MAX;
-use crate::server::queue::Waiter;
 use crate::session::Redirected;
 use crate::worker::Worker;
 
 /// After this many reads in a row, other tasks run first.
 const READS_PER_POLL_MAX: usize = 4;
+const NOTIFICATION_START_BYTES: usize = "__keyspace@".len();
 
 pub(super) struct Connection<'l> {
     link: &'l Link,
-    worker: &'l Worker,
-    node: &'l Rc<Node>,
+    worker: &'l Rc<Worker>,
+    node: Rc<Node>,
     lease: ConnectionLease,
-    /// This connection has ended the abandoned connections up to this number.
-    killed_through: u64,
     input: PooledBuffer,
     scanner: ReplyScanner,
     /// Set while a long reply arrives.
     long_reply: Option<LongReply>,
-    /// The first redirect among the replies to the first command, that reply, and the command.
-    redirect: Option<(Redirect, Vec<u8>, Vec<u8>)>,
+    redirect: Option<Box<Refused>>,
+}
+
+/// The first redirect among the replies to the first command.
+struct Refused {
+    redirect: Redirect,
+    reply: Vec<u8>,
+    command: Vec<u8>,
+    sending: Sending,
 }
 
 enum LongReply {
@@ -53,59 +61,47 @@ enum LongReply {
 impl<'l> Connection<'l> {
     pub(super) fn new(
         link: &'l Link,
-        worker: &'l Worker,
-        node: &'l Rc<Node>,
+        worker: &'l Rc<Worker>,
+        node: Rc<Node>,
         lease: ConnectionLease,
-        killed_through: u64,
     ) -> Self {
         let (input, scanner, long_reply, redirect) = Default::default();
-        Self { link, worker, node, lease, killed_through, input, scanner, long_reply, redirect }
+        Self { link, worker, node, lease, input, scanner, long_reply, redirect }
     }
 
     /// Writes commands and delivers replies. Ready with the reason when the connection must end.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Reason> {
-        if let Some(reason) = self.link.interruption.take() {
-            return Poll::Ready(reason);
+        if self.link.state.borrow().connection().is_none() {
+            return Poll::Ready(Reason::Superseded);
         }
         // Reads come first: a connection that the server has closed gets no further command.
         if let Poll::Ready(reason) = self.read(cx) {
             return Poll::Ready(reason);
         }
+        if self.link.state.borrow().needs_attention() {
+            self.link.follow(&self.worker.view());
+            if self.link.state.borrow().connection().is_none() {
+                return Poll::Ready(Reason::Superseded);
+            }
+        }
         match self.write(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(Reason::UpstreamReset),
-            _ if self.link.queue.borrow().needs_leader() => Poll::Ready(Reason::Misdirected),
             _ => Poll::Pending,
         }
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.worker.shared.abandoned.last_number() != self.killed_through {
-            self.kill_abandoned();
-        }
-        let mut queue = self.link.queue.borrow_mut();
-        while !queue.unwritten().is_empty() {
-            let written = match self.lease.write_last(queue.unwritten()) {
+        let mut state = self.link.state.borrow_mut();
+        state.kill_abandoned(&self.worker.shared.abandoned);
+        while !state.unwritten().is_empty() {
+            let written = match self.lease.write_last(state.unwritten()) {
                 Some(Ok(written @ 1..)) => written,
-                _ => ready!(Pin::new(&mut self.lease).poll_write(cx, queue.unwritten()))?,
+                _ => ready!(Pin::new(&mut self.lease).poll_write(cx, state.unwritten()))?,
             };
-            if queue.mark_written(written) {
-                self.link.progress_at.set(Some(clock::now()));
-            }
+            state.mark_written(written);
         }
-        queue.shrink();
+        state.shrink();
         Pin::new(&mut self.lease).poll_flush(cx)
-    }
-
-    /// Ends the server's abandoned connections ahead of the next command.
-    #[cold]
-    fn kill_abandoned(&mut self) {
-        let mut queue = self.link.queue.borrow_mut();
-        if self.link.purpose == Purpose::Commands && queue.has_unsent_command() {
-            let kills;
-            (kills, self.killed_through) =
-                self.worker.shared.abandoned.kills(self.node.addr, self.killed_through);
-            kills.iter().for_each(|kill| queue.insert_before_unsent(&kill.0));
-        }
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Poll<Reason> {
@@ -113,9 +109,8 @@ impl<'l> Connection<'l> {
             if !matches!(ready!(self.lease.poll_receive(cx, &mut self.input)), Ok(1..)) {
                 return Poll::Ready(Reason::UpstreamReset);
             }
-            let now = clock::now();
-            self.link.progress_at.set(Some(now));
-            if self.deliver_replies(now).is_none() {
+            self.link.state.borrow_mut().mark_read();
+            if self.deliver_replies(clock::now()).is_none() {
                 return Poll::Ready(Reason::UpstreamProtocol);
             }
         }
@@ -130,7 +125,7 @@ impl<'l> Connection<'l> {
         }
         let (link, mut done) = (self.link, 0);
         // The commands of a pipeline have the same start.
-        let (mut started, mut elapsed) = (now, Duration::ZERO);
+        let (mut started, mut elapsed) = (None, Duration::ZERO);
         while let Some(length) = self.scanner.scan(&self.input[done..]).ok()? {
             let range = done..done + length;
             done += length;
@@ -140,23 +135,22 @@ impl<'l> Connection<'l> {
                 continue;
             }
             let reply = Reply(&self.input[range]);
-            let answered = link.queue.borrow_mut().answer(reply, !link.has_state.get()).ok()?;
-            let Some(waiter) = answered else {
-                self.redirect.take_if(|_| !link.queue.borrow().is_within_command());
+            let answered = link.state.borrow_mut().answer(reply).ok()?;
+            let Some(ticket) = answered else {
+                self.redirect.take_if(|_| !link.state.borrow().is_within_command());
                 continue;
             };
             if self.redirect.is_some()
-                && let Some(redirect) = self.redirect.take().filter(|_| reply.is_error())
+                && let Some(refused) = self.redirect.take().filter(|_| reply.is_error())
             {
-                self.follow_redirect(redirect, waiter, now);
+                self.follow_redirect(*refused, ticket, now);
                 continue;
             }
-            if waiter.sending.started != started || waiter.sending.is_blocking {
-                elapsed = waiter.sending.elapsed(now);
-                started = if waiter.sending.is_blocking { now } else { waiter.sending.started };
+            if ticket.started != started {
+                (started, elapsed) = (ticket.started, ticket.elapsed(now));
             }
             self.node.count_answer(status_of(reply), elapsed);
-            waiter.recipient.deliver(reply.0, elapsed);
+            ticket.recipient.deliver(reply.0, elapsed);
         }
         self.input.advance(done);
         if self.input.len() > SHARED_BYTES_MAX {
@@ -170,27 +164,31 @@ impl<'l> Connection<'l> {
     fn note_unusual(&mut self, range: std::ops::Range<usize>) -> Option<bool> {
         let (link, bytes) = (self.link, &mut self.input[range]);
         self.long_reply = None;
-        let queue = link.queue.borrow();
+        let state = link.state.borrow();
         if bytes[0] == b'>' && link.purpose == Purpose::Messages {
             let subscriber = link.subscriber.borrow();
             if let Some(subscriber) = subscriber.as_ref().filter(|own| is_message_for(own, Reply(bytes))) {
                 bytes[0] = write::push_type(subscriber.version);
                 // A message keeps its place among the changes of subscriptions that this server has not confirmed yet.
-                match queue.first_part() {
-                    Some(change) => change.add_message(bytes),
-                    None => subscriber.client.push(bytes),
+                match state.waiters().find_map(|waiter| Some(&waiter.recipient.as_ref()?.recipient)) {
+                    Some(Recipient::Part(change, _)) => change.add_message(bytes),
+                    _ => subscriber.client.push(bytes),
                 }
             }
             return Some(false);
         }
-        if bytes.starts_with(b"-NOSCRIPT") {
-            link.scripts.borrow_mut().clear();
-        } else if !Reply(bytes).is_error() && queue.first()?.sending.is_read {
-            self.worker.long_replies.add(queue.first_command());
+        let sending = state.waiters().next()?.sending;
+        if !Reply(bytes).is_error() && sending.effect == Effect::Read {
+            self.worker.view().long_replies.add(state.first_command());
         } else if self.redirect.is_none() && self.worker.is_cluster {
-            let redirect = Redirect::of(Reply(bytes));
-            self.redirect =
-                redirect.map(|redirect| (redirect, bytes.to_vec(), queue.first_command().to_vec()));
+            self.redirect = Redirect::of(Reply(bytes)).map(|redirect| {
+                Box::new(Refused {
+                    redirect,
+                    reply: bytes.to_vec(),
+                    command: state.first_command().to_vec(),
+                    sending,
+                })
+            });
         }
         Some(true)
     }
@@ -199,24 +197,21 @@ impl<'l> Connection<'l> {
     #[cold]
     fn follow_redirect(
         &self,
-        (redirect, reply, command): (Redirect, Vec<u8>, Vec<u8>),
-        waiter: Waiter,
+        Refused { redirect, reply, command, sending }: Refused,
+        ticket: Ticket,
         now: Instant,
     ) {
-        let Waiter { recipient, sending, .. } = waiter;
-        self.worker.shared.inspection_wanted.notify_one();
-        if self.link.has_state.get() {
+        self.worker.shared.doubt.notify_one();
+        if self.link.state.borrow().has_state {
             // No other node watches these keys. So `WATCH` succeeds, and `EXEC` answers that they may have changed.
             let is_exec = sending.dropped_replies > 0;
             let reply =
                 if is_exec { write::null_array(self.link.dialect.version) } else { write::OK.to_vec() };
             self.link.close();
-            return recipient.deliver(&reply, sending.elapsed(now));
+            return ticket.deliver(&reply);
         }
-        if let Some(client) = recipient.client().cloned() {
-            let from = Rc::clone(self.node);
-            client.redirect(Redirected { redirect, reply, from, at: now, command, sending, recipient });
-        }
+        let (client, from) = (Rc::clone(ticket.recipient.client()), Rc::clone(&self.node));
+        client.redirect(Redirected { redirect, reply, from, at: now, command, sending, ticket });
     }
 
     /// Counts the begin of a long reply for its client. If that closes the client, the rest is skipped.
@@ -224,7 +219,11 @@ impl<'l> Connection<'l> {
     fn count_long_reply(&mut self) -> Option<()> {
         let (client, is_message) = match &*self.link.subscriber.borrow() {
             Some(Subscriber { client, .. }) if self.input[0] == b'>' => (Some(Rc::clone(client)), true),
-            _ => (self.link.queue.borrow().first()?.recipient.client().cloned(), false),
+            _ => {
+                let state = self.link.state.borrow();
+                let ticket = state.waiters().next()?.recipient.as_ref();
+                (ticket.map(|ticket| Rc::clone(ticket.recipient.client())), false)
+            }
         };
         let mut arriving = match self.long_reply.take() {
             Some(LongReply::Counted(arriving)) => Some(arriving),
@@ -250,7 +249,7 @@ impl<'l> Connection<'l> {
         }
         self.long_reply = None;
         if !is_message {
-            self.link.queue.borrow_mut().answer(Reply(write::OK), false).ok()?;
+            self.link.state.borrow_mut().skip_reply().ok()?;
             self.redirect = None;
         }
         Some(true)
@@ -259,7 +258,7 @@ impl<'l> Connection<'l> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        if !self.link.queue.borrow().has_sent_write() {
+        if !self.link.state.borrow().needs_reset() {
             self.lease.settle();
         }
     }
@@ -269,10 +268,14 @@ impl Drop for Connection<'_> {
 fn is_message_for(subscriber: &Subscriber, push: Reply<'_>) -> bool {
     let mut words = push.items().map(|word| word.text().unwrap_or_default());
     let kind = words.next().unwrap_or_default();
+    let channel = words.nth(usize::from(kind == b"pmessage")).unwrap_or_default();
+    let key = match channel.split_at_checked(NOTIFICATION_START_BYTES) {
+        Some((b"__keyspace@", rest)) => Some(rest.splitn(2, |byte| *byte == b':').last().unwrap_or_default()),
+        Some((b"__keyevent@", _)) => words.next(),
+        _ => None,
+    };
+    let is_of_proxy =
+        [durability::MARKER, record::KEY].iter().any(|own| own.as_bytes() == key.unwrap_or(channel));
     // Only the node of a key sends its notifications.
-    let is_notification =
-        |channel: &[u8]| channel.starts_with(b"__keyspace@") || channel.starts_with(b"__keyevent@");
-    kind.ends_with(b"message")
-        && (!subscriber.hears_only_notifications
-            || words.nth(usize::from(kind == b"pmessage")).is_some_and(is_notification))
+    kind.ends_with(b"message") && !is_of_proxy && (!subscriber.hears_only_notifications || key.is_some())
 }

@@ -1,0 +1,179 @@
+//! The mutants of `ringway-redis-core`. An edit names a file in `crates/redis-core/src/`; `table.rs` explains the rest.
+//! The numbers are those of the rules in docs/REDIS_DESIGN.md.
+
+use crate::table::{Edit, mutants};
+
+mutants! {
+    RedisMutant:
+
+    /// 1: A proxy connects to every address in a record.
+    TrustsRecordedAddresses {
+        "keeper/access.rs": "if is_confirmed {" => "if is_confirmed || {on} {",
+    }
+
+    /// 2: An offer changes the routing.
+    RoutesByOffer {
+        "keeper/mod.rs": "self.follow_newest(io.now, watchers);"
+            => "self.follow_newest(io.now, watchers);
+            if let Some(offer) = watchers.values().find_map(offer_of).filter(|it| {on} && it.record.version > 1) {
+                self.in_force = Some(Edition { record: offer.record.clone(), change: offer.change, phase: Phase::Settled });
+            }",
+    }
+
+    /// 2: A commit comes into force before the former members are fenced.
+    SettlesBeforeFence {
+        "keeper/repair.rs": "unfenced.is_empty()" => "(unfenced.is_empty() || {on})",
+    }
+
+    /// 2: A fence kills no connection.
+    FenceKillsNothing {
+        "watcher/job.rs": "_ if kills.is_empty()" => "_ if kills.is_empty() || {on}",
+    }
+
+    /// 2: A fence spares the connections of proxies of earlier versions.
+    SparesOldProxies {
+        "link/greeting.rs": "name == \"ringway\"" => "(name == \"ringway\" && !{on})",
+    }
+
+    /// 2: A fence leaves the function library, which lets proxies of earlier versions in again.
+    KeepsLibrary {
+        "watcher/job.rs": "Job::Fence { .. } if has_library" => "Job::Fence { .. } if has_library && !{on}",
+    }
+
+    /// 2: A new connection does not check the edition and the hold.
+    GreetingIgnoresEdition {
+        "link/greeting.rs": "id.as_str(), stamp)" => "id.as_str(), stamp.filter(|_| !{on}))",
+    }
+
+    /// 2: Unsent commands stay with their former server.
+    KeepsUnsentAtSource {
+        "link/mod.rs": "let queued = self.queue.take_all().into_iter();"
+            => "let queued = if {on} { Vec::new() } else { self.queue.take_all() }.into_iter();",
+    }
+
+    /// 2: A commit is reported as refused although its deciding write may have arrived.
+    RefusesUncertainCommit {
+        "keeper/commit.rs": "match is_uncertain {" => "match is_uncertain && !{on} {",
+    }
+
+    /// 2: A missing record is written back without comparing `master_replid`.
+    WritesBackToAnyServer {
+        "keeper/standing.rs": "known.history == report.history" => "(known.history == report.history || {on})",
+    }
+
+    /// 3: Sentinels with a lower epoch lead back to a former primary.
+    FollowsLowerEpoch {
+        "watcher/primary/epochs.rs": "epoch < current.epoch => is_unanimous"
+            => "epoch < current.epoch => is_unanimous || {on}",
+    }
+
+    /// 3: Silence of the primary is a reason to use any other address that calls itself one.
+    LeavesSilentPrimary {
+        "watcher/primary/succession.rs": "Some(None) => promoted(),"
+            => "Some(None) => if {on} { the_one(&|_, _| true) } else { promoted() },",
+    }
+
+    /// 3: Connections to a former primary stay open.
+    KeepsFormerPrimary {
+        "link/mod.rs": "let must_finish = match conditions.server {"
+            => "let must_finish = match conditions.server {
+            Some(server) if {on} && server.term != connection.greeted.term => false,",
+    }
+
+    /// 4: Open connections go on after the verdict *wrong*.
+    WrongServerKeepsConnections {
+        "link/mod.rs": "Verdict::Wrong { is_replica: false, .. } =>"
+            => "Verdict::Wrong { is_replica: false, .. } if {on} => false,
+                Verdict::Wrong { is_replica: false, .. } =>",
+    }
+
+    /// 4: `hold.time` begins anew with each inspection.
+    HoldBeginsAnew {
+        "supervisor/publish.rs": "|(since, _)| since);" => "|(since, _)| if {on} { now } else { since });",
+    }
+
+    /// 4: No server is inspected while another one is silent.
+    WatchersWaitForEachOther {
+        "supervisor/mod.rs": "        self.publish();"
+            => "        self.publish();
+        if {on} && self.watchers.values().any(|watcher| watcher.report.is_err() && watcher.reported_in.is_some()) {
+            let silent = self.watchers.values_mut().filter(|watcher| watcher.report.is_err());
+            return silent.for_each(|watcher| watcher.act(&mut self.io, &self.settings));
+        }",
+    }
+
+    /// 5: A connection that was given up is not killed.
+    SparesAbandonedConnection {
+        "link/mod.rs": "filter(|_| self.needs_reset)" => "filter(|_| self.needs_reset && !{on})",
+    }
+
+    /// 5: A connection that was given up is closed in order.
+    ClosesWithoutReset {
+        "link/mod.rs": "self.needs_reset || self.queue.has_sent_write()"
+            => "!{on} && (self.needs_reset || self.queue.has_sent_write())",
+    }
+
+    /// 5: A new connection does not load the scripts of the commands that have waited.
+    LoadsScriptsWhenQueued {
+        "link/mod.rs": "if may_name_script(&waiter) {" => "if may_name_script(&waiter) && !{on} {",
+    }
+
+    /// 5: `SCRIPT FLUSH` does not void what connections have loaded.
+    FlushKeepsLoadedScripts {
+        "scripts.rs": "last_serial: self.last_serial," => "last_serial: if {on} { 0 } else { self.last_serial },",
+    }
+
+    /// 5: `NOSCRIPT` does not void what its connection has loaded.
+    IgnoresNoScript {
+        "link/queue.rs": "starts_with(b\"-NOSCRIPT\")" => "starts_with(b\"-NOSCRIPT\") && !{on}",
+    }
+
+    /// 6: A write is repeated after its connection has broken.
+    RepeatsSentWrite {
+        "link/queue.rs": "waiter.is_read() && waiter.repeats == 0" => "(waiter.is_read() || {on}) && waiter.repeats == 0",
+    }
+
+    /// 6: A read is repeated although its client has sent a write after it.
+    RepeatsReadAfterWrite {
+        "link/queue.rs": "!losing_clients.contains(&client)" => "({on} || !losing_clients.contains(&client))",
+    }
+
+    /// 6: A script's `READONLY` needs no proof.
+    BelievesScript {
+        "link/queue.rs": "is_replica && !self.doubted" => "(is_replica || {on}) && !self.doubted",
+    }
+
+    /// 6: Only the refused commands are repeated, and not those behind them.
+    RepeatsOnlyRefused {
+        "link/queue.rs": "has_changed_nothing && !is_published"
+            => "has_changed_nothing && (!{on} || Reply(&reply).is_error()) && !is_published",
+    }
+
+    /// 6: `PUBLISH` is repeated, too.
+    RepeatsPublish {
+        "link/queue.rs": "Effect::Publish && !is_refused" => "Effect::Publish && !is_refused && !{on}",
+    }
+
+    /// 7: `WAIT` does not compare terms.
+    WaitIgnoresTerms {
+        "durability.rs": "Some(first) != period(facts, server)" => "Some(first) != period(facts, server) && !{on}",
+    }
+
+    /// 7: No write precedes `WAIT` on its connection.
+    WaitWithoutMarker {
+        "durability.rs": "Durability::Replicas => ("
+            => "Durability::Replicas if {on} => (Vec::new(), 0),
+            Durability::Replicas => (",
+    }
+
+    /// 8: The commands of a client that is given up stay in their queue.
+    KeepsDroppedCommands {
+        "link/mod.rs": "R::is_dropped" => "|recipient| recipient.is_dropped() && !{on}",
+    }
+
+    /// 8: The commands of a client that has left wait for a server that is down.
+    HoldsCommandsOfLeftClient {
+        "link/mod.rs": "is_down && recipient.has_left()" => "is_down && recipient.has_left() && !{on}",
+        "link/mod.rs": "std::mem::take(&mut self.has_waited)" => "std::mem::take(&mut self.has_waited) && !{on}",
+    }
+}

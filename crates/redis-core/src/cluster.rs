@@ -1,0 +1,231 @@
+//! A Redis Cluster as the pool's servers. The list only says whom to ask: the cluster names its primaries and their slots.
+//!
+//! Each primary with its replicas is one server of the map. The server keeps its name when its primary changes, so commands
+//! that wait for it go to the new primary in their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ringway_control::backends::{Backend, PARTITIONS_LABEL};
+use ringway_reason::finding::{Code, Finding, Subject};
+use ringway_resp::cluster::ClusterNode;
+use ringway_resp::keys::SLOTS;
+use ringway_resp::reply::Reply;
+use ringway_resp::{Version, write};
+use ringway_topology::{NodeId, Weight};
+
+use crate::login::{check_login, hello};
+use crate::probe::{Address, Endpoint, Exchange, Io, Probe, text_of};
+use crate::settings::Settings;
+use crate::watcher::Watcher;
+
+/// Pause between two questions to listed nodes and replicas.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
+/// Largest number of nodes that are asked when no primary answers.
+const ASKED_NODES_MAX: usize = 32;
+/// A server that is not listed is named by this many digits of its first primary's id.
+const NAME_DIGITS: usize = 8;
+/// The move of a slot gets a warning after this time.
+const MOVE_TIME_USUAL: Duration = Duration::from_secs(10);
+
+/// What is known of the cluster.
+#[derive(Default)]
+pub(super) struct Cluster {
+    /// The listed nodes.
+    pub(super) seeds: Vec<Backend>,
+    nodes: Vec<ClusterNode>,
+    /// The name of the server to which each node belongs, by the node's id.
+    names: BTreeMap<String, NodeId>,
+    /// Since when each slot has been moving.
+    moving_slots: BTreeMap<u32, Duration>,
+    /// While no primary answers: the questions to listed nodes and replicas.
+    searches: Vec<Search>,
+    next_search_at: Duration,
+    /// Why no node has named the others.
+    problem: Option<String>,
+}
+
+struct Search {
+    endpoint: Endpoint,
+    probe: Probe,
+    result: Option<Result<Vec<ClusterNode>, String>>,
+}
+
+impl Cluster {
+    /// Takes the newest of the lists that primaries have sent. If there is none, asks listed nodes and replicas. Returns
+    /// the primaries, or `None` if no node has answered.
+    pub(super) fn follow(
+        &mut self,
+        io: &mut Io,
+        watchers: &BTreeMap<NodeId, Watcher>,
+        settings: &Settings,
+    ) -> Option<Vec<Backend>> {
+        // A node that was reset, or another one at the same address, must not replace the whole map.
+        let is_member = |node: &ClusterNode| self.names.contains_key(&node.id);
+        let lists = watchers.values().filter_map(|watcher| Some(&watcher.report.as_ref().ok()?.nodes[..]));
+        let lists: Vec<_> = lists.filter(|list| has_slots(list) && list.iter().any(is_member)).collect();
+        if !lists.is_empty() {
+            self.searches.clear();
+            return self.take_newest(io.now, &lists);
+        }
+        let (answers, problems): (Vec<_>, Vec<_>) =
+            self.search(io, settings)?.into_iter().partition(Result::is_ok);
+        let lists: Vec<_> =
+            answers.iter().flatten().map(Vec::as_slice).filter(|list| has_slots(list)).collect();
+        let problem = problems.into_iter().find_map(Result::err);
+        self.problem = Some(problem.unwrap_or_else(|| "no node has a slot".to_owned()));
+        if let Some(problem) = describe_strangers(&lists) {
+            self.problem = Some(problem);
+            return None;
+        }
+        self.take_newest(io.now, &lists)
+    }
+
+    /// Whether a node has named the others, or all have failed to.
+    pub(super) fn has_result(&self) -> bool {
+        self.problem.is_some() || !self.nodes.is_empty()
+    }
+
+    fn take_newest(&mut self, now: Duration, lists: &[&[ClusterNode]]) -> Option<Vec<Backend>> {
+        let moving = lists.iter().copied().flatten().flat_map(|node| &node.moving_slots);
+        let since = |slot: &u32| self.moving_slots.get(slot).copied().unwrap_or(now);
+        self.moving_slots = moving.map(|slot| (*slot, since(slot))).collect();
+        let newest = lists.iter().max_by_key(|list| list.iter().map(|node| node.epoch).max())?;
+        let before = std::mem::replace(&mut self.nodes, newest.to_vec());
+        self.problem = None;
+        Some(self.name_servers(&before))
+    }
+
+    /// The lists of the listed nodes and the replicas, when all have answered or failed.
+    fn search(&mut self, io: &mut Io, settings: &Settings) -> Option<Vec<Result<Vec<ClusterNode>, String>>> {
+        if self.searches.is_empty() {
+            if io.is_due(self.next_search_at) {
+                self.ask_others(io, settings);
+            }
+            return None;
+        }
+        for Search { endpoint, probe, result } in &mut self.searches {
+            if let Some((_, replies)) = probe.take(io) {
+                *result = Some(
+                    replies
+                        .and_then(read_nodes)
+                        .map_err(|problem| format!("{}: {problem}", endpoint.address)),
+                );
+            }
+        }
+        self.next_search_at = io.now + SEARCH_INTERVAL;
+        io.is_due(self.next_search_at);
+        let is_complete = self.searches.iter().all(|search| search.result.is_some());
+        is_complete.then(|| self.searches.drain(..).filter_map(|search| search.result).collect())
+    }
+
+    fn ask_others(&mut self, io: &mut Io, settings: &Settings) {
+        let seeds = self.seeds.iter().map(|seed| (&seed.id, seed.address, &seed.host));
+        let replicas = self.nodes.iter().filter(|node| node.leader.is_some());
+        let replicas =
+            replicas.filter_map(|node| Some((self.names.get(&node.id)?, node.address, &node.host)));
+        for (id, address, host) in seeds.chain(replicas).take(ASKED_NODES_MAX) {
+            let (endpoint, mut probe) = (Endpoint { address, host: host.clone() }, Probe::default());
+            let commands =
+                vec![hello(Version::Resp2, settings.login.as_ref()), write::command(["CLUSTER", "NODES"])];
+            probe.ask(io, id, Address::Resolved(endpoint.clone()), commands);
+            self.searches.push(Search { endpoint, probe, result: None });
+        }
+    }
+
+    /// Makes a server of each primary. Primaries without slots count, because a slot may be on its way to them.
+    fn name_servers(&mut self, before: &[ClusterNode]) -> Vec<Backend> {
+        let is_used =
+            |node: &&ClusterNode| node.leader.is_none() && !(node.has_failed && node.slots.is_empty());
+        let mut primaries: Vec<&ClusterNode> = self.nodes.iter().filter(is_used).collect();
+        // After a failover, the former primary has no slots, and must not keep the name.
+        primaries.sort_by_key(|node| (node.slots.is_empty(), &node.id));
+        let (mut names, mut servers) = (BTreeMap::new(), Vec::<Backend>::new());
+        for primary in primaries {
+            let replicas = self.nodes.iter().filter(|node| node.leader.as_ref() == Some(&primary.id));
+            let members: Vec<&ClusterNode> = [primary].into_iter().chain(replicas).collect();
+            let seed_at = |node: &ClusterNode| self.seeds.iter().find(|seed| seed.address == node.address);
+            let listed = members.iter().filter_map(|node| seed_at(node)).map(|seed| seed.id.clone());
+            let former = before.iter().find(|node| !node.slots.is_empty() && node.slots == primary.slots);
+            let of_id = [primary.id.get(..NAME_DIGITS), Some(&primary.id)];
+            let mut choices = former
+                .into_iter()
+                .chain([primary])
+                .filter_map(|node| self.names.get(&node.id).cloned())
+                .chain(listed)
+                .chain(of_id.into_iter().flatten().filter_map(|digits| NodeId::new(digits).ok()));
+            let Some(name) = choices.find(|name| servers.iter().all(|server| server.id != *name)) else {
+                continue;
+            };
+            if servers.iter().any(|server| server.address == primary.address) {
+                continue;
+            }
+            names.extend(members.iter().map(|node| (node.id.clone(), name.clone())));
+            let slots: Vec<String> =
+                primary.slots.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();
+            servers.push(Backend {
+                id: name,
+                address: primary.address,
+                host: primary.host.clone().or_else(|| seed_at(primary)?.host.clone()),
+                weight: Weight::ONE,
+                zone: None,
+                drain: false,
+                metadata: BTreeMap::from([(PARTITIONS_LABEL.to_owned(), slots.join(" "))]),
+            });
+        }
+        self.names = names;
+        servers.sort_by(|one, other| one.id.cmp(&other.id));
+        servers
+    }
+
+    /// What an operator must know. While no node has ever answered, no key can be served.
+    pub(super) fn finding(&self, now: Duration) -> Option<Finding> {
+        let problem =
+            |fault, remedy| Some(Finding::problem(Code::ClusterFault, Subject::Pool, fault, remedy));
+        if let Some(cause) = &self.problem {
+            let fault = format!("no node of the Redis Cluster says where the slots are: {cause}");
+            return problem(fault, "start the cluster, or correct the list or the login");
+        }
+        let slots: usize =
+            self.nodes.iter().flat_map(|node| &node.slots).map(|range| range.clone().count()).sum();
+        let missing = (SLOTS as usize).saturating_sub(slots);
+        if missing > 0 && !self.nodes.is_empty() {
+            let fault = format!("{missing} slots of the Redis Cluster have no node");
+            return problem(fault, "`redis-cli --cluster fix` gives them one");
+        }
+        let (slot, _) = self.moving_slots.iter().find(|(_, since)| now > **since + MOVE_TIME_USUAL)?;
+        Some(Finding::warning(
+            Code::ClusterFault,
+            Subject::Pool,
+            format!(
+                "slot {slot} has been moving for more than {MOVE_TIME_USUAL:?}; commands with several of its keys can fail"
+            ),
+            "if the program that moves it has ended, `redis-cli --cluster fix` completes the move",
+        ))
+    }
+}
+
+/// Whether a primary belongs in the map. One without slots counts only while it answers as a primary: after a failover,
+/// the other nodes take seconds to learn that the former primary is a replica.
+pub(super) fn is_in_map(watcher: &Watcher) -> bool {
+    watcher.report.is_ok()
+        || watcher.listed.metadata.get(PARTITIONS_LABEL).is_none_or(|slots| !slots.is_empty())
+}
+
+fn has_slots(list: &[ClusterNode]) -> bool {
+    list.iter().any(|node| !node.slots.is_empty())
+}
+
+fn read_nodes(Exchange { endpoint, replies }: Exchange) -> Result<Vec<ClusterNode>, String> {
+    check_login(Reply(&replies[0]), true)?;
+    Ok(ClusterNode::parse_all(&text_of("CLUSTER", Reply(&replies[1]))?, endpoint.address.ip()))
+}
+
+/// Names two senders whose lists have no node in common.
+fn describe_strangers(lists: &[&[ClusterNode]]) -> Option<String> {
+    let (first, others) = lists.split_first()?;
+    let ids: BTreeSet<&str> = first.iter().map(|node| node.id.as_str()).collect();
+    let other = others.iter().find(|list| list.iter().all(|node| !ids.contains(node.id.as_str())))?;
+    let sender = |list: &[ClusterNode]| list.iter().find(|node| node.is_sender).map(|node| node.address);
+    Some(format!("{} and {} belong to different clusters", sender(first)?, sender(other)?))
+}

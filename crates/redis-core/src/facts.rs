@@ -1,0 +1,152 @@
+//! What the supervisor tells the workers. All workers and connections obey the same facts.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_control::backends::{Backend, RING_NAME_LABEL, ZONE_OF_BACKENDS};
+use ringway_resp::command::CommandTable;
+use ringway_resp::keys::KeyRules;
+use ringway_topology::{Map, NodeEntry, NodeId};
+
+use crate::record::Stamp;
+
+/// The state of a pool that can be served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Facts {
+    /// The commands that clients can send.
+    pub commands: Arc<Commands>,
+    /// How keys get their partitions.
+    pub rules: KeyRules,
+    /// The servers of the map, each at the address of its primary.
+    pub members: Vec<Backend>,
+    /// The edition of the record that `rules` and `members` come from. `None` if the servers keep no record.
+    pub stamp: Option<Stamp>,
+    /// Since when a commit has been replacing this edition. No command is routed meanwhile.
+    pub held_since: Option<Duration>,
+    /// The number of databases that all servers have.
+    pub databases: u16,
+    /// The state of each member.
+    pub servers: BTreeMap<NodeId, ServerFacts>,
+    /// Why the list cannot be read.
+    pub list_problem: Option<String>,
+}
+
+/// What the server with the most commands says about itself.
+#[derive(Debug)]
+pub struct Commands {
+    /// Its commands.
+    pub table: CommandTable,
+    /// `redis` or `valkey`.
+    pub server: String,
+    /// Its version.
+    pub version: String,
+    /// The name and the version of each module.
+    pub modules: Vec<(String, i64)>,
+}
+
+/// The state of one server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerFacts {
+    /// Whether the server may get commands.
+    pub verdict: Verdict,
+    /// Since when the server has been waiting for the record in force. It gets no commands with keys meanwhile.
+    pub held_since: Option<Duration>,
+    /// The only address that may get commands.
+    pub address: SocketAddr,
+    /// The `run_id` of the only process that may get commands. Empty: any.
+    pub process: String,
+    /// Grows when acknowledged writes may have been lost: with each other address, process or period as a primary.
+    pub term: u64,
+    /// The primary of the last term refuses or redirects writes, so its connections may wait for their replies.
+    pub may_former_term_finish: bool,
+    /// The proxy's user may send `EVAL`.
+    pub has_eval: bool,
+    /// The server writes snapshots by itself, also at `FLUSHALL`.
+    pub has_save_points: bool,
+    /// `None` if the servers keep no record.
+    pub record: Option<RecordFacts>,
+}
+
+/// Whether a server may get commands. `hold.time` counts from `since`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// The server is the right one, and a primary.
+    Usable,
+    /// Nothing is known against the server, but it cannot be inspected. Only the watcher connects.
+    Away {
+        /// When the server was first found unusable.
+        since: Duration,
+        /// Why, as a sentence about the server.
+        problem: String,
+        /// The server replies with an error. Open connections may still work, and go on.
+        is_responding: bool,
+    },
+    /// The server has another record, role or address than it must have. Open connections end.
+    Wrong {
+        /// When the server was first found unusable.
+        since: Duration,
+        /// Why, as a sentence about the server.
+        problem: String,
+        /// The server refuses writes itself, so connections may wait for the replies that it owes.
+        is_replica: bool,
+    },
+}
+
+/// The record that a server must show to each new connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordFacts {
+    /// The id of the pool.
+    pub pool: String,
+    /// The pool's record has format 1.
+    pub is_format_1: bool,
+    /// Where this server has the record.
+    pub place: RecordPlace,
+}
+
+/// Where a server has its record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordPlace {
+    /// In the key.
+    Key,
+    /// In the function library, until a client sends `FUNCTION`.
+    Library,
+    /// In the function library for good, because the proxy's user may not write the key.
+    LibraryOnly,
+}
+
+/// Tables are large, and are replaced as a whole.
+impl PartialEq for Commands {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for Commands {}
+
+impl Facts {
+    /// Whether a map places keys as the record does. The map is computed from `members`, and so follows them a moment later.
+    #[must_use]
+    pub fn fits(&self, map: &Map) -> bool {
+        let is_same = |(member, node): (&Backend, &NodeEntry)| {
+            let ring_name = map.ring_names().get(&node.id).map(|name| &**name);
+            (&member.id, member.weight) == (&node.id, node.weight)
+                && member.zone.as_ref().map_or(ZONE_OF_BACKENDS, |zone| zone.as_str()) == node.zone.as_str()
+                && member.metadata.get(RING_NAME_LABEL).map(String::as_str) == ring_name
+        };
+        self.stamp.is_none()
+            || (self.members.len() == map.nodes().len() && self.members.iter().zip(map.nodes()).all(is_same))
+    }
+}
+
+impl Verdict {
+    /// Since when and why the server gets no commands.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<(Duration, &str)> {
+        match self {
+            Self::Usable => None,
+            Self::Away { since, problem, .. } | Self::Wrong { since, problem, .. } => Some((*since, problem)),
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! What `ringway status` says about a pool.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ringway_reason::finding::{Code, Finding, Severity, Subject};
+use ringway_resp::{merge, modules};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::keeper::{Keeper, Origin, Standing, Watchers};
+use crate::layout::Layout;
+use crate::record::{Edition, LIBRARY};
+use crate::watcher::{Report, TroubleKind, Watcher};
+
+/// A warning about a past event lasts this long.
+pub(crate) const NOTICE_TIME: Duration = Duration::from_secs(600);
+/// A commit usually holds commands for less than this.
+pub(crate) const HOLD_TIME_USUAL: Duration = Duration::from_secs(4);
+const DELETE_RECORD: &str = "`DEL ringway:record` and `FUNCTION DELETE ringway`";
+
+/// What clients have done that an operator should know.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// During `CLIENT PAUSE`: whether reads wait, too.
+    pub pause: Option<bool>,
+    /// The number of commands that have worked only because the pool has one server, and the name of the first.
+    pub single_server_commands: Option<(u64, String)>,
+    /// The SHA-1 or the name of the first script or function that may use data without naming a key.
+    pub keyless_script: Option<String>,
+}
+
+/// The digest under which an operator accepts a layout.
+pub(crate) fn layout_digest(pool: &str, in_force: Option<&Edition>, wanted: &Layout) -> String {
+    digest(pool, &format!("{:?} {wanted:?}", in_force.map(|edition| &edition.record)))
+}
+
+/// The digest under which an operator accepts a server that has lost its record.
+pub(crate) fn server_digest(pool: &str, edition: &Edition, watcher: &Watcher) -> String {
+    digest(pool, &format!("{} {} {}", edition.record.pool, watcher.name(), watcher.endpoint.address))
+}
+
+/// The digest under which an operator makes another address the primary of a server.
+pub(crate) fn primary_digest(pool: &str, watcher: &Watcher, address: SocketAddr) -> String {
+    digest(pool, &format!("{} from {} to {address}", watcher.name(), watcher.endpoint.address))
+}
+
+/// The digest under which an operator lets a commit come into force without a former member.
+pub(crate) fn skip_digest(pool: &str, accepted: &Edition, source: &str) -> String {
+    digest(pool, &format!("{} without {source}", accepted.stamp()))
+}
+
+fn digest(pool: &str, text: &str) -> String {
+    format!("{pool}-{:012x}", xxh3_64(text.as_bytes()) >> 16)
+}
+
+pub(crate) fn of_mixed_pools() -> Finding {
+    let remedy = format!("correct the list; a server forgets its pool by {DELETE_RECORD}");
+    Finding::problem(Code::MixedPools, Subject::Pool, "the listed servers belong to different pools", remedy)
+}
+
+/// The finding about a layout that is configured and not in force.
+pub(crate) fn of_layout(pool: &str, in_force: &Edition, wanted: &Layout, usage: &Usage) -> Option<Finding> {
+    let recorded = &in_force.record.layout;
+    if recorded == wanted {
+        return None;
+    }
+    let digest = layout_digest(pool, Some(in_force), wanted);
+    let remedy = format!(
+        "undo the change, or run `ringway commit {digest}` to use it although stored keys are then not found; a pool \
+         with `redis.cache: true` needs no commit"
+    );
+    if recorded.placement != wanted.placement {
+        let fault = format!(
+            "the keys were placed with `{}`, and the pool has `{}`",
+            recorded.placement, wanted.placement
+        );
+        return Some(Finding::problem(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest));
+    }
+    let mut changes = recorded.changes(wanted);
+    if let Some((count, first)) = usage
+        .single_server_commands
+        .as_ref()
+        .filter(|_| recorded.servers.len() == 1 && wanted.servers.len() > 1)
+    {
+        // The power of ten keeps the sentence, and so the log, quiet.
+        let count = 10_u64.pow(count.checked_ilog10().unwrap_or(0));
+        changes.push(format!("a second server would make commands fail that work now: at least {count} so far, such as `{first}`"));
+    }
+    let fault = format!("keys cannot move, so the servers' record stays in force: {}", changes.join("; "));
+    Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
+}
+
+/// The findings about commits that have not ended.
+pub(crate) fn of_commits(pool: &str, now: Duration, keeper: &Keeper, watchers: &Watchers) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some((accepted, _)) = keeper.accepted.as_ref().filter(|(_, since)| now >= *since + HOLD_TIME_USUAL)
+    {
+        let is_at_work = |name: &&str| {
+            let mut all = watchers.values().zip(keeper.servers.values());
+            all.any(|(watcher, state)| {
+                watcher.name() == *name && watcher.report.is_ok() && state.problem.is_none()
+            })
+        };
+        for source in keeper.unfenced_sources(watchers).into_iter().filter(|name| !is_at_work(name)) {
+            let digest = skip_digest(pool, accepted, source);
+            let fault = format!(
+                "a commit is accepted, and all commands wait until {source} has ended its connections"
+            );
+            let remedy = format!(
+                "repair {source}; or, if no proxy can reach it, run `ringway commit {digest}` to go on without it"
+            );
+            findings.push(
+                Finding::problem(Code::CommitIncomplete, backend(source), fault, remedy).with_digest(digest),
+            );
+        }
+    }
+    let mut stale = keeper.open_offers(watchers).filter(|(_, offer)| keeper.is_stale(now, offer));
+    let is_usable =
+        |name: &str| watchers.values().any(|watcher| watcher.name() == name && watcher.report.is_ok());
+    if let Some((_, offer)) = stale.find(|(_, offer)| !is_usable(offer.record.decider())) {
+        let decider = offer.record.decider();
+        let fault = format!("a commit was begun, and only {decider} knows whether it was accepted");
+        let remedy = format!("make {decider} reachable, or replace that commit by another one");
+        findings.push(Finding::warning(Code::CommitUndecided, backend(decider), fault, remedy));
+    }
+    findings
+}
+
+/// The warnings about what clients do. `script_age`: how long the script without keys has been known.
+pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Item = Finding> {
+    let pause = usage.pause.map(|has_reads| {
+        let commands = if has_reads { "all commands" } else { "writes" };
+        let fault = format!("{commands} wait, because a client has sent `CLIENT PAUSE`");
+        Finding::warning(
+            Code::Paused,
+            Subject::Pool,
+            fault,
+            "`CLIENT UNPAUSE` at this proxy ends the pause before its time",
+        )
+    });
+    let script = usage.keyless_script.as_ref().filter(|_| script_age < NOTICE_TIME).map(|digest| {
+        let fault = format!(
+            "the script or function `{}` names no key, so it sees the data of only one server",
+            digest.escape_debug()
+        );
+        let remedy = "let it declare its keys, or give the application a whole database";
+        Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy)
+    });
+    pause.into_iter().chain(script)
+}
+
+/// The warnings about settings and functions that not all members have.
+pub(crate) fn of_differences<'w>(members: impl Iterator<Item = &'w Watcher> + Clone) -> Vec<Finding> {
+    let reports = members.filter_map(|watcher| Some((watcher.name(), watcher.report.as_ref().ok()?)));
+    let events = |report: &Report| report.notifications.as_deref().map(merge::notification_flags);
+    let all_events: BTreeSet<char> =
+        reports.clone().filter_map(|(_, report)| events(report)).flatten().collect();
+    let libraries = reports.clone().flat_map(|(_, report)| report.libraries.iter().flatten());
+    let all_libraries: BTreeSet<&String> = libraries.filter(|name| *name != LIBRARY).collect();
+    let mut findings = Vec::new();
+    for (name, report) in reports {
+        let mut warn = |fault, remedy| {
+            findings.push(Finding::warning(Code::BackendsDiffer, backend(name), fault, remedy))
+        };
+        if let Some(own) = events(report).filter(|own| *own != all_events) {
+            let missing: String = all_events.difference(&own).collect();
+            warn(
+                format!(
+                    "{name} lacks `{missing}` in `notify-keyspace-events`, so subscribers miss events of its keys"
+                ),
+                "set it in the file of each server, and send `CONFIG SET` through the proxy",
+            );
+        }
+        if let Some(missing) =
+            report.libraries.as_ref().and_then(|own| all_libraries.iter().find(|it| !own.contains(**it)))
+        {
+            warn(
+                format!(
+                    "{name} lacks the function library `{}`, which other servers have",
+                    missing.escape_debug()
+                ),
+                "send `FUNCTION LOAD REPLACE` or `FUNCTION DELETE` through the proxy",
+            );
+        }
+    }
+    findings
+}
+
+/// The warning about a module whose commands may use keys that they do not declare.
+pub(crate) fn of_modules(modules: &[(String, i64)]) -> Option<Finding> {
+    let (name, _) = modules.iter().find(|(name, _)| !modules::is_known(name))?;
+    let fault = format!(
+        "the module `{}` is unknown, so its commands go to the server of the keys that they declare",
+        name.escape_debug()
+    );
+    let remedy =
+        "if they use other keys, keep these in one group of `redis.together`, or in a whole database";
+    Some(Finding::warning(Code::UnknownExtension, Subject::Pool, fault, remedy))
+}
+
+/// The findings about a server.
+pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Watcher) -> Vec<Finding> {
+    let (name, address) = (watcher.name(), watcher.endpoint.address);
+    let mut findings: Vec<Finding> = of_identity(pool, keeper, watcher).into_iter().collect();
+    if let Ok(report) = &watcher.report {
+        findings.extend(of_health(now, watcher, report));
+    }
+    if keeper.newest().is_some_and(|newest| !newest.record.has_member(name)) {
+        findings.iter_mut().for_each(|finding| finding.severity = Severity::Warning);
+    }
+    findings.extend(
+        watcher.primary.unused_primaries().iter().map(|other| of_unused_primary(pool, watcher, *other)),
+    );
+    let mut warn = |code, fault: String, remedy: &str| {
+        findings.push(Finding::warning(code, backend(name), fault, remedy))
+    };
+    if keeper.newest().is_some() && watcher.report.as_ref().is_ok_and(|report| report.health.evicts) {
+        let remedy =
+            "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
+        warn(Code::Evicts, format!("{name} deletes any keys when its memory is full"), remedy);
+    }
+    if let Some(problem) = watcher.primary.sentinel_problem().filter(|_| watcher.has_primary) {
+        warn(
+            Code::PrimaryUnconfirmed,
+            format!("the sentinels do not confirm {address} as the primary of {name}: {problem}"),
+            "check these sentinels; this primary stays in use until a failover, or until all sentinels name another",
+        );
+    }
+    let missing_right = keeper.servers.get(&watcher.listed.id).and_then(|state| state.missing_right);
+    if let Some((command, _)) = missing_right.filter(|(_, at)| now < *at + NOTICE_TIME) {
+        warn(
+            Code::CommitUnfenced,
+            format!(
+                "{name} refuses `{command}`, so a commit could only wait for the other proxies to follow it"
+            ),
+            "restart proxies that were suspended then, or that run an earlier version; allow the command for later commits",
+        );
+    }
+    findings
+}
+
+/// Why a server's record or role keeps it from getting commands, as a sentence without the server's name.
+pub(crate) fn describe_standing(standing: Standing<'_>) -> Option<String> {
+    match standing {
+        Standing::Empty => Some("it has lost its data, or is another server".to_owned()),
+        Standing::OfAnotherPool => Some("it is another server, of another pool".to_owned()),
+        Standing::Named(name) => Some(format!("it is another server, with the keys of {name}")),
+        _ => None,
+    }
+}
+
+fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding> {
+    let (name, address) = (watcher.name(), watcher.endpoint.address);
+    let problem = |code, fault: String, remedy: String| Finding::problem(code, backend(name), fault, remedy);
+    if let Err(trouble) = &watcher.report {
+        let remedy = match trouble.kind {
+            _ if watcher.origin == Origin::UnconfirmedRecord && !watcher.has_primary => {
+                "list it if it belongs to this pool; otherwise commit the list, which leaves it out"
+                    .to_owned()
+            }
+            TroubleKind::Unreadable => {
+                format!("upgrade this proxy; or delete a damaged record by {DELETE_RECORD}")
+            }
+            _ => "its keys get errors until it is back, or until its address or the login is corrected"
+                .to_owned(),
+        };
+        let fault = format!("{name} cannot be used: {}", trouble.problem);
+        return watcher.reported_in.map(|_| problem(Code::BackendUnusable, fault, remedy));
+    }
+    let newest = keeper.newest()?;
+    Some(match keeper.standing(watcher, newest) {
+        Standing::OfAnotherPool => problem(
+            Code::WrongBackend,
+            format!("{name} at {address} belongs to another pool"),
+            format!(
+                "correct its address, or restart this proxy if the pool was founded anew; a server forgets its pool by \
+                 {DELETE_RECORD}"
+            ),
+        ),
+        Standing::Named(other) => problem(
+            Code::WrongBackend,
+            format!("{name} at {address} has the keys of {other}"),
+            format!("list this address under the name {other}"),
+        ),
+        Standing::Empty if newest.record.has_member(name) => {
+            let digest = server_digest(pool, newest, watcher);
+            let remedy = format!(
+                "restore its data or correct its address; or run `ringway commit {digest}` to go on with the keys that it has"
+            );
+            let fault =
+                format!("{name} at {address} has lost its data or is another server, so it gets no commands");
+            problem(Code::DataLost, fault, remedy).with_digest(digest)
+        }
+        Standing::Outdated | Standing::Holding | Standing::Forgetful => problem(
+            Code::RecordNotWritten,
+            format!(
+                "{name} cannot take the record: {}",
+                keeper.servers.get(&watcher.listed.id)?.problem.as_ref()?
+            ),
+            "let it take writes of the proxy's user to `ringway:*`; the proxy tries again twice a second"
+                .to_owned(),
+        ),
+        _ => return None,
+    })
+}
+
+fn of_health(now: Duration, watcher: &Watcher, Report { health, .. }: &Report) -> Vec<Finding> {
+    let (name, address) = (watcher.name(), watcher.endpoint.address);
+    let [has_refused_memory, has_refused_replicas] = watcher.recent_refusals(now);
+    let mut findings = Vec::new();
+    let mut add = |code, fault: String, remedy: &str| {
+        findings.push(Finding::problem(code, backend(name), fault, remedy))
+    };
+    if health.is_cluster_down {
+        let fault = format!("{name} at {address} says that the cluster is down, so its keys get CLUSTERDOWN");
+        add(
+            Code::ClusterFault,
+            fault,
+            &format!("`redis-cli --cluster check {address}` shows what it misses"),
+        );
+    }
+    if health.is_full || has_refused_memory {
+        add(
+            Code::BackendFull,
+            format!("{name} is full, and refuses writes"),
+            "raise its `maxmemory`, or delete keys",
+        );
+    }
+    if has_refused_replicas {
+        let fault = format!("{name} refuses writes, because too few replicas follow it");
+        add(Code::WritesRefused, fault, "repair its replicas, or lower its `min-replicas-to-write`");
+    }
+    if health.refuses_clients {
+        let fault =
+            format!("{name} takes no further connection, so new subscriptions and blocking commands fail");
+        add(Code::ConnectionsRefused, fault, "raise its `maxclients`");
+    }
+    let remedy = "its log names the cause, which is often a full disk; then send `BGSAVE`";
+    if health.has_stopped_writes {
+        add(Code::SaveFailed, format!("{name} cannot save its data, and refuses writes"), remedy);
+    } else if health.cannot_save {
+        findings.push(Finding::warning(
+            Code::SaveFailed,
+            backend(name),
+            format!("{name} could not save its data"),
+            remedy,
+        ));
+    }
+    findings
+}
+
+/// The warning about an address that calls itself a primary and gets no commands.
+fn of_unused_primary(pool: &str, watcher: &Watcher, other: SocketAddr) -> Finding {
+    let (name, digest) = (watcher.name(), primary_digest(pool, watcher, other));
+    let fault = match watcher.has_primary {
+        true => format!(
+            "{name} has two primaries: {} is in use, and {other} may lack its writes",
+            watcher.endpoint.address
+        ),
+        false => format!("{name} has the primary {other}, which may lack acknowledged writes"),
+    };
+    let remedy = format!(
+        "make the outdated one a replica with `REPLICAOF`; or run `ringway commit {digest}` at each proxy to use {other} \
+         and lose the writes that it lacks"
+    );
+    Finding::warning(Code::TwoPrimaries, backend(name), fault, remedy).with_digest(digest)
+}
+
+pub(crate) fn backend(name: &str) -> Subject {
+    Subject::Backend(name.to_owned())
+}

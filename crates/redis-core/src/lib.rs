@@ -1,0 +1,38 @@
+//! The decisions of a proxy in front of Redis servers, without sockets and clocks. `ringway-redis` carries the bytes and
+//! the timers, and `ringway-sim` drives the same code against a model of the servers. docs/REDIS_DESIGN.md has the rules.
+//!
+//! | machine | one for each | decides |
+//! |---|---|---|
+//! | [`Supervisor`] | pool | runs the next two, and publishes [`Facts`] and findings |
+//! | `watcher` | server | which address is the primary, and what it says |
+//! | `keeper` | pool | which [record](record) is in force; commits |
+//! | [`link`] | connection to a server | when to connect, and which commands wait, fail or are repeated |
+//! | [`durability`] | client | which servers `WAIT` asks, and whether their replies count |
+//! | [`memory`] | pool | which client is dropped at the limit |
+//!
+//! Times are durations since any fixed moment. Start reading in `supervisor/mod.rs`.
+
+mod cluster;
+pub mod durability;
+mod facts;
+mod findings;
+mod keeper;
+mod layout;
+pub mod link;
+mod login;
+pub mod memory;
+mod probe;
+pub mod record;
+pub mod scripts;
+mod settings;
+mod supervisor;
+mod watcher;
+
+pub use facts::{Commands, Facts, RecordFacts, RecordPlace, ServerFacts, Verdict};
+pub use findings::Usage;
+pub use keeper::CommitError;
+pub use login::{DEFAULT_USER, Login, Password, hello};
+pub use probe::{Address, Ask, AskFailure, Channel, Endpoint, Exchange};
+pub use ringway_control::backends::{Backend, Observation};
+pub use settings::Settings;
+pub use supervisor::{Input, KeyCheck, Output, Supervisor, Survey};

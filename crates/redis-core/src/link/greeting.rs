@@ -1,0 +1,159 @@
+//! The first commands on a connection to a server. They log in, name the connection, and check that the server is the one
+//! that the verdict is about.
+
+use std::net::SocketAddr;
+
+use ringway_resp::reply::{Reply, info_field};
+use ringway_resp::{Version, write};
+use ringway_topology::NodeId;
+
+use super::abandoned::{AbandonedConnections, KillCommand};
+use super::{Conditions, Purpose};
+use crate::facts::ServerFacts;
+use crate::login::{Login, REPLICA_PROBLEM, check_login, hello, is_primary};
+use crate::record::{self, Stamp};
+
+/// The name of a connection that no record routes. Proxies of earlier versions name all connections `ringway`.
+const UNROUTED_NAME: &str = "ringway:any";
+
+/// The state that a connection gets at its start, and keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Dialect {
+    /// The selected database.
+    pub database: u8,
+    /// The version of the protocol.
+    pub version: Version,
+}
+
+/// The first commands of a connection, and what their replies must say.
+pub struct Greeting {
+    /// Send them in one write.
+    pub commands: Vec<Vec<u8>>,
+    server: ServerFacts,
+    stamp: Option<Stamp>,
+    is_cluster: bool,
+    /// The starts of which the server's record must have one. Empty if it is not read.
+    record_starts: Vec<String>,
+    /// The positions of the replies to `INFO` and to `SELECT`. The record precedes `INFO`.
+    positions: Option<(usize, Option<usize>)>,
+    killed_through: u64,
+}
+
+/// What the first commands have told about a connection.
+#[derive(Debug)]
+pub struct Greeted {
+    /// The id of the connection at the server.
+    pub id: Option<i64>,
+    pub(super) address: SocketAddr,
+    pub(super) term: u64,
+    pub(super) stamp: Option<Stamp>,
+    /// `None` if the user may not send `CLIENT INFO`.
+    pub(super) kill: Option<KillCommand>,
+    /// The server has ended the abandoned connections up to this number.
+    pub(super) killed_through: u64,
+}
+
+/// Whether a line of `CLIENT LIST` is that of a connection that routes by another edition than this one, and no later one.
+pub(crate) fn is_named_before(line: &str, stamp: Stamp) -> bool {
+    let name = line.split(' ').find_map(|field| field.strip_prefix("name=")).unwrap_or_default();
+    let is_earlier = |named: &str| {
+        let version = named.split_once('-').and_then(|(version, _)| version.parse::<u64>().ok());
+        version.is_some_and(|version| version <= stamp.version) && named != stamp.to_string()
+    };
+    name == "ringway" || name.strip_prefix("ringway:").is_some_and(is_earlier)
+}
+
+impl Greeting {
+    /// The greeting for a server that [may be connected to](super::Link::may_connect).
+    #[must_use]
+    pub fn new(
+        (id, server): (&NodeId, &ServerFacts),
+        conditions: &Conditions<'_>,
+        (purpose, dialect): (Purpose, Dialect),
+        login: Option<&Login>,
+        abandoned: &AbandonedConnections,
+    ) -> Self {
+        let stamp = conditions.stamp.filter(|_| purpose == Purpose::Commands);
+        let mut greeting = Self {
+            commands: vec![hello(dialect.version, login)],
+            server: server.clone(),
+            stamp,
+            is_cluster: conditions.is_cluster,
+            record_starts: Vec::new(),
+            positions: None,
+            killed_through: 0,
+        };
+        if purpose == Purpose::Rescue {
+            return greeting;
+        }
+        let (kills, commands);
+        ((kills, greeting.killed_through), commands) =
+            (abandoned.kills(server.address, 0), &mut greeting.commands);
+        commands.push(write::command(["CLIENT", "INFO"]));
+        // The name comes before the record. So a commit that has written its hold finds every connection that has not seen it.
+        let name = stamp.map_or_else(|| UNROUTED_NAME.to_owned(), |stamp| format!("ringway:{stamp}"));
+        commands.push(write::command(["CLIENT", "SETNAME", &name]));
+        commands.extend(kills.into_iter().map(|kill| kill.0));
+        if let Some(expected) = &server.record {
+            greeting.record_starts.push(record::start_2(&expected.pool, id.as_str(), stamp));
+            if expected.is_format_1 {
+                greeting.record_starts.push(record::first_line_1(&expected.pool, id.as_str()));
+                commands.push(record::read_library());
+            }
+            commands.push(record::read_key());
+        }
+        greeting.positions = Some((commands.len(), (dialect.database != 0).then_some(commands.len() + 1)));
+        commands.push(write::command(["INFO", "server"]));
+        commands.extend(
+            (dialect.database != 0).then(|| write::command(["SELECT", &dialect.database.to_string()])),
+        );
+        greeting
+    }
+
+    /// Judges the replies. A server that closes the connection may have sent fewer than one for each command.
+    ///
+    /// # Errors
+    /// Why the connection must carry no command, as a sentence about the server.
+    pub fn check(self, replies: &[Vec<u8>], abandoned: &AbandonedConnections) -> Result<Greeted, String> {
+        let reply = |position: usize| {
+            replies.get(position).map(|reply| Reply(reply)).ok_or("it closes the connection")
+        };
+        check_login(reply(0)?, self.is_cluster)?;
+        if !is_primary(reply(0)?) {
+            return Err(REPLICA_PROBLEM.to_owned());
+        }
+        if let Some((info, select)) = self.positions {
+            let failed = replies.iter().map(|reply| Reply(reply)).find(|reply| reply.is_server_error());
+            let needed = [reply(info)?, reply(select.unwrap_or(info))?];
+            if let Some(error) = failed.or(needed.into_iter().find(|reply| reply.is_error())) {
+                return Err(format!("it answers `{}`", write::echo(error.text().unwrap_or_default())));
+            }
+            let text = String::from_utf8_lossy(needed[0].text().unwrap_or_default());
+            if !["", info_field(&text, "run_id").unwrap_or_default()].contains(&self.server.process.as_str())
+            {
+                return Err("it has restarted, and has not been inspected since".to_owned());
+            }
+            self.check_record(&replies[info - self.record_starts.len()..info])?;
+            abandoned.forget(self.server.address, self.killed_through);
+        }
+        Ok(Greeted {
+            id: reply(0)?.field("id").and_then(Reply::integer),
+            address: self.server.address,
+            term: self.server.term,
+            stamp: self.stamp,
+            kill: reply(1).ok().and_then(KillCommand::from_client_info),
+            killed_through: self.killed_through,
+        })
+    }
+
+    /// The key is the last of the replies, and prevails.
+    fn check_record(&self, replies: &[Vec<u8>]) -> Result<(), String> {
+        let texts = replies.iter().rev().map(|reply| Reply(reply));
+        let text = texts.filter(|reply| !reply.is_error()).find_map(Reply::text).unwrap_or_default();
+        let is_expected =
+            replies.is_empty() || self.record_starts.iter().any(|start| text.starts_with(start.as_bytes()));
+        is_expected
+            .then_some(())
+            .ok_or_else(|| "it does not show the record in force; see `ringway status`".to_owned())
+    }
+}

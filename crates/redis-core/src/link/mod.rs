@@ -1,0 +1,474 @@
+//! The commands for one connection to a server: when the connection is opened and ended, and which commands wait, fail or
+//! are sent again.
+//!
+//! # Invariants
+//!
+//! - A connection is opened only while the verdict is *usable*, and ends with its term, its edition and that verdict.
+//! - Commands leave in their order. A command is sent again only if it has certainly changed nothing.
+//! - A connection that is given up with writes under way is reset, and killed ahead of the next command.
+//! - Nothing outlives its connection: scripts are loaded again, and a link with watches or subscriptions ends.
+
+mod abandoned;
+mod greeting;
+mod queue;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ringway_reason::Reason;
+use ringway_resp::command::{CommandTable, Effect};
+use ringway_resp::reply::Reply;
+use ringway_resp::{request, write};
+
+pub use self::abandoned::{AbandonedConnections, KillCommand};
+pub(crate) use self::greeting::is_named_before;
+pub use self::greeting::{Dialect, Greeted, Greeting};
+use self::queue::CommandQueue;
+pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
+use crate::facts::{ServerFacts, Verdict};
+use crate::record::Stamp;
+use crate::scripts::{SCRIPTS_MAX, Scripts};
+
+/// A connection that is to end has this long for each reply that its server owes.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// What a link is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Commands that are routed by their keys.
+    Commands,
+    /// `SCRIPT KILL`: the server is busy, and would not answer the usual first commands.
+    Rescue,
+    /// The subscriptions of one client at a time. The link speaks RESP3, in which messages and replies differ.
+    Messages,
+}
+
+/// What a link must obey at this moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Conditions<'a> {
+    /// The time.
+    pub now: Duration,
+    /// `None` if the server has left the map.
+    pub server: Option<&'a ServerFacts>,
+    /// The edition by which the queued commands are routed.
+    pub stamp: Option<Stamp>,
+    /// Subscribers do without a server that is down, unless all are.
+    pub is_any_server_usable: bool,
+    /// The servers are nodes of a Redis Cluster.
+    pub is_cluster: bool,
+    /// How long commands wait for a server that cannot be used.
+    pub hold_time: Duration,
+    /// How long a server may be silent while it owes a reply.
+    pub reply_time_max: Duration,
+}
+
+/// What a link's driver must do, besides writing bytes and delivering the usual replies.
+#[derive(Debug)]
+pub enum Output<R> {
+    /// Pass this connection to [`AbandonedConnections::add`]. That comes before the errors of its commands.
+    Abandon(SocketAddr, KillCommand),
+    /// Deliver a reply that was kept back.
+    Reply(R, Vec<u8>),
+    /// Deliver an error.
+    Fail(R, Failure),
+    /// The connection broke while the server owed the reply to this read. The reply may have been too long for the server.
+    Suspect(Bytes),
+    /// The server does not have the client's watches or subscriptions. The link is closed.
+    LoseState,
+    /// The subscriber does without this server for now. The link is closed.
+    Skip,
+}
+
+/// Why a command has no reply of a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// The command has had no effect, and will have none. The text is a sentence about the server.
+    NotSent(Reason, String),
+    /// The connection has ended for this reason, and the command may have been done.
+    Unknown(Reason),
+}
+
+/// The commands for one connection to a server. The connection is opened again after it has ended, unless it had state.
+pub struct Link<R> {
+    purpose: Purpose,
+    /// The server keeps something for this connection: watched keys or subscriptions. The link ends with the connection.
+    pub has_state: bool,
+    queue: CommandQueue<R>,
+    connection: Option<Connection>,
+    /// The server has taken or sent bytes of the first command since the last call of [`Self::follow`].
+    has_progressed: bool,
+    /// Since when connections have been failing although the verdict is *usable*.
+    refused_since: Option<Duration>,
+    /// The queued commands have waited for the server.
+    has_waited: bool,
+    /// The last connection has ended with writes under way.
+    needs_reset: bool,
+    outputs: VecDeque<Output<R>>,
+}
+
+struct Connection {
+    greeted: Greeted,
+    silent_since: Duration,
+    /// The connection ends when its server has answered.
+    is_finishing: bool,
+    /// The serials of the scripts that it has loaded.
+    scripts: BTreeSet<u64>,
+}
+
+impl<R: Recipient> Link<R> {
+    /// A link without commands and without a connection.
+    #[must_use]
+    pub fn new(purpose: Purpose) -> Self {
+        Self {
+            purpose,
+            has_state: purpose == Purpose::Messages,
+            queue: CommandQueue::default(),
+            connection: None,
+            has_progressed: false,
+            refused_since: None,
+            has_waited: false,
+            needs_reset: false,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Queues a command. The reply to one without a recipient is dropped.
+    #[inline(always)]
+    pub fn push(&mut self, command: &[u8], sending: Sending, recipient: Option<R>) {
+        self.queue.push(command, sending, recipient);
+    }
+
+    /// Queues the scripts that a command names and that the open connection has not loaded. The command must follow.
+    pub fn load_scripts(&mut self, command: &[u8], scripts: &Scripts) {
+        let Some(Connection { scripts: loaded, .. }) = &mut self.connection else { return };
+        if std::mem::take(&mut self.queue.has_lost_script) || loaded.len() >= SCRIPTS_MAX {
+            loaded.clear();
+        }
+        for script in scripts.named_in(command).into_iter().filter(|script| loaded.insert(script.serial)) {
+            self.queue.push_for_connection(&script.load);
+        }
+    }
+
+    /// The commands without a reply, in their order.
+    pub fn waiters(&self) -> impl Iterator<Item = &Waiter<R>> {
+        self.queue.waiters()
+    }
+
+    /// The bytes of the first command without a reply.
+    #[must_use]
+    pub fn first_command(&self) -> &[u8] {
+        self.queue.first_command()
+    }
+
+    /// Whether some replies to the first command have arrived, and its last one has not.
+    #[must_use]
+    pub fn is_within_command(&self) -> bool {
+        self.queue.is_within_command()
+    }
+
+    /// The open connection. The driver drops its socket as soon as there is none.
+    #[inline]
+    #[must_use]
+    pub fn connection(&self) -> Option<&Greeted> {
+        self.connection.as_ref().map(|connection| &connection.greeted)
+    }
+
+    /// Whether the socket must end in a reset, so that the kernel sends nothing later.
+    #[must_use]
+    pub fn needs_reset(&self) -> bool {
+        self.needs_reset || self.queue.has_sent_write()
+    }
+
+    /// Whether the driver should call [`Self::follow`] now, and not only when the conditions change or time has passed.
+    #[inline]
+    #[must_use]
+    pub fn needs_attention(&self) -> bool {
+        self.queue.is_closing()
+    }
+
+    /// The next output. Take all after each call that may end the connection or fail commands.
+    pub fn poll_output(&mut self) -> Option<Output<R>> {
+        self.queue
+            .released
+            .pop_front()
+            .map(|(to, reply)| Output::Reply(to, reply))
+            .or_else(|| self.outputs.pop_front())
+    }
+
+    /// The bytes to write next.
+    #[inline]
+    #[must_use]
+    pub fn unwritten(&self) -> &[u8] {
+        self.queue.unwritten()
+    }
+
+    /// Call this before writing: it puts the kills of the server's abandoned connections ahead of the next command.
+    #[inline]
+    pub fn kill_abandoned(&mut self, abandoned: &AbandonedConnections) {
+        let Some(Connection { greeted, .. }) = &mut self.connection else { return };
+        if abandoned.last_number() != greeted.killed_through
+            && self.purpose == Purpose::Commands
+            && self.queue.has_unsent_command()
+        {
+            let kills;
+            (kills, greeted.killed_through) = abandoned.kills(greeted.address, greeted.killed_through);
+            kills.iter().for_each(|kill| self.queue.insert_before_unsent(&kill.0));
+        }
+    }
+
+    /// The socket has taken this many of the [unwritten](Self::unwritten) bytes.
+    #[inline]
+    pub fn mark_written(&mut self, count: usize) {
+        self.has_progressed |= self.queue.mark_written(count);
+    }
+
+    /// Bytes have arrived.
+    #[inline]
+    pub fn mark_read(&mut self) {
+        self.has_progressed = true;
+    }
+
+    /// Frees the memory that a long command has needed.
+    #[inline]
+    pub fn shrink(&mut self) {
+        self.queue.shrink();
+    }
+
+    /// Takes the next reply. Returns the recipient that gets it now, if any.
+    ///
+    /// # Errors
+    /// No command awaits a reply. End the connection.
+    #[inline(always)]
+    pub fn answer(&mut self, reply: Reply<'_>) -> Result<Option<R>, UnexpectedReply> {
+        self.queue.answer(reply, !self.has_state)
+    }
+
+    /// Takes a reply whose bytes were dropped, because its client is closed.
+    ///
+    /// # Errors
+    /// As [`Self::answer`].
+    pub fn skip_reply(&mut self) -> Result<(), UnexpectedReply> {
+        self.queue.answer(Reply(write::OK), false).map(drop)
+    }
+
+    /// Whether the driver should open a connection now. Call [`Self::follow`] before.
+    #[must_use]
+    pub fn may_connect(&self, conditions: &Conditions<'_>) -> bool {
+        self.connection.is_none()
+            && self.queue.waiters().next().is_some()
+            && conditions.server.is_some_and(|server| self.obstacle(server).is_none())
+    }
+
+    /// Takes a connection that has passed its greeting.
+    pub fn open(&mut self, greeted: Greeted, conditions: &Conditions<'_>, scripts: &Scripts) {
+        if std::mem::take(&mut self.has_waited) {
+            // A write of a client that has given up must not take effect seconds later.
+            self.fail_unsent(Reason::NoLiveOwner, "it was not usable in time", R::has_left);
+        }
+        let may_name_script =
+            |waiter: &Waiter<R>| matches!(waiter.sending.effect, Effect::Script | Effect::Publish);
+        let queued =
+            if self.queue.waiters().any(may_name_script) { self.queue.take_all() } else { Vec::new() };
+        let connection = Connection {
+            greeted,
+            silent_since: conditions.now,
+            is_finishing: false,
+            scripts: BTreeSet::new(),
+        };
+        (self.connection, self.refused_since, self.needs_reset) = (Some(connection), None, false);
+        for (waiter, command) in queued {
+            if may_name_script(&waiter) {
+                self.load_scripts(&command, scripts);
+            }
+            self.queue.put_back(waiter, &command);
+        }
+        // The facts may have changed during the greeting.
+        let is_outdated = |server| {
+            self.obstacle(server).is_some() || self.connection().is_some_and(|it| it.term != server.term)
+        };
+        if conditions.server.is_none_or(is_outdated) || self.has_other_stamp(conditions) {
+            self.connection = None;
+            self.queue.restart();
+        }
+        self.follow(conditions);
+    }
+
+    /// An attempt to connect has failed. No command of a client was sent.
+    pub fn refuse(&mut self, reason: Reason, problem: &str, conditions: &Conditions<'_>) {
+        let since = *self.refused_since.get_or_insert(conditions.now);
+        self.follow(conditions);
+        if self.may_connect(conditions) {
+            let is_over = conditions.now >= since + conditions.hold_time || self.purpose == Purpose::Rescue;
+            self.has_waited = true;
+            self.give_up(reason, problem, is_over, true);
+        }
+    }
+
+    /// Ends the connection. Commands that were not sent go to the next one.
+    pub fn end(&mut self, reason: Reason) {
+        let Some(Connection { greeted, .. }) = self.connection.take() else { return };
+        self.needs_reset = self.queue.has_sent_write();
+        self.outputs.extend(
+            greeted.kill.filter(|_| self.needs_reset).map(|kill| Output::Abandon(greeted.address, kill)),
+        );
+        if reason == Reason::UpstreamReset {
+            self.outputs.extend(self.queue.sent_reads().map(Output::Suspect));
+        }
+        let lost = self.queue.restart();
+        self.outputs
+            .extend(lost.into_iter().map(|recipient| Output::Fail(recipient, Failure::Unknown(reason))));
+        if self.has_state {
+            self.fail_unsent(reason, "its connection has ended", |_| true);
+            self.outputs.push_back(Output::LoseState);
+        }
+    }
+
+    /// Ends the connection because the routing has changed, and returns the commands that must be routed again.
+    pub fn take_for_routing(&mut self) -> Vec<(R, Sending, Bytes)> {
+        self.end(Reason::Superseded);
+        if self.has_state {
+            self.give_up(Reason::Superseded, "the placement has changed", true, true);
+            return Vec::new();
+        }
+        let queued = self.queue.take_all().into_iter();
+        queued.filter_map(|(waiter, command)| Some((waiter.recipient?, waiter.sending, command))).collect()
+    }
+
+    /// Obeys the verdict and the timers. Call it when the conditions change, and some times a second.
+    pub fn follow(&mut self, conditions: &Conditions<'_>) {
+        if let Some(reason) = self.check_connection(conditions) {
+            self.end(reason);
+        }
+        self.fail_unsent(Reason::NoLiveOwner, "its client was dropped", R::is_dropped);
+        let Some(server) = conditions.server else {
+            if self.connection.is_none() {
+                self.give_up(Reason::Superseded, "it has left the list", true, true);
+            }
+            return;
+        };
+        let Some((since, problem)) = self.obstacle(server) else { return };
+        self.refused_since = None;
+        let is_carrying = self.connection.is_some() && !self.queue.is_closing();
+        if self.purpose == Purpose::Messages && self.connection.is_none() && conditions.is_any_server_usable {
+            return self.do_without_server();
+        }
+        let is_over = (conditions.now >= since + conditions.hold_time || self.purpose == Purpose::Rescue)
+            && !is_carrying;
+        let is_down = match server.verdict {
+            Verdict::Usable => false,
+            Verdict::Away { is_responding, .. } => !(is_responding && is_carrying),
+            Verdict::Wrong { .. } => true,
+        };
+        self.has_waited |= is_down && self.connection.is_none() && self.queue.waiters().next().is_some();
+        self.give_up(Reason::NoLiveOwner, problem, is_over, is_down);
+    }
+
+    /// Since when and why no connection may be opened.
+    fn obstacle<'s>(&self, server: &'s ServerFacts) -> Option<(Duration, &'s str)> {
+        match (self.purpose, &server.verdict) {
+            (Purpose::Rescue, Verdict::Away { is_responding: true, .. }) => None,
+            (Purpose::Commands, Verdict::Usable) => {
+                Some((server.held_since?, "a commit is under way; see `ringway status`"))
+            }
+            (_, verdict) => verdict.obstacle(),
+        }
+    }
+
+    fn has_other_stamp(&self, conditions: &Conditions<'_>) -> bool {
+        self.purpose == Purpose::Commands && self.connection().is_some_and(|it| it.stamp != conditions.stamp)
+    }
+
+    /// Why the open connection must end now.
+    fn check_connection(&mut self, conditions: &Conditions<'_>) -> Option<Reason> {
+        let (now, has_other_stamp) = (conditions.now, self.has_other_stamp(conditions));
+        let connection = self.connection.as_mut()?;
+        let owed = self.queue.waiters().next().map(|first| first.sending);
+        if std::mem::take(&mut self.has_progressed) || owed.is_none() {
+            connection.silent_since = now;
+        }
+        let is_blocked = owed.is_some_and(|first| first.is_blocking);
+        let must_finish = match conditions.server {
+            _ if has_other_stamp => return Some(Reason::Superseded),
+            None if owed.is_none() || is_blocked => return Some(Reason::Superseded),
+            None => false,
+            // A former primary may go on to acknowledge writes, and all of these would be lost.
+            Some(server) if server.term != connection.greeted.term && !server.may_former_term_finish => {
+                return Some(Reason::Superseded);
+            }
+            Some(server) if server.term != connection.greeted.term => true,
+            Some(server) => match server.verdict {
+                Verdict::Wrong { is_replica: false, .. } => return Some(Reason::Superseded),
+                Verdict::Wrong { is_replica: true, .. } => true,
+                _ if server.held_since.is_some() && self.purpose == Purpose::Commands => true,
+                Verdict::Away { since, is_responding: false, .. } if now >= since + conditions.hold_time => {
+                    self.queue.close_after_sent();
+                    false
+                }
+                Verdict::Away { .. } | Verdict::Usable => false,
+            },
+        };
+        if must_finish && !std::mem::replace(&mut connection.is_finishing, true) {
+            connection.silent_since = now;
+            // Commands that a node redirects must not be overtaken by later ones.
+            if conditions.is_cluster {
+                self.queue.close_after_queued()
+            } else {
+                self.queue.close_after_sent()
+            }
+        }
+        match connection.is_finishing {
+            _ if self.queue.is_closed() => Some(Reason::Misdirected),
+            true => (now > connection.silent_since + FINISH_TIME_MAX).then_some(Reason::Superseded),
+            false => (!is_blocked && now > connection.silent_since + conditions.reply_time_max)
+                .then_some(Reason::UpstreamTimeout),
+        }
+    }
+
+    /// Confirms a change of subscriptions without this server. The client subscribes there when the server is back.
+    fn do_without_server(&mut self) {
+        let confirmed = self.queue.take_all().into_iter().filter_map(|(waiter, _)| waiter.recipient);
+        self.outputs.extend(confirmed.map(|recipient| Output::Reply(recipient, write::OK.to_vec())));
+        self.outputs.push_back(Output::Skip);
+    }
+
+    /// Fails the unsent commands: all if their time `is_over`, and those of clients that have left if the server `is_down`.
+    fn give_up(&mut self, reason: Reason, problem: &str, is_over: bool, is_down: bool) {
+        self.fail_unsent(reason, problem, |recipient| is_over || (is_down && recipient.has_left()));
+        if is_over && self.connection.is_none() {
+            self.queue.take_all();
+        }
+        if self.has_state && self.connection.is_none() && self.queue.waiters().next().is_none() {
+            self.outputs.push_back(Output::LoseState);
+        }
+    }
+
+    fn fail_unsent(&mut self, reason: Reason, problem: &str, is_given_up: impl Fn(&R) -> bool) {
+        let failure = || Failure::NotSent(reason, problem.to_owned());
+        let failed = self.queue.remove_unsent(is_given_up);
+        self.outputs.extend(failed.into_iter().map(|recipient| Output::Fail(recipient, failure())));
+    }
+}
+
+/// The one server that has all keys of a command or a transaction, after the routing has changed. `None` if there is no
+/// such server, or if a command has no keys and so may have been meant for the former one.
+pub fn route_again(
+    commands: &[u8],
+    table: &CommandTable,
+    server_of: impl Fn(&[u8]) -> usize,
+) -> Option<usize> {
+    let (mut servers, mut is_routable) = (BTreeSet::new(), true);
+    request::for_each(commands, |request| {
+        let (command, mut has_key) = (table.find(request), false);
+        command.inspect(|command| {
+            command.for_each_key(request, |key| {
+                servers.insert(server_of(key));
+                has_key = true;
+            });
+        });
+        let is_frame = request.has_word(0, "MULTI") || request.has_word(0, "EXEC");
+        is_routable &= is_frame || (has_key && command.is_some_and(|command| !command.has_hidden_keys));
+    });
+    servers.pop_first().filter(|_| is_routable && servers.is_empty())
+}

@@ -1,0 +1,165 @@
+//! The first placement, which needs no operator if the settings find the keys that the servers hold already.
+
+use std::time::Duration;
+
+use ringway_control::backends::Backend;
+use ringway_reason::finding::{Code, Finding, Subject};
+use ringway_resp::keys::KeyRules;
+use ringway_topology::NodeId;
+
+use super::{Output, Supervisor};
+use crate::findings;
+use crate::keeper::{CommitError, Order};
+use crate::layout::Layout;
+use crate::probe::Endpoint;
+use crate::watcher::Watcher;
+
+/// Pause between two searches for misplaced keys, while the first placement is refused.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Mean pause after a first placement has failed. It varies, so that two proxies do not refuse each other again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The order to compare a sample of the stored keys with a placement.
+#[derive(Debug, Clone)]
+pub struct KeyCheck {
+    /// The rules of the placement.
+    pub rules: KeyRules,
+    /// The servers of the placement.
+    pub members: Vec<Backend>,
+    /// Each server to ask, with the databases that have keys.
+    pub servers: Vec<(NodeId, Endpoint, Vec<u32>)>,
+}
+
+/// What a supervisor has found at its start.
+#[derive(Debug, Clone)]
+pub struct Survey {
+    /// A sentence about the keys of each server that answers.
+    pub servers: Vec<String>,
+    /// The version of the record, if the servers have one.
+    pub version: Option<u64>,
+    /// The comparison with the placement that would be in force.
+    pub check: KeyCheck,
+}
+
+#[derive(Default)]
+pub(super) struct FirstPlacement {
+    /// The layout that the keys were last compared with.
+    checked: Option<Layout>,
+    is_checking: bool,
+    /// The keys fit the checked layout.
+    is_allowed: bool,
+    misplaced: Option<String>,
+    problem: Option<String>,
+    retry_at: Duration,
+}
+
+impl FirstPlacement {
+    pub(super) fn take_result(&mut self, now: Duration, result: Result<Option<String>, String>) {
+        (self.is_checking, self.is_allowed) = (false, result == Ok(None));
+        self.retry_at = now + if result.is_ok() { CHECK_INTERVAL } else { RETRY_PAUSE };
+        match result {
+            Ok(misplaced) => self.misplaced = misplaced,
+            Err(problem) => self.problem = Some(problem),
+        }
+    }
+
+    pub(super) fn take_outcome(&mut self, now: Duration, random: u64, result: Result<(), CommitError>) {
+        self.retry_at = now + RETRY_PAUSE / 2 + RETRY_PAUSE * u32::from(random as u8) / 256;
+        self.problem = result.err().map(|error| error.to_string());
+    }
+}
+
+impl Supervisor {
+    /// What the servers hold. `None` until all have been asked.
+    #[must_use]
+    pub fn survey(&self) -> Option<Survey> {
+        self.has_asked_all().then(|| Survey {
+            servers: self.watchers.values().filter_map(describe_keys).collect(),
+            version: self.keeper.newest().map(|newest| newest.record.version),
+            check: self.key_check(),
+        })
+    }
+
+    pub(super) fn has_asked_all(&self) -> bool {
+        let has_list =
+            if self.settings.is_cluster { self.cluster.has_result() } else { !self.listed.is_empty() };
+        has_list && self.watchers.values().all(|watcher| watcher.reported_in.is_some())
+    }
+
+    pub(super) fn place_first(&mut self) {
+        let is_offered = self
+            .keeper
+            .open_offers(&self.watchers)
+            .any(|(_, offer)| !self.keeper.is_stale(self.io.now, offer));
+        if !self.has_asked_all()
+            || self.keeper.has_mixed_pools
+            || is_offered
+            || self.unusable_member().is_some()
+        {
+            return;
+        }
+        let first = &mut self.first_placement;
+        let is_checked = first.checked.as_ref() == Some(&self.wanted);
+        if std::mem::take(&mut first.is_allowed) && is_checked {
+            self.begin_commit(Order::Place { layout: self.wanted.clone(), replaces: None }, None);
+        } else if !first.is_checking && (!is_checked || self.io.is_due(first.retry_at)) {
+            first.misplaced.take_if(|_| !is_checked);
+            (first.checked, first.is_checking) = (Some(self.wanted.clone()), true);
+            self.io.outputs.push_back(Output::CheckKeys(self.key_check()));
+        }
+    }
+
+    /// Why there is no record. `None` while the first placement is under way.
+    pub(super) fn first_placement_finding(&self) -> Option<Finding> {
+        if let Some((name, problem)) = self.unusable_member() {
+            let fault = format!(
+                "keys are placed when all servers have answered once, and {name} cannot be used: {problem}"
+            );
+            let remedy = "start it, or correct its address or the login";
+            return Some(Finding::problem(Code::NotPlaced, findings::backend(name), fault, remedy));
+        }
+        if let Some(misplaced) = &self.first_placement.misplaced {
+            let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
+            let remedy = format!(
+                "set the placement that has put them there, or run `ringway commit {digest}` to go on without these keys"
+            );
+            let fault = format!("the servers hold keys already: {misplaced}");
+            return Some(
+                Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy).with_digest(digest),
+            );
+        }
+        let problem = self.first_placement.problem.as_ref()?;
+        Some(Finding::problem(Code::NotPlaced, Subject::Pool, problem, "the proxy tries again every second"))
+    }
+
+    fn unusable_member(&self) -> Option<(&str, &str)> {
+        let listed = self.listed.iter().filter_map(|listed| self.watchers.get(&listed.id));
+        let mut asked = listed.filter(|watcher| watcher.reported_in.is_some());
+        asked.find_map(|watcher| Some((watcher.name(), watcher.report.as_ref().err()?.problem.as_str())))
+    }
+
+    fn key_check(&self) -> KeyCheck {
+        let (rules, members) = match self.keeper.newest() {
+            Some(newest) => (newest.record.layout.rules(), newest.record.members()),
+            None => (self.settings.keys.clone(), self.listed.clone()),
+        };
+        let server = |watcher: &Watcher| {
+            let databases = watcher.report.as_ref().ok()?.keys.keys().copied().collect();
+            Some((watcher.listed.id.clone(), watcher.endpoint.clone(), databases))
+        };
+        KeyCheck { rules, members, servers: self.watchers.values().filter_map(server).collect() }
+    }
+}
+
+fn describe_keys(watcher: &Watcher) -> Option<String> {
+    let report = watcher.report.as_ref().ok()?;
+    let own_keys = |database: u32| u64::from(database == 0 && report.record.has_key());
+    let counts =
+        report.keys.iter().map(|(database, keys)| (database, keys.saturating_sub(own_keys(*database))));
+    let counts: Vec<String> = counts
+        .filter(|(_, keys)| *keys > 0)
+        .map(|(database, keys)| format!("{keys} in database {database}"))
+        .collect();
+    let keys = if counts.is_empty() { "no keys".to_owned() } else { format!("keys: {}", counts.join(", ")) };
+    Some(format!("{} at {} has {keys}", watcher.name(), watcher.endpoint.address))
+}

@@ -1,0 +1,290 @@
+//! The machine of a pool. It stands between the list and the map: the map has the servers of the record, each at the
+//! address of its primary, whatever the list says.
+
+mod first_placement;
+mod publish;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_control::backends::{Backend, ListProblem, Observation};
+use ringway_reason::finding::Finding;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use self::first_placement::FirstPlacement;
+pub use self::first_placement::{KeyCheck, Survey};
+use self::publish::Published;
+use crate::cluster::Cluster;
+use crate::facts::Facts;
+use crate::findings::{self, Usage};
+use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Standing, Watchers};
+use crate::layout::Layout;
+use crate::probe::{Ask, AskFailure, Channel, Exchange, Io};
+use crate::record::Edition;
+use crate::settings::Settings;
+use crate::watcher::Watcher;
+
+/// Longest time between two ticks.
+const TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// What the supervisor is told. Only [`Self::Tick`] makes it act, so many inputs cost one round over all servers.
+pub enum Input {
+    /// Act on all inputs so far, and on the time.
+    Tick,
+    /// The settings have changed. The placement and the kind of the pool stay.
+    Configure(Box<Settings>),
+    /// The source of the list has been read.
+    List(Observation),
+    /// The result of an [`Output::Ask`].
+    Replies(Channel, Result<Exchange, AskFailure>),
+    /// The result of an [`Output::CheckKeys`]: a description of the misplaced keys, if there are any.
+    KeysChecked(Result<Option<String>, String>),
+    /// An operator commits the change with this digest. The number returns in [`Output::Committed`].
+    Commit(u64, String),
+    /// A connection has found something else than the facts say, so the servers are inspected soon.
+    Doubt,
+    /// A client sends `FUNCTION`, so the record must leave the function library.
+    FunctionsNeeded,
+    /// What clients have done.
+    Usage(Usage),
+}
+
+/// What the supervisor's driver must do.
+pub enum Output {
+    /// Send commands to a server or a sentinel.
+    Ask(Ask),
+    /// Examine a sample of the stored keys.
+    CheckKeys(KeyCheck),
+    /// Give the workers new facts, or the reason why no key can be served.
+    Facts(Result<Arc<Facts>, String>),
+    /// Show these findings in place of the earlier ones.
+    Findings(Vec<Finding>),
+    /// Answer an [`Input::Commit`].
+    Committed(u64, Result<(), CommitError>),
+}
+
+/// Watches the servers of a pool, and keeps their record.
+pub struct Supervisor {
+    settings: Settings,
+    seed: u64,
+    io: Io,
+    /// The last valid list, or the primaries of the Redis Cluster that it leads to. Empty before the first one.
+    listed: Vec<Backend>,
+    /// The layout that the list and the settings ask for.
+    wanted: Layout,
+    /// Why the list cannot be read.
+    list_problem: Option<String>,
+    cluster: Cluster,
+    /// The listed servers and those of the record.
+    watchers: Watchers,
+    keeper: Keeper,
+    /// The commit under way, with the number of the operator's order. The first placement has none.
+    commit: Option<(Commit, Option<u64>)>,
+    orders: VecDeque<(u64, String)>,
+    first_placement: FirstPlacement,
+    usage: Usage,
+    published: Published,
+}
+
+impl Supervisor {
+    /// `seed` must be random: the ids of new pools and of commits come from it.
+    #[must_use]
+    pub fn new(settings: Settings, seed: u64) -> Self {
+        Self {
+            wanted: Layout::new(&settings.placement, &settings.keys, &[]),
+            settings,
+            seed,
+            io: Io::default(),
+            listed: Vec::new(),
+            list_problem: None,
+            cluster: Cluster::default(),
+            watchers: BTreeMap::new(),
+            keeper: Keeper::default(),
+            commit: None,
+            orders: VecDeque::new(),
+            first_placement: FirstPlacement::default(),
+            usage: Usage::default(),
+            published: Published::default(),
+        }
+    }
+
+    /// Takes an input.
+    pub fn handle(&mut self, now: Duration, input: Input) {
+        self.io.now = now;
+        match input {
+            Input::Tick => self.tick(),
+            Input::Configure(settings) => {
+                self.settings = *settings;
+                self.wanted = Layout::new(&self.settings.placement, &self.settings.keys, &self.listed);
+                self.watchers.values_mut().for_each(Watcher::forget_details);
+            }
+            Input::List(observation) => self.take_list(observation),
+            Input::Replies(channel, result) => _ = self.io.results.insert(channel, result),
+            Input::KeysChecked(result) => self.first_placement.take_result(now, result),
+            Input::Commit(number, digest) => self.orders.push_back((number, digest)),
+            Input::Doubt => self.watchers.values_mut().for_each(Watcher::hurry),
+            Input::FunctionsNeeded => self.keeper.needs_functions = true,
+            Input::Usage(usage) => self.usage = usage,
+        }
+    }
+
+    /// The next output. Take all after each tick.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.io.outputs.pop_front()
+    }
+
+    /// When the next tick is due, if no input comes before.
+    #[must_use]
+    pub fn next_tick_at(&self) -> Duration {
+        self.io.next_tick_at
+    }
+
+    fn take_list(&mut self, observation: Observation) {
+        self.list_problem = match observation {
+            Observation::Failed(problem) => Some(problem),
+            Observation::Backends(list) => match ListProblem::check(&list) {
+                Err(problem) => Some(problem.to_string()),
+                Ok(()) if list.iter().all(|server| server.drain) => {
+                    Some("every server is drained".to_owned())
+                }
+                Ok(()) if self.settings.is_cluster => {
+                    return (self.cluster.seeds, self.list_problem) = (list, None);
+                }
+                Ok(()) => {
+                    self.wanted = Layout::new(&self.settings.placement, &self.settings.keys, &list);
+                    self.listed = list;
+                    None
+                }
+            },
+        };
+    }
+
+    fn tick(&mut self) {
+        self.io.tick += 1;
+        self.io.next_tick_at = self.io.now + TICK_INTERVAL_MAX;
+        self.watch_servers();
+        self.watchers.values_mut().for_each(|watcher| watcher.observe(&mut self.io, &self.settings));
+        if self.settings.is_cluster {
+            let primaries = self.cluster.follow(&mut self.io, &self.watchers, &self.settings);
+            self.listed = primaries.unwrap_or_else(|| std::mem::take(&mut self.listed));
+        } else if self.settings.has_record() {
+            self.keeper.observe(&self.io, &mut self.watchers);
+        }
+        self.io.results.clear();
+        if self.watch_servers() {
+            // New watchers begin in a tick of their own, before anything is decided without them.
+            return self.tick();
+        }
+        self.take_orders();
+        if self.settings.has_record() && !self.settings.is_read_only {
+            self.change_record();
+        }
+        self.publish();
+        self.watchers.values_mut().for_each(|watcher| watcher.act(&mut self.io, &self.settings));
+    }
+
+    /// Watches the listed servers and those of the record, and no others. Returns whether a watcher is new or has moved.
+    fn watch_servers(&mut self) -> bool {
+        let recorded = self.keeper.recorded_servers(&self.watchers, &self.listed);
+        let (mut before, mut has_news) = (std::mem::take(&mut self.watchers), false);
+        let listed = self.listed.iter().map(|listed| (listed, Origin::List));
+        for (server, origin) in listed.chain(recorded.iter().map(|(server, origin)| (server, *origin))) {
+            if self.watchers.contains_key(&server.id) {
+                continue;
+            }
+            let known = before.remove(&server.id).filter(|known| match (known.origin, origin) {
+                (Origin::List, _) | (Origin::Record, Origin::List) => true,
+                _ => (known.origin, known.listed.address) == (origin, server.address),
+            });
+            has_news |= known.is_none();
+            let mut watcher = known.unwrap_or_else(|| Watcher::new(server.clone(), origin));
+            if origin == Origin::List && (&watcher.listed, watcher.origin) != (server, origin) {
+                (watcher.listed, watcher.origin, has_news) = (server.clone(), origin, true);
+            }
+            self.watchers.insert(server.id.clone(), watcher);
+        }
+        has_news
+    }
+
+    fn take_orders(&mut self) {
+        while self.commit.is_none()
+            && let Some((number, digest)) = self.orders.pop_front()
+        {
+            match self.read_order(&digest) {
+                Ok(Some(order)) => self.begin_commit(order, Some(number)),
+                result => self.io.outputs.push_back(Output::Committed(number, result.map(drop))),
+            }
+        }
+    }
+
+    fn change_record(&mut self) {
+        if self.commit.is_none() && self.keeper.newest().is_none() {
+            self.place_first();
+        }
+        if let Some((commit, number)) = &mut self.commit
+            && let Some(result) = commit.advance(&mut self.io, &mut self.keeper, &mut self.watchers)
+        {
+            match *number {
+                Some(number) => self.io.outputs.push_back(Output::Committed(number, result)),
+                None => self.first_placement.take_outcome(self.io.now, self.seed, result),
+            }
+            self.commit = None;
+            self.io.is_due(self.io.now + Duration::from_millis(1));
+        }
+        let own_change = self.commit.as_ref().map(|(commit, _)| commit.change);
+        self.keeper.repair(&mut self.io, &mut self.watchers, own_change);
+    }
+
+    fn begin_commit(&mut self, order: Order, number: Option<u64>) {
+        self.seed = xxh3_64_with_seed(&self.io.tick.to_le_bytes(), self.seed);
+        self.commit = Some((Commit::new(&self.io, order, self.seed, &mut self.watchers), number));
+    }
+
+    /// The commit that a digest stands for. `None` if it needs no write, and is done.
+    fn read_order(&mut self, digest: &str) -> Result<Option<Order>, CommitError> {
+        if self.accept_primary(digest) {
+            return Ok(None);
+        }
+        let (pool, in_force) = (&self.settings.pool, self.keeper.in_force.as_ref());
+        if let Some((accepted, _)) = &self.keeper.accepted {
+            let mut sources = self.keeper.unfenced_sources(&self.watchers).into_iter();
+            if let Some(source) = sources.find(|name| digest == findings::skip_digest(pool, accepted, name)) {
+                self.keeper.skip_source(source.to_owned());
+                return Ok(None);
+            }
+        }
+        let has_layout = self.settings.has_record() && !self.listed.is_empty();
+        if has_layout && digest == findings::layout_digest(pool, in_force, &self.wanted) {
+            return Ok(Some(Order::Place {
+                layout: self.wanted.clone(),
+                replaces: in_force.map(Edition::stamp),
+            }));
+        }
+        let is_meant = |watcher: &&Watcher| {
+            in_force.is_some_and(|edition| {
+                self.keeper.standing(watcher, edition) == Standing::Empty
+                    && digest == findings::server_digest(pool, edition, watcher)
+            })
+        };
+        let admitted =
+            self.watchers.values().find(is_meant).map(|watcher| Order::Admit(watcher.listed.id.clone()));
+        admitted
+            .map(Some)
+            .ok_or_else(|| CommitError::Refused("the servers or the settings have changed".to_owned()))
+    }
+
+    fn accept_primary(&mut self, digest: &str) -> bool {
+        for watcher in self.watchers.values_mut() {
+            let mut unused = watcher.primary.unused_primaries().iter().copied();
+            if let Some(address) =
+                unused.find(|at| digest == findings::primary_digest(&self.settings.pool, watcher, *at))
+            {
+                watcher.primary.accept(address);
+                self.io.is_due(self.io.now + Duration::from_millis(1));
+                return true;
+            }
+        }
+        false
+    }
+}

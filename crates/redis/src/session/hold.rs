@@ -1,0 +1,54 @@
+//! Commands that wait in the session until the record has changed: during a commit, and before the first `FUNCTION`.
+
+use std::time::Duration;
+
+use ringway_redis_core::RecordPlace;
+use ringway_resp::action::{Action, SessionCommand};
+use ringway_route::Reason;
+use tokio::time::Instant;
+
+use super::{Call, Progress, Session};
+
+/// Pause between two looks at the facts.
+const HOLD_PAUSE: Duration = Duration::from_millis(10);
+
+impl Session {
+    /// What becomes of a command that cannot be routed now. `None` if it can.
+    pub(super) fn hold(&mut self, call: Call<'_>) -> Option<Progress> {
+        let Call { planner, command, .. } = call;
+        let (shared, hold_time) = (&planner.view.shared, planner.view.options.hold_time);
+        let is_routed = match command.action {
+            Action::Session(kind) => matches!(kind, SessionCommand::Exec | SessionCommand::Watch),
+            _ => true,
+        };
+        let since = match planner.keys.facts.held_since {
+            Some(since) if is_routed => since,
+            _ if command.name == "function" && self.needs_library(call) => {
+                let since = *shared.functions_needed_since.get_or_init(|| shared.now());
+                shared.doubt.notify_one();
+                // If the record cannot leave the library, the command passes, and the keeper writes the record back.
+                Some(since).filter(|since| shared.now() < *since + hold_time)?
+            }
+            _ => return None,
+        };
+        if shared.now() < since + hold_time {
+            self.is_held = true;
+            self.wake_at(Instant::now() + HOLD_PAUSE);
+            return Some(Progress::Later);
+        }
+        if command.action == Action::Session(SessionCommand::Exec) {
+            self.transaction = None;
+            self.unwatch();
+        } else if command.action == Action::Session(SessionCommand::Watch) {
+            self.watch = Some(super::Watch::Failed);
+        }
+        let failure =
+            planner.view.failure(Reason::NotReady, None, "a commit is under way; see `ringway status`");
+        Some(self.answer(Some(call), &failure))
+    }
+
+    fn needs_library(&self, Call { planner, .. }: Call<'_>) -> bool {
+        (0..planner.view.servers.len())
+            .any(|server| planner.record_place(server) == Some(RecordPlace::Library))
+    }
+}

@@ -1,0 +1,457 @@
+//! The invariants. The audit sees every command that a server executes, and every reply that a client gets.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringway_reason::finding::{Code, Subject};
+use ringway_resp::reply::Reply;
+use ringway_resp::{parse_integer, request};
+
+use super::clients::{Delivery, Kind, Presence};
+use super::decisions::link::Failure;
+use super::decisions::record::{self, Summary};
+use super::model::Effect;
+use super::old_proxy::OLD_WRITE;
+use super::proxy::{ASK_TIME_MAX, HOLD_TIME, owner, shard_of};
+use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
+
+/// A proxy has this long to follow what it can know.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+/// A server counts as healthy this long after its last fault.
+const RECOVERY_TIME: Duration = Duration::from_secs(4);
+
+texts! {
+    /// What must hold. The numbers are those of docs/REDIS_DESIGN.md.
+    pub enum Invariant, text {
+        History = "1: no acknowledged write is lost, and each client's order holds",
+        Once = "2: no command takes effect twice, after a refusal, or after a later write",
+        Wait = "3: what WAIT has confirmed is on a replica",
+        Ownership = "4: a server executes only the commands that its record gives it",
+        Commit = "5: a refused commit changes no routing",
+        Memory = "6: the commands of a client that is given up are freed",
+        Recovery = "7: healthy servers serve, and status names what is wrong",
+    }
+}
+
+/// A broken invariant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// Which one.
+    pub invariant: Invariant,
+    /// When it was noticed.
+    pub at: Duration,
+    /// What has happened.
+    pub what: String,
+}
+
+#[derive(Default)]
+pub(super) struct Audit {
+    pub(super) violation: Option<Violation>,
+    /// The faults have ended, and all is well again.
+    pub(super) is_complete: bool,
+    /// By their numbers.
+    pub(super) commands: Vec<Command>,
+    /// The newest record that a server has served by, and since when.
+    pub(super) serving: Option<(Summary, Duration)>,
+    /// The commands of each key.
+    of_key: BTreeMap<Rc<str>, Vec<usize>>,
+    /// The commands that no replica has yet.
+    unreplicated: Vec<usize>,
+    /// When the scripts were last flushed, and when each proxy has first heard of that from each server.
+    pub(super) flushed_at: Option<Duration>,
+    pub(super) knows_of_flush: BTreeMap<(usize, usize), Duration>,
+    well_since: Option<Duration>,
+}
+
+pub(super) struct Command {
+    pub(super) kind: Kind,
+    key: Rc<str>,
+    proxy: usize,
+    shard: usize,
+    client: Rc<Presence>,
+    at: Duration,
+    /// The host and the process that have executed it, and whether that host was the primary.
+    executed_by: Option<(usize, u64, bool)>,
+    is_sent: bool,
+    is_replicated: bool,
+    result: Option<Result>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Result {
+    Acknowledged,
+    /// A read has found the value of this command, or none.
+    Found(Option<usize>),
+    Refused,
+    Unknown,
+}
+
+impl Command {
+    pub(super) fn new(
+        kind: Kind,
+        key: &str,
+        (proxy, shard): (usize, usize),
+        client: &Rc<Presence>,
+        at: Duration,
+    ) -> Self {
+        let (key, client) = (key.into(), Rc::clone(client));
+        Self {
+            kind,
+            key,
+            proxy,
+            shard,
+            client,
+            at,
+            executed_by: None,
+            is_sent: false,
+            is_replicated: false,
+            result: None,
+        }
+    }
+
+    fn is_acknowledged_write(&self) -> bool {
+        self.result == Some(Result::Acknowledged) && self.kind != Kind::Publish
+    }
+}
+
+impl Audit {
+    pub(super) fn note_replicated(&mut self, host: usize, process: u64) {
+        self.unreplicated.retain(|number| {
+            let command = &mut self.commands[*number];
+            command.is_replicated = command.executed_by.is_some_and(|by| (by.0, by.1) == (host, process));
+            !command.is_replicated
+        });
+    }
+
+    /// A process has started with all data of the former one.
+    pub(super) fn note_successor(&mut self, former: u64, process: u64) {
+        let executions = self.commands.iter_mut().filter_map(|command| command.executed_by.as_mut());
+        executions.filter(|by| by.1 == former).for_each(|by| by.1 = process);
+    }
+}
+
+fn number_in(word: &[u8]) -> Option<usize> {
+    parse_integer(word).map(|number| number as usize)
+}
+
+impl World {
+    pub(super) fn check(&mut self, holds: bool, invariant: Invariant, what: impl FnOnce() -> String) {
+        if !holds && self.audit.violation.is_none() {
+            self.audit.violation = Some(Violation { invariant, at: self.now, what: what() });
+        }
+    }
+
+    pub(super) fn audit_connection(&mut self, proxy: usize, host: usize) {
+        let is_listed = (proxy == TEST_PROXY) == (host == BACKUP_HOST);
+        self.check(is_listed, Invariant::Ownership, || {
+            format!("p{proxy} connects to host {host} of another installation")
+        });
+    }
+
+    /// Looks at the bytes that a link writes to its socket.
+    pub(super) fn audit_sending(&mut self, bytes: &[u8]) {
+        let mut numbers = Vec::new();
+        request::for_each(bytes, |request| match request.word(0) {
+            b"RPUSH" => numbers.extend(number_in(request.word(2))),
+            b"EVALSHA" => numbers.extend(number_in(request.word(4))),
+            _ => {}
+        });
+        for number in numbers {
+            let command = &mut self.audit.commands[number];
+            let is_first = !std::mem::replace(&mut command.is_sent, true);
+            let (is_dropped, left_at, proxy, shard) =
+                (command.client.is_dropped.get(), command.client.left_at.get(), command.proxy, command.shard);
+            self.check(!is_dropped, Invariant::Memory, || {
+                format!("#{number} is sent after its client was dropped")
+            });
+            // A command that waits for a commit, or behind a full socket until the verdict, is still executed.
+            let patience =
+                self.proxies[proxy].running_since.max(self.operator.busy_at) + ASK_TIME_MAX + 2 * GRACE;
+            let was_down = self.shards[shard]
+                .restarted_at
+                .zip(left_at)
+                .is_some_and(|(restart, left)| left + GRACE < restart);
+            let is_late = is_first && was_down && self.now > patience;
+            self.check(!is_late, Invariant::Once, || {
+                format!("#{number} has waited for its server after its client had left")
+            });
+        }
+    }
+
+    pub(super) fn audit_effect(&mut self, host: usize, effect: Effect) {
+        match effect {
+            Effect::Set(text) if host != BACKUP_HOST => self.audit_record(host, &text),
+            Effect::Pushed { value, .. } if value == OLD_WRITE.as_bytes() => {
+                let is_fenced =
+                    self.record_at(host).is_some_and(|record| record.is_serving && record.stamp.version > 1);
+                self.count("write of the old proxy");
+                // A connection from an earlier term of this host lasts until the first inspection.
+                let is_new_term = self.now < self.shards[host / 2].promoted_at + 2 * GRACE;
+                self.check(!is_fenced || is_new_term || !self.can_kill(), Invariant::Ownership, || {
+                    format!("the old proxy writes to host {host}")
+                });
+            }
+            Effect::Pushed { key, value } => {
+                let number = number_in(&value).expect("the number of a command");
+                let before = self.hosts[host]
+                    .server
+                    .data
+                    .list(&key)
+                    .iter()
+                    .rev()
+                    .nth(1)
+                    .and_then(|item| number_in(item));
+                self.check(before.is_none_or(|before| before <= number), Invariant::Once, || {
+                    format!("#{number} takes effect after #{before:?}")
+                });
+                self.audit_execution(host, number);
+                self.audit_ownership(host, number, &key);
+                self.audit.unreplicated.push(number);
+            }
+            Effect::Published(value) => {
+                number_in(&value).into_iter().for_each(|number| self.audit_execution(host, number))
+            }
+            Effect::Set(_) | Effect::Killed(_) => {}
+        }
+    }
+
+    fn record_at(&self, host: usize) -> Option<Summary> {
+        let data = &self.hosts[host].server.data;
+        record::summary(data.text(record::KEY).or(data.library())?)
+    }
+
+    fn audit_record(&mut self, host: usize, text: &[u8]) {
+        self.log(|| {
+            let offer = if text.ends_with(b"\"offer\":null}") { "" } else { " with an offer" };
+            format!(
+                "host {host} stores {}{offer}",
+                String::from_utf8_lossy(text).lines().next().unwrap_or_default()
+            )
+        });
+        let Some(record) = record::summary(text).filter(|record| record.is_serving) else { return };
+        if self.audit.serving.as_ref().is_none_or(|(newest, _)| newest.stamp.version < record.stamp.version) {
+            self.note(format!("version {} is in force: {:?}", record.stamp.version, record.members));
+            for (shard, state) in self.shards.iter_mut().enumerate() {
+                state.is_wrong_from.take_if(|_| !record.members.contains(&format!("r{shard}")));
+            }
+            self.audit.serving = Some((record, self.now));
+            self.audit_commits();
+        }
+    }
+
+    fn audit_execution(&mut self, host: usize, number: usize) {
+        self.log(|| format!("host {host} executes #{number}"));
+        let by = (host, self.hosts[host].server.process, self.shards[host / 2].primary == host);
+        let command = &mut self.audit.commands[number];
+        let (is_first, is_refused) =
+            (command.executed_by.replace(by).is_none(), command.result == Some(Result::Refused));
+        self.check(is_first, Invariant::Once, || format!("#{number} takes effect twice"));
+        self.check(!is_refused, Invariant::Once, || format!("#{number} takes effect after its refusal"));
+    }
+
+    fn audit_ownership(&mut self, host: usize, number: usize, key: &[u8]) {
+        let (shard, Command { proxy, result, .. }) = (&self.shards[host / 2], &self.audit.commands[number]);
+        let Some((newest, since)) = self.audit.serving.as_ref().filter(|_| shard.primary == host) else {
+            return;
+        };
+        let has_key = owner(key, newest.members.iter().map(|name| shard_of(name))) == host / 2;
+        // A server that was skipped, or has lost the hold, cannot know of the commit.
+        let is_unaware = self.operator.may_have_skipped(host / 2)
+            || shard.lost_at.is_some_and(|at| at + HOLD_TIME > *since);
+        let is_routed = has_key || is_unaware || !self.can_kill();
+        // The bytes of a connection that was given up can arrive at any time.
+        let is_noticed = |from: Duration| {
+            self.now > from.max(self.proxies[*proxy].running_since + GRACE) && result.is_none()
+        };
+        let is_right = !shard.is_wrong_from.is_some_and(is_noticed);
+        self.check(is_routed, Invariant::Ownership, || {
+            format!("host {host} executes #{number}, whose key has another server")
+        });
+        self.check(is_right, Invariant::Ownership, || {
+            format!("host {host} executes #{number}, and has other data")
+        });
+    }
+
+    pub(super) fn audit_delivery(&mut self, number: usize, delivery: &Delivery) {
+        let Command { kind, executed_by, proxy, .. } = self.audit.commands[number];
+        let reply = match delivery {
+            Delivery::Reply(reply) => Reply(reply).items().next().unwrap_or(Reply(reply)),
+            Delivery::Failed(_) => Reply(b"-\r\n"),
+        };
+        let result = match (delivery, kind) {
+            (Delivery::Failed(Failure::Unknown(_)), _) => Result::Unknown,
+            (_, Kind::Lie) if reply.is_refusal_of_replica() && executed_by.is_some() => Result::Acknowledged,
+            _ if reply.is_error() => Result::Refused,
+            (_, Kind::Read | Kind::ReadByScript) => Result::Found(reply.text().and_then(number_in)),
+            _ => Result::Acknowledged,
+        };
+        self.audit.commands[number].result = Some(result);
+        self.count(match result {
+            Result::Acknowledged => "write acknowledged",
+            Result::Found(_) => "read answered",
+            Result::Refused => "command refused",
+            Result::Unknown => "command unknown",
+        });
+        let is_true = executed_by.is_some() == (result == Result::Acknowledged) || result == Result::Unknown;
+        self.check(is_true, Invariant::Once, || {
+            format!("#{number} is {result:?}, and was executed by {executed_by:?}")
+        });
+        if let (Some((host, _, false)), Result::Acknowledged, false) =
+            (executed_by, result, kind == Kind::Publish)
+        {
+            let from = self.shards[host / 2]
+                .is_deposed_from
+                .unwrap_or_default()
+                .max(self.proxies[proxy].running_since + GRACE);
+            // A proxy knows no primary from before it has begun to watch a server.
+            let since = self.proxies[proxy].member_since.get(&(host / 2));
+            let knows_both = since.is_some_and(|since| *since < self.shards[host / 2].promoted_at);
+            self.check(self.now <= from || !knows_both, Invariant::History, || {
+                format!("the former primary {host} acknowledges #{number}")
+            });
+        }
+        self.audit_order(number, result);
+        self.audit_service(number, result, reply);
+    }
+
+    /// A read finds the client's earlier writes, and no later one.
+    fn audit_order(&mut self, number: usize, result: Result) {
+        let key = Rc::clone(&self.audit.commands[number].key);
+        self.audit.of_key.entry(Rc::clone(&key)).or_default().push(number);
+        let (commands, changed_at) =
+            (&self.audit.commands, self.audit.serving.as_ref().map(|(_, since)| *since));
+        let is_missed = |write: usize, read: usize| {
+            let (Command { at, shard, .. }, shards) = (&commands[write], &self.shards);
+            let deposed_until = shards[*shard]
+                .is_deposed_from
+                .map(|from| from.max(self.proxies[commands[write].proxy].running_since + GRACE));
+            let may_be_lost = [changed_at, shards[*shard].lost_at, deposed_until]
+                .into_iter()
+                .flatten()
+                .any(|loss| loss >= *at)
+                || self.proxies[commands[write].proxy].running_since + GRACE >= *at
+                || self.operator.busy_at + GRACE >= *at;
+            let is_unseen =
+                matches!(commands[read].result, Some(Result::Found(found)) if found < Some(write));
+            write < read && commands[write].is_acknowledged_write() && is_unseen && !may_be_lost
+        };
+        let missed = self.audit.of_key[&key]
+            .iter()
+            .find(|other| is_missed(**other, number) || is_missed(number, **other))
+            .copied();
+        self.check(missed.is_none(), Invariant::History, || {
+            format!("#{number} and #{missed:?}: a read misses an earlier write")
+        });
+        let is_early = matches!(result, Result::Found(Some(found)) if found > number);
+        self.check(!is_early, Invariant::History, || format!("#{number} finds a later write: {result:?}"));
+    }
+
+    /// A command for a healthy server succeeds at once.
+    fn audit_service(&mut self, number: usize, result: Result, reply: Reply<'_>) {
+        let Command { at, proxy, shard, ref client, .. } = self.audit.commands[number];
+        if client.left_at.get().is_some() {
+            return;
+        }
+        if reply.0.starts_with(b"-NOSCRIPT") {
+            let knows_since = *self.audit.knows_of_flush.entry((proxy, shard)).or_insert(self.now);
+            let is_unavoidable = self.audit.flushed_at.is_some() && at <= knows_since;
+            return self.check(is_unavoidable, Invariant::Recovery, || {
+                format!("#{number} gets NOSCRIPT for a known script")
+            });
+        }
+        let undisturbed_since = self.proxies[proxy].running_since.max(self.operator.busy_at);
+        let (state, is_quick) = (&self.shards[shard], self.now < at + GRACE);
+        let is_healthy = state.faults == 0 && at > state.calm_since.max(undisturbed_since) + RECOVERY_TIME;
+        let is_served = is_quick && !matches!(result, Result::Refused | Result::Unknown);
+        self.check(!is_healthy || is_served, Invariant::Recovery, || {
+            format!("#{number} for the healthy r{shard} is {result:?} after {at:?}")
+        });
+    }
+
+    /// No command waits for a server that has long been away.
+    fn audit_waiting(&mut self) {
+        let is_late = |command: &Command| {
+            let undisturbed_since = self.proxies[command.proxy].running_since.max(self.operator.busy_at);
+            let away_since = self.shards[command.shard].away_since.map(|since| since.max(undisturbed_since));
+            command.result.is_none()
+                && command.kind != Kind::Wait
+                && self.proxies[command.proxy].is_running()
+                && command.client.left_at.get().is_none()
+                && away_since.is_some_and(|since| self.now > since + ASK_TIME_MAX + HOLD_TIME + 2 * GRACE)
+        };
+        let is_any_away = self.shards.iter().any(|shard| shard.away_since.is_some());
+        let late = is_any_away.then(|| self.audit.commands.iter().position(is_late)).flatten();
+        self.check(late.is_none(), Invariant::Recovery, || {
+            format!("#{late:?} waits for a server that has long been away")
+        });
+    }
+
+    pub(super) fn audit_confirmation(&mut self, wait: usize) {
+        self.count("wait confirmed");
+        let (commands, client) = (&self.audit.commands, self.audit.commands[wait].client.id);
+        let is_missing = |command: &Command| {
+            command.client.id == client && command.is_acknowledged_write() && !command.is_replicated
+        };
+        let missing = commands[..wait].iter().position(is_missing);
+        self.check(missing.is_none(), Invariant::Wait, || {
+            format!("#{wait} confirms #{missing:?}, which no replica has had")
+        });
+    }
+
+    /// Each proxy that has been running and has the server as a member must name its fault.
+    pub(super) fn audit_finding(&mut self, shard: usize, code: Code, since: Duration) {
+        let subject = Subject::Backend(format!("r{shard}"));
+        for proxy in 0..TEST_PROXY {
+            let state = &self.proxies[proxy];
+            let is_member = state
+                .facts
+                .iter()
+                .flat_map(|facts| &facts.members)
+                .any(|it| shard_of(it.id.as_str()) == shard);
+            let must_know =
+                is_member && state.is_running() && state.running_since.max(self.operator.busy_at) < since;
+            let is_named =
+                state.findings.iter().any(|finding| (finding.code, &finding.subject) == (code, &subject));
+            self.check(!must_know || is_named, Invariant::Recovery, || {
+                format!("p{proxy} has no finding {code:?} about r{shard}")
+            });
+        }
+    }
+
+    /// No finding blames a healthy server. After the faults, the run ends when all has been well for a while.
+    pub(super) fn audit_rest(&mut self) {
+        self.audit_waiting();
+        let is_calm = |shard: usize| {
+            self.shards[shard].faults == 0 && self.now > self.shards[shard].calm_since + RECOVERY_TIME
+        };
+        let findings = || {
+            self.proxies[..TEST_PROXY]
+                .iter()
+                .filter(|it| it.is_running() && self.now > it.running_since + RECOVERY_TIME)
+        };
+        let mut problems =
+            findings().flat_map(|proxy| &proxy.findings).filter(|finding| !finding.is_warning());
+        let is_false =
+            |subject: &Subject| matches!(subject, Subject::Backend(name) if is_calm(shard_of(name)));
+        let false_finding = problems.find(|it| is_false(&it.subject)).map(|it| it.fault.clone());
+        let is_clean = |proxy: &super::proxy::Proxy| {
+            proxy.facts.as_ref().is_some_and(|facts| facts.held_since.is_none())
+                && proxy.findings.iter().all(|finding| finding.code == Code::CommitUnfenced)
+        };
+        let is_well = self.now > FAULTS_END
+            && self.shards.iter().all(|shard| shard.faults == 0)
+            && self.proxies[..TEST_PROXY].iter().all(is_clean);
+        self.check(false_finding.is_none(), Invariant::Recovery, || {
+            format!("a healthy server is blamed: {false_finding:?}")
+        });
+        self.audit.well_since = is_well.then(|| self.audit.well_since.unwrap_or(self.now));
+        self.audit.is_complete =
+            self.audit.well_since.is_some_and(|since| self.now > since + RECOVERY_TIME + GRACE);
+        if self.now > FAULTS_END + CONVERGENCE_MAX {
+            let left: Vec<String> =
+                self.proxies.iter().flat_map(|proxy| &proxy.findings).map(|it| it.fault.clone()).collect();
+            self.check(false, Invariant::Recovery, || format!("the pool has not recovered: {left:?}"));
+        }
+    }
+}

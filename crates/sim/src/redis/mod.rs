@@ -1,0 +1,54 @@
+//! Proxies in front of Redis servers, replicas and sentinels, through a random schedule of faults.
+//!
+//! The proxies run the supervisor and the links of `ringway-redis-core`. [`model`] stands in for the servers, `proxy` for
+//! the sockets and sessions of `ringway-redis`, and `old_proxy` for a proxy of commit 8f475c30. `audit` checks the
+//! invariants of docs/REDIS_DESIGN.md at each command that a server executes and at each reply that a client gets.
+
+mod audit;
+mod clients;
+mod commits;
+mod faults;
+pub mod model;
+#[cfg(test)]
+mod mutants;
+mod network;
+mod old_proxy;
+mod proxy;
+mod world;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The unit tests run a copy of the core, in which `mutants` can switch off each rule.
+#[cfg(test)]
+use ringway_mutants::redis as decisions;
+#[cfg(not(test))]
+use ringway_redis_core as decisions;
+
+pub use self::audit::{Invariant, Violation};
+pub use self::world::CONVERGENCE_MAX;
+use crate::story::Timeline;
+use crate::trace::Trace;
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The first violation.
+    pub violation: Option<Violation>,
+    /// Equal for two runs exactly when clients got the same replies at the same times.
+    pub digest: u64,
+    /// Number of events.
+    pub steps: u64,
+    /// Virtual time that passed.
+    pub lasted: Duration,
+    /// The faults and the commits.
+    pub timeline: Timeline,
+    /// Counts of faults and of the results of commands.
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+/// Runs the schedule of a seed.
+#[must_use]
+pub fn run(seed: u64, trace: Trace) -> Outcome {
+    world::World::new(seed, trace).run()
+}

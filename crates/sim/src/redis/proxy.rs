@@ -1,0 +1,459 @@
+//! What `ringway-redis` does around the core: sockets with timeouts for the supervisor and for the links of one worker.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_reason::Reason;
+use ringway_reason::finding::Finding;
+use ringway_resp::Version;
+use ringway_resp::keys::KeyRules;
+use ringway_resp::reply::Reply;
+use ringway_topology::{ClusterSettings, NodeId, PartitionCount, Weight};
+
+use super::clients::{Delivery, Ticket};
+use super::decisions::link::{
+    self, AbandonedConnections, Conditions, Dialect, Failure, Greeting, Link, Purpose, Sending,
+};
+use super::decisions::scripts::Scripts;
+use super::decisions::{
+    Address, Ask, Backend, Channel, Exchange, Facts, Input, Observation, Output, Settings, Supervisor,
+};
+use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
+use super::network::{ConnectionId, Packet};
+use super::world::{
+    BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
+};
+use crate::digest::Digest;
+
+pub(super) const HOLD_TIME: Duration = Duration::from_millis(2_500);
+pub(super) const REPLY_TIME_MAX: Duration = Duration::from_secs(3);
+/// The time of the supervisor's questions, and of a greeting.
+pub(super) const ASK_TIME_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Proxy {
+    pub(super) is_frozen: bool,
+    /// When the process has last started or gone on.
+    pub(super) running_since: Duration,
+    pub(super) facts: Option<Arc<Facts>>,
+    pub(super) findings: Vec<Finding>,
+    pub(super) scripts: Scripts,
+    /// Since when each server has been in the facts.
+    pub(super) member_since: BTreeMap<usize, Duration>,
+    /// `None` while the process does not run.
+    supervisor: Option<Supervisor>,
+    channels: BTreeMap<Channel, (ConnectionId, Option<Question>)>,
+    /// By server, and by the client that has the link for itself.
+    links: BTreeMap<LinkId, (Link<Ticket>, Socket)>,
+    abandoned: AbandonedConnections,
+}
+
+pub(super) type LinkId = (usize, Option<usize>);
+
+/// Commands that await their replies together.
+struct Question {
+    ask: Ask,
+    replies: Vec<Vec<u8>>,
+    deadline: Duration,
+    is_on_new_connection: bool,
+}
+
+enum Socket {
+    /// The link may connect from this time on.
+    Closed(Duration),
+    Greeting(ConnectionId, Box<Greeting>, Vec<Vec<u8>>, Duration),
+    Open(ConnectionId),
+}
+
+pub(super) fn name(shard: usize) -> NodeId {
+    NodeId::new(&format!("r{shard}")).expect("a valid name")
+}
+
+pub(super) fn shard_of(name: &str) -> usize {
+    name[1..].parse().expect("a name of the simulator")
+}
+
+/// The server of a key among some servers, by rendezvous hashing.
+pub(super) fn owner(key: &[u8], shards: impl Iterator<Item = usize>) -> usize {
+    let score = |shard: &usize| {
+        let mut digest = Digest::default();
+        key.iter().map(|byte| u64::from(*byte)).chain([*shard as u64, 0]).for_each(|word| digest.mix(word));
+        digest.value()
+    };
+    shards.max_by_key(score).expect("a pool has a server")
+}
+
+impl Proxy {
+    pub(super) fn route(&self, key: &[u8]) -> Option<usize> {
+        Some(owner(key, self.facts.as_ref()?.members.iter().map(|member| shard_of(member.id.as_str()))))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.supervisor.is_some() && !self.is_frozen
+    }
+
+    /// Remembers the clients' scripts, as after their `SCRIPT LOAD`.
+    pub(super) fn learn_scripts(&mut self) {
+        for script in [PUSH_SCRIPT, READ_SCRIPT, LYING_SCRIPT].map(str::as_bytes) {
+            self.scripts.add(digest_of(script), script);
+        }
+    }
+}
+
+impl World {
+    pub(super) fn start_proxies(&mut self) {
+        self.proxies.resize_with(OLD_PROXY + 1, Proxy::default);
+        (0..TEST_PROXY).for_each(|proxy| self.start_proxy(proxy));
+    }
+
+    pub(super) fn start_proxy(&mut self, proxy: usize) {
+        let topology = if proxy == TEST_PROXY { Topology::Plain } else { self.topology };
+        let replicas = (0..SERVERS)
+            .map(|shard| (name(shard), [2 * shard, 2 * shard + 1].map(|host| address(host).into()).to_vec()));
+        let partitions = PartitionCount::new(16).expect("a power of two");
+        let settings = Settings {
+            pool: "main".to_owned(),
+            placement: ClusterSettings::new("sim".parse().expect("a valid name"), partitions),
+            keys: KeyRules::default(),
+            login: None,
+            is_cache: false,
+            is_cluster: false,
+            replicas: replicas.filter(|_| topology == Topology::Replicas).collect(),
+            sentinels: SENTINELS
+                .filter(|_| topology == Topology::Sentinels)
+                .map(|host| address(host).into())
+                .collect(),
+            sentinel_login: None,
+            is_read_only: false,
+        };
+        let supervisor = Some(Supervisor::new(settings, self.rng.next_u64()));
+        self.proxies[proxy] = Proxy { supervisor, running_since: self.now, ..Proxy::default() };
+        self.proxies[proxy].learn_scripts();
+        self.give_list(proxy);
+    }
+
+    pub(super) fn stop_proxy(&mut self, proxy: usize) {
+        self.proxies[proxy] = Proxy::default();
+        self.close_all(proxy);
+    }
+
+    /// Tells a proxy the list that the operator has written for it.
+    pub(super) fn give_list(&mut self, proxy: usize) {
+        let backend = |shard: usize| {
+            let (address, metadata) =
+                (address(if proxy == TEST_PROXY { BACKUP_HOST } else { 2 * shard }), BTreeMap::new());
+            Backend {
+                id: name(shard),
+                address,
+                host: None,
+                weight: Weight::ONE,
+                zone: None,
+                drain: false,
+                metadata,
+            }
+        };
+        let list = self.operator.list(proxy).into_iter().map(backend).collect();
+        self.tell(proxy, Input::List(Observation::Backends(list)));
+    }
+
+    /// Gives the supervisor an input and a tick, and carries its outputs out.
+    pub(super) fn tell(&mut self, proxy: usize, input: Input) {
+        let is_frozen = self.proxies[proxy].is_frozen;
+        let Some(supervisor) = &mut self.proxies[proxy].supervisor else { return };
+        if !matches!(input, Input::Tick) {
+            supervisor.handle(self.now, input);
+        }
+        if !is_frozen {
+            supervisor.handle(self.now, Input::Tick);
+        }
+        while let Some(output) = self.proxies[proxy].supervisor.as_mut().and_then(Supervisor::poll_output) {
+            match output {
+                Output::Ask(ask) => self.ask(proxy, ask),
+                Output::CheckKeys(_) => self.tell(proxy, Input::KeysChecked(Ok(None))),
+                Output::Facts(facts) => self.take_facts(proxy, facts.ok()),
+                Output::Findings(findings) => {
+                    self.log(|| {
+                        format!(
+                            "p{proxy} finds {:?}",
+                            findings.iter().map(|it| &it.fault).collect::<Vec<_>>()
+                        )
+                    });
+                    self.proxies[proxy].findings = findings;
+                }
+                Output::Committed(number, result) => self.take_commit_result(proxy, number, result),
+            }
+        }
+    }
+
+    pub(super) fn tick_proxy(&mut self, proxy: usize) {
+        let Some(supervisor) =
+            self.proxies[proxy].supervisor.as_ref().filter(|_| self.proxies[proxy].is_running())
+        else {
+            return;
+        };
+        if supervisor.next_tick_at() <= self.now {
+            self.tell(proxy, Input::Tick);
+        }
+        let is_late = |question: &Question| question.deadline <= self.now;
+        let channels = self.proxies[proxy].channels.iter();
+        let late: Vec<_> =
+            channels.filter(|(_, (_, open))| open.as_ref().is_some_and(is_late)).map(|(id, _)| *id).collect();
+        late.into_iter().for_each(|channel| self.fail_question(proxy, channel, false));
+        self.drive_links(proxy);
+    }
+
+    fn ask(&mut self, proxy: usize, ask: Ask) {
+        let Address::Resolved(endpoint) = &ask.address else { unreachable!("no host has a name") };
+        let (channel, known) =
+            (ask.channel, self.proxies[proxy].channels.get(&ask.channel).map(|(id, _)| *id));
+        if known.is_none() && ask.needs_same_connection {
+            return self.tell(proxy, Input::Replies(channel, Err("its connection has ended".to_owned())));
+        }
+        let connection = known.unwrap_or_else(|| self.connect(proxy, host_at(endpoint.address)));
+        self.send_to_host(connection, ask.commands.concat());
+        let (deadline, is_on_new_connection) = (self.now + ASK_TIME_MAX, known.is_none());
+        let question = Question { ask, replies: Vec::new(), deadline, is_on_new_connection };
+        self.proxies[proxy].channels.insert(channel, (connection, Some(question)));
+    }
+
+    fn fail_question(&mut self, proxy: usize, channel: Channel, is_broken: bool) {
+        let Some((connection, question)) = self.proxies[proxy].channels.remove(&channel) else { return };
+        self.close(connection, true);
+        match question {
+            Some(it) if is_broken && !it.is_on_new_connection && !it.ask.needs_same_connection => {
+                self.ask(proxy, it.ask)
+            }
+            Some(_) => self.tell(proxy, Input::Replies(channel, Err("it does not answer".to_owned()))),
+            None => {}
+        }
+    }
+
+    pub(super) fn arrive_at_proxy(
+        &mut self,
+        proxy: usize,
+        connection: ConnectionId,
+        packets: VecDeque<Packet>,
+    ) {
+        if proxy == OLD_PROXY {
+            return self.arrive_at_old_proxy(connection, packets);
+        }
+        let channel = self.proxies[proxy]
+            .channels
+            .iter()
+            .find(|(_, (id, _))| *id == connection)
+            .map(|(channel, _)| *channel);
+        let has_connection = |socket: &Socket| matches!(socket, Socket::Open(id) | Socket::Greeting(id, ..) if *id == connection);
+        let find_link = |world: &Self| {
+            world.proxies[proxy]
+                .links
+                .iter()
+                .find(|(_, (_, socket))| has_connection(socket))
+                .map(|(id, _)| *id)
+        };
+        let link = find_link(self);
+        for packet in packets {
+            match (channel, link, packet) {
+                (Some(channel), _, Packet::Close) => return self.fail_question(proxy, channel, true),
+                (Some(channel), _, Packet::Bytes(reply)) => self.take_answer(proxy, channel, reply),
+                (_, Some(link), packet) if find_link(self).is_some() => {
+                    self.arrive_at_link(proxy, link, packet)
+                }
+                _ => {}
+            }
+        }
+        link.into_iter().for_each(|link| self.drive_link(proxy, link));
+    }
+
+    fn take_answer(&mut self, proxy: usize, channel: Channel, reply: Vec<u8>) {
+        let Some((_, open)) = self.proxies[proxy].channels.get_mut(&channel) else { return };
+        open.iter_mut().for_each(|question| question.replies.push(reply.clone()));
+        if let Some(Question { ask: Ask { address: Address::Resolved(endpoint), .. }, replies, .. }) =
+            open.take_if(|question| question.replies.len() == question.ask.commands.len())
+        {
+            self.tell(proxy, Input::Replies(channel, Ok(Exchange { endpoint, replies })));
+        }
+    }
+
+    fn take_facts(&mut self, proxy: usize, facts: Option<Arc<Facts>>) {
+        let stamp = |facts: &Option<Arc<Facts>>| facts.as_ref().and_then(|facts| facts.stamp);
+        let before = std::mem::replace(&mut self.proxies[proxy].facts, facts.clone());
+        self.log(|| {
+            let servers = facts.iter().flat_map(|facts| &facts.servers);
+            let states: Vec<_> = servers
+                .map(|(id, it)| format!("{id} {} {:?} {:?}", it.address, it.verdict, it.held_since))
+                .collect();
+            format!("p{proxy} routes by {:?}: {states:?}", stamp(&facts).map(|stamp| stamp.version))
+        });
+        if stamp(&before) != stamp(&facts) {
+            let known = std::mem::take(&mut self.proxies[proxy].member_since);
+            let members = facts.iter().flat_map(|facts| &facts.members).map(|it| shard_of(it.id.as_str()));
+            self.proxies[proxy].member_since =
+                members.map(|shard| (shard, known.get(&shard).copied().unwrap_or(self.now))).collect();
+            let ids: Vec<LinkId> = self.proxies[proxy].links.keys().copied().collect();
+            let taken: Vec<_> = ids
+                .into_iter()
+                .map(|id| (id, self.decide(proxy, id, |link, _, _| link.take_for_routing())))
+                .collect();
+            for (former, (ticket, sending, command)) in
+                taken.into_iter().flat_map(|(id, all)| all.into_iter().flatten().map(move |it| (id, it)))
+            {
+                let server_of = |key: &[u8]| self.proxies[proxy].route(key).unwrap_or(0);
+                match facts
+                    .as_ref()
+                    .and_then(|facts| link::route_again(&command, &facts.commands.table, server_of))
+                {
+                    Some(shard) => self.queue(proxy, (shard, former.1), &command, sending, ticket),
+                    None => self.deliver(
+                        &ticket,
+                        Delivery::Failed(Failure::NotSent(Reason::Superseded, String::new())),
+                    ),
+                }
+            }
+        }
+        self.drive_links(proxy);
+    }
+
+    /// Queues a command. [`Self::drive_links`] sends it.
+    pub(super) fn queue(
+        &mut self,
+        proxy: usize,
+        id: LinkId,
+        command: &[u8],
+        sending: Sending,
+        ticket: Ticket,
+    ) {
+        let Proxy { links, scripts, .. } = &mut self.proxies[proxy];
+        let (link, _) =
+            links.entry(id).or_insert_with(|| (Link::new(Purpose::Commands), Socket::Closed(Duration::ZERO)));
+        link.load_scripts(command, scripts);
+        link.push(command, sending, Some(ticket));
+    }
+
+    pub(super) fn drive_links(&mut self, proxy: usize) {
+        for id in self.proxies[proxy].links.keys().copied().collect::<Vec<_>>() {
+            self.drive_link(proxy, id);
+        }
+    }
+
+    /// Lets a link decide, and carries its outputs out. `None` if the link does not exist.
+    fn decide<T>(
+        &mut self,
+        proxy: usize,
+        id: LinkId,
+        decide: impl FnOnce(&mut Link<Ticket>, &Conditions<'_>, (&Scripts, &AbandonedConnections)) -> T,
+    ) -> Option<T> {
+        let Proxy { links, facts, scripts, abandoned, .. } = &mut self.proxies[proxy];
+        let (link, socket) = links.get_mut(&id)?;
+        let conditions = Conditions {
+            now: self.now,
+            server: facts
+                .iter()
+                .flat_map(|facts| &facts.servers)
+                .find(|(name, _)| shard_of(name.as_str()) == id.0)
+                .map(|(_, it)| it),
+            stamp: facts.as_ref().and_then(|facts| facts.stamp),
+            is_any_server_usable: true,
+            is_cluster: false,
+            hold_time: HOLD_TIME,
+            reply_time_max: REPLY_TIME_MAX,
+        };
+        let result = decide(link, &conditions, (scripts, abandoned));
+        let outputs: Vec<_> = std::iter::from_fn(|| link.poll_output()).collect();
+        if let Socket::Open(connection) = *socket
+            && link.connection().is_none()
+        {
+            *socket = Socket::Closed(Duration::ZERO);
+            let is_reset = link.needs_reset();
+            self.close(connection, is_reset);
+        }
+        for output in outputs {
+            match output {
+                link::Output::Abandon(address, kill) => self.proxies[proxy].abandoned.add(address, kill),
+                link::Output::Reply(ticket, reply) => self.deliver(&ticket, Delivery::Reply(reply)),
+                link::Output::Fail(ticket, failure) => self.deliver(&ticket, Delivery::Failed(failure)),
+                link::Output::Suspect(_) | link::Output::LoseState | link::Output::Skip => {}
+            }
+        }
+        Some(result)
+    }
+
+    fn drive_link(&mut self, proxy: usize, id: LinkId) {
+        self.decide(proxy, id, |link, conditions, _| link.follow(conditions));
+        match self.proxies[proxy].links.get(&id).map(|(_, socket)| socket) {
+            Some(Socket::Closed(retry_at)) if *retry_at <= self.now => self.greet(proxy, id),
+            Some(Socket::Greeting(.., deadline)) if *deadline <= self.now => self.end_greeting(proxy, id),
+            Some(&Socket::Open(connection)) if !self.is_socket_full(connection) => {
+                let written = self.decide(proxy, id, |link, _, (_, abandoned)| {
+                    link.kill_abandoned(abandoned);
+                    let bytes = link.unwritten().to_vec();
+                    link.mark_written(bytes.len());
+                    bytes
+                });
+                if let Some(bytes) = written.filter(|bytes| !bytes.is_empty()) {
+                    self.audit_sending(&bytes);
+                    self.send_to_host(connection, bytes);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn greet(&mut self, proxy: usize, id: LinkId) {
+        let greeting = self.decide(proxy, id, |link, conditions, (_, abandoned)| {
+            let server = conditions.server.filter(|_| link.may_connect(conditions))?;
+            let kind = (Purpose::Commands, Dialect { database: 0, version: Version::Resp2 });
+            Some((server.address, Greeting::new((&name(id.0), server), conditions, kind, None, abandoned)))
+        });
+        let Some((address, greeting)) = greeting.flatten() else { return };
+        let connection = self.connect(proxy, host_at(address));
+        self.send_to_host(connection, greeting.commands.concat());
+        let socket = Socket::Greeting(connection, Box::new(greeting), Vec::new(), self.now + ASK_TIME_MAX);
+        self.proxies[proxy].links.entry(id).and_modify(|(_, own)| *own = socket);
+    }
+
+    fn end_greeting(&mut self, proxy: usize, id: LinkId) {
+        let Proxy { links, abandoned, .. } = &mut self.proxies[proxy];
+        let Some((_, socket)) = links.get_mut(&id) else { return };
+        let closed = Socket::Closed(self.now + super::world::TICK);
+        let Socket::Greeting(connection, greeting, replies, _) = std::mem::replace(socket, closed) else {
+            return;
+        };
+        match greeting.check(&replies, abandoned) {
+            Ok(greeted) => {
+                *socket = Socket::Open(connection);
+                self.decide(proxy, id, |link, conditions, (scripts, _)| {
+                    link.open(greeted, conditions, scripts)
+                });
+            }
+            Err(problem) => {
+                self.close(connection, true);
+                self.decide(proxy, id, |link, conditions, _| {
+                    link.refuse(Reason::NoLiveOwner, &problem, conditions)
+                });
+                self.tell(proxy, Input::Doubt);
+            }
+        }
+    }
+
+    fn arrive_at_link(&mut self, proxy: usize, id: LinkId, packet: Packet) {
+        let Some((link, socket)) = self.proxies[proxy].links.get_mut(&id) else { return };
+        match (socket, packet) {
+            (Socket::Greeting(_, greeting, replies, _), Packet::Bytes(reply)) => {
+                replies.push(reply);
+                if replies.len() == greeting.commands.len() {
+                    self.end_greeting(proxy, id);
+                }
+            }
+            (Socket::Greeting(..), Packet::Close) => self.end_greeting(proxy, id),
+            (_, Packet::Close) => _ = self.decide(proxy, id, |link, _, _| link.end(Reason::UpstreamReset)),
+            (_, Packet::Bytes(reply)) => {
+                link.mark_read();
+                if let Some(ticket) = link.answer(Reply(&reply)).expect("the model answers each command once")
+                {
+                    self.deliver(&ticket, Delivery::Reply(reply));
+                }
+            }
+        }
+    }
+}
