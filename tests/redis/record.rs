@@ -38,6 +38,24 @@ fn commit_succeeds_on_a_full_server_and_without_eval_or_client() {
 }
 
 #[test]
+fn status_warns_of_a_new_server_that_has_keys() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    servers[2].client().call("SELECT 3; SET foreign 1");
+    proxy.reload(&config(&servers, "", PATIENT));
+    assert!(!proxy.wait_for_status("r3 is new and has keys already").contains("r2 is new and has keys"));
+}
+
+#[test]
+fn user_without_select_can_flush_and_keeps_the_record() {
+    let servers = [(); 2].map(|()| RedisServer::with("user default on nopass ~* &* +@all -select"));
+    let proxy = RedisProxy::in_front_of(&servers);
+    let before = servers.each_ref().map(record_of);
+    assert_eq!(proxy.client().call("SET a 1; FLUSHDB; DBSIZE"), "OK; OK; 0");
+    assert_eq!(servers.each_ref().map(record_of), before);
+}
+
+#[test]
 fn commit_that_a_server_refuses_changes_no_routing_and_leaves_no_offer() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers[..2]);

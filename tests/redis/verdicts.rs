@@ -77,17 +77,21 @@ fn pipeline_keeps_its_order_and_its_scripts_through_a_planned_failover() {
     let mut client = proxy.client();
     let add = client.call("SCRIPT LOAD 'return redis.call(\"INCR\", KEYS[1])'");
     let read = "EVAL 'return redis.call(\"GET\", KEYS[1])' 1 n";
+    let mut watcher = proxy.client();
+    assert_eq!(watcher.call("WATCH w; MULTI; INCR w"), "OK; OK; QUEUED");
     second.process.signal("STOP");
     assert_eq!((client.call("SET n 0"), first.client().call("FAILOVER")), ("OK".to_owned(), "OK".to_owned()));
     client.send(&format!(
         "INCR n; {read}; MULTI; INCR n; EVALSHA {add} 1 n; EXEC; MULTI; EVALSHA {add} 1 n; EXEC"
     ));
-    eventually("the writes wait", || (first.client().info("blocked_clients") != "0").then_some(()));
+    watcher.send("EXEC");
+    eventually("the writes wait", || (first.client().info("blocked_clients") == "2").then_some(()));
     second.process.signal("CONT");
     assert_eq!(
         [(); 9].map(|()| client.read()).join("; "),
         "1; 1; OK; QUEUED; QUEUED; [2 3]; OK; QUEUED; [4]"
     );
+    assert_eq!([watcher.read(), watcher.call("GET w")], ["nil", "nil"]);
 }
 
 #[test]

@@ -220,6 +220,19 @@ pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Wa
             "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
         warn(Code::Evicts, format!("{name} deletes any keys when its memory is full"), remedy);
     }
+    let has_keys = |report: &Report| {
+        report.keys.values().sum::<u64>()
+            > u64::from(report.record.key.as_ref().is_some_and(|text| !text.is_empty()))
+    };
+    if keeper.newest().is_some_and(|newest| !newest.record.has_member(name))
+        && watcher.report.as_ref().is_ok_and(has_keys)
+    {
+        warn(
+            Code::MisplacedKeys,
+            format!("{name} is new and has keys already, whose values clients would read after a commit"),
+            "check its address; empty it by `FLUSHALL` at the server, unless you have copied these keys there",
+        );
+    }
     if let Some(problem) = watcher.primary.sentinel_problem().filter(|_| watcher.has_primary) {
         warn(
             Code::PrimaryUnconfirmed,

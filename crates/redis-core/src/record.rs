@@ -33,7 +33,7 @@ const FUNCTION: &str = "ringway_record";
 pub const REPLACE_SCRIPT: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \
     redis.call('DEL', KEYS[1]) if ARGV[2] ~= '' then redis.call('SET', KEYS[1], ARGV[2]) end return 1";
 /// Runs the command in `ARGV`, which deletes the keys of database 0, and keeps the record.
-pub const FLUSH_SCRIPT: &str = "redis.call('SELECT', 0) local record = redis.call('GET', KEYS[1]) \
+pub const FLUSH_SCRIPT: &str = "redis.pcall('SELECT', 0) local record = redis.call('GET', KEYS[1]) \
     local reply = redis.pcall(unpack(ARGV)) if record then redis.call('SET', KEYS[1], record) end return reply";
 
 /// Names an edition of the record. Connections and workers compare it.

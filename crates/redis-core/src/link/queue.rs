@@ -19,6 +19,7 @@ const SENT_BYTES_MAX: usize = 4 << 20;
 /// A server that refuses `MULTI` executes the commands behind it one by one.
 const WITHOUT_TRANSACTION: &str =
     "ERR ringway: the server refuses MULTI to the proxy's user, the commands may have been done";
+const READONLY: &str = "READONLY You can't write against a read only replica.";
 
 /// Where the reply to a command goes.
 pub trait Recipient {
@@ -310,6 +311,9 @@ impl<R: Recipient> CommandQueue<R> {
         if waiter.role == Role::Proof {
             self.resolve_doubt(!reply.is_error() && !is_primary(reply));
         }
+        // `EXECABORT` does not name its cause.
+        let error =
+            error.or_else(|| (has_refusal && is_transaction && !may_repeat).then(|| write::error(READONLY)));
         let Some(error) = error else { return Ok(waiter.recipient) };
         self.released.extend(waiter.recipient.map(|recipient| (recipient, error)));
         self.close_after_sent();

@@ -218,7 +218,12 @@ impl Session {
         watching: Option<OwnLink>,
     ) {
         let (place, sending) = self.open(call, (blocks.len() == 1).then(|| blocks[0].server), lane);
-        let merge = Box::new(move |replies: &[Reply<'_>]| assemble(outcomes, replies));
+        let (is_watched, version) = (watching.is_some(), self.dialect.version);
+        let merge = Box::new(move |replies: &[Reply<'_>]| match replies {
+            // Nothing is done, and the next primary has not watched the keys. Clients try again after nil.
+            [reply] if is_watched && reply.is_refusal_of_replica() => write::null_array(version),
+            _ => assemble(outcomes, replies),
+        });
         let recipients = Recipient::parts(&self.client, place, blocks.len(), merge);
         for (mut block, recipient) in blocks.into_iter().zip(recipients) {
             if block.effect > Effect::Other {
