@@ -53,6 +53,18 @@ fn script_without_keys_goes_to_the_group_of_an_argument_or_is_refused_or_named()
 }
 
 #[test]
+fn script_without_keys_keeps_its_server_inside_a_transaction() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let transaction = "MULTI; SET k# 1; EVAL 'return redis.call(\"INCR\", \"ids\")' 0; EXEC";
+    let mut client = proxy.client();
+    for number in 1..=12 {
+        let reply = client.call(&transaction.replace('#', &number.to_string()));
+        assert_eq!(reply, format!("OK; QUEUED; QUEUED; [OK {number}]"));
+    }
+}
+
+#[test]
 fn settings_and_functions_are_those_of_all_servers_and_status_names_a_difference() {
     let servers = [RedisServer::with("databases 40"), RedisServer::with("databases 32")];
     let proxy = RedisProxy::in_front_of(&servers);

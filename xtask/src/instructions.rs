@@ -135,7 +135,7 @@ fn total(profile: &str) -> Option<u64> {
 fn show(counted: &BTreeMap<String, u64>) -> String {
     let mut text = String::from(
         "# Instructions of one worker per request, by `cargo xtask instructions --write`.\n\
-         # Sixteen connections. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n",
+         # Sixteen connections, and one for redis-get. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n",
     );
     for (case, instructions) in counted {
         let _ = writeln!(text, "{case} {instructions}");

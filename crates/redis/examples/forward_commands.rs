@@ -32,16 +32,16 @@ use tokio::sync::{mpsc, watch};
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const POOL: &str = "main";
-const CONNECTIONS: usize = 16;
 const KEYS: usize = 64;
 const VALUE: [u8; 128] = [b'x'; 128];
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (in_a_row, commands) = match arguments.as_slice() {
-        [case, commands] if case == "redis-get" => (1, commands.parse()?),
-        [case, commands] if case == "redis-pipeline" => (16, commands.parse()?),
+    // With several connections, a single command costs less the more replies happen to arrive together.
+    let ((clients, in_a_row), commands) = match arguments.as_slice() {
+        [case, commands] if case == "redis-get" => ((1, 1), commands.parse()?),
+        [case, commands] if case == "redis-pipeline" => ((16, 16), commands.parse()?),
         _ => return Err("usage: forward_commands redis-get|redis-pipeline COMMANDS".into()),
     };
     let partitions = PartitionCount::new(SLOTS).ok_or("no such number of partitions")?;
@@ -63,7 +63,7 @@ async fn main() -> Result<(), Failure> {
     snapshot.publish(place(&service, settings, list).await?);
     maps.send_replace(1);
     let address = proxy.other_addrs().flatten().next().copied().ok_or("no listener")?;
-    tokio::task::spawn_blocking(move || send_commands(address, in_a_row, commands)).await?
+    tokio::task::spawn_blocking(move || send_commands(address, clients, in_a_row, commands)).await?
 }
 
 fn start_proxy(service: &Service, feed: ClusterFeed) -> Result<Proxy, Failure> {
@@ -127,9 +127,13 @@ async fn place(
 }
 
 /// Each connection has one pipeline open at a time.
-fn send_commands(address: SocketAddr, in_a_row: usize, commands: usize) -> Result<(), Failure> {
-    let mut connections =
-        (0..CONNECTIONS).map(|_| TcpStream::connect(address)).collect::<Result<Vec<_>, _>>()?;
+fn send_commands(
+    address: SocketAddr,
+    clients: usize,
+    in_a_row: usize,
+    commands: usize,
+) -> Result<(), Failure> {
+    let mut connections = (0..clients).map(|_| TcpStream::connect(address)).collect::<Result<Vec<_>, _>>()?;
     let key = |number: usize| format!("key-{:04}", number % KEYS).into_bytes();
     let expect = |connection: &mut TcpStream, expected: &[u8]| -> Result<(), Failure> {
         let mut reply = vec![0; expected.len()];
@@ -141,7 +145,7 @@ fn send_commands(address: SocketAddr, in_a_row: usize, commands: usize) -> Resul
         expect(&mut connections[0], write::OK)?;
     }
     let (mut numbers, replies) = (0.., write::string(VALUE).repeat(in_a_row));
-    for _ in 0..commands / (CONNECTIONS * in_a_row) {
+    for _ in 0..commands / (clients * in_a_row) {
         for connection in &mut connections {
             let pipeline = numbers
                 .by_ref()

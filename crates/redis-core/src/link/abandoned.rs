@@ -5,14 +5,15 @@
 //! `CLIENT KILL` ahead of its next command, and the server executes both in this order.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
-/// Largest number of remembered connections. Only those to servers that never return stay for long.
+use crate::facts::ServerFacts;
+
+/// Largest number of remembered connections. Only those to processes that never return stay for long.
 const CONNECTIONS_MAX: usize = 4_096;
 
 /// The abandoned connections of all workers of a pool, numbered from 1.
@@ -25,8 +26,19 @@ pub struct AbandonedConnections {
 #[derive(Debug)]
 struct Abandoned {
     number: u64,
-    server: SocketAddr,
+    server: Process,
     kill: KillCommand,
+}
+
+/// A server's process, which keeps its connections when it gets another address. A server without a `run_id` is known by
+/// its address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Process(String);
+
+impl Process {
+    pub(super) fn of(server: &ServerFacts) -> Self {
+        Self(if server.process.is_empty() { server.address.to_string() } else { server.process.clone() })
+    }
 }
 
 /// The command that ends one connection at its server.
@@ -51,7 +63,7 @@ impl KillCommand {
 
 impl AbandonedConnections {
     /// Call this before the clients of the connection get their errors.
-    pub fn add(&self, server: SocketAddr, kill: KillCommand) {
+    pub fn add(&self, server: Process, kill: KillCommand) {
         let mut open = self.lock();
         if open.len() == CONNECTIONS_MAX {
             open.pop_front();
@@ -66,15 +78,15 @@ impl AbandonedConnections {
     }
 
     /// The commands for a server's connections with a number above `after`, and the last number of all.
-    pub(super) fn kills(&self, server: SocketAddr, after: u64) -> (Vec<KillCommand>, u64) {
+    pub(super) fn kills(&self, server: &Process, after: u64) -> (Vec<KillCommand>, u64) {
         let open = self.lock();
-        let of_server = open.iter().filter(|one| one.server == server && one.number > after);
+        let of_server = open.iter().filter(|one| one.server == *server && one.number > after);
         (of_server.map(|one| one.kill.clone()).collect(), self.last_number())
     }
 
     /// The server has answered the commands for its connections up to this number.
-    pub(super) fn forget(&self, server: SocketAddr, through: u64) {
-        self.lock().retain(|one| one.server != server || one.number > through);
+    pub(super) fn forget(&self, server: &Process, through: u64) {
+        self.lock().retain(|one| one.server != *server || one.number > through);
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Abandoned>> {
@@ -101,15 +113,15 @@ mod tests {
     #[test]
     fn connection_is_remembered_until_its_own_server_has_answered_the_kill() {
         let (abandoned, [one, other]) =
-            (AbandonedConnections::default(), [1, 2].map(|port| ([0; 4], port).into()));
-        abandoned.add(one, kill(1));
-        abandoned.add(other, kill(2));
+            (AbandonedConnections::default(), &["one", "other"].map(|id| Process(id.to_owned())));
+        abandoned.add(one.clone(), kill(1));
+        abandoned.add(other.clone(), kill(2));
         assert_eq!(abandoned.kills(one, 0), (vec![kill(1)], 2));
-        abandoned.add(one, kill(3));
+        abandoned.add(one.clone(), kill(3));
         assert_eq!(abandoned.kills(one, 2), (vec![kill(3)], 3));
         abandoned.forget(one, 2);
         assert_eq!([one, other].map(|server| abandoned.kills(server, 0).0), [[kill(3)], [kill(2)]]);
-        (0..CONNECTIONS_MAX).for_each(|id| abandoned.add(other, kill(id)));
+        (0..CONNECTIONS_MAX).for_each(|id| abandoned.add(other.clone(), kill(id)));
         assert_eq!(abandoned.kills(one, 0).0, [], "the oldest are dropped at the limit");
     }
 }

@@ -1,13 +1,11 @@
 //! The first commands on a connection to a server. They log in, name the connection, and check that the server is the one
 //! that the verdict is about.
 
-use std::net::SocketAddr;
-
 use ringway_resp::reply::{Reply, info_field};
 use ringway_resp::{Version, write};
 use ringway_topology::NodeId;
 
-use super::abandoned::{AbandonedConnections, KillCommand};
+use super::abandoned::{AbandonedConnections, KillCommand, Process};
 use super::{Conditions, Purpose};
 use crate::facts::ServerFacts;
 use crate::login::{Login, REPLICA_PROBLEM, check_login, hello, is_primary};
@@ -44,7 +42,7 @@ pub struct Greeting {
 pub struct Greeted {
     /// The id of the connection at the server.
     pub id: Option<i64>,
-    pub(super) address: SocketAddr,
+    pub(super) process: Process,
     pub(super) term: u64,
     pub(super) stamp: Option<Stamp>,
     /// `None` if the user may not send `CLIENT INFO`.
@@ -88,7 +86,7 @@ impl Greeting {
         }
         let (kills, commands);
         ((kills, greeting.killed_through), commands) =
-            (abandoned.kills(server.address, 0), &mut greeting.commands);
+            (abandoned.kills(&Process::of(server), 0), &mut greeting.commands);
         commands.push(write::command(["CLIENT", "INFO"]));
         // The name comes before the record. So a commit that has written its hold finds every connection that has not seen it.
         let name = stamp.map_or_else(|| UNROUTED_NAME.to_owned(), |stamp| format!("ringway:{stamp}"));
@@ -134,11 +132,11 @@ impl Greeting {
                 return Err("it has restarted, and has not been inspected since".to_owned());
             }
             self.check_record(&replies[info - self.record_starts.len()..info])?;
-            abandoned.forget(self.server.address, self.killed_through);
+            abandoned.forget(&Process::of(&self.server), self.killed_through);
         }
         Ok(Greeted {
             id: reply(0)?.field("id").and_then(Reply::integer),
-            address: self.server.address,
+            process: Process::of(&self.server),
             term: self.server.term,
             stamp: self.stamp,
             kill: reply(1).ok().and_then(KillCommand::from_client_info),

@@ -13,7 +13,6 @@ mod greeting;
 mod queue;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,13 +21,13 @@ use ringway_resp::command::{CommandTable, Effect};
 use ringway_resp::reply::Reply;
 use ringway_resp::{request, write};
 
-pub use self::abandoned::{AbandonedConnections, KillCommand};
+pub use self::abandoned::{AbandonedConnections, KillCommand, Process};
 pub(crate) use self::greeting::is_named_before;
 pub use self::greeting::{Dialect, Greeted, Greeting};
 use self::queue::CommandQueue;
 pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
 use crate::facts::{ServerFacts, Verdict};
-use crate::record::Stamp;
+use crate::record::{self, Stamp};
 use crate::scripts::{SCRIPTS_MAX, Scripts};
 
 /// A connection that is to end has this long for each reply that its server owes.
@@ -68,7 +67,7 @@ pub struct Conditions<'a> {
 #[derive(Debug)]
 pub enum Output<R> {
     /// Pass this connection to [`AbandonedConnections::add`]. That comes before the errors of its commands.
-    Abandon(SocketAddr, KillCommand),
+    Abandon(Process, KillCommand),
     /// Deliver a reply that was kept back.
     Reply(R, Vec<u8>),
     /// Deliver an error.
@@ -213,7 +212,7 @@ impl<R: Recipient> Link<R> {
             && self.queue.has_unsent_command()
         {
             let kills;
-            (kills, greeted.killed_through) = abandoned.kills(greeted.address, greeted.killed_through);
+            (kills, greeted.killed_through) = abandoned.kills(&greeted.process, greeted.killed_through);
             kills.iter().for_each(|kill| self.queue.insert_before_unsent(&kill.0));
         }
     }
@@ -311,7 +310,7 @@ impl<R: Recipient> Link<R> {
         let Some(Connection { greeted, .. }) = self.connection.take() else { return };
         self.needs_reset = self.queue.has_sent_write();
         self.outputs.extend(
-            greeted.kill.filter(|_| self.needs_reset).map(|kill| Output::Abandon(greeted.address, kill)),
+            greeted.kill.filter(|_| self.needs_reset).map(|kill| Output::Abandon(greeted.process, kill)),
         );
         if reason == Reason::UpstreamReset {
             self.outputs.extend(self.queue.sent_reads().map(Output::Suspect));
@@ -464,7 +463,8 @@ pub fn route_again(
         command.inspect(|command| {
             command.for_each_key(request, |key| {
                 servers.insert(server_of(key));
-                has_key = true;
+                // The script that flushes a server names the record.
+                has_key = key != record::KEY.as_bytes();
             });
         });
         let is_frame = request.has_word(0, "MULTI") || request.has_word(0, "EXEC");

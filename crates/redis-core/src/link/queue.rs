@@ -308,6 +308,10 @@ impl<R: Recipient> CommandQueue<R> {
             return Ok(None);
         }
         self.bytes.advance(bytes);
+        // The next connection kills and loads again.
+        if waiter.role == Role::Preparation && reply.0.starts_with(b"-BUSY") {
+            self.close_after_sent();
+        }
         if waiter.role == Role::Proof {
             self.resolve_doubt(!reply.is_error() && !is_primary(reply));
         }

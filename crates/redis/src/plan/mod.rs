@@ -31,6 +31,8 @@ pub(crate) enum Plan<'a> {
     Owner(Partition),
     /// The command has no key, so this server is as good as any other.
     Anywhere(usize),
+    /// The command declares no key and may use some, so it always goes to this server.
+    Fixed(usize),
     /// At least one part, and the function that makes one reply of theirs.
     Parts(Vec<Part<'a>>, Merge),
 }
@@ -101,6 +103,11 @@ impl Planner<'_> {
                 Plan::Owner(partition)
             }
             (Ok((Partitions::Several, _)), Action::Split(split)) => self.split(split, command, request),
+            (Ok(_), Action::Script | Action::ScriptByDigest | Action::Function)
+                if self.reach(command, request) != Some(Reach::Nothing) =>
+            {
+                Plan::Fixed(self.keys.server(b""))
+            }
             (Ok(_), _) => Plan::Anywhere(self.keys.server(b"")),
         }
     }
@@ -179,18 +186,22 @@ impl Planner<'_> {
         may_reach_record && (is_named || (command.name == "sort" && is_stored()))
     }
 
+    /// What a script may use. `None` if its text is unknown.
+    fn reach(&self, command: &Command, request: Request<'_>) -> Option<Reach> {
+        match command.action {
+            Action::Script => Some(Reach::of(request.word(1))),
+            _ => self.view.shared.scripts().named_by(request).map(|script| script.reach),
+        }
+    }
+
     /// A script without keys goes to the group that an argument matches. Libraries pass their keys so.
     #[cold]
     fn route_keyless_script(&self, command: &Command, request: Request<'_>) -> Result<Partitions, Vec<u8>> {
-        let reach = match command.action {
-            Action::Script => Some(Reach::of(request.word(1))),
-            _ => self.view.shared.scripts().named_by(request).map(|script| script.reach),
-        };
         let grouped = request.words_from(3).filter(|word| self.keys.facts.rules.group_of(word).is_some());
         let partitions = grouped
             .map(|word| Partitions::One(self.keys.partition(word)))
             .fold(Partitions::None, Partitions::and);
-        match (partitions, reach) {
+        match (partitions, self.reach(command, request)) {
             (Partitions::One(_), _) => Ok(partitions),
             (_, Some(Reach::Nothing)) => Ok(Partitions::None),
             (Partitions::Several, _) => Err(write::CROSSSLOT.to_vec()),

@@ -368,7 +368,7 @@ impl Session {
                 return Progress::Done;
             }
             Plan::Owner(partition) => planner.view.owner(partition),
-            Plan::Anywhere(server) => server,
+            Plan::Anywhere(server) | Plan::Fixed(server) => server,
         };
         let (place, sending) = self.open(call, Some(server), lane);
         let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);

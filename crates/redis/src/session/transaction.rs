@@ -203,6 +203,7 @@ impl Session {
                     Outcome::One(add(call.planner.part_for(partition, request.bytes())))
                 }
                 Plan::Anywhere(any) => Outcome::One(add(Part::new(server.unwrap_or(any), request.bytes()))),
+                Plan::Fixed(server) => Outcome::One(add(Part::new(server, request.bytes()))),
                 Plan::Parts(parts, merge) => Outcome::Merged(parts.into_iter().map(add).collect(), merge),
             });
         }

@@ -86,6 +86,16 @@ fn inserted_command_follows_a_partly_sent_one_and_precedes_all_unsent_ones() {
 }
 
 #[test]
+fn connection_whose_kill_a_busy_server_has_refused_carries_no_further_command() {
+    let mut queue = queue("w1 w2", 0);
+    queue.insert_before_unsent(b"kill");
+    queue.mark_written(6);
+    assert_eq!(answer(&mut queue, &["-BUSY Redis is busy running a script.\r\n"; 2]), "w1");
+    assert!(queue.is_closed());
+    assert_eq!(restart(&mut queue), ["", "w2"]);
+}
+
+#[test]
 fn refused_write_and_all_behind_it_but_publications_go_to_the_next_primary_in_order() {
     let mut queue = queue("w1 w2 r3 p4 s5 w6 w7", 11);
     assert_eq!(answer(&mut queue, &[OK, READONLY]), "w1");

@@ -10,6 +10,8 @@ use ringway_resp::reply::info_field;
 
 /// Number of restarts of the primary across which its successor is recognised.
 const EARLIER_HISTORIES_MAX: usize = 16;
+/// A promotion within this many rounds, about 2 s, after a restart of the primary answers its failure.
+const RESTART_ROUNDS: Round = 10;
 
 /// The number of calls of [`Succession::observe`] so far.
 pub(super) type Round = u64;
@@ -55,12 +57,14 @@ struct Primary {
     last: Option<Replication>,
     /// Its histories before restarts, oldest first.
     earlier_histories: Vec<String>,
+    /// When its last restart was noticed.
+    restarted_in: Round,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum PastRole {
     /// A replica in this process. `is_of_current`: it replicated the current primary.
-    Replica { process: String, is_of_current: bool },
+    Replica { process: String, is_of_current: bool, asked_in: Round },
     /// A former primary, or a primary beside the current one.
     Rival,
 }
@@ -98,7 +102,12 @@ impl Succession {
                 *is_of_current = false;
             }
         }
-        let former = self.current.replace(Primary { address, last: None, earlier_histories: Vec::new() });
+        let former = self.current.replace(Primary {
+            address,
+            last: None,
+            earlier_histories: Vec::new(),
+            restarted_in: 0,
+        });
         self.others.extend(former.map(|former| (former.address, PastRole::Rival)));
         self.others.remove(&address);
     }
@@ -138,6 +147,7 @@ impl Succession {
                 current.earlier_histories.remove(0);
             }
             current.earlier_histories.push(last.history);
+            current.restarted_in = self.round;
         }
     }
 
@@ -152,9 +162,9 @@ impl Succession {
         };
         let promoted = || the_one(&|address, other| self.succeeds_current(address, other));
         match observed.map(|current| current.replication) {
-            Some(Some(reply)) if reply.is_primary => {
-                the_one(&|address, other| self.succeeds_earlier_process(address, other))
-            }
+            Some(Some(reply)) if reply.is_primary => the_one(&|address, other| {
+                self.succeeds_earlier_process(address, other) && self.was_replica_until_restart(address)
+            }),
             Some(Some(reply)) => {
                 the_one(&|address, other| reply.replicates(address, other)).or_else(promoted)
             }
@@ -179,6 +189,12 @@ impl Succession {
         let mut histories = self.current.iter().flat_map(|current| &current.earlier_histories);
         histories.any(|history| is_same(&other.former_history, history))
             && self.may_be_promoted(address, other)
+    }
+
+    /// An address that is promoted later, or that was never seen, lacks what the restarted primary has acknowledged.
+    fn was_replica_until_restart(&self, address: SocketAddr) -> bool {
+        let restarted_in = self.current.as_ref().map_or(0, |current| current.restarted_in);
+        matches!(self.others.get(&address), Some(PastRole::Replica { asked_in, .. }) if *asked_in <= restarted_in + RESTART_ROUNDS)
     }
 
     /// A replica that restarts as a primary also continues a history, but only up to its last snapshot.
@@ -212,6 +228,7 @@ impl Succession {
             let role = match one.replication {
                 Some(reply) if !reply.is_primary => PastRole::Replica {
                     process: reply.process.clone(),
+                    asked_in: one.asked_in,
                     is_of_current: last.is_some_and(|(address, last)| reply.replicates(address, last)),
                 },
                 Some(_) => {

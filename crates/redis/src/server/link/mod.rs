@@ -194,7 +194,7 @@ impl Link {
 
     fn carry_out(&self, view: &View, node: &Node, output: Output<Ticket>) {
         match output {
-            Output::Abandon(address, kill) => view.shared.abandoned.add(address, kill),
+            Output::Abandon(process, kill) => view.shared.abandoned.add(process, kill),
             Output::Reply(ticket, reply) => {
                 node.count_answer(status_of(Reply(&reply)), ticket.elapsed(Instant::now()));
                 ticket.deliver(&reply);

@@ -150,6 +150,20 @@ fn restarted_primary_yields_to_the_successor_of_its_earlier_process() {
 }
 
 #[test]
+fn restarted_primary_stays_beside_a_replica_that_is_promoted_later_or_was_never_seen() {
+    for is_seen in [true, false] {
+        let mut world = World::new();
+        world.servers[1].is_silent = !is_seen;
+        assert_eq!(world.primary(), Some(0));
+        world.restart(0);
+        (0..RESTART_ROUNDS).for_each(|_| assert_eq!(world.primary(), Some(0)));
+        world.promote(1);
+        world.servers[1].is_silent = false;
+        assert_eq!(world.primary(), Some(0));
+    }
+}
+
+#[test]
 fn replica_that_restarts_as_a_primary_from_its_snapshot_is_no_successor() {
     let mut world = World::watched();
     world.save(1);
