@@ -240,6 +240,18 @@ fn waiting_reader_follows_its_stream_unless_it_would_miss_entries() {
 }
 
 #[test]
+fn flush_keeps_its_place_and_its_node_among_commands_that_are_redirected() {
+    let ([to, from], proxy) = cluster();
+    let mut client = proxy.client();
+    client.call("MULTI; SET {a}1 1; SET {d}1 1; FLUSHDB; SET {a}1 2; EXEC");
+    assert_eq!(client.call("MGET {a}1 {d}1"), "[2 nil]");
+    begin_move(&from, &to);
+    client.call("MULTI; FLUSHDB; SET {a}2 2; SET {b}1 1; EXEC");
+    assert_eq!(client.call("GET {a}1; GET {a}2; GET {b}1"), "nil; 2; 1");
+    assert_eq!(client.call("SET {a}3 3; FLUSHDB; GET {a}3"), "OK; OK; nil");
+}
+
+#[test]
 fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
     let ([to, from], proxy) = cluster();
     let mut client = proxy.client();

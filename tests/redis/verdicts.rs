@@ -217,3 +217,36 @@ fn stop_loses_no_element_of_workers_that_never_have_to_wait() {
     });
     assert_eq!(server.call("LLEN jobs"), (JOBS - taken).to_string());
 }
+
+#[test]
+fn server_that_leaves_the_list_keeps_its_promoted_primary() {
+    let (other, mut former) = (RedisServer::start(), RedisServer::start());
+    let promoted = RedisServer::replica_of(&former);
+    let replicas = format!("replicas: {{ r2: [\"{}\"] }}", promoted.address);
+    let proxy = RedisProxy::start(&config([&other, &former], &replicas, PATIENT));
+    proxy.client().fill(100);
+    let key = key_on(&former);
+    assert_eq!(former.client().call("SET x 1; WAIT 1 0; SAVE"), "OK; 1; OK");
+    former.process.kill();
+    promoted.client().call("REPLICAOF NO ONE");
+    eventually("the replica is used", || {
+        (proxy.client().call(&format!("SET {key} new")) == "OK").then_some(())
+    });
+    former.start_again();
+    proxy.reload(&config([&other], "", PATIENT));
+    proxy.wait_for_status("keys cannot move");
+    // Each inspection asks for the snapshots' setting.
+    let inspections = |server: &RedisServer| {
+        server
+            .client()
+            .call("INFO commandstats")
+            .lines()
+            .find(|line| line.starts_with("cmdstat_config"))
+            .map(str::to_owned)
+    };
+    for _ in 0..2 {
+        let before = inspections(&other);
+        eventually("a further inspection", || (inspections(&other) != before).then_some(()));
+    }
+    assert_eq!(proxy.client().call(&format!("GET {key}")), "new");
+}

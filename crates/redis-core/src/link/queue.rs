@@ -19,6 +19,8 @@ const SENT_BYTES_MAX: usize = 4 << 20;
 /// A server that refuses `MULTI` executes the commands behind it one by one.
 const WITHOUT_TRANSACTION: &str =
     "ERR ringway: the server refuses MULTI to the proxy's user, the commands may have been done";
+/// A replica's replies are not needed, so only a script that invents a refusal lets a client see this.
+const REPLY_NOT_KEPT: &str = "ERR ringway: the reply was dropped while the server's role was in doubt";
 const READONLY: &str = "READONLY You can't write against a read only replica.";
 
 /// Where the reply to a command goes.
@@ -79,6 +81,8 @@ pub(super) struct CommandQueue<R> {
     dropped: Dropped,
     /// The command that a replica seems to have refused, and all behind it, until the server has told its role.
     doubted: Vec<Doubted<R>>,
+    /// The length of their replies.
+    doubted_bytes: usize,
     /// Commands that a replica has not executed. They come first on the next connection.
     refused: Vec<(Waiter<R>, Bytes)>,
     /// Replies that were kept back, and are to be delivered.
@@ -133,6 +137,7 @@ impl<R> Default for CommandQueue<R> {
             waiters,
             dropped,
             doubted,
+            doubted_bytes: 0,
             refused,
             released,
             has_lost_script: false,
@@ -325,11 +330,16 @@ impl<R: Recipient> CommandQueue<R> {
     }
 
     /// Keeps a reply back. The first one ends the writing, and asks for the server's role behind all sent commands.
-    fn doubt(&mut self, doubted: Doubted<R>) {
+    fn doubt(&mut self, mut doubted: Doubted<R>) {
         if self.doubted.is_empty() {
+            self.doubted_bytes = 0;
             self.close_after_sent();
             // Unlike `ROLE`, no user can be forbidden to send this.
             self.insert(&write::command(["HELLO"]), Role::Proof);
+        }
+        self.doubted_bytes += doubted.reply.len();
+        if self.doubted_bytes > SENT_BYTES_MAX && doubted.waiter.is_read() {
+            doubted.reply = write::error(REPLY_NOT_KEPT);
         }
         self.doubted.push(doubted);
     }

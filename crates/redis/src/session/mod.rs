@@ -387,6 +387,8 @@ impl Session {
             Action::Servers(ServerCommand::FlushAll) => Lane::Alone,
             Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "FLUSH") => Lane::Alone,
             Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "KILL") => Lane::Rescue,
+            // An earlier command may still be redirected.
+            _ if self.worker.is_cluster && concerns_all_servers(command) => Lane::Alone,
             // A subscriber must find what the client has written before, also on other servers.
             Action::Publish if planner.keys.servers().len() > 1 && !self.may_publish() => Lane::Alone,
             _ => Lane::Shared,
@@ -502,6 +504,14 @@ impl Session {
 #[inline]
 fn class_of(command: &Command) -> RequestClass {
     if command.is_read { RequestClass::Read } else { RequestClass::Write }
+}
+
+/// Whether a command reads or changes what each server has for itself.
+fn concerns_all_servers(command: &Command) -> bool {
+    matches!(
+        command.name.as_str(),
+        "flushdb" | "flushall" | "dbsize" | "keys" | "scan" | "randomkey" | "function" | "script"
+    )
 }
 
 #[inline]

@@ -11,9 +11,9 @@ use ringway_resp::request::OwnedRequest;
 use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
-use super::{Call, Lane, Progress, Session};
+use super::{Call, Lane, Progress, Session, concerns_all_servers};
 use crate::client::gather::{Merge, Recipient};
-use crate::plan::{Part, Partitions, Plan};
+use crate::plan::{Part, Partitions, Plan, Planner};
 use crate::server::link::{Purpose, Sending, Ticket};
 use crate::server::{OwnLink, SHARED_BYTES_MAX};
 
@@ -45,6 +45,8 @@ struct Block {
     server: usize,
     /// As [`Part::group`].
     group: Option<usize>,
+    /// The block is about all keys of a node of a Redis Cluster. No redirect takes it along, and no command passes it.
+    is_barrier: bool,
     bytes: Vec<u8>,
     count: usize,
     effect: Effect,
@@ -317,17 +319,29 @@ fn block_of(blocks: &mut Vec<Block>, server: usize, group: Option<usize>) -> usi
     let fits = |block: &Block| {
         block.server == server && block.group.zip(group).is_none_or(|(own, other)| own == other)
     };
-    let index = blocks.iter().rposition(fits).unwrap_or_else(|| {
-        let bytes = write::command(["MULTI"]);
-        blocks.push(Block { server, group, bytes, count: 0, effect: Effect::Other });
-        blocks.len() - 1
-    });
+    let start =
+        blocks.iter().rposition(|block| block.server == server && block.is_barrier).map_or(0, |at| at + 1);
+    let index = blocks[start..]
+        .iter()
+        .rposition(fits)
+        .map_or_else(|| add_block(blocks, server, false), |at| start + at);
     blocks[index].group = blocks[index].group.or(group);
     index
 }
 
+fn add_block(blocks: &mut Vec<Block>, server: usize, is_barrier: bool) -> usize {
+    let bytes = write::command(["MULTI"]);
+    blocks.push(Block { server, group: None, is_barrier, bytes, count: 0, effect: Effect::Other });
+    blocks.len() - 1
+}
+
 fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize, usize) {
-    let index = block_of(blocks, part.server, part.group);
+    let Call { planner: Planner { view, .. }, command, .. } = call;
+    let index = if view.options.is_cluster && view.servers.len() > 1 && concerns_all_servers(command) {
+        add_block(blocks, part.server, true)
+    } else {
+        block_of(blocks, part.server, part.group)
+    };
     let block = &mut blocks[index];
     block.bytes.extend_from_slice(&part.command);
     block.count += 1;

@@ -96,6 +96,15 @@ fn connection_whose_kill_a_busy_server_has_refused_carries_no_further_command() 
 }
 
 #[test]
+fn long_replies_behind_a_refusal_are_not_all_kept() {
+    let (mut queue, long) = (queue("w1 r2 r3 r4", 8), format!("+{}\r\n", "x".repeat(3 << 20)));
+    assert_eq!(answer(&mut queue, &[READONLY, &long, &long, &long]), "");
+    assert!(queue.doubted.iter().map(|one| one.reply.len()).sum::<usize>() < SENT_BYTES_MAX);
+    assert_eq!(answer(&mut queue, &[REPLICA]), "");
+    assert_eq!(restart(&mut queue), ["", "w1r2r3r4"]);
+}
+
+#[test]
 fn refused_write_and_all_behind_it_but_publications_go_to_the_next_primary_in_order() {
     let mut queue = queue("w1 w2 r3 p4 s5 w6 w7", 11);
     assert_eq!(answer(&mut queue, &[OK, READONLY]), "w1");

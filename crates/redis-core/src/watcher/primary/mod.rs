@@ -106,6 +106,8 @@ impl PrimaryWatch {
                 in_use.into_iter().for_each(|primary| watch.accept(primary.address));
                 *self = Self::Replicas(watch);
             }
+            // A server that leaves the list loses its `replicas`, and must not return to a former primary.
+            (Self::Replicas(watch), false, false) if watch.has_left(listed.address) => {}
             (_, false, false) => *self = Self::Listed,
         }
         match self {

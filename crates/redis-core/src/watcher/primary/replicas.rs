@@ -47,6 +47,12 @@ impl ReplicaWatch {
         self.addresses.iter().filter_map(|one| Some(one.endpoint.as_ref()?.address))
     }
 
+    /// Whether this is one of the addresses, and another one is the primary.
+    pub(super) fn has_left(&self, address: SocketAddr) -> bool {
+        self.addresses().any(|own| own == address)
+            && self.succession.current().is_some_and(|current| current != address)
+    }
+
     pub(super) fn sighting(&self, address: SocketAddr) -> Option<(&str, bool)> {
         let (_, seen) = self.sightings.iter().find(|(at, _)| *at == address)?;
         Some((&seen.process, seen.is_primary))
@@ -64,7 +70,7 @@ impl ReplicaWatch {
         let has_first_results = self.addresses.iter().all(|one| one.result.is_some());
         let found = self.rounds.ends(io, has_all_replies, has_first_results).then(|| self.decide());
         if self.rounds.begins(io) {
-            self.watch(listed, &settings.replicas[&listed.id]);
+            settings.replicas.get(&listed.id).inspect(|replicas| self.watch(listed, replicas));
             for one in self.addresses.iter_mut().filter(|one| !one.probe.is_open()) {
                 let commands = vec![hello(Version::Resp2, settings.login.as_ref()), write::command(["INFO"])];
                 one.asked_in = self.succession.round();

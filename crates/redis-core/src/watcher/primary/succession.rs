@@ -112,6 +112,10 @@ impl Succession {
         self.others.remove(&address);
     }
 
+    pub(super) fn current(&self) -> Option<SocketAddr> {
+        self.current.as_ref().map(|current| current.address)
+    }
+
     /// The round of the questions that are sent now.
     pub(super) fn round(&self) -> Round {
         self.round
