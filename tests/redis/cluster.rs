@@ -351,3 +351,17 @@ fn nodes_of_different_clusters_are_refused() {
     RedisProxy::start_unready(&config(&nodes, "cluster: true", ""))
         .wait_for_status("belong to different clusters");
 }
+
+#[test]
+fn silent_cluster_is_not_replaced_by_the_one_that_a_listed_address_has_joined() {
+    let (nodes, _) = cluster();
+    let stranger = node();
+    let proxy = RedisProxy::start(&config([&nodes[0], &stranger], "cluster: true", PATIENT));
+    proxy.client().fill(20);
+    let slots: Vec<String> = (0..16_384).map(|slot: u32| slot.to_string()).collect();
+    assert_eq!(stranger.client().call(&format!("CLUSTER ADDSLOTS {}", slots.join(" "))), "OK");
+    nodes.iter().for_each(|node| node.process.signal("STOP"));
+    proxy.wait_for_status("belongs to another cluster now");
+    nodes.iter().for_each(|node| node.process.signal("CONT"));
+    eventually("all keys are served", || (proxy.client().found(20) == 20).then_some(()));
+}

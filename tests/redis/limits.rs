@@ -142,6 +142,21 @@ fn parts_that_wait_for_a_frozen_server_are_freed_with_their_client() {
 }
 
 #[test]
+fn transactions_that_wait_for_a_frozen_server_count_for_their_clients() {
+    let servers = [RedisServer::start()];
+    let mut proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 4MiB", PATIENT));
+    let (transaction, mut clients) = (format!("MULTI; SET k {}", "x".repeat(1 << 20)), Vec::new());
+    servers[0].process.signal("STOP");
+    for _ in 0..8 {
+        let mut client = proxy.client();
+        client.send(&format!("{transaction}; EXEC"));
+        _ = (client.read_bytes(), client.read_bytes());
+        clients.push(client);
+    }
+    proxy.process.wait_for_output("more memory than `redis.clients_memory_max` allows");
+}
+
+#[test]
 fn read_whose_last_reply_was_long_takes_a_connection_of_its_own() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);

@@ -4,6 +4,7 @@
 //! that wait for it go to the new primary in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringway_control::backends::{Backend, PARTITIONS_LABEL};
@@ -17,7 +18,7 @@ use ringway_topology::{NodeId, Weight};
 use crate::login::{check_login, hello};
 use crate::probe::{Address, Endpoint, Exchange, Io, Probe, text_of};
 use crate::settings::Settings;
-use crate::watcher::Watcher;
+use crate::watcher::{TroubleKind, Watcher};
 
 /// Pause between two questions to listed nodes and replicas.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,6 +34,8 @@ const MOVE_TIME_USUAL: Duration = Duration::from_secs(10);
 pub(super) struct Cluster {
     /// The listed nodes.
     pub(super) seeds: Vec<Backend>,
+    /// Their addresses when a node last named the others.
+    followed_seeds: Vec<SocketAddr>,
     nodes: Vec<ClusterNode>,
     /// The name of the server to which each node belongs, by the node's id.
     names: BTreeMap<String, NodeId>,
@@ -70,10 +73,20 @@ impl Cluster {
         }
         let (answers, problems): (Vec<_>, Vec<_>) =
             self.search(io, settings)?.into_iter().partition(Result::is_ok);
-        let lists: Vec<_> =
+        let mut lists: Vec<_> =
             answers.iter().flatten().map(Vec::as_slice).filter(|list| has_slots(list)).collect();
         let problem = problems.into_iter().find_map(Result::err);
         self.problem = Some(problem.unwrap_or_else(|| "no node has a slot".to_owned()));
+        // A silent cluster may return. So only another list, or other nodes at all its addresses, lead to another one.
+        let is_silent =
+            |watcher: &Watcher| watcher.report.as_ref().is_err_and(|it| it.kind == TroubleKind::Silent);
+        if watchers.values().any(is_silent)
+            && self.seeds.iter().map(|seed| &seed.address).eq(&self.followed_seeds)
+            && lists.extract_if(.., |list| !list.iter().any(|node| self.names.contains_key(&node.id))).count()
+                > 0
+        {
+            self.problem = Some("a listed node belongs to another cluster now".to_owned());
+        }
         if let Some(problem) = describe_strangers(&lists) {
             self.problem = Some(problem);
             return None;
@@ -92,7 +105,7 @@ impl Cluster {
         self.moving_slots = moving.map(|slot| (*slot, since(slot))).collect();
         let newest = lists.iter().max_by_key(|list| list.iter().map(|node| node.epoch).max())?;
         let before = std::mem::replace(&mut self.nodes, newest.to_vec());
-        self.problem = None;
+        (self.problem, self.followed_seeds) = (None, self.seeds.iter().map(|seed| seed.address).collect());
         Some(self.name_servers(&before))
     }
 

@@ -450,6 +450,18 @@ impl Session {
     /// Reserves the place for the reply to a command that servers get. Later commands wait if its lane is not shared.
     #[inline]
     fn open(&mut self, call: Call<'_>, server: Option<usize>, lane: Lane) -> (u64, Sending) {
+        self.open_with_bytes(call, server, lane, call.request.bytes().len())
+    }
+
+    /// Like [`Self::open`], but the client is charged for this many bytes.
+    #[inline]
+    fn open_with_bytes(
+        &mut self,
+        call: Call<'_>,
+        server: Option<usize>,
+        lane: Lane,
+        bytes: usize,
+    ) -> (u64, Sending) {
         let is_blocking = lane == Lane::Blocking;
         if lane != Lane::Shared {
             self.wait = if is_blocking { Wait::BlockingCommand } else { Wait::Replies };
@@ -458,7 +470,7 @@ impl Session {
             self.client.entry.set_blocked(true);
             self.is_waiting_for_copies = call.command.effect == Effect::Wait;
         }
-        let (class, bytes) = (class_of(call.command), call.request.bytes().len());
+        let class = class_of(call.command);
         let place = self.client.open(OpenCommand::new(class, bytes, self.logged(Some(call), server)));
         // A blocking command is not repeated after a broken connection.
         let effect = if is_blocking { call.command.effect.max(Effect::Other) } else { call.command.effect };

@@ -220,7 +220,11 @@ impl Session {
         lane: Lane,
         watching: Option<OwnLink>,
     ) {
-        let (place, sending) = self.open(call, (blocks.len() == 1).then(|| blocks[0].server), lane);
+        let (server, bytes) = (
+            (blocks.len() == 1).then(|| blocks[0].server),
+            blocks.iter().map(|block| block.bytes.len()).sum(),
+        );
+        let (place, sending) = self.open_with_bytes(call, server, lane, bytes);
         let (is_watched, version) = (watching.is_some(), self.dialect.version);
         let merge = Box::new(move |replies: &[Reply<'_>]| match replies {
             // Nothing is done, and the next primary has not watched the keys. Clients try again after nil.
@@ -354,8 +358,10 @@ fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize,
 fn assemble(outcomes: Vec<Outcome>, replies: &[Reply<'_>]) -> Vec<u8> {
     let is_executed = |reply: &Reply<'_>| reply.0.starts_with(b"*") && !reply.0.starts_with(b"*-");
     if let Some(first) = replies.first().filter(|_| !replies.iter().any(is_executed)) {
-        // `EXECABORT` promises that nothing was done.
-        return replies.iter().find(|reply| !reply.0.starts_with(b"-EXECABORT")).unwrap_or(first).0.to_vec();
+        // `EXECABORT` and the proxy's other errors promise that nothing was done.
+        let uncertain = replies.iter().find(|reply| reply.0.ends_with(b"may have been done\r\n"));
+        let cause = || replies.iter().find(|reply| !reply.0.starts_with(b"-EXECABORT"));
+        return uncertain.or_else(cause).unwrap_or(first).0.to_vec();
     }
     let results: Vec<Vec<Reply<'_>>> = replies.iter().map(|reply| reply.items().collect()).collect();
     let result =
@@ -366,4 +372,20 @@ fn assemble(outcomes: Vec<Outcome>, replies: &[Reply<'_>]) -> Vec<u8> {
         Outcome::Merged(sources, merge) => merge(&sources.into_iter().map(result).collect::<Vec<_>>()),
     });
     write::array(&values.collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transaction_whose_parts_all_fail_gets_the_error_that_promises_least() {
+        let errors =
+            ["EXECABORT", "ERR ringway: r1 cannot be used", "ERR ringway: the command may have been done"];
+        let errors = errors.map(write::error);
+        for count in 1..=errors.len() {
+            let replies: Vec<_> = errors[..count].iter().map(|error| Reply(error)).collect();
+            assert_eq!(assemble(Vec::new(), &replies), errors[count - 1]);
+        }
+    }
 }
