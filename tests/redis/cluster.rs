@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, RedisServer, config};
+use super::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, config};
 use crate::support::{Client, eventually, free_port};
 
 /// The slot of keys with the tag `{a}`. The last of two nodes has it at first.
@@ -364,4 +364,21 @@ fn silent_cluster_is_not_replaced_by_the_one_that_a_listed_address_has_joined() 
     proxy.wait_for_status("belongs to another cluster now");
     nodes.iter().for_each(|node| node.process.signal("CONT"));
     eventually("all keys are served", || (proxy.client().found(20) == 20).then_some(()));
+}
+
+#[test]
+fn node_of_another_cluster_at_the_address_of_a_primary_gets_no_command() {
+    let ([other, mut replaced], proxy) = cluster();
+    assert_eq!(proxy.client().call("SET {a}1 ours"), "OK");
+    replaced.process.kill();
+    // With the cluster's port in use, the other node would notice the change itself.
+    let lines = format!("cluster-enabled yes\ncluster-port {}", free_port());
+    let Some(stranger) = other.is_modern().then(|| RedisServer::at(replaced.address.port(), &lines)) else {
+        return;
+    };
+    assert_eq!(stranger.client().call("CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+    proxy.wait_for_status("is a node of another cluster");
+    proxy.reload(&config([&other], "cluster: true", IMPATIENT));
+    assert_has(&proxy.client().call("SET {a}1 lost"), "another cluster");
+    assert_eq!(stranger.client().call("DBSIZE"), "0");
 }

@@ -82,7 +82,7 @@ fn pipeline_keeps_its_order_and_its_scripts_through_a_planned_failover() {
     second.process.signal("STOP");
     assert_eq!((client.call("SET n 0"), first.client().call("FAILOVER")), ("OK".to_owned(), "OK".to_owned()));
     client.send(&format!(
-        "INCR n; {read}; MULTI; INCR n; EVALSHA {add} 1 n; EXEC; MULTI; EVALSHA {add} 1 n; EXEC"
+        "INCR n; {read}; MULTI; INCR n; EVALSHA {add} 1 n; EXEC; MULTI; EVALSHA {add} 1 n; EXEC; PUBLISH c m"
     ));
     watcher.send("EXEC");
     eventually("the writes wait", || (first.client().info("blocked_clients") == "2").then_some(()));
@@ -91,6 +91,8 @@ fn pipeline_keeps_its_order_and_its_scripts_through_a_planned_failover() {
         [(); 9].map(|()| client.read()).join("; "),
         "1; 1; OK; QUEUED; QUEUED; [2 3]; OK; QUEUED; [4]"
     );
+    assert_eq!(client.read(), "0");
+    assert_has(&second.client().call("INFO commandstats"), "cmdstat_publish:calls=1");
     assert_eq!([watcher.read(), watcher.call("GET w")], ["nil", "nil"]);
 }
 

@@ -94,6 +94,20 @@ impl Cluster {
         self.take_newest(io.now, &lists)
     }
 
+    /// The finding about a server at whose address a node of another cluster answers.
+    pub(super) fn stranger(&self, watcher: &Watcher) -> Option<Finding> {
+        let nodes = &watcher.report.as_ref().ok()?.nodes;
+        (!self.names.is_empty() && !nodes.iter().any(|node| self.names.contains_key(&node.id))).then(|| {
+            let (name, address) = (watcher.name(), watcher.endpoint.address);
+            Finding::problem(
+                Code::WrongBackend,
+                Subject::Backend(name.to_owned()),
+                format!("{name} at {address} is a node of another cluster"),
+                "start the former node again, or fail it over",
+            )
+        })
+    }
+
     /// Whether a node has named the others, or all have failed to.
     pub(super) fn has_result(&self) -> bool {
         self.problem.is_some() || !self.nodes.is_empty()

@@ -48,8 +48,16 @@ impl Supervisor {
             .filter(|it| !it.is_warning() && (!self.settings.is_cluster || self.listed.is_empty()));
         let of_commits = findings::of_commits(pool, now, &self.keeper, &self.watchers);
         let of_servers = self.watchers.values().filter(|watcher| cluster::is_in_map(watcher));
-        let of_servers: Vec<_> =
-            of_servers.flat_map(|watcher| findings::of_server(pool, now, &self.keeper, watcher)).collect();
+        let of_servers: Vec<_> = of_servers
+            .flat_map(|watcher| {
+                self.cluster.stranger(watcher).into_iter().chain(findings::of_server(
+                    pool,
+                    now,
+                    &self.keeper,
+                    watcher,
+                ))
+            })
+            .collect();
         let facts = match refusal {
             Some(refusal) => Some(Err(refusal.fault.clone())),
             None => self.facts(of_commits.iter().chain(&of_servers).find(|finding| !finding.is_warning())),
@@ -136,25 +144,28 @@ impl Supervisor {
         let (now, in_force) = (self.io.now, self.keeper.in_force.as_ref());
         let since = former.and_then(|former| former.verdict.obstacle()).map_or(now, |(since, _)| since);
         let standing = in_force.map(|edition| self.keeper.standing(watcher, edition));
-        let verdict = match (&watcher.report, standing.and_then(findings::describe_standing)) {
-            (Ok(_), None) => Verdict::Usable,
-            (Ok(_), Some(problem)) => Verdict::Wrong {
-                since,
-                problem: format!("{}: {problem}", watcher.endpoint.address),
-                is_replica: false,
-            },
-            (Err(trouble), _) => match (trouble.kind, trouble.problem.clone()) {
-                (TroubleKind::Silent, problem) => Verdict::Away { since, problem, is_responding: false },
-                (TroubleKind::Refusing, problem) => Verdict::Away { since, problem, is_responding: true },
-                // A node of a Redis Cluster redirects its commands, also as a replica.
-                (TroubleKind::Replica, problem) if self.settings.is_cluster => {
-                    Verdict::Away { since, problem, is_responding: true }
-                }
-                (kind, problem) => {
-                    Verdict::Wrong { since, problem, is_replica: kind == TroubleKind::Replica }
-                }
-            },
-        };
+        let stranger =
+            || self.cluster.stranger(watcher).map(|_| "it is a node of another cluster".to_owned());
+        let verdict =
+            match (&watcher.report, standing.and_then(findings::describe_standing).or_else(stranger)) {
+                (Ok(_), None) => Verdict::Usable,
+                (Ok(_), Some(problem)) => Verdict::Wrong {
+                    since,
+                    problem: format!("{}: {problem}", watcher.endpoint.address),
+                    is_replica: false,
+                },
+                (Err(trouble), _) => match (trouble.kind, trouble.problem.clone()) {
+                    (TroubleKind::Silent, problem) => Verdict::Away { since, problem, is_responding: false },
+                    (TroubleKind::Refusing, problem) => Verdict::Away { since, problem, is_responding: true },
+                    // A node of a Redis Cluster redirects its commands, also as a replica.
+                    (TroubleKind::Replica, problem) if self.settings.is_cluster => {
+                        Verdict::Away { since, problem, is_responding: true }
+                    }
+                    (kind, problem) => {
+                        Verdict::Wrong { since, problem, is_replica: kind == TroubleKind::Replica }
+                    }
+                },
+            };
         let is_held = self.keeper.accepted.is_some()
             || matches!(standing, Some(Standing::Outdated | Standing::Holding));
         let texts = watcher.report.as_ref().ok().map(|report| &report.record);

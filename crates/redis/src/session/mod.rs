@@ -390,7 +390,7 @@ impl Session {
             // An earlier command may still be redirected.
             _ if self.worker.is_cluster && concerns_all_servers(command) => Lane::Alone,
             // A subscriber must find what the client has written before, also on other servers.
-            Action::Publish if planner.keys.servers().len() > 1 && !self.may_publish() => Lane::Alone,
+            Action::Publish if may_overtake_writes(planner) && !self.may_publish() => Lane::Alone,
             _ => Lane::Shared,
         }
     }
@@ -516,6 +516,11 @@ impl Session {
 #[inline]
 fn class_of(command: &Command) -> RequestClass {
     if command.is_read { RequestClass::Read } else { RequestClass::Write }
+}
+
+/// Whether earlier writes may go to another server, or be repeated at the next primary while the former one publishes.
+fn may_overtake_writes(Planner { view, keys, .. }: Planner<'_>) -> bool {
+    keys.servers().len() > 1 || !view.options.replicas.is_empty() || !view.options.sentinels.is_empty()
 }
 
 /// Whether a command reads or changes what each server has for itself.
