@@ -13,7 +13,7 @@ use super::decisions::link::Failure;
 use super::decisions::record::{self, Summary};
 use super::model::Effect;
 use super::old_proxy::OLD_WRITE;
-use super::proxy::{ASK_TIME_MAX, HOLD_TIME, owner, shard_of};
+use super::proxy::{ASK_TIME_MAX, HOLD_TIME, REPLY_TIME_MAX, owner, shard_of};
 use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
 
 /// A proxy has this long to follow what it can know.
@@ -374,11 +374,16 @@ impl World {
         let is_late = |command: &Command| {
             let undisturbed_since = self.proxies[command.proxy].running_since.max(self.operator.busy_at);
             let away_since = self.shards[command.shard].away_since.map(|since| since.max(undisturbed_since));
+            let hold_end = away_since.map(|since| since + ASK_TIME_MAX + HOLD_TIME + GRACE);
+            // Until then, an open connection takes the command, which then waits for its reply.
+            let is_awaited = hold_end.is_some_and(|end| command.at < end)
+                && self.now < command.at + REPLY_TIME_MAX + GRACE;
             command.result.is_none()
+                && !is_awaited
                 && command.kind != Kind::Wait
                 && self.proxies[command.proxy].is_running()
                 && command.client.left_at.get().is_none()
-                && away_since.is_some_and(|since| self.now > since + ASK_TIME_MAX + HOLD_TIME + 2 * GRACE)
+                && hold_end.is_some_and(|end| self.now > end + GRACE)
         };
         let is_any_away = self.shards.iter().any(|shard| shard.away_since.is_some());
         let late = is_any_away.then(|| self.audit.commands.iter().position(is_late)).flatten();

@@ -195,19 +195,16 @@ impl Succession {
             && self.may_be_promoted(address, other)
     }
 
-    /// An address that is promoted later, or that was never seen, lacks what the restarted primary has acknowledged.
+    /// An address that is promoted later lacks what the restarted primary has acknowledged.
     fn was_replica_until_restart(&self, address: SocketAddr) -> bool {
         let restarted_in = self.current.as_ref().map_or(0, |current| current.restarted_in);
         matches!(self.others.get(&address), Some(PastRole::Replica { asked_in, .. }) if *asked_in <= restarted_in + RESTART_ROUNDS)
     }
 
-    /// A replica that restarts as a primary also continues a history, but only up to its last snapshot.
+    /// A replica that restarts as a primary also continues a history, but only up to its last snapshot. So the process
+    /// must have been seen as a replica.
     fn may_be_promoted(&self, address: SocketAddr, other: &Replication) -> bool {
-        match self.others.get(&address) {
-            None => true,
-            Some(PastRole::Replica { process, .. }) => *process == other.process,
-            Some(PastRole::Rival) => false,
-        }
+        matches!(self.others.get(&address), Some(PastRole::Replica { process, .. }) if *process == other.process)
     }
 
     /// Whether nothing speaks against a primary, while no other one is in use.

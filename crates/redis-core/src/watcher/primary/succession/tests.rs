@@ -165,11 +165,15 @@ fn restarted_primary_stays_beside_a_replica_that_is_promoted_later_or_was_never_
 
 #[test]
 fn replica_that_restarts_as_a_primary_from_its_snapshot_is_no_successor() {
-    let mut world = World::watched();
-    world.save(1);
-    world.servers[0].is_silent = true;
-    world.restart(1);
-    assert_eq!(world.primary(), Some(0));
+    for is_seen in [true, false] {
+        let mut world = World::new();
+        world.servers[1].is_silent = !is_seen;
+        assert_eq!(world.primary(), Some(0));
+        world.save(1);
+        world.servers[0].is_silent = true;
+        world.restart(1);
+        assert_eq!(world.primary(), Some(0));
+    }
 }
 
 #[test]
