@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | [`Supervisor`] | pool | runs the next two, and publishes [`Facts`] and findings |
 //! | `watcher` | server | which address is the primary, and what it says |
-//! | `keeper` | pool | which [record](record) is in force; commits |
+//! | `keeper` | pool | which [record] is in force; commits |
 //! | [`link`] | connection to a server | when to connect, and which commands wait, fail or are repeated |
 //! | [`durability`] | client | which servers `WAIT` asks, and whether their replies count |
 //! | [`memory`] | pool | which client is dropped at the limit |
