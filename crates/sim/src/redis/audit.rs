@@ -37,11 +37,11 @@ texts! {
 /// A broken invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one.
+    /// The invariant that is broken.
     pub invariant: Invariant,
-    /// When it was noticed.
+    /// The virtual time at which the audit has noticed the violation.
     pub at: Duration,
-    /// What has happened.
+    /// The description of the violation.
     pub what: String,
 }
 

@@ -107,7 +107,7 @@ impl PrimaryWatch {
                 *self = Self::Replicas(watch);
             }
             // A server that leaves the list loses its `replicas`, and must not return to a former primary.
-            (Self::Replicas(watch), false, false) if watch.has_left(listed.address) => {}
+            (Self::Replicas(watch), false, false) if watch.has_primary_other_than(listed.address) => {}
             (_, false, false) => *self = Self::Listed,
         }
         match self {

@@ -48,7 +48,7 @@ impl ReplicaWatch {
     }
 
     /// Whether this is one of the addresses, and another one is the primary.
-    pub(super) fn has_left(&self, address: SocketAddr) -> bool {
+    pub(super) fn has_primary_other_than(&self, address: SocketAddr) -> bool {
         self.addresses().any(|own| own == address)
             && self.succession.current().is_some_and(|current| current != address)
     }
@@ -70,7 +70,9 @@ impl ReplicaWatch {
         let has_first_results = self.addresses.iter().all(|one| one.result.is_some());
         let found = self.rounds.ends(io, has_all_replies, has_first_results).then(|| self.decide());
         if self.rounds.begins(io) {
-            settings.replicas.get(&listed.id).inspect(|replicas| self.watch(listed, replicas));
+            if let Some(replicas) = settings.replicas.get(&listed.id) {
+                self.watch(listed, replicas);
+            }
             for one in self.addresses.iter_mut().filter(|one| !one.probe.is_open()) {
                 let commands = vec![hello(Version::Resp2, settings.login.as_ref()), write::command(["INFO"])];
                 one.asked_in = self.succession.round();

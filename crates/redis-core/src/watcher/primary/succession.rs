@@ -10,7 +10,7 @@ use ringway_resp::reply::info_field;
 
 /// Number of restarts of the primary across which its successor is recognised.
 const EARLIER_HISTORIES_MAX: usize = 16;
-/// A promotion within this many rounds, about 2 s, after a restart of the primary answers its failure.
+/// A promotion counts as a failover for this many rounds, about 2 s, after a restart of the primary.
 const RESTART_ROUNDS: Round = 10;
 
 /// The number of calls of [`Succession::observe`] so far.

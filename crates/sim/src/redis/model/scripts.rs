@@ -15,7 +15,7 @@ pub const READ_SCRIPT: &str = "return redis.call('LINDEX', KEYS[1], -1)";
 /// Writes, and then returns the error of a replica.
 pub const LYING_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply(\"READONLY You can't write against a read only replica.\")";
 
-/// What stands for the SHA-1 of a script.
+/// The model's digest of a script. A real server uses SHA-1.
 #[must_use]
 pub fn digest_of(script: &[u8]) -> [u8; 20] {
     let mut digest = Digest::default();
