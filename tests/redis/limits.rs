@@ -157,6 +157,30 @@ fn transactions_that_wait_for_a_frozen_server_count_for_their_clients() {
 }
 
 #[test]
+fn scripts_that_are_loaded_for_a_command_count_for_its_client() {
+    let servers = [RedisServer::start()];
+    let mut proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 8MiB", PATIENT));
+    let digest = proxy.client().call(&format!("SCRIPT LOAD --{}", "x".repeat(1 << 20)));
+    let mut clients: [_; 12] = std::array::from_fn(|_| proxy.client());
+    clients.iter_mut().for_each(|client| assert_eq!(client.call("WATCH k"), "OK"));
+    servers[0].process.signal("STOP");
+    clients.iter_mut().for_each(|client| client.send(&format!("MULTI; EVALSHA {digest} 1 k; EXEC")));
+    proxy.process.wait_for_output("more memory than `redis.clients_memory_max` allows");
+}
+
+#[test]
+fn transaction_whose_replies_of_the_proxy_exceed_the_memory_closes_its_client_and_is_not_executed() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "clients_memory_max: 4MiB", PATIENT));
+    let mut others: [_; 100] = std::array::from_fn(|_| proxy.client());
+    others.iter_mut().for_each(|client| assert_eq!(client.call("PING"), "PONG"));
+    let mut greedy = proxy.client();
+    greedy.send(&format!("MULTI; SET k v; {}EXEC", "CLIENT LIST; ".repeat(1_000)));
+    while greedy.read_bytes().is_some() {}
+    assert_eq!(others[0].call("EXISTS k"), "0");
+}
+
+#[test]
 fn read_whose_last_reply_was_long_takes_a_connection_of_its_own() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);

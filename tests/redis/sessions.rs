@@ -26,6 +26,13 @@ fn transaction_over_partitions_is_split_unless_it_is_strict_or_watched() {
 }
 
 #[test]
+fn exec_with_an_argument_ends_its_transaction() {
+    let servers = [RedisServer::start()];
+    let (proxy, commands) = (RedisProxy::in_front_of(&servers), "MULTI; SET k v; EXEC now; EXISTS k");
+    assert_eq!(proxy.client().call(commands), servers[0].client().call(commands));
+}
+
+#[test]
 fn clients_that_add_by_watch_lose_no_update() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);

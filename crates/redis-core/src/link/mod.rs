@@ -140,14 +140,18 @@ impl<R: Recipient> Link<R> {
     }
 
     /// Queues the scripts that a command names and that the open connection has not loaded. The command must follow.
-    pub fn load_scripts(&mut self, command: &[u8], scripts: &Scripts) {
-        let Some(Connection { scripts: loaded, .. }) = &mut self.connection else { return };
+    /// Returns their length.
+    pub fn load_scripts(&mut self, command: &[u8], scripts: &Scripts) -> usize {
+        let Some(Connection { scripts: loaded, .. }) = &mut self.connection else { return 0 };
         if std::mem::take(&mut self.queue.has_lost_script) || loaded.len() >= SCRIPTS_MAX {
             loaded.clear();
         }
+        let mut bytes = 0;
         for script in scripts.named_in(command).into_iter().filter(|script| loaded.insert(script.serial)) {
             self.queue.push_for_connection(&script.load);
+            bytes += script.load.len();
         }
+        bytes
     }
 
     /// The commands without a reply, in their order.

@@ -70,6 +70,14 @@ impl Recipient {
         }
     }
 
+    /// Counts further bytes of the command against its client, until the reply.
+    pub(crate) fn charge(&self, bytes: usize) {
+        match self {
+            Self::Client(client, place) => client.charge(*place, bytes),
+            Self::Part(gather, _) => gather.client.charge(gather.place, bytes),
+        }
+    }
+
     pub(crate) fn client(&self) -> &Rc<Client> {
         match self {
             Self::Client(client, _) => client,

@@ -206,6 +206,16 @@ impl Client {
         place
     }
 
+    fn charge(&self, place: u64, bytes: usize) {
+        let replies = &mut *self.replies.borrow_mut();
+        if let Some(Place::Open(command)) = replies.places.get_mut((place - replies.first) as usize) {
+            let before = command.bytes;
+            command.bytes = before.saturating_add(bytes as u32);
+            replies.open_bytes += (command.bytes - before) as usize;
+            self.may_grow(replies, 0);
+        }
+    }
+
     /// Takes the reply for a place. `elapsed` is the duration of its command.
     #[inline]
     pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Duration) {

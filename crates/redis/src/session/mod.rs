@@ -282,7 +282,7 @@ impl Session {
     #[inline(never)]
     fn execute_any(&mut self, call: Call<'_>, is_special: bool) -> Progress {
         if !call.command.has_arity(call.request) {
-            return self.refuse(Some(call), &write::wrong_arity(&call.command.name));
+            return self.refuse_arguments(call);
         }
         if is_special && let Some(progress) = self.intercept(call) {
             return progress;

@@ -12,6 +12,7 @@ use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
 use super::{Call, Lane, Progress, Session, concerns_all_servers};
+use crate::client::ArrivingReply;
 use crate::client::gather::{Merge, Recipient};
 use crate::plan::{Part, Partitions, Plan, Planner};
 use crate::server::link::{Purpose, Sending, Ticket};
@@ -59,6 +60,12 @@ enum Outcome {
     Merged(Vec<(usize, usize)>, Merge),
 }
 
+impl Outcome {
+    fn known_bytes(&self) -> usize {
+        if let Self::Known(reply) = self { reply.len() } else { 0 }
+    }
+}
+
 impl Transaction {
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.commands.len() * QUEUED_OVERHEAD_BYTES
@@ -84,6 +91,17 @@ impl Session {
         }
         self.unwatch();
         self.answer(Some(call), write::OK)
+    }
+
+    /// Answers a command with the wrong number of arguments. As at a server, such an `EXEC` ends its transaction.
+    pub(super) fn refuse_arguments(&mut self, call: Call<'_>) -> Progress {
+        if call.command.action != Action::Session(SessionCommand::Exec) || self.transaction.take().is_none() {
+            return self.refuse(Some(call), &write::wrong_arity(&call.command.name));
+        }
+        self.unwatch();
+        let refusal =
+            "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
+        self.answer(Some(call), &write::error(refusal))
     }
 
     pub(super) fn queue(&mut self, call: Call<'_>) -> Progress {
@@ -186,7 +204,13 @@ impl Session {
         mut server: Option<usize>,
     ) -> (Vec<Block>, Vec<Outcome>) {
         let (mut blocks, mut outcomes) = (Vec::new(), Vec::new());
+        let (mut known, mut known_bytes) = (ArrivingReply::new(Rc::clone(&self.client)), 0);
         for request in commands.iter().map(OwnedRequest::request) {
+            known_bytes += outcomes.last().map_or(0, Outcome::known_bytes);
+            if known_bytes > 0 && !known.grow_to(known_bytes) {
+                // The client is closed, and none of its transaction is executed.
+                return Default::default();
+            }
             let Some(command) = exec.planner.keys.facts.commands.table.find(request) else {
                 outcomes.push(Outcome::Known(super::unknown_command(request)));
                 continue;
@@ -222,7 +246,11 @@ impl Session {
     ) {
         let (server, bytes) = (
             (blocks.len() == 1).then(|| blocks[0].server),
-            blocks.iter().map(|block| block.bytes.len()).sum(),
+            blocks
+                .iter()
+                .map(|block| block.bytes.len())
+                .chain(outcomes.iter().map(Outcome::known_bytes))
+                .sum(),
         );
         let (place, sending) = self.open_with_bytes(call, server, lane, bytes);
         let (is_watched, version) = (watching.is_some(), self.dialect.version);

@@ -127,7 +127,8 @@ impl Link {
             || (sending.effect == Effect::Publish && sending.dropped_replies > 0)
         {
             self.wake();
-            self.state.borrow_mut().load_scripts(command, &view.shared.scripts());
+            let bytes = self.state.borrow_mut().load_scripts(command, &view.shared.scripts());
+            ticket.recipient.charge(bytes);
         }
         self.send(command, sending, Some(ticket));
     }
