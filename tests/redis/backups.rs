@@ -69,3 +69,23 @@ fn commit_at_a_restored_copy_does_not_enter_the_pool_that_adds_the_copy() {
     assert_eq!(proxy.client().found(KEYS), KEYS);
     assert_eq!(proxy.client().call(&format!("DEL {}", key_on(&servers[2]))), "1");
 }
+
+#[test]
+fn snapshot_of_a_copy_with_a_commit_does_not_change_the_placement_of_the_original() {
+    let mut servers = production();
+    let copy = copy_of(&servers[0]);
+    let test_proxies = [(); 2].map(|()| RedisProxy::start(&config([&copy], "", IMPATIENT)));
+    test_proxies[0].commit_offer("r3 is taken out");
+    eventually("the other proxy of the copy follows", || {
+        (test_proxies[1].client().call_each(0..KEYS, "SET k# test") == ["OK"; KEYS]).then_some(())
+    });
+
+    let (text, keys) = (config(&servers, "", IMPATIENT), servers.each_ref().map(key_on));
+    let running = RedisProxy::start(&text);
+    servers[0].restore_from(&copy);
+    for proxy in [running, RedisProxy::start(&text)] {
+        proxy.wait_for_status("belongs to another pool");
+        assert_has(&proxy.client().call(&format!("GET {}", keys[0])), "-ERR ringway: ");
+        assert_eq!(proxy.client().call(&format!("GET {}", keys[1])), keys[1][1..]);
+    }
+}

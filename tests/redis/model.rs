@@ -17,8 +17,9 @@ const COMMANDS: &str = "PING; GET a; SET a 1; GET a; RPUSH a x; DEL a; DEL a; RP
     PUBLISH c m; WAIT 0 1; CONFIG GET databases; CLIENT SETNAME a; CLIENT KILL ID 999 ADDR 127.0.0.1:1; \
     SELECT 1; LINDEX l -1; SELECT 0; MULTI; RPUSH l y; LINDEX l -1; EXEC; EXEC; WATCH l; RPUSH l z; MULTI; EXEC; \
     EVAL PUSH 1 l s; EVAL READ 1 l; EVAL LIE 1 l t; LINDEX l -1; EVALSHA 0000000000000000000000000000000000000000 1 l; \
-    MULTI; EVAL PUSH 1 l u; EXEC; EVAL REPLACE 1 ringway:record old new; EVAL REPLACE 1 ringway:record - one; \
-    GET ringway:record; EVAL REPLACE 1 ringway:record one -; GET ringway:record; WATCH ringway:record; \
+    MULTI; EVAL PUSH 1 l u; EXEC; EVAL REPLACE 1 ringway:record old new -; \
+    EVAL REPLACE 1 ringway:record - one master_replid:other; EVAL REPLACE 1 ringway:record - one master_replid:; \
+    GET ringway:record; EVAL REPLACE 1 ringway:record one - -; GET ringway:record; WATCH ringway:record; \
     MULTI; SET ringway:record two; EXEC; DEL ringway:record; FLUSHALL";
 const FUNCTIONS: &str = "FCALL_RO ringway_record 0; FUNCTION LOAD LIBRARY; FUNCTION LOAD LIBRARY; \
     FUNCTION LOAD REPLACE LIBRARY; FCALL_RO ringway_record 0; FUNCTION DELETE ringway; FUNCTION DELETE ringway";

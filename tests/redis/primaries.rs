@@ -101,3 +101,11 @@ fn highest_epoch_of_all_sentinels_decides_and_stays_in_force_when_its_sentinel_i
     assert_eq!(proxy.client().call("SET a last"), "OK");
     assert_eq!([&first, &second].map(|server| server.client().call("GET a")), ["first", "last"]);
 }
+
+#[test]
+fn status_warns_of_a_primary_that_would_take_writes_as_a_replica() {
+    let (first, _second, proxy) = with_replica(PATIENT);
+    assert!(!proxy.operate(&["status"]).contains("replica-read-only"));
+    first.client().call("CONFIG SET replica-read-only no");
+    assert_has(&proxy.wait_for_status("r1 would go on taking writes"), "replica-read-only yes");
+}

@@ -211,3 +211,27 @@ fn commit_refuses_a_second_address_of_a_member() {
     let error = refused(&["commit", &proxy.offered_digest("r2 is new"), "--admin", &proxy.admin]);
     assert_has(&error, "r1 and r2 are two addresses of one server");
 }
+
+#[test]
+fn flush_that_waits_for_a_removed_server_is_not_sent_to_another_one() {
+    let mut servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "", PATIENT));
+    proxy.client().fill(60);
+    let keys = [0, 1].map(|server| key_on(&servers[server]));
+    servers[2].process.kill();
+    proxy.reload(&config(&servers[..2], "", PATIENT));
+    proxy.wait_for_status("r3 cannot be used");
+    let (mut flushing, mut other) = (proxy.client(), proxy.client());
+    flushing.send("FLUSHDB");
+    for key in &keys {
+        eventually("the flush has reached the server", || {
+            (other.call(&format!("EXISTS {key}")) == "0").then_some(())
+        });
+        assert_eq!(other.call(&format!("SET {key} later")), "OK");
+    }
+    proxy.commit_offer("r3 is taken out");
+    assert_has(&flushing.read(), "-ERR ringway: ");
+    for (server, key) in servers.iter().zip(&keys) {
+        assert_eq!(server.client().call(&format!("GET {key}")), "later");
+    }
+}

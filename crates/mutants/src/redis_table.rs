@@ -11,10 +11,15 @@ mutants! {
         "keeper/access.rs": "if is_confirmed {" => "if is_confirmed || {on} {",
     }
 
+    /// 1: A commit at a restored copy keeps the id of the original pool.
+    CopyKeepsPool {
+        "keeper/commit.rs": "if is_copy {" => "if is_copy && !{on} {",
+    }
+
     /// 2: An offer changes the routing.
     RoutesByOffer {
-        "keeper/mod.rs": "self.follow_newest(io.now, watchers);"
-            => "self.follow_newest(io.now, watchers);
+        "keeper/mod.rs": "self.follow_newest(io.now, watchers, listed);"
+            => "self.follow_newest(io.now, watchers, listed);
             if let Some(offer) = watchers.values().find_map(offer_of).filter(|it| {on} && it.record.version > 1) {
                 self.in_force = Some(Edition { record: offer.record.clone(), change: offer.change, phase: Phase::Settled });
             }",

@@ -75,6 +75,8 @@ pub enum Code {
     Evicts,
     /// Two addresses of a backend call themselves its primary.
     TwoPrimaries,
+    /// A primary would take writes after it has become a replica.
+    WritableReplica,
     /// The coordinators do not confirm the primary in use.
     PrimaryUnconfirmed,
     /// The backends differ in a setting or in stored code.

@@ -8,7 +8,7 @@ use ringway_reason::finding::{Code, Finding, Severity, Subject};
 use ringway_resp::{merge, modules};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::keeper::{Keeper, Origin, Standing, Watchers};
+use crate::keeper::{Keeper, Standing, Watchers, is_undecided};
 use crate::layout::Layout;
 use crate::record::{Edition, LIBRARY};
 use crate::watcher::{Report, TroubleKind, Watcher};
@@ -124,6 +124,15 @@ pub(crate) fn of_commits(pool: &str, now: Duration, keeper: &Keeper, watchers: &
         let remedy = format!("make {decider} reachable, or replace that commit by another one");
         findings.push(Finding::warning(Code::CommitUndecided, backend(decider), fault, remedy));
     }
+    let mut live = keeper.open_offers(watchers).filter(|(_, offer)| !keeper.is_stale(now, offer));
+    if let Some(newest) = keeper.newest().filter(|_| live.any(|(_, offer)| !is_undecided(watchers, offer))) {
+        let forgetful = watchers.values().filter(|it| keeper.standing(it, newest) == Standing::Forgetful);
+        findings.extend(forgetful.map(Watcher::name).map(|name| {
+            let fault = format!("{name} has lost its record during a commit, and takes no new connection");
+            let remedy = "the proxy writes the record back when the commit has ended, within 10 s";
+            Finding::problem(Code::CommitUndecided, backend(name), fault, remedy)
+        }));
+    }
     findings
 }
 
@@ -220,6 +229,10 @@ pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Wa
             "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
         warn(Code::Evicts, format!("{name} deletes any keys when its memory is full"), remedy);
     }
+    if watcher.report.as_ref().is_ok_and(|report| report.is_writable_as_replica) {
+        let fault = format!("{name} would go on taking writes after a failover, and lose them");
+        warn(Code::WritableReplica, fault, "set `replica-read-only yes` at all its addresses");
+    }
     let has_keys = |report: &Report| {
         report.keys.values().sum::<u64>()
             > u64::from(report.record.key.as_ref().is_some_and(|text| !text.is_empty()))
@@ -268,7 +281,7 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
     let problem = |code, fault: String, remedy: String| Finding::problem(code, backend(name), fault, remedy);
     if let Err(trouble) = &watcher.report {
         let remedy = match trouble.kind {
-            _ if watcher.origin == Origin::UnconfirmedRecord && !watcher.has_primary => {
+            _ if watcher.is_unconfirmed() => {
                 "list it if it belongs to this pool; otherwise commit the list, which leaves it out"
                     .to_owned()
             }

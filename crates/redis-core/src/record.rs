@@ -28,9 +28,11 @@ pub const KEY: &str = "ringway:record";
 pub const LIBRARY: &str = "ringway";
 const FUNCTION: &str = "ringway_record";
 
-/// Replaces the key's text if it is `ARGV[1]`. An empty text stands for no key. A script that has deleted may go on writing
-/// on a full server.
-pub const REPLACE_SCRIPT: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \
+/// Replaces the key's text by `ARGV[2]` if it is `ARGV[1]`, and if `INFO` has the line `ARGV[3]`. An empty text stands for
+/// no key. A script that has deleted may go on writing on a full server.
+pub const REPLACE_SCRIPT: &str = "local info = redis.pcall('INFO', 'replication') \
+    if type(info) == 'string' and not string.find(info, ARGV[3], 1, true) then return 0 end \
+    if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \
     redis.call('DEL', KEYS[1]) if ARGV[2] ~= '' then redis.call('SET', KEYS[1], ARGV[2]) end return 1";
 /// Runs the command in `ARGV`, which deletes the keys of database 0, and keeps the record.
 pub const FLUSH_SCRIPT: &str = "redis.pcall('SELECT', 0) local record = redis.call('GET', KEYS[1]) \
@@ -186,6 +188,11 @@ impl Edition {
 
     pub(crate) fn is_in_force(&self) -> bool {
         !matches!(self.phase, Phase::Accepted { .. })
+    }
+
+    /// The id of the pool that the commit `change` founds with a copy of this edition's servers.
+    pub(crate) fn pool_of_copy(&self, change: u64) -> String {
+        format!("{:016x}", xxh3_64(format!("{} {} {change}", self.record.pool, self.stamp()).as_bytes()))
     }
 
     pub(crate) fn with_phase(&self, phase: Phase) -> Self {

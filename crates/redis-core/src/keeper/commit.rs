@@ -187,10 +187,15 @@ impl Commit {
         // An old offer may have been accepted at a decider that this proxy cannot reach.
         let offered = keeper.open_offers(watchers).map(|(_, offer)| &offer.record);
         let (pool, version) = match in_force {
-            Some(Edition { record, .. }) => {
+            Some(edition @ Edition { record, .. }) => {
                 let of_pool =
                     offered.filter(|offered| offered.pool == record.pool).map(|offered| offered.version);
-                (record.pool.clone(), of_pool.fold(record.version, u64::max) + 1)
+                // The servers may be a restored copy. Their snapshots must never bring this edition into the original.
+                let is_copy = watchers
+                    .values()
+                    .any(|it| it.is_unconfirmed() && !layout.servers.contains_key(it.name()));
+                let pool = if is_copy { edition.pool_of_copy(self.change) } else { record.pool.clone() };
+                (pool, of_pool.fold(record.version, u64::max) + 1)
             }
             None => (format!("{:016x}", self.change), 1),
         };

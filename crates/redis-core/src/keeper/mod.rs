@@ -25,6 +25,7 @@ use ringway_topology::{NodeId, Weight};
 pub(crate) use self::access::Origin;
 pub use self::commit::CommitError;
 pub(crate) use self::commit::{Commit, Order};
+pub(crate) use self::repair::is_undecided;
 pub(crate) use self::standing::Standing;
 use crate::probe::{Io, Tick};
 use crate::record::{Edition, Offer, Phase, Record, Stamp};
@@ -95,7 +96,7 @@ impl Keeper {
     }
 
     /// Takes what the watchers have seen. At the start, no record counts before all listed servers have been asked.
-    pub(crate) fn observe(&mut self, io: &Io, watchers: &mut Watchers) {
+    pub(crate) fn observe(&mut self, io: &Io, watchers: &mut Watchers, listed: &[Backend]) {
         self.servers.retain(|id, _| watchers.contains_key(id));
         for (id, watcher) in watchers.iter_mut() {
             if !self.servers.contains_key(id) {
@@ -106,7 +107,7 @@ impl Keeper {
             }
         }
         if self.newest().is_some() || watchers.values().all(|watcher| watcher.reported_in.is_some()) {
-            self.follow_newest(io.now, watchers);
+            self.follow_newest(io.now, watchers, listed);
         }
         let offers: BTreeSet<u64> =
             watchers.values().filter_map(offer_of).map(|offer| offer.change).collect();
@@ -121,12 +122,16 @@ impl Keeper {
         watchers.values().for_each(|watcher| self.note_record(io.tick, watcher));
     }
 
-    fn follow_newest(&mut self, now: Duration, watchers: &Watchers) {
+    fn follow_newest(&mut self, now: Duration, watchers: &Watchers, listed: &[Backend]) {
+        let editions = || watchers.values().filter_map(|watcher| watcher.stored()?.edition.as_ref());
         let stored = watchers.values().filter_map(|watcher| {
             let stored = watcher.stored()?;
-            Some((stored.server == watcher.name(), stored.edition.as_ref()?))
+            let is_replaced = |offer: &Offer| editions().any(|edition| edition.stamp() == offer.stamp());
+            let edition = stored.edition.as_ref().filter(|_| !stored.offer.as_ref().is_some_and(is_replaced));
+            Some((stored.server == watcher.name(), edition?))
         });
-        let newest = standing::newest(self.newest(), &stored.collect::<Vec<_>>());
+        let in_use = editions().find(|edition| self.is_own_copy(edition, watchers, listed)).or(self.newest());
+        let newest = standing::newest(in_use, &stored.collect::<Vec<_>>());
         let (is_mixed, newer) =
             (newest.is_err(), newest.ok().flatten().filter(|it| Some(*it) != self.newest()).cloned());
         self.has_mixed_pools = is_mixed;
@@ -137,6 +142,24 @@ impl Keeper {
         } else {
             self.accepted = Some((newer, self.accepted.as_ref().map_or(now, |(_, since)| *since)));
         }
+    }
+
+    /// Whether an edition has founded a pool with a copy of the servers in use, and this proxy is in front of that copy:
+    /// it neither lists nor reaches any server that the edition leaves out.
+    fn is_own_copy(&self, edition: &Edition, watchers: &Watchers, listed: &[Backend]) -> bool {
+        let is_other_pool = |original: &&Edition| original.record.pool != edition.record.pool;
+        self.newest().filter(is_other_pool).is_some_and(|original| {
+            let is_left_out = |it: &&Watcher| {
+                original.record.has_member(it.name()) && !edition.record.has_member(it.name())
+            };
+            let is_in_use = |it: &Watcher| {
+                listed.iter().any(|server| server.id == it.listed.id && !server.drain)
+                    || (self.standing(it, original) == Standing::Current
+                        && offer_of(it).is_none_or(|offer| offer.change != edition.change))
+            };
+            edition.record.pool == original.pool_of_copy(edition.change)
+                && !watchers.values().filter(is_left_out).any(is_in_use)
+        })
     }
 
     /// Remembers under which history a server has had its record.

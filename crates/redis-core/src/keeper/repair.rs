@@ -11,9 +11,10 @@ use crate::watcher::{Job, Watcher};
 impl Keeper {
     /// Begins the next job of each server that needs one. `own_change`: the commit that this proxy is making.
     pub(crate) fn repair(&mut self, io: &mut Io, watchers: &mut Watchers, own_change: Option<u64>) {
-        let has_live_offer = self
-            .open_offers(watchers)
-            .any(|(_, offer)| Some(offer.change) != own_change && !self.is_stale(io.now, offer));
+        let is_live = |offer: &&Offer| Some(offer.change) != own_change && !self.is_stale(io.now, offer);
+        let live_offers = || self.open_offers(watchers).map(|(_, offer)| offer).filter(is_live);
+        let has_live_offer = live_offers().next().is_some();
+        let may_be_accepted = live_offers().any(|offer| !is_undecided(watchers, offer));
         let unfenced: Vec<String> = self.unfenced_sources(watchers).into_iter().map(str::to_owned).collect();
         let (mut jobs, mut is_urgent) = (Vec::new(), has_live_offer || self.accepted.is_some());
         for (id, watcher) in watchers.iter() {
@@ -25,7 +26,7 @@ impl Keeper {
                 }
                 Some((newest, Standing::Forgetful)) => {
                     is_urgent = true;
-                    self.write_back(watchers, watcher, newest).filter(|_| !has_live_offer)
+                    self.write_back(watchers, watcher, newest).filter(|_| !may_be_accepted)
                 }
                 Some((newest, Standing::Holding))
                     if !self.is_fenced(watcher, newest) && newest.record.version > 1 =>
@@ -117,6 +118,12 @@ impl Keeper {
             Job::ReplaceKey { old: key.clone(), new: text }
         })
     }
+}
+
+/// Whether the decider has shown in its last inspection that it has not accepted an offer yet.
+pub(crate) fn is_undecided(watchers: &Watchers, offer: &Offer) -> bool {
+    let mut deciders = watchers.values().filter(|watcher| watcher.name() == offer.record.decider());
+    deciders.any(|decider| offer_of(decider).is_some_and(|own| own.change == offer.change))
 }
 
 /// Whether a server's record lets connections in, or is missing.

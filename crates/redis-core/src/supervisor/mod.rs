@@ -169,7 +169,7 @@ impl Supervisor {
             let primaries = self.cluster.follow(&mut self.io, &self.watchers, &self.settings);
             self.listed = primaries.unwrap_or_else(|| std::mem::take(&mut self.listed));
         } else if self.settings.has_record() {
-            self.keeper.observe(&self.io, &mut self.watchers);
+            self.keeper.observe(&self.io, &mut self.watchers, &self.listed);
         }
         self.io.results.clear();
         if self.watch_servers() {

@@ -1,10 +1,13 @@
 //! What the supervisor changes at a server. A job runs on the connection of the inspection that has justified it.
+//!
+//! A missing key does not tell whose data a server has. So each write also compares `master_replid` with that inspection.
 
 use std::time::Duration;
 
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
+use super::Report;
 use crate::link::{KillCommand, is_named_before};
 use crate::probe::{is_forbidden, refusal};
 use crate::record::{self, KEY, LIBRARY, REPLACE_SCRIPT, Stamp};
@@ -43,6 +46,8 @@ pub(super) struct Progress {
     pub(super) job: Job,
     step: Step,
     began: Duration,
+    /// The line of `INFO` with the `master_replid` of the inspection. Empty if the server has none.
+    history: String,
     /// A proxy of an earlier version may still be writing, because the user lacks this command.
     missing_right: Option<&'static str>,
 }
@@ -50,7 +55,7 @@ pub(super) struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Write,
-    /// Without `EVAL`, `WATCH` and a transaction replace the script.
+    /// The comparison that no script makes: for the library, and for a user without `EVAL`.
     Watch,
     Exec,
     DeleteLibrary,
@@ -65,7 +70,7 @@ pub(super) enum Next {
     SendAt(Duration),
     /// The job is done. A fence names the command that it had to do without.
     Done { missing_right: Option<&'static str> },
-    /// The record is no longer the one that the job replaces.
+    /// The record or the data are no longer those that the job was made for.
     Outrun,
     /// The user may read the key, and not write it.
     KeyForbidden(String),
@@ -74,29 +79,36 @@ pub(super) enum Next {
 }
 
 impl Progress {
-    pub(super) fn new(job: Job, now: Duration, has_eval: bool, has_library: bool) -> Self {
+    pub(super) fn new(job: Job, now: Duration, has_eval: bool, report: &Report) -> Self {
+        let has_library = report.record.library.is_some();
         let step = match job {
-            Job::ReplaceKey { .. } if !has_eval => Step::Watch,
+            Job::ReplaceKey { .. } if has_eval => Step::Write,
+            Job::ReplaceKey { .. } | Job::WriteLibrary { .. } => Step::Watch,
             Job::Fence { .. } if has_library => Step::DeleteLibrary,
             Job::Fence { .. } => Step::List,
             Job::DeleteLibrary => Step::DeleteLibrary,
-            _ => Step::Write,
         };
-        Self { job, step, began: now, missing_right: None }
+        let history = match report.history.as_str() {
+            "" => String::new(),
+            id => format!("master_replid:{id}\r"),
+        };
+        Self { job, step, began: now, history, missing_right: None }
     }
 
     /// The commands of the next step. `kills` come from the last call of [`Self::take`].
     pub(super) fn commands(&self, kills: Vec<KillCommand>) -> Vec<Vec<u8>> {
         let transaction = |command| vec![write::command(["MULTI"]), command, write::command(["EXEC"])];
+        let read_history = || write::command(["INFO", "replication"]);
         match (self.step, &self.job) {
             (Step::Write, Job::ReplaceKey { old, new }) => {
-                let words = [b"EVAL", REPLACE_SCRIPT.as_bytes(), b"1", KEY.as_bytes(), old, new.as_bytes()];
-                vec![write::command(words)]
+                let script = ["EVAL", REPLACE_SCRIPT, "1", KEY].map(str::as_bytes);
+                vec![write::command([&script[..], &[old, new.as_bytes(), self.history.as_bytes()]].concat())]
             }
             (Step::Write, Job::WriteLibrary { text, replaces }) => {
                 vec![record::write_library(text, *replaces)]
             }
-            (Step::Watch, _) => vec![write::command(["WATCH", KEY]), record::read_key()],
+            (Step::Watch, Job::WriteLibrary { .. }) => vec![read_history()],
+            (Step::Watch, _) => vec![write::command(["WATCH", KEY]), record::read_key(), read_history()],
             (Step::Exec, Job::ReplaceKey { new, .. }) if new.is_empty() => {
                 transaction(write::command(["DEL", KEY]))
             }
@@ -130,10 +142,12 @@ impl Progress {
                 Next::Refused(refusal("a write", error))
             }
             (Step::Write, ..) if last.integer() == Some(0) => Next::Outrun,
-            (Step::Watch, Job::ReplaceKey { old, .. }, _) if last.text().unwrap_or_default() != old => {
-                Next::Outrun
+            (Step::Watch, ..) if !String::from_utf8_lossy(last.0).contains(&self.history) => Next::Outrun,
+            (Step::Watch, Job::ReplaceKey { old, .. }, _) => {
+                let text = replies.get(1).and_then(|reply| Reply(reply).text());
+                if text.unwrap_or_default() == old { self.go(Step::Exec, now) } else { Next::Outrun }
             }
-            (Step::Watch, ..) => self.go(Step::Exec, now),
+            (Step::Watch, ..) => self.go(Step::Write, now),
             (Step::Exec, ..) if last.items().next().is_none() => Next::Outrun,
             (Step::DeleteLibrary, job, error) => {
                 let error = error.filter(|error| !error.0.starts_with(b"-ERR Library not found"));

@@ -135,6 +135,11 @@ impl Watcher {
         [self.listed.address].into_iter().chain(primary).chain(self.primary.addresses())
     }
 
+    /// Whether only a record names the server, and may mean a server of another installation.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.origin == Origin::UnconfirmedRecord && !self.has_primary
+    }
+
     /// The record that the primary has shown last.
     pub(crate) fn stored(&self) -> Option<&StoredRecord> {
         self.report.as_ref().ok()?.record.stored.as_deref()
@@ -177,8 +182,8 @@ impl Watcher {
 
     /// Begins a job. The watcher must be [idle](Self::is_idle).
     pub(crate) fn begin(&mut self, now: Duration, job: Job) {
-        let has_library = self.report.as_ref().is_ok_and(|report| report.record.library.is_some());
-        let progress = Progress::new(job, now, self.has_eval(), has_library);
+        let Ok(report) = &self.report else { return };
+        let progress = Progress::new(job, now, self.has_eval(), report);
         self.job = Some(RunningJob { progress, send_at: now, kills: Vec::new() });
     }
 
@@ -260,7 +265,7 @@ impl Watcher {
     fn questions(&self, settings: &Settings) -> Vec<Question> {
         use Question::{
             ClusterInfo, ClusterNodes, Commands, Databases, Eval, Hello, Info, Libraries, Notifications,
-            Ping, RecordKey, RecordLibrary, SavePoints,
+            Ping, RecordKey, RecordLibrary, ReplicaReadOnly, SavePoints,
         };
         // A call of a missing function counts as an error in the server's statistics.
         let has_no_library = self.report.as_ref().is_ok_and(|report| {
@@ -272,6 +277,7 @@ impl Watcher {
             _ if !self.needs_details && self.forbidden.contains(question) => false,
             RecordKey | SavePoints => settings.has_record(),
             RecordLibrary => settings.has_record() && !has_no_library,
+            ReplicaReadOnly => !matches!(self.primary, PrimaryWatch::Listed),
             ClusterInfo | ClusterNodes => settings.is_cluster,
             Commands => self.needs_details,
             Hello | Info | Ping | Libraries | Notifications | Databases => true,
@@ -286,6 +292,7 @@ impl Watcher {
             Notifications,
             Databases,
             SavePoints,
+            ReplicaReadOnly,
             ClusterInfo,
             ClusterNodes,
             Commands,
@@ -332,7 +339,9 @@ impl Watcher {
     }
 
     fn take_details(&mut self, answers: &Answers, report: &Report) -> Result<(), String> {
-        use Question::{Databases, Eval, Libraries, Notifications, Ping, RecordLibrary, SavePoints};
+        use Question::{
+            Databases, Eval, Libraries, Notifications, Ping, RecordLibrary, ReplicaReadOnly, SavePoints,
+        };
         if self.asked.contains(&Question::Commands) {
             self.commands = Some(Arc::new(answers.commands()?));
             (self.needs_details, self.needs_eval) = (false, true);
@@ -342,7 +351,8 @@ impl Watcher {
         {
             self.forget_details();
         }
-        let optional = [RecordLibrary, Ping, Libraries, Notifications, Databases, SavePoints, Eval];
+        let optional =
+            [RecordLibrary, Ping, Libraries, Notifications, Databases, SavePoints, ReplicaReadOnly, Eval];
         self.forbidden.retain(|question| !self.asked.contains(question));
         self.forbidden.extend(optional.into_iter().filter(|question| is_forbidden(answers.get(*question))));
         Ok(())

@@ -29,6 +29,7 @@ pub(super) enum Question {
     Notifications,
     Databases,
     SavePoints,
+    ReplicaReadOnly,
     ClusterInfo,
     ClusterNodes,
     Commands,
@@ -72,6 +73,8 @@ pub(crate) struct Report {
     pub(crate) keys: BTreeMap<u32, u64>,
     pub(crate) health: Health,
     pub(crate) has_save_points: bool,
+    /// The server would go on taking writes after it has become a replica.
+    pub(crate) is_writable_as_replica: bool,
     /// `None` for each of these three if the server does not tell.
     pub(crate) databases: Option<u16>,
     pub(crate) notifications: Option<String>,
@@ -121,6 +124,7 @@ impl Question {
             Self::Notifications => write::command(["CONFIG", "GET", "notify-keyspace-events"]),
             Self::Databases => write::command(["CONFIG", "GET", "databases"]),
             Self::SavePoints => write::command(["CONFIG", "GET", "save"]),
+            Self::ReplicaReadOnly => write::command(["CONFIG", "GET", "replica-read-only"]),
             Self::ClusterInfo => write::command(["CLUSTER", "INFO"]),
             Self::ClusterNodes => write::command(["CLUSTER", "NODES"]),
             Self::Commands => write::command(["COMMAND"]),
@@ -190,6 +194,7 @@ impl Answers {
                 .and_then(|count| count.parse::<u64>().ok())
                 .map(|count| u16::try_from(count).unwrap_or(u16::MAX)),
             has_save_points: setting(Question::SavePoints).is_some_and(|points| !points.is_empty()),
+            is_writable_as_replica: setting(Question::ReplicaReadOnly).is_some_and(|value| value == "no"),
             notifications: setting(Question::Notifications),
             libraries: libraries.0.starts_with(b"*").then(|| libraries.items().filter_map(name_of).collect()),
             nodes: ClusterNode::parse_all(&nodes, at),

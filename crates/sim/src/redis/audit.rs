@@ -20,6 +20,8 @@ use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// A server counts as healthy this long after its last fault.
 const RECOVERY_TIME: Duration = Duration::from_secs(4);
+/// Without `CLIENT KILL`, a fence takes 3 s. It begins anew if the server changes meanwhile.
+const BLIND_FENCES_TIME: Duration = Duration::from_secs(6);
 
 texts! {
     /// What must hold. The numbers are those of docs/REDIS_DESIGN.md.
@@ -73,7 +75,8 @@ pub(super) struct Command {
     at: Duration,
     /// The host and the process that have executed it, and whether that host was the primary.
     executed_by: Option<(usize, u64, bool)>,
-    is_sent: bool,
+    /// When a link has last written the command.
+    sent_at: Option<Duration>,
     is_replicated: bool,
     result: Option<Result>,
 }
@@ -104,7 +107,7 @@ impl Command {
             client,
             at,
             executed_by: None,
-            is_sent: false,
+            sent_at: None,
             is_replicated: false,
             result: None,
         }
@@ -159,7 +162,7 @@ impl World {
         });
         for number in numbers {
             let command = &mut self.audit.commands[number];
-            let is_first = !std::mem::replace(&mut command.is_sent, true);
+            let is_first = command.sent_at.replace(self.now).is_none();
             let (is_dropped, left_at, proxy, shard) =
                 (command.client.is_dropped.get(), command.client.left_at.get(), command.proxy, command.shard);
             self.check(!is_dropped, Invariant::Memory, || {
@@ -183,8 +186,11 @@ impl World {
         match effect {
             Effect::Set(text) if host != BACKUP_HOST => self.audit_record(host, &text),
             Effect::Pushed { value, .. } if value == OLD_WRITE.as_bytes() => {
-                let is_fenced =
-                    self.record_at(host).is_some_and(|record| record.is_serving && record.stamp.version > 1);
+                let is_fenced = self.hosts[host]
+                    .server
+                    .data
+                    .record()
+                    .is_some_and(|record| record.is_serving && record.stamp.version > 1);
                 self.count("write of the old proxy");
                 // A connection from an earlier term of this host lasts until the first inspection.
                 let is_new_term = self.now < self.shards[host / 2].promoted_at + 2 * GRACE;
@@ -216,11 +222,6 @@ impl World {
         }
     }
 
-    fn record_at(&self, host: usize) -> Option<Summary> {
-        let data = &self.hosts[host].server.data;
-        record::summary(data.text(record::KEY).or(data.library())?)
-    }
-
     fn audit_record(&mut self, host: usize, text: &[u8]) {
         self.log(|| {
             let offer = if text.ends_with(b"\"offer\":null}") { "" } else { " with an offer" };
@@ -229,8 +230,13 @@ impl World {
                 String::from_utf8_lossy(text).lines().next().unwrap_or_default()
             )
         });
-        let Some(record) = record::summary(text).filter(|record| record.is_serving) else { return };
-        if self.audit.serving.as_ref().is_none_or(|(newest, _)| newest.stamp.version < record.stamp.version) {
+        let Some(record) = record::summary(text) else { return };
+        let is_new =
+            self.audit.serving.as_ref().is_none_or(|(it, _)| it.stamp.version < record.stamp.version);
+        if is_new && !record.is_serving && std::mem::take(&mut self.loses_next_decision) {
+            self.lose_decision(host / 2);
+        }
+        if is_new && record.is_serving {
             self.note(format!("version {} is in force: {:?}", record.stamp.version, record.members));
             for (shard, state) in self.shards.iter_mut().enumerate() {
                 state.is_wrong_from.take_if(|_| !record.members.contains(&format!("r{shard}")));
@@ -362,7 +368,8 @@ impl World {
         }
         let undisturbed_since = self.proxies[proxy].running_since.max(self.operator.busy_at);
         let (state, is_quick) = (&self.shards[shard], self.now < at + GRACE);
-        let is_healthy = state.faults == 0 && at > state.calm_since.max(undisturbed_since) + RECOVERY_TIME;
+        let fenced_at = state.calm_since + if self.can_kill() { Duration::ZERO } else { BLIND_FENCES_TIME };
+        let is_healthy = state.faults == 0 && at > fenced_at.max(undisturbed_since) + RECOVERY_TIME;
         let is_served = is_quick && !matches!(result, Result::Refused | Result::Unknown);
         self.check(!is_healthy || is_served, Invariant::Recovery, || {
             format!("#{number} for the healthy r{shard} is {result:?} after {at:?}")
@@ -376,8 +383,9 @@ impl World {
             let away_since = self.shards[command.shard].away_since.map(|since| since.max(undisturbed_since));
             let hold_end = away_since.map(|since| since + ASK_TIME_MAX + HOLD_TIME + GRACE);
             // Until then, an open connection takes the command, which then waits for its reply.
-            let is_awaited = hold_end.is_some_and(|end| command.at < end)
-                && self.now < command.at + REPLY_TIME_MAX + GRACE;
+            let sent_at = command.sent_at.unwrap_or(command.at);
+            let is_awaited =
+                hold_end.is_some_and(|end| sent_at < end) && self.now < sent_at + REPLY_TIME_MAX + GRACE;
             command.result.is_none()
                 && !is_awaited
                 && command.kind != Kind::Wait

@@ -108,14 +108,20 @@ impl World {
         let Client { proxy, presence, .. } = &self.clients[client];
         presence.left_at.set(Some(self.now));
         presence.is_dropped.set(is_dropped);
-        self.clients[client] = self.new_client(*proxy);
+        let proxy = *proxy;
+        self.clients[client] = self.new_client(proxy);
+        self.end_blocked_links(proxy, client);
     }
 
-    /// Lets a client send a pipeline.
+    /// Lets a client send a pipeline, and plans its next one.
     pub(super) fn act(&mut self, client: usize) {
-        use Kind::{Lie, LongPush, Publish, Push, PushByScript, Read, ReadByScript, Transaction, Wait};
         let pause = self.rng.time(Duration::from_millis(20), Duration::from_millis(300));
         self.schedule(pause, Event::Act(client));
+        self.send_pipeline(client);
+    }
+
+    pub(super) fn send_pipeline(&mut self, client: usize) {
+        use Kind::{Lie, LongPush, Publish, Push, PushByScript, Read, ReadByScript, Transaction, Wait};
         let Client { proxy, open, is_waiting, .. } = self.clients[client];
         let state = &self.proxies[proxy];
         if !state.is_running() || state.facts.as_ref().is_none_or(|facts| facts.held_since.is_some()) {

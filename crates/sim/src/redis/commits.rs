@@ -133,7 +133,11 @@ impl World {
             self.operator.skipped.extend(skipped);
         }
         for finding in self.proxies[..TEST_PROXY].iter().flat_map(|proxy| &proxy.findings) {
-            if let (Code::DataLost, Subject::Backend(name)) = (finding.code, &finding.subject) {
+            let is_waiting = finding.code == Code::DataLost
+                || (finding.code == Code::CommitUndecided && !finding.is_warning());
+            if let Subject::Backend(name) = &finding.subject
+                && is_waiting
+            {
                 self.shards[shard_of(name)].calm_since = self.now;
             }
         }

@@ -65,7 +65,7 @@ impl World {
 
     fn trouble_server(&mut self) {
         let (shard, length) =
-            (self.rng.below(SERVERS), ms([200, 1_000, 2_500, 4_500, 9_000][self.rng.below(5)]));
+            (self.rng.below(SERVERS), ms([200, 1_000, 2_000, 2_500, 4_500, 9_000][self.rng.below(6)]));
         let state = &self.shards[shard];
         let is_free =
             state.faults == 0 && state.is_wrong_from.is_none() && self.now > state.calm_since + GRACE;
@@ -113,8 +113,10 @@ impl World {
             _ => {}
         });
         // A commit takes milliseconds, so the other lanes seldom meet it.
-        if self.rng.below(3) == 0 {
-            self.after(delay, |world| world.interrupt_commit());
+        match self.rng.below(8) {
+            0 | 1 => self.after(delay, |world| world.interrupt_commit()),
+            2 => self.loses_next_decision = true,
+            _ => {}
         }
         let pause = self.rng.time(ms(1_000), ms(9_000));
         self.after(delay + length + pause, Self::trouble_pool);
@@ -122,7 +124,16 @@ impl World {
 
     fn interrupt_commit(&mut self) {
         let (shard, length) = (self.rng.below(2), self.rng.time(ms(2_000), ms(10_000)));
-        if self.shards[shard].faults == 0 {
+        self.cut_in_commit(shard, length, cut);
+    }
+
+    /// Keeps back the reply to the write that has just decided a commit at this server.
+    pub(super) fn lose_decision(&mut self, shard: usize) {
+        self.cut_in_commit(shard, ms(9_000), |world, shard, length| cut_paths(world, shard, length, (3, 1)));
+    }
+
+    fn cut_in_commit(&mut self, shard: usize, length: Duration, cut: ServerFault) {
+        if self.shards[shard].faults == 0 && self.now < FAULTS_END {
             self.note(format!("r{shard} is cut off in a commit, for {length:?}"));
             self.shards[shard].faults = 1;
             cut(self, shard, length);
@@ -140,6 +151,13 @@ impl World {
         self.after(length, move |world| {
             (world.proxies[proxy].is_frozen, world.proxies[proxy].running_since) = (false, world.now);
             world.pump_all();
+            // Commands have been waiting in the sockets, and race with the first inspection.
+            for client in 0..world.clients.len() {
+                if world.clients[client].proxy == proxy {
+                    world.reconnect(client, false);
+                    world.send_pipeline(client);
+                }
+            }
         });
     }
 
@@ -213,8 +231,13 @@ fn freeze(world: &mut World, shard: usize, length: Duration) {
 }
 
 fn cut(world: &mut World, shard: usize, length: Duration) {
-    let (host, proxies, directions) =
-        (world.shards[shard].primary, 1 + world.rng.below(3), 1 + world.rng.below(3));
+    let paths = (1 + world.rng.below(3), 1 + world.rng.below(3));
+    cut_paths(world, shard, length, paths);
+}
+
+/// `proxies` has a bit for each proxy. `directions` has one for replies, and a higher one for commands.
+fn cut_paths(world: &mut World, shard: usize, length: Duration, (proxies, directions): (usize, usize)) {
+    let host = world.shards[shard].primary;
     for (proxy, is_to_host) in [(0, false), (0, true), (1, false), (1, true)] {
         if proxies >> proxy & 1 == 1 && directions >> usize::from(is_to_host) & 1 == 1 {
             world.network.cuts.insert((proxy, host, is_to_host));
@@ -269,10 +292,12 @@ fn evict(world: &mut World, shard: usize, length: Duration) {
     }
 }
 
-/// `REPLICAOF` another server and back, and later a restart with the right data.
+/// `REPLICAOF` another server or the restored copy, and back, and later a restart with the right data.
 fn mix_up(world: &mut World, shard: usize, length: Duration) {
     let (host, history) = (world.shards[shard].primary, world.new_id());
-    let mut other = world.shards[usize::from(shard == 0)].backup.clone();
+    let copy = Some(&world.hosts[BACKUP_HOST].server.data)
+        .filter(|data| shard == 1 && data.record().is_some_and(|it| it.stamp.version > 1));
+    let mut other = copy.unwrap_or(&world.shards[usize::from(shard == 0)].backup).clone();
     other.history = history;
     let own = std::mem::replace(&mut world.hosts[host].server.data, other);
     world.hosts[host].server.replica_offset = None;

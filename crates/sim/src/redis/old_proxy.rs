@@ -48,7 +48,7 @@ impl World {
         for packet in packets {
             match packet {
                 Packet::Bytes(reply) if replies.len() < GREETING_REPLIES => replies.push(reply),
-                Packet::Bytes(_) => {}
+                Packet::Bytes(reply) => is_closed |= Reply(&reply).is_refusal_of_replica(),
                 Packet::Close => is_closed = true,
             }
         }

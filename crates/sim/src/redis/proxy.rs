@@ -330,6 +330,20 @@ impl World {
         link.push(command, sending, Some(ticket));
     }
 
+    /// No server goes on waiting for a client that has left.
+    pub(super) fn end_blocked_links(&mut self, proxy: usize, client: usize) {
+        for shard in 0..SERVERS {
+            let is_blocked = |link: &Link<Ticket>| link.waiters().any(|waiter| waiter.sending.is_blocking);
+            let links = &mut self.proxies[proxy].links;
+            if links.get(&(shard, Some(client))).is_some_and(|(link, _)| is_blocked(link))
+                && let Some((_, Socket::Open(id) | Socket::Greeting(id, ..))) =
+                    links.remove(&(shard, Some(client)))
+            {
+                self.close(id, true);
+            }
+        }
+    }
+
     pub(super) fn drive_links(&mut self, proxy: usize) {
         for id in self.proxies[proxy].links.keys().copied().collect::<Vec<_>>() {
             self.drive_link(proxy, id);

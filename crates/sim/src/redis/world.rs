@@ -104,6 +104,8 @@ pub(super) struct World {
     pub(super) old_proxy: Option<OldProxy>,
     pub(super) clients: Vec<Client>,
     pub(super) operator: Operator,
+    /// The reply to the next write that decides a commit is kept back.
+    pub(super) loses_next_decision: bool,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -144,6 +146,7 @@ impl World {
             old_proxy: None,
             clients,
             operator,
+            loses_next_decision: false,
             audit,
             digest,
             counts,

@@ -105,7 +105,7 @@ impl Server {
         write::map(Version::Resp2, &fields)
     }
 
-    fn info(&self) -> String {
+    pub(super) fn info(&self) -> String {
         let role = match self.source {
             Some(source) => format!("slave\r\nmaster_host:{}\r\nmaster_port:{}", source.ip(), source.port()),
             None => "master".to_owned(),

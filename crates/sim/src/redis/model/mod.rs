@@ -13,6 +13,7 @@ use ringway_resp::request::{self, OwnedRequest, Request};
 use ringway_resp::{parse_integer, write};
 
 pub use self::scripts::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
+use super::decisions::record::{self, Summary};
 
 /// A value in a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +87,10 @@ struct Client {
 }
 
 impl Data {
+    pub(super) fn record(&self) -> Option<Summary> {
+        record::summary(self.text(record::KEY).or(self.library())?)
+    }
+
     /// The text of a key in database 0.
     pub(super) fn text(&self, key: &str) -> Option<&[u8]> {
         match self.keys.get(&(0, key.as_bytes().into()))? {

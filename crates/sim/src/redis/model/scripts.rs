@@ -55,7 +55,7 @@ impl Server {
 
 impl Run<'_> {
     fn run(mut self, text: &[u8], request: Request<'_>) -> Result<Vec<u8>, Vec<u8>> {
-        let [key, first, second] = [3, 4, 5].map(|position| request.word(position));
+        let [key, first, second, third] = [3, 4, 5, 6].map(|position| request.word(position));
         match str::from_utf8(text).unwrap_or_default() {
             PUSH_SCRIPT => self.call(&[b"rpush", key, first]),
             READ_SCRIPT => self.call(&[b"lindex", key, b"-1"]),
@@ -64,7 +64,9 @@ impl Run<'_> {
                 Ok(write::error("READONLY You can't write against a read only replica."))
             }
             REPLACE_SCRIPT => {
-                if Reply(&self.call(&[b"get", key])?).text().unwrap_or_default() != first {
+                if !self.server.info().contains(&*String::from_utf8_lossy(third))
+                    || Reply(&self.call(&[b"get", key])?).text().unwrap_or_default() != first
+                {
                     return Ok(write::integer(0));
                 }
                 self.call(&[b"del", key])?;
