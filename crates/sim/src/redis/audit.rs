@@ -186,11 +186,9 @@ impl World {
         match effect {
             Effect::Set(text) if host != BACKUP_HOST => self.audit_record(host, &text),
             Effect::Pushed { value, .. } if value == OLD_WRITE.as_bytes() => {
-                let is_fenced = self.hosts[host]
-                    .server
-                    .data
-                    .record()
-                    .is_some_and(|record| record.is_serving && record.stamp.version > 1);
+                let [record, of_copy] = [host, BACKUP_HOST].map(|host| self.hosts[host].server.data.record());
+                let is_fenced =
+                    record != of_copy && record.is_some_and(|it| it.is_serving && it.stamp.version > 1);
                 self.count("write of the old proxy");
                 // A connection from an earlier term of this host lasts until the first inspection.
                 let is_new_term = self.now < self.shards[host / 2].promoted_at + 2 * GRACE;
@@ -379,7 +377,9 @@ impl World {
     /// No command waits for a server that has long been away.
     fn audit_waiting(&mut self) {
         let is_late = |command: &Command| {
-            let undisturbed_since = self.proxies[command.proxy].running_since.max(self.operator.busy_at);
+            let proxy = &self.proxies[command.proxy];
+            let routed_since = proxy.member_since.get(&command.shard).copied().unwrap_or_default();
+            let undisturbed_since = proxy.running_since.max(routed_since).max(self.operator.busy_at);
             let away_since = self.shards[command.shard].away_since.map(|since| since.max(undisturbed_since));
             let hold_end = away_since.map(|since| since + ASK_TIME_MAX + HOLD_TIME + GRACE);
             // Until then, an open connection takes the command, which then waits for its reply.

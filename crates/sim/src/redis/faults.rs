@@ -9,7 +9,8 @@ use super::decisions::record;
 use super::model::Data;
 use super::proxy::ASK_TIME_MAX;
 use super::world::{
-    BACKUP_HOST, Event, FAULTS_BEGIN, FAULTS_END, SENTINELS, SERVERS, TEST_PROXY, Topology, World,
+    BACKUP_HOST, CONVERGENCE_MAX, Event, FAULTS_BEGIN, FAULTS_END, SENTINELS, SERVERS, TEST_PROXY, Topology,
+    World,
 };
 
 /// A step of a fault.
@@ -67,8 +68,13 @@ impl World {
         let (shard, length) =
             (self.rng.below(SERVERS), ms([200, 1_000, 2_000, 2_500, 4_500, 9_000][self.rng.below(6)]));
         let state = &self.shards[shard];
-        let is_free =
-            state.faults == 0 && state.is_wrong_from.is_none() && self.now > state.calm_since + GRACE;
+        // A proxy that starts believes the servers that answer, and `r1` may be the only one.
+        let is_believed = shard == 1
+            && self.proxies[..TEST_PROXY].iter().any(|it| self.now < it.running_since + ASK_TIME_MAX + GRACE);
+        let is_free = state.faults == 0
+            && state.is_wrong_from.is_none()
+            && self.now > state.calm_since + GRACE
+            && !is_believed;
         // A proxy that starts or wakes does not know the former primaries.
         let are_proxies_settled = self.proxies[..TEST_PROXY]
             .iter()
@@ -177,7 +183,9 @@ impl World {
     /// A proxy that finds no record on any listed server begins a new pool. So it starts when `r1` has its record.
     fn restart_proxy(&mut self, proxy: usize) {
         let (state, has_failover) = (&self.shards[1], self.shards.iter().any(|shard| shard.is_failing_over));
-        if state.faults > 0 || self.now < state.calm_since + GRACE || has_failover {
+        let has_record = self.hosts[state.primary].server.data.record().is_some();
+        let is_calm = state.faults == 0 && self.now >= state.calm_since + GRACE && !has_failover;
+        if !is_calm || !(has_record || self.now > FAULTS_END + CONVERGENCE_MAX / 2) {
             return self.after(GRACE / 4, move |world| world.restart_proxy(proxy));
         }
         self.start_proxy(proxy);
