@@ -1,12 +1,13 @@
 //! All connections obey one verdict for each server, and what a client has queued ends with its connection.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use ringway_resp::write;
 
 use super::client::assert_has;
 use super::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
-use crate::support::eventually;
+use crate::support::{eventually, wait_for};
 
 #[test]
 fn open_connections_end_when_a_server_shows_the_record_of_another_one() {
@@ -164,6 +165,46 @@ fn clients_that_have_left_are_charged_and_give_up_their_places() {
         client.send(&vec![format!("SET {stalled} {value}"); 4].join(";"));
     }
     assert!(proxy.metric("ringway_redis_clients_bytes{pool=\"main\"}") > 1e6);
+}
+
+#[test]
+fn waiting_write_of_a_client_that_has_given_up_overwrites_no_later_one() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "", &format!("{PATIENT}\nedge: {{ workers: 1 }}")));
+    let mut other = proxy.client();
+    other.fill(50);
+    let (stalled, healthy) = (key_on(&servers[0]), key_on(&servers[1]));
+    servers[0].client().call("CLIENT PAUSE 600000 WRITE");
+    let mut client = proxy.client();
+    client.send(&format!("SET {healthy} first; SET {stalled} 1; PUBLISH news 1; SET {healthy} old"));
+    assert_eq!(client.read(), "OK");
+    wait_for(Duration::from_millis(500));
+    client.socket.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(other.call(&format!("SET {healthy} new")), "OK");
+    servers[0].client().call("CLIENT UNPAUSE");
+    assert_eq!([client.read(), client.read()], ["OK", "closed"]);
+    assert_eq!(other.call(&format!("GET {healthy}")), "new");
+}
+
+#[test]
+fn parts_of_a_command_count_for_its_client() {
+    let servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "", PATIENT));
+    let mut client = proxy.client();
+    client.fill(50);
+    servers[0].client().call("CLIENT PAUSE 600000 WRITE");
+    client.send(&format!("SET {} 1{}", key_on(&servers[0]), ";RANDOMKEY".repeat(1_000)));
+    let is_charged = || proxy.metric("ringway_redis_clients_bytes{pool=\"main\"}") > 9e5;
+    eventually("the client is charged", || is_charged().then_some(()));
+}
+
+#[test]
+fn status_names_a_server_that_holds_writes_for_a_failover() {
+    let servers = [RedisServer::start()];
+    let (replica, proxy) = (RedisServer::replica_of(&servers[0]), RedisProxy::in_front_of(&servers));
+    replica.process.signal("STOP");
+    assert_eq!(servers[0].client().call("SET a 1; FAILOVER"), "OK; OK");
+    assert_has(&proxy.wait_for_status("holds all writes"), "FAILOVER ABORT");
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub struct PooledBuffer {
     bytes: BytesMut,
     /// The buffer has memory, or had some before all of it was taken out.
     has_memory: bool,
+    /// The greatest length that [`PooledBuffer::consume`] has seen with this memory, up to 4 GiB.
+    length_max: u32,
 }
 
 impl PooledBuffer {
@@ -51,13 +53,34 @@ impl PooledBuffer {
     /// *Cost*: an allocation only when the pool is empty.
     pub fn take() -> Self {
         let pooled = BUFFERS.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
-        Self { bytes: pooled.unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES)), has_memory: true }
+        let bytes = pooled.unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES));
+        Self { bytes, has_memory: true, length_max: 0 }
     }
 
     /// Returns the memory to the pool if the buffer is empty. [`PooledBuffer::ensure`] gets new memory.
     pub fn release_if_empty(&mut self) {
         if self.has_memory && self.bytes.is_empty() {
             *self = Self::none();
+        }
+    }
+
+    /// Removes the first `count` bytes. A rest that fills less than half of a long buffer moves to memory of its size.
+    ///
+    /// *Cost*: all these moves together copy fewer bytes than were removed.
+    #[inline]
+    pub fn consume(&mut self, count: usize) {
+        let before = self.bytes.len();
+        bytes::Buf::advance(&mut self.bytes, count);
+        if before > POOLED_BUFFER_BYTES_MAX {
+            self.shrink(before);
+        }
+    }
+
+    #[cold]
+    fn shrink(&mut self, length_before: usize) {
+        self.length_max = self.length_max.max(u32::try_from(length_before).unwrap_or(u32::MAX));
+        if self.bytes.len() < self.length_max as usize / 2 {
+            (self.bytes, self.length_max) = (BytesMut::from(&self.bytes[..]), 0);
         }
     }
 
@@ -163,6 +186,15 @@ mod tests {
 
     fn pooled_buffers() -> usize {
         BUFFERS.with(|pool| pool.borrow().len())
+    }
+
+    #[test]
+    fn short_rest_of_a_long_buffer_moves_to_memory_of_its_size() {
+        let mut buffer = PooledBuffer::take();
+        buffer.resize(8 << 20, b'a');
+        buffer.extend_from_slice(b"rest");
+        (0..8).for_each(|_| buffer.consume(1 << 20));
+        assert!(&buffer[..] == b"rest" && !buffer.try_reclaim(BUFFER_BYTES));
     }
 
     #[test]

@@ -357,6 +357,14 @@ fn of_health(now: Duration, watcher: &Watcher, Report { health, .. }: &Report) -
         let fault = format!("{name} refuses writes, because too few replicas follow it");
         add(Code::WritesRefused, fault, "repair its replicas, or lower its `min-replicas-to-write`");
     }
+    if health.is_failing_over {
+        let fault = format!("{name} holds all writes for a `FAILOVER`, until its replica has caught up");
+        add(
+            Code::Paused,
+            fault,
+            &format!("if this lasts, repair the replica, or send `FAILOVER ABORT` to {address}"),
+        );
+    }
     if health.refuses_clients {
         let fault =
             format!("{name} takes no further connection, so new subscriptions and blocking commands fail");

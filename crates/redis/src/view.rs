@@ -34,7 +34,7 @@ pub(crate) struct View {
     facts: Result<Arc<Facts>, String>,
     is_any_server_usable: bool,
     map: Arc<Map>,
-    /// Counts the maps of this worker.
+    /// Counts the maps of this worker, and in a Redis Cluster the primaries, which can be known before their map.
     pub(crate) map_number: u64,
     hasher: KeyHasher,
     /// The servers by their index in the map.
@@ -84,12 +84,17 @@ impl View {
         let servers: Vec<_> = servers.collect();
         known.retain(|server| server.has_links());
         known.iter().for_each(|server| server.update(server.node(), None));
+        let is_cluster = shared.options.borrow().is_cluster;
+        let has_other_owners = |view: &Self| {
+            !Arc::ptr_eq(&view.map, &map) || (is_cluster && terms(&view.facts).ne(terms(&facts)))
+        };
+        let map_number = previous.map_or(0, |view| view.map_number + u64::from(has_other_owners(view)));
         Rc::new(Self {
             shared: Arc::clone(shared),
             long_replies: previous.map(|view| Rc::clone(&view.long_replies)).unwrap_or_default(),
             pool_index,
             options: Arc::clone(&shared.options.borrow()),
-            map_number: previous.map_or(0, |view| view.map_number + u64::from(!Arc::ptr_eq(&view.map, &map))),
+            map_number,
             facts,
             is_any_server_usable: servers.iter().any(|server| is_usable(server)),
             hasher: KeyHasher::new(map.settings()),
@@ -211,6 +216,10 @@ impl View {
             }
         }
     }
+}
+
+fn terms(facts: &Result<Arc<Facts>, String>) -> impl Iterator<Item = u64> {
+    facts.iter().flat_map(|facts| facts.servers.values().map(|server| server.term))
 }
 
 fn is_usable(server: &Server) -> bool {

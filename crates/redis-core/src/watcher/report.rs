@@ -108,6 +108,8 @@ pub(crate) struct Health {
     pub(crate) cannot_save: bool,
     /// The server refuses writes and `PING`, because it cannot save.
     pub(crate) has_stopped_writes: bool,
+    /// The server holds all writes until a replica has caught up.
+    pub(crate) is_failing_over: bool,
     /// How often the server has answered `OOM`, and how often `NOREPLICAS`.
     pub(super) refusal_counts: [u64; 2],
 }
@@ -218,6 +220,7 @@ impl Answers {
                 .contains(&number("maxclients")),
             cannot_save: ["rdb_last_bgsave_status", "aof_last_write_status"].map(field).contains(&"err"),
             has_stopped_writes: self.get(Question::Ping).0.starts_with(b"-MISCONF"),
+            is_failing_over: field("master_failover_state") == "waiting-for-sync",
             refusal_counts: ["errorstat_OOM", "errorstat_NOREPLICAS"].map(number),
         })
     }

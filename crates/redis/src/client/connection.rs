@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Buf as _;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::clock;
 use ringway_net::counters::ConnectionEnd;
@@ -15,7 +14,7 @@ use ringway_net::edge::{ClientStream, Connection, DrainWatch, Transport as _};
 use ringway_resp::request::RequestParser;
 use ringway_resp::write;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
-use tokio::time::{Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::{Client, Replies};
 use crate::session::{Progress, Session};
@@ -35,6 +34,9 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 /// A worker that stops serves a connection as usual until it has this age. A library that is still in its greeting cannot
 /// be told to move, and fails its first command if it is closed.
 const NEW_CLIENT_TIME: Duration = Duration::from_secs(1);
+/// A client that closes this long after its last command has waited for replies, and has given up. One that only sends,
+/// or that reads on after it has closed its side, closes at once.
+const GIVE_UP_TIME: Duration = Duration::from_millis(250);
 
 /// Serves a client until it leaves or the worker stops.
 pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> ConnectionEnd {
@@ -56,6 +58,7 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         session,
         input: PooledBuffer::none(),
         parser: RequestParser::default(),
+        read_at: clock::now(),
         is_stalled: false,
         is_broken: false,
         state: State::Open,
@@ -87,6 +90,8 @@ struct ClientConnection {
     session: Session,
     input: PooledBuffer,
     parser: RequestParser,
+    /// When bytes were last read.
+    read_at: Instant,
     /// The next command is complete, and waits for the replies to earlier ones.
     is_stalled: bool,
     /// No reply can be written. The commands that have arrived whole are still executed, as at a server.
@@ -118,7 +123,7 @@ impl ClientConnection {
         }
         self.client.replies.borrow_mut().is_task_woken = false;
         if self.read(cx).is_err() {
-            self.client.entry.set_has_left();
+            self.note_end_of_input();
             (self.is_broken, self.state) = (true, State::Closing(ConnectionEnd::Broken));
         }
         self.execute();
@@ -164,18 +169,29 @@ impl ClientConnection {
             }
             self.input.ensure(if self.input.len() < READ_BYTES { READ_BYTES } else { READ_BYTES_LONG });
             match pin!(self.stream.read_buf(&mut *self.input)).poll(cx) {
-                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(Ok(1..)) => self.read_at = clock::now(),
                 Poll::Pending => break,
                 // Many clients close TLS without its closing message.
                 Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
                 Poll::Ready(_) => {
-                    self.client.entry.set_has_left();
+                    self.note_end_of_input();
                     self.state = State::Closing(ConnectionEnd::Finished);
                     break;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Drops the waiting commands of a client that has given up. They would overwrite what it writes after it has connected
+    /// anew, also at servers that are not late.
+    #[cold]
+    fn note_end_of_input(&mut self) {
+        self.client.entry.set_has_left();
+        if self.is_stalled && clock::now() >= self.read_at + GIVE_UP_TIME {
+            self.input = PooledBuffer::none();
+            self.parser.reset();
+        }
     }
 
     /// Passes complete commands to the session until one has to wait.
@@ -208,7 +224,7 @@ impl ClientConnection {
                 }
                 self.parser.reset();
             };
-            self.input.advance(done);
+            self.input.consume(done);
             // A client that has more to send needs each reply at once, to make room.
             if was_answered && !self.is_stalled {
                 self.client.begin_pipeline();
@@ -221,7 +237,8 @@ impl ClientConnection {
         }
         self.input.release_if_empty();
         if was_full && !(self.is_stalled && self.input.len() >= WAITING_BYTES_MAX) {
-            // The socket was not read, so nothing else would wake this task.
+            // The socket was not read, so nothing else would wake this task. Its end may have come long ago.
+            self.read_at = clock::now();
             self.client.entry.wake();
         }
     }
@@ -267,7 +284,7 @@ impl ClientConnection {
                 Some(written) => written?,
                 None => ready!(Pin::new(&mut self.stream).poll_write(cx, output))?,
             };
-            output.advance(written);
+            output.consume(written);
         }
         output.release_if_empty();
         Pin::new(&mut self.stream).poll_flush(cx)

@@ -40,6 +40,9 @@ use crate::server::{OwnLink, SHARED_BYTES_MAX};
 use crate::view::{Keyspace, View};
 use crate::worker::Worker;
 
+/// Memory of a part of a command besides its keys and values, roughly.
+const PART_OVERHEAD_BYTES: usize = 128;
+
 /// What became of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
@@ -401,7 +404,8 @@ impl Session {
     }
 
     fn send_parts(&mut self, call: Call<'_>, parts: Vec<Part<'_>>, merge: Merge, lane: Lane) {
-        let (place, sending) = self.open(call, None, lane);
+        let bytes = call.request.bytes().len() + parts.len() * PART_OVERHEAD_BYTES;
+        let (place, sending) = self.open_with_bytes(call, None, lane, bytes);
         let recipients = Recipient::parts(&self.client, place, parts.len(), merge);
         for (part, recipient) in parts.into_iter().zip(recipients) {
             let link = self.link(call, part.server, lane);

@@ -14,8 +14,8 @@ use ringway_topology::Partition;
 use tokio::time::Instant;
 
 use super::{Session, Wait};
+use crate::server::Server;
 use crate::server::link::{Purpose, Sending, Ticket};
-use crate::server::{SHARED_BYTES_MAX, Server};
 use crate::view::View;
 
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
@@ -77,7 +77,8 @@ impl Session {
 
     fn send_again(&mut self, view: &View, server: &Rc<Server>, redirected: Redirected) {
         let Redirected { redirect, command, mut sending, ticket, .. } = redirected;
-        let link = if sending.is_blocking || command.len() > SHARED_BYTES_MAX {
+        // A command that went by a shared link may have later ones behind it, which must find it on theirs.
+        let link = if !self.borrowed.is_empty() {
             let own = server.borrow_link(&self.worker, self.dialect, Purpose::Commands);
             let link = Rc::clone(&own);
             self.borrowed.push(own);
