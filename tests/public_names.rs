@@ -115,12 +115,14 @@ const _: () = {
 const _: () = {
     use ringway_proxy::{
         ADDED_BYTES_MAX, ADDED_FIELDS_MAX, AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions,
-        AccessLogOutput, Body, BoxError, BudgetOptions, Claim, ClaimHints, ClusterFeed, EmbedError,
-        EmbeddedBody, EmbeddedRouter, FailureLimits, HeaderOptions, HoldOptions, HostPattern, KeyPart,
-        KeySource, LogPosition, LogPositionError, OutlierOptions, PathTemplate, PoolOptions, PoolSource,
-        Problem, Proxy, ProxyOptions, ProxyReloader, ReadConsistency, Reads, Reason, ReloadError, RouteError,
-        RouteMatch, RouteOptions, RoutePolicy, Router, RouterError, Routers, RoutingOptions, SameSite,
-        StartError, StickyCookie, StickySession, Stopped, TemplateError, UpstreamOptions, check_head,
+        AccessLogOutput, Body, BoxError, BudgetOptions, Claim, ClaimHints, ClusterFeed, Cors, EmbedError,
+        EmbeddedBody, EmbeddedRouter, Exemption, FailureLimits, FixedAnswer, FrontDoor, HeaderChange,
+        HeaderOptions, HeaderTemplate, HeaderTemplateError, HoldOptions, HostPattern, KeyPart, KeySource,
+        LogPosition, LogPositionError, OutlierOptions, PathTemplate, PoolHold, PoolOptions, PoolSource,
+        Problem, Proxy, ProxyOptions, ProxyReloader, RateLimit, RateLimitSubject, ReadConsistency, Reads,
+        Reason, ReloadError, RouteError, RouteMatch, RouteOptions, RoutePolicy, Router, RouterError, Routers,
+        RoutingOptions, SameSite, StartError, StickyCookie, StickySession, Stopped, TemplateError,
+        UpstreamOptions, check_head, is_protected_header,
     };
 };
 const _: () = {

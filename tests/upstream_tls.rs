@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::plain::Server;
-use crate::support::{Client, Process, eventually, ringway, run_ok};
+use crate::support::{Client, Finally, Process, eventually, ringway, run_ok};
 
 /// The name in the backend's certificate.
 const NAME: &str = "web-1.nodes.example";
@@ -100,4 +101,38 @@ fn requests_and_health_checks_use_upstream_tls_with_the_reloaded_ca() {
     let tls = "upstream: { tls: { name: web-1.nodes.example } }\n";
     let by_system = proxy_with_roots(dir, "by-system", &format!("{listed}{tls}"), Some(&dir.join("web.pem")));
     assert_eq!(request(&by_system).status, 200);
+}
+
+#[test]
+fn reload_changes_tls_and_the_list_in_one_step() {
+    let (app, dir) = (Server::start("app"), tempfile::tempdir().expect("a directory"));
+    let (dir, shown) = (dir.path(), dir.path().display());
+    certificate(dir, "web");
+    let plain = format!("backends: {{ list: {{ app: '{}' }} }}\n", app.address);
+    let backend = proxy(
+        dir,
+        "backend",
+        &format!("{plain}tls: [{{ certificate: {shown}/web.pem, key: {shown}/web.key }}]\n"),
+    );
+    let encrypted = format!(
+        "backends: {{ list: {{ web-1: '{}' }} }}\nupstream: {{ connect_timeout: 30s, tls: {{ ca: {shown}/web.pem, name: {NAME} }} }}\n",
+        &backend.url["https://".len()..]
+    );
+    let (front, is_over) = (proxy(dir, "front", &plain), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _finally = Finally(&is_over);
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let client = Client::new();
+                while !is_over.load(Ordering::SeqCst) {
+                    assert_eq!(client.get(&format!("{}/users/1", front.url)).text(), "app");
+                }
+            });
+        }
+        for (from, to) in [(&plain, &encrypted), (&encrypted, &plain)].repeat(5) {
+            let text = fs::read_to_string(dir.join("front.yaml")).expect("a file");
+            fs::write(dir.join("front.yaml"), text.replace(from, to)).expect("a file");
+            assert!(run_ok(&["reload", "--admin", &front.admin]).contains("upstream"));
+        }
+    });
 }

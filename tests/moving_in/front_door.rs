@@ -87,7 +87,7 @@ fn site_of_the_page_redirects_answers_and_changes_headers() {
             &preflight,
             &[" 204", "allow-origin: https://app", "allow-methods: put", "allow-headers: authorization"],
         );
-        assert!(!ask("Origin: https://evil.example").contains("access-control"));
+        assert!(!ask("Origin: https://evil.example").contains("access-control-allow"));
 
         let upload = |bytes, more: &[&str]| send("/r/7/song", more, &vec![b'x'; bytes]);
         assert_has(&upload(200_000, &["--data-binary", "@-"]), &[" 200"]);
@@ -258,6 +258,9 @@ fn invalid_settings_of_the_front_door_are_refused_with_their_cause() {
         ("rate_limit: { requests: 1, per: 1500ms }", "whole number of seconds"),
         ("cors: { origins: [\"*\"], credentials: true }", "cannot be used with the origin"),
         ("cors: { origins: [app.example] }", "is no origin"),
+        ("body_max: 0", "no limit in nginx"),
+        ("exempt: [cors]", "no list or limit"),
+        ("response: { status: 7xx, remove: [A] }", "is no status"),
         ("allow: []", "allow"),
         ("deny: [everyone]", "a range like"),
         ("answer: { status: 204, body: a }", "has no body"),
@@ -290,9 +293,10 @@ fn other_spelling_of_a_path_does_not_avoid_the_checks_of_its_route() {
         ["/admin/x", "/a%2Fb", "/open/%61/b//c/../d", "/other/x"].map(status),
         ["403", "200", "200", "404"]
     );
-    for path in ["//admin/x", "/%61dmin/x", "/admin%2fx", "/open/a/../../admin/x", "/open/%2e%2E/other/x"] {
-        assert_eq!(status(path), "400", "{path}");
+    for path in ["/admin%2fx", "/%61dmin", "/admin;a", "/open/a/../../admin/x"] {
+        assert_eq!(status(path), "403", "{path}");
     }
+    assert_eq!(["//admin/x", "/open/%2e%2E/other/x"].map(status), ["404", "404"]);
     let explain = |path: &str| {
         let url = format!("{}{path}", site.proxy.url);
         run_ok(&["explain", "--request", &url, "--from", "192.0.2.2", "--admin", &site.proxy.admin])
@@ -320,7 +324,9 @@ fn reload_keeps_the_counts_of_a_limit_and_its_refusals_stay_out_of_caches() {
     let site = Site::in_front_of(&servers, lines);
     assert_eq!(site.get("/a", &[]).header("cache-control"), "max-age=9");
     run_ok(&["reload", "--admin", &site.proxy.admin]);
-    for refused in ["/a", "/b"].map(|path| site.get(path, &[])) {
+    let [by_key, served, by_client] = ["/a", "/b", "/c"].map(|path| site.get(path, &[]));
+    assert_eq!(served.status, 200, "a refused request uses up no other limit");
+    for refused in [by_key, by_client] {
         assert_eq!((refused.status, refused.header("cache-control")), (429, "no-store"));
     }
 }

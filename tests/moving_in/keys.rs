@@ -64,11 +64,11 @@ fn joined_values_and_patterns_make_the_keys_that_the_page_says() {
     assert_eq!((joined.iter().collect::<BTreeSet<_>>().len(), &joined[0]), (5, &joined[5]), "{joined:?}");
     assert_eq!(key("/?id=user-77-phone"), "77");
     for target in
-        ["/join?brand=a", "/join?brand=a&clock=", "/?id=guest", &format!("/slow?id={}", "a".repeat(4_000))]
+        ["/join?brand=a", "/join?brand=a&clock=", "/?id=guest", &format!("/slow?id={}", "a".repeat(16_000))]
     {
         assert_eq!(site.get(target, &[]).reason(), "key_missing");
     }
-    assert_eq!(site.get(&format!("/slow?id={}", "a".repeat(5_000)), &[]).reason(), "key_too_long");
+    assert_eq!(site.get(&format!("/slow?id={}", "a".repeat(17_000)), &[]).reason(), "key_too_long");
 }
 
 fn token(claims: &str) -> String {
@@ -105,7 +105,8 @@ fn renewed_token_keeps_its_user_at_one_server_and_is_in_no_log() {
     assert!(renewed.contains(&site.server_of("/", &both)));
 
     let deep = "[".repeat(5_000);
-    for keyless in ["opaque".to_owned(), token("{}"), token(r#"{"sub":7}"#), token("no JSON"), token(&deep)] {
+    for keyless in ["opaque".to_owned(), token("{}"), token(r#"{"sub":[7]}"#), token("no JSON"), token(&deep)]
+    {
         let refusal = get("/", &format!("Bearer {keyless}"));
         assert_eq!((refusal.status, refusal.reason().as_str()), (400, "key_missing"));
         assert!(
@@ -116,7 +117,7 @@ fn renewed_token_keeps_its_user_at_one_server_and_is_in_no_log() {
     let long = token(&format!(r#"{{"sub":"ann","x":"{}"}}"#, "x".repeat(12_000)));
     assert_eq!(
         [get("/any", &format!("Bearer {long}")).status, get("/any", "Bearer eyJ.!!!.x").status],
-        [400, 400]
+        [200, 400]
     );
     let metrics = site.client.get(&format!("{}/metrics", site.proxy.admin)).text();
     site.proxy.process.stop();

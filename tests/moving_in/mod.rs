@@ -6,9 +6,14 @@
 mod behind_a_proxy;
 mod busy;
 mod busy_compared;
+mod candidates;
 mod front_door;
+mod guards;
 mod keys;
+mod many_rooms;
 mod pages;
+mod rooms;
+mod spellings;
 
 use std::fs;
 use std::path::Path;

@@ -32,6 +32,10 @@ const CLUSTERS: u64 = 1_000;
 const MIXTURES: u64 = 10_000;
 /// Number of schedules that `redis-seeds` simulates.
 const REDIS_SEEDS: u64 = 10_000;
+/// Number of generated requests that `spellings` sends.
+const SPELLINGS: u32 = 100_000;
+/// Number of rooms that `rooms` opens.
+const ROOMS: u32 = 1_000;
 
 /// `cargo xtask long NAME [--seconds N]`.
 pub(crate) fn run(args: &[&str]) -> Result<()> {
@@ -61,6 +65,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "redis-faults" => redis_faults(),
         "redis-seeds" => sim::seeds("redis", REDIS_SEEDS),
         "busy-servers" => busy_servers(),
+        "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
+        "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
         "seeds" => sim::seeds("mixture-small", CLUSTERS),
@@ -107,6 +113,8 @@ fn unknown(problem: &str) -> Result<()> {
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
+         spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
+         rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
@@ -231,6 +239,13 @@ fn redis_faults() -> Result<()> {
 fn busy_servers() -> Result<()> {
     tools::test_tools()?;
     run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], None)
+}
+
+/// Runs a module of `tests/moving_in/` at a larger size, one test after the other.
+fn moving_in(module: &str, (variable, size): (&str, u32)) -> Result<()> {
+    tools::test_tools()?;
+    let options = [&format!("moving_in::{module}::"), "--nocapture", "--test-threads", "1"];
+    run_tests("test", &ALL_PROCESSES, &options, Some((variable, &size.to_string())))
 }
 
 /// Runs tests of a package in a profile. `selection` is the package and its test binaries, and `options` go to these

@@ -66,7 +66,7 @@ pub(crate) const NETWORK: [Program; 2] =
 pub(crate) const FAULTS: [Program; 4] = [NETWORK[0], NETWORK[1], C_COMPILER, FAKETIME];
 
 /// What the tests call. `test_tools` installs further programs.
-const TESTS: [Program; 13] = [
+const TESTS: [Program; 15] = [
     GIT,
     C_COMPILER,
     FAKETIME,
@@ -84,6 +84,9 @@ const TESTS: [Program; 13] = [
     // The libraries have the whole server; the package `zookeeperd` would start it.
     ("test", &["-e", "/usr/share/java/zookeeper.jar"], &["libzookeeper-java"]),
     ("java", &["--version"], &["default-jre-headless"]),
+    // Servers that read a path in their own ways.
+    ("test", &["-e", "/usr/share/nodejs/express"], &["node-express"]),
+    ("/usr/bin/python3", &["-c", "import flask"], &["python3-flask"]),
 ];
 
 /// Installs the packages of the programs that are missing.

@@ -69,11 +69,15 @@ pub fn dispatch<'r>(
     async move {
         for _ in 0..ATTEMPTS_MAX {
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
-                Ok(target) => match exchange.attempt(&target).await {
+                Ok(mut target) => match exchange.attempt(&target).await {
                     ControlFlow::Break(end) => return end,
                     ControlFlow::Continue(outcome) => {
                         let can_repeat = exchange.upload().can_repeat();
-                        (judge(exchange.request(), &target, outcome, can_repeat), Some(target))
+                        let request = exchange.request();
+                        if request.pool.is_plain {
+                            target.others_left = request.leave_server(dispatcher);
+                        }
+                        (judge(request, &target, outcome, can_repeat), Some(target))
                     }
                 },
                 Err(verdict) => (verdict, None),
@@ -92,17 +96,20 @@ pub fn dispatch<'r>(
                 }
                 Verdict::TryNext { cause, from_budget: false } => request.progress.repeat_cause = Some(cause),
                 Verdict::TryNext { cause, from_budget: true } => {
+                    let is_last = target.is_some_and(|target| !target.others_left);
+                    if is_last && request.has_other_pool && !request.is_at_session {
+                        return Err(cause);
+                    }
                     if !dispatcher.withdraw_retry(request.pool) {
                         request.progress.is_retry_denied = true;
                         return Err(cause);
                     }
                     request.retries += 1;
                     request.progress.repeat_cause = Some(cause);
-                    let needs_same_server = request.preferred_server.is_some();
-                    if needs_same_server {
-                        request.tried = TriedOwners::default();
+                    if request.is_at_session {
+                        request.failed_servers.pop();
                     }
-                    if needs_same_server || target.is_some_and(|target| !target.others_left) {
+                    if request.is_at_session || is_last {
                         // The retry goes to the same node. If the node's process is dying, it is gone after the pause and
                         // refuses the connection.
                         tokio::time::sleep(verdict::retry_pause(dispatcher.random_word())).await;
@@ -172,9 +179,7 @@ pub fn is_target_outdated(request: &RoutedRequest<'_>, target: &AttemptTarget) -
             return false;
         }
         let row = map.owners(request.partition);
-        let preferred_owners = request.preferred_owners(map, row.as_slice());
-        let owners = preferred_owners.as_deref().unwrap_or(row.as_slice());
-        let owner = owners.get(usize::from(target.position)).and_then(|index| map.node(*index));
+        let owner = row.as_slice().get(usize::from(target.position)).and_then(|index| map.node(*index));
         owner.is_none_or(|owner| owner.id != target.node.id || owner.data != target.node.addr)
     })
 }

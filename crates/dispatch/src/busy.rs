@@ -17,7 +17,7 @@ use crate::pool::Pool;
 use crate::recent::RecentMap;
 use crate::request::PreferredServer;
 
-/// A pool remembers the servers of at least this many keys, and of at most twice as many.
+/// A route remembers the servers of at least this many keys, and of at most twice as many.
 pub const KNOWN_KEYS_MIN: usize = 100_000;
 
 /// When a server is too busy for a new key.
@@ -37,20 +37,36 @@ pub(crate) struct SharedLoads(Arc<Mutex<Loads>>);
 struct Loads {
     /// Servers without an open request are missing.
     open: BTreeMap<NodeId, u64>,
-    known: RecentMap<(NodeId, Instant)>,
+    /// By the name of the route.
+    memories: BTreeMap<Arc<str>, Memory>,
+}
+
+/// The servers of the keys of one route.
+#[derive(Debug)]
+struct Memory {
+    /// Each key's server, and until when it is known.
+    servers: RecentMap<(NodeId, Instant)>,
+    /// The latest of these times.
+    until: Instant,
 }
 
 /// Counts a request as open at a server until it is dropped.
 #[derive(Debug)]
 pub struct OpenAtServer {
     loads: SharedLoads,
-    server: NodeId,
-    /// The hash of the key, if the request has one.
-    key: Option<u64>,
-    remember: Duration,
+    /// `None` until the request has a server.
+    server: Option<NodeId>,
+    /// The route, the hash of the key, and for how long the route remembers the key's server.
+    key: Option<(Arc<str>, u64, Duration)>,
 }
 
 impl Pool {
+    /// Counts a request whose server is not chosen by load. [`OpenAtServer::move_to`] names the server.
+    #[must_use]
+    pub fn count_open(&self) -> OpenAtServer {
+        OpenAtServer { loads: self.source.loads().clone(), server: None, key: None }
+    }
+
     /// Chooses the server for a key's hash, or for a request without a key. `None` if no server is up.
     ///
     /// *Cost*: a lock that all workers share, and a pass over the servers.
@@ -58,18 +74,20 @@ impl Pool {
         &self,
         dispatcher: &Dispatcher,
         key: Option<(u64, Partition)>,
-        options: BusyOptions,
+        (route, options): (&Arc<str>, BusyOptions),
     ) -> Option<(PreferredServer, OpenAtServer)> {
-        let (shared, now) = (self.source.loads(), clock::now());
-        self.with_map(|map| {
+        let hash = key.map(|(hash, _)| hash).filter(|_| !options.remember.is_zero());
+        let mut open = self.count_open();
+        open.key = hash.map(|hash| (Arc::clone(route), hash, options.remember));
+        let server = self.with_map(|map| {
             let is_up = |(index, node): &(NodeIndex, &NodeEntry)| {
                 !matches!(node.health, Health::Dead | Health::Left)
                     && !self.nodes.is_spared(*index, dispatcher.now())
             };
-            let mut loads = shared.lock();
-            let known = key.and_then(|(hash, _)| loads.known.take(hash));
-            let known = known.filter(|(_, used)| now <= *used + options.remember);
-            let server = match known.and_then(|(server, _)| map.node_by_id(&server).filter(is_up)) {
+            let mut loads = self.source.loads().lock();
+            let known = hash.into_iter().flat_map(|hash| loads.known(route, hash));
+            let known = known.filter_map(|server| map.node_by_id(server)).find(is_up);
+            let server = match known {
                 Some((_, node)) => node,
                 None => {
                     let servers = (0..).map(NodeIndex).zip(map.nodes()).filter(is_up);
@@ -80,16 +98,10 @@ impl Pool {
                     }
                 }
             };
-            let key = key.map(|(hash, _)| hash);
-            let open = OpenAtServer {
-                loads: shared.clone(),
-                server: server.id.clone(),
-                key,
-                remember: options.remember,
-            };
-            loads.begin(&open);
-            Some((PreferredServer(PreferredServer::hash_of(map, &server.id)), open))
-        })
+            loads.begin(&mut open, &server.id);
+            Some(PreferredServer(PreferredServer::hash_of(map, &server.id)))
+        })?;
+        Some((server, open))
     }
 }
 
@@ -134,12 +146,25 @@ impl Loads {
         after.iter().chain(before).map(|(_, node)| *node).min_by_key(load)
     }
 
-    fn begin(&mut self, request: &OpenAtServer) {
-        *self.open.entry(request.server.clone()).or_default() += 1;
-        if let Some(hash) = request.key {
-            let now = clock::now();
-            self.known.put(hash, (request.server.clone(), now), now, (request.remember, KNOWN_KEYS_MIN));
-        }
+    /// The servers that routes remember for a key, first that of this route. So routes that share keys share their servers.
+    fn known(&self, route: &str, hash: u64) -> impl Iterator<Item = &NodeId> {
+        let memories = self.memories.get(route).into_iter().chain(self.memories.values());
+        let entries = memories.filter_map(move |memory| memory.servers.get(hash));
+        entries.filter(|(_, until)| clock::now() <= *until).map(|(server, _)| server)
+    }
+
+    fn begin(&mut self, request: &mut OpenAtServer, server: &NodeId) {
+        request.server.replace(server.clone()).inspect(|former| self.end(former));
+        *self.open.entry(server.clone()).or_default() += 1;
+        let Some((route, hash, remember)) = &request.key else { return };
+        let now = clock::now();
+        let until = now + *remember;
+        // A reload may have removed a route.
+        self.memories.retain(|_, memory| now <= memory.until);
+        let new = || Memory { servers: RecentMap::default(), until };
+        let memory = self.memories.entry(Arc::clone(route)).or_insert_with(new);
+        memory.until = memory.until.max(until);
+        memory.servers.put(*hash, (server.clone(), until), now, (*remember, KNOWN_KEYS_MIN));
     }
 
     fn end(&mut self, server: &NodeId) {
@@ -153,17 +178,14 @@ impl Loads {
 impl OpenAtServer {
     /// Says that the request goes to this server. Its key stays there from now on.
     pub fn move_to(&mut self, server: &NodeId) {
-        if *server != self.server {
-            let former = std::mem::replace(&mut self.server, server.clone());
-            let mut loads = self.loads.lock();
-            loads.end(&former);
-            loads.begin(self);
+        if self.server.as_ref() != Some(server) {
+            self.loads.clone().lock().begin(self, server);
         }
     }
 }
 
 impl Drop for OpenAtServer {
     fn drop(&mut self) {
-        self.loads.lock().end(&self.server);
+        self.server.iter().for_each(|server| self.loads.lock().end(server));
     }
 }

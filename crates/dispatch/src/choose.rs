@@ -3,8 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_route::candidates::Candidate;
 use ringway_route::{
-    Access, PickContext, PickOutcome, PickReason, Reason, Verdict, pick, pick_stand_in, verdict,
+    Access, HealthView, PickContext, PickOutcome, PickReason, Reason, Verdict, pick, verdict,
 };
 use ringway_topology::{Epoch, Health, Map, NodeIndex, Ownership};
 
@@ -28,7 +29,7 @@ pub struct AttemptTarget {
     pub map_stamp: u64,
     /// The cluster's ownership is `claimed`: the node keeps to the whole node contract.
     pub claimed: bool,
-    /// At least one other owner can be tried if this attempt fails.
+    /// At least one other owner can be tried if this attempt fails. For ordinary servers: the pool has another one.
     pub others_left: bool,
     /// `node` is not the owner at `position`, and has to forward the request to it.
     pub is_detour: bool,
@@ -55,14 +56,6 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             Some((owners, epoch)) => (owners.as_slice(), *epoch),
             None => (row.as_slice(), map_epoch),
         };
-        let is_free_choice = request.progress.is_keyless
-            && pool.is_plain
-            && (request.preferred_server.is_none() || request.progress.attempts > 0);
-        let chosen_owners = match is_free_choice {
-            true => least_loaded(dispatcher, request, map),
-            false => request.preferred_owners(map, owners),
-        };
-        let owners = chosen_owners.as_deref().unwrap_or(owners);
         // Only `any` reads need a random word. They and requests to ordinary servers need the time.
         let is_any_read = request.access == Access::ReadAny;
         let needs_time = is_any_read || pool.is_plain;
@@ -76,13 +69,12 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             now: if needs_time { dispatcher.now() } else { Duration::ZERO },
             coin: if is_any_read { dispatcher.random_word() } else { 0 },
         };
-        let mut outcome = pick(&context, &*pool.nodes);
+        let is_usual = !(pool.is_plain && request.needs_candidates());
+        let mut outcome = if is_usual { pick(&context, &*pool.nodes) } else { PickOutcome::NoLiveOwner };
         if outcome == PickOutcome::NoLiveOwner {
             outcome = match claimed {
                 true => pick_dead_primary(dispatcher, pool, &context),
-                false if may_use_stand_in(request) => {
-                    pick_stand_in(&context, request.partition, &*pool.nodes)
-                }
+                false if pool.is_plain => pick_candidate(dispatcher, request, map, health),
                 false => outcome,
             };
         }
@@ -93,16 +85,12 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
         };
         request.tried.insert(position);
         context.tried = request.tried;
-        let Some(node) = pool.nodes.at(node) else { return Err(Verdict::Fail(Reason::Internal)) };
+        let Some(node) = pool.nodes.at(node) else { return Err(Verdict::Fail(Reason::NotReady)) };
         if pool.is_plain && node.pool.outstanding() >= dispatcher.requests_per_node_max {
             return Err(Verdict::Fail(Reason::Overloaded));
         }
-        let is_sticky = chosen_owners.is_some() && !is_free_choice && position == 0;
-        request.progress.pick_reason = Some(if is_sticky { PickReason::StickyCookie } else { why });
-        let others_left = match request.progress.is_keyless {
-            true => may_choose_again(request, map),
-            false => context.others_left(),
-        };
+        request.progress.pick_reason = Some(why);
+        let others_left = if pool.is_plain { map.nodes().len() > 1 } else { context.others_left() };
         let needs_primary = claimed && !is_any_read && !request.progress.is_forwarded;
         let detour = if needs_primary && node.is_out_of_reach(|| dispatcher.now()) {
             pool.nodes.detour_to(&node, dispatcher.random_word())
@@ -127,19 +115,40 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
     })
 }
 
-/// Whether a request without a key may have a further attempt. It can choose a server twice, so a count must end it.
-#[cold]
-fn may_choose_again(request: &RoutedRequest<'_>, map: &Map) -> bool {
-    const SPARE_ATTEMPTS: usize = 16;
-    map.nodes().len() > 1 && (request.progress.attempts as usize) < map.nodes().len() + SPARE_ATTEMPTS
+impl RoutedRequest<'_> {
+    /// Whether the first owner that is up may not be the first candidate among ordinary servers.
+    #[inline]
+    fn needs_candidates(&self) -> bool {
+        self.progress.is_keyless || self.preferred_server.is_some() || !self.failed_servers.is_empty()
+    }
 }
 
-/// The server for a request without a key, in place of its partition's owners.
+/// The first candidate that has not failed the request, or else the first one.
 #[cold]
-fn least_loaded(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, map: &Map) -> Option<Vec<NodeIndex>> {
-    let failed = request.progress.node.as_ref().map(|node| &node.id);
-    let server = request.pool.least_loaded(map, failed, dispatcher.now(), dispatcher.random_word());
-    server.map(|server| vec![server])
+fn pick_candidate(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+    map: &Map,
+    health: HealthView,
+) -> PickOutcome {
+    let is_untried = |node| !request.has_failed_at(map, node);
+    if request.progress.is_keyless
+        && (request.preferred_server.is_none() || !request.failed_servers.is_empty())
+        && let Some(node) =
+            request.pool.least_loaded(map, is_untried, dispatcher.now(), dispatcher.random_word())
+    {
+        return PickOutcome::Owner { position: 0, node, why: PickReason::Primary };
+    }
+    let order = request.order(dispatcher, map, health);
+    let candidate = order.servers().find(|it| is_untried(it.node)).or_else(|| order.servers().next());
+    match candidate {
+        Some(Candidate { node, position, why }) => {
+            request.is_at_session = request.has_session && order.preferred.is_some_and(|it| it.node == node);
+            PickOutcome::Owner { position, node, why }
+        }
+        None if map.owners(request.partition).primary().is_none() => PickOutcome::NoOwner,
+        None => PickOutcome::NoLiveOwner,
+    }
 }
 
 /// The primary of a partition in `claimed` ownership although it looks dead. Perhaps only gossip does not reach it: as
@@ -153,11 +162,4 @@ fn pick_dead_primary(dispatcher: &Dispatcher, pool: &Pool, context: &PickContext
         true => PickOutcome::Owner { position: 0, node, why: PickReason::LooksDead },
         false => PickOutcome::NoLiveOwner,
     }
-}
-
-/// Whether a server that does not own the key may get the request when all owners are dead. A value that such a server
-/// took would not be found again.
-#[cold]
-fn may_use_stand_in(request: &RoutedRequest<'_>) -> bool {
-    request.pool.is_plain && (request.is_safe() || request.pool.ask_former_owner.is_none())
 }

@@ -25,7 +25,7 @@
 //!
 //! - This crate knows no protocol. `cargo xtask tidy` refuses a dependency on the crates that do.
 //! - A [`Dispatcher`] belongs to one worker. A request takes no lock and writes no memory that another worker writes,
-//!   unless it is held or its node names a newer claim.
+//!   unless it is held, its node names a newer claim, its route has `busy`, or its pool has rooms.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and the whole request is
 //!   still in memory.
@@ -51,6 +51,7 @@ pub mod pool;
 mod recent;
 pub mod record;
 pub mod request;
+pub mod rooms;
 mod timer_pool;
 mod withdrawal;
 
@@ -62,7 +63,7 @@ pub use feed::MapFeed;
 pub use hints::{ClaimQueue, NodeClaim};
 pub use log_gate::FailedRequest;
 pub use nodes::Node;
-pub use pool::{Pool, PoolOptions, PoolSource, PublishedPool};
+pub use pool::{Pool, PoolHold, PoolOptions, PoolSource, PublishedPool};
 pub use recent::RecentMap;
 pub use record::{AttemptFailure, NodeRefusal, record_answer, record_failure};
 pub use request::{PreferredServer, RequestLimits, RequestProgress, RoutedRequest};

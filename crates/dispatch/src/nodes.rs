@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringway_net::tls::UpstreamTls;
@@ -28,6 +29,8 @@ pub struct Nodes {
     /// The name of the pool, if it has one. Metrics and logs put it in front of a node's name.
     pool: Option<String>,
     tls: Option<UpstreamTls>,
+    /// Whether the newest options have TLS, which may be later ones than these.
+    uses_tls: Arc<AtomicBool>,
     outlier: OutlierOptions,
     /// The nodes are ordinary servers, which are spared while they only fail.
     are_plain: bool,
@@ -65,6 +68,19 @@ pub struct Node {
     broken_responses: Cell<u64>,
     /// When the node last answered a request although it looked dead.
     answered_though_dead: Cell<Option<Duration>>,
+    /// How and when the last attempt has failed. `None` after a success.
+    pub(crate) fault: Cell<Option<(Fault, Duration)>>,
+}
+
+/// How a node fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// It takes no connection.
+    Refuses,
+    /// It responds with errors.
+    Errs,
+    /// It has not responded to the requests for the key with this hash, or to those for several keys.
+    Silent(Option<u64>),
 }
 
 impl Nodes {
@@ -83,6 +99,7 @@ impl Nodes {
         Self {
             pool: pool.name.clone(),
             tls: pool.options.tls.clone(),
+            uses_tls: Arc::clone(pool.options.source.uses_tls()),
             outlier,
             are_plain: pool.is_plain,
             metrics,
@@ -119,7 +136,7 @@ impl Nodes {
         (table.map_version, table.health)
     }
 
-    /// The node at an index of the current map.
+    /// The node at an index of the current map. `None` also for a new server that must get no clear text.
     pub fn at(&self, index: NodeIndex) -> Option<Rc<Node>> {
         let mut table = self.table.borrow_mut();
         let table = &mut *table;
@@ -127,7 +144,8 @@ impl Nodes {
         if let Some(node) = slot {
             return Some(Rc::clone(node));
         }
-        let entry = table.map.node(index)?;
+        let entry =
+            table.map.node(index).filter(|_| self.tls.is_some() || !self.uses_tls.load(Ordering::SeqCst))?;
         let host = table.map.host_name(&entry.id);
         let node = table.by_id.entry(entry.id.clone()).or_insert_with(|| self.create_node(entry, host));
         *slot = Some(Rc::clone(node));
@@ -149,6 +167,7 @@ impl Nodes {
             outlier: Cell::default(),
             broken_responses: Cell::default(),
             answered_though_dead: Cell::default(),
+            fault: Cell::default(),
         })
     }
 
@@ -160,7 +179,12 @@ impl Nodes {
         let mut outlier = node.outlier.get();
         if succeeded {
             outlier.succeeded();
-        } else if outlier.failed(now(), &self.outlier) {
+            node.fault.set(None);
+            return node.outlier.set(outlier);
+        }
+        let now = now();
+        node.fault.set(Some((Fault::Errs, now)));
+        if outlier.failed(now, &self.outlier) {
             self.metrics.ejection(EJECTED_FAILING);
             if self.are_plain {
                 tracing::warn!(node = %node.pool.name(), "server keeps failing: its keys' next owners get its requests meanwhile");
@@ -169,6 +193,13 @@ impl Nodes {
             }
         }
         node.outlier.set(outlier);
+    }
+
+    /// Whether a server has stopped responding, as far as the client with this key can tell. A page that hangs for one
+    /// client does not make the server silent for the others.
+    pub(crate) fn is_silent_for(&self, node: NodeIndex, hash: u64) -> bool {
+        let is_silent = |(fault, _)| matches!(fault, Fault::Silent(key) if key.is_none_or(|key| key == hash));
+        self.read_node(node, false, |node| node.fault.get().is_some_and(is_silent))
     }
 
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not
@@ -191,6 +222,12 @@ impl Nodes {
 }
 
 impl Node {
+    /// When the node has last failed a request although it took the connection, unless a success has followed.
+    #[must_use]
+    pub fn failed_request_at(&self) -> Option<Duration> {
+        self.fault.get().filter(|(fault, _)| *fault != Fault::Refuses).map(|(_, at)| at)
+    }
+
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
     /// clock only if the last connection failed.
     #[inline]

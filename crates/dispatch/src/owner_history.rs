@@ -1,11 +1,14 @@
 //! Which servers may have a key's value besides its owner, because they took requests for the key before.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition};
+use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition, SnapshotCell};
 use tokio::time::Instant;
+
+use crate::rooms::{FORMER_OWNER_TIME, Rooms};
 
 /// Maximum number of earlier maps that are kept, and of the bytes of their tables. The oldest ones are dropped.
 const EARLIER_MAPS_MAX: usize = 64;
@@ -15,8 +18,11 @@ const EARLIER_BYTES_MAX: usize = 32 << 20;
 /// not see every map.
 #[derive(Debug)]
 pub struct OwnerHistory {
-    /// Whether maps are recorded.
-    is_enabled: AtomicBool,
+    /// Maps are recorded because former owners are asked for values.
+    is_asked: AtomicBool,
+    /// Maps are recorded because the pool has had rooms, or tells its servers of former owners.
+    is_kept: AtomicBool,
+    rooms: Arc<Rooms>,
     origin: Instant,
     /// When a server last began to lack values that another server has, in milliseconds after `origin`.
     changed_ms: AtomicU64,
@@ -39,6 +45,8 @@ struct EarlierMap {
     replaced: Instant,
     /// [`OwnerHistory::has_failures`] while the map was in use.
     had_failures: bool,
+    /// The pool had rooms when the map was replaced.
+    had_rooms: bool,
 }
 
 /// Servers that took requests for a partition before.
@@ -51,9 +59,11 @@ pub struct EarlierServers {
 }
 
 impl OwnerHistory {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(rooms: Arc<Rooms>) -> Self {
         Self {
-            is_enabled: AtomicBool::new(false),
+            is_asked: AtomicBool::new(false),
+            is_kept: AtomicBool::new(false),
+            rooms,
             origin: Instant::now(),
             changed_ms: AtomicU64::new(0),
             has_failures: AtomicBool::new(false),
@@ -61,18 +71,20 @@ impl OwnerHistory {
         }
     }
 
-    /// Begins to record maps with `current`, the map in use.
-    pub(crate) fn enable(&self, current: &Arc<Map>) {
-        if !self.is_enabled.swap(true, Ordering::Relaxed) {
+    /// Says whether former owners are asked for values. The history begins anew with each change. `current` is the map in use.
+    pub(crate) fn set_asked(&self, is_asked: bool, current: &Arc<Map>) {
+        if self.is_asked.swap(is_asked, Ordering::Relaxed) != is_asked {
+            *self.lock() = Maps::default();
             self.record_change();
             self.record_map(current);
         }
     }
 
-    /// Stops recording, and forgets all maps.
-    pub(crate) fn disable(&self) {
-        self.is_enabled.store(false, Ordering::Relaxed);
-        *self.lock() = Maps::default();
+    /// Records maps from now on.
+    pub(crate) fn keep(&self, snapshot: &SnapshotCell) {
+        if !self.is_kept.load(Ordering::Relaxed) && !self.is_kept.swap(true, Ordering::Relaxed) {
+            self.record_map(&snapshot.load());
+        }
     }
 
     /// Whether owners may still lack values: the last change was less than `time` ago.
@@ -103,7 +115,8 @@ impl OwnerHistory {
     ///
     /// *Cost*: a lock, which each worker takes once for each map.
     pub(crate) fn record_map(&self, map: &Arc<Map>) {
-        if !self.is_enabled.load(Ordering::Relaxed) {
+        let is_asked = self.is_asked.load(Ordering::Relaxed);
+        if !is_asked && !self.is_kept.load(Ordering::Relaxed) {
             return;
         }
         let mut maps = self.lock();
@@ -124,9 +137,16 @@ impl OwnerHistory {
         if previous.nodes().is_empty() {
             return;
         }
-        let same = maps.earlier.iter().position(|earlier| earlier.map.digest() == previous.digest());
+        let same =
+            maps.earlier.iter().position(|earlier| is_asked && earlier.map.digest() == previous.digest());
         let had_failures = had_failures | same.is_some_and(|at| maps.earlier.remove(at).had_failures);
-        maps.earlier.push(EarlierMap { map: previous, replaced: now, had_failures });
+        maps.earlier.retain(|earlier| is_asked || now < earlier.replaced + FORMER_OWNER_TIME);
+        maps.earlier.push(EarlierMap {
+            map: previous,
+            replaced: now,
+            had_failures,
+            had_rooms: !self.rooms.is_empty(),
+        });
         let bytes =
             |maps: &Maps| maps.earlier.iter().map(|earlier| earlier.map.claims().bytes()).sum::<usize>();
         while maps.earlier.len() > EARLIER_MAPS_MAX
@@ -160,6 +180,23 @@ impl OwnerHistory {
             add(map, map.owners(partition).as_slice());
         }
         EarlierServers { ids, is_incomplete: since.elapsed() < time }
+    }
+
+    /// The map that was in use `delay` ago, if it was replaced while the pool had rooms.
+    pub(crate) fn delayed_map(&self, delay: Duration) -> Option<Arc<Map>> {
+        let maps = self.lock();
+        let is_delayed = |earlier: &&EarlierMap| earlier.had_rooms && earlier.replaced.elapsed() < delay;
+        maps.earlier.iter().rev().take_while(is_delayed).last().map(|earlier| Arc::clone(&earlier.map))
+    }
+
+    /// The address of the last other first owner of a partition within [`FORMER_OWNER_TIME`].
+    pub(crate) fn former_address(&self, partition: Partition, owner: &NodeId) -> Option<SocketAddr> {
+        let maps = self.lock();
+        let recent =
+            maps.earlier.iter().rev().take_while(|earlier| earlier.replaced.elapsed() < FORMER_OWNER_TIME);
+        let mut owners =
+            recent.filter_map(|EarlierMap { map, .. }| map.node(map.owners(partition).primary()?));
+        owners.find(|former| former.id != *owner).map(|former| former.data)
     }
 
     fn lock(&self) -> MutexGuard<'_, Maps> {

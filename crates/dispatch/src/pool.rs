@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use crate::metrics::{KeyRate, WorkerMetrics};
 use crate::nodes::Nodes;
 use crate::owner_history::OwnerHistory;
 use crate::request::RequestLimits;
+use crate::rooms::Rooms;
 
 /// Maximum number of partitions that are examined to find one with a healthy primary.
 const ANY_PARTITION_TRIES_MAX: u64 = 1_024;
@@ -86,6 +87,21 @@ struct SharedPool {
     has_own_listener: bool,
     /// For routes with [`BusyOptions`](crate::BusyOptions).
     loads: SharedLoads,
+    rooms: Arc<Rooms>,
+    /// The servers speak TLS by the newest options.
+    uses_tls: Arc<AtomicBool>,
+    /// Number of reloads that hold the pool's requests.
+    holds: AtomicUsize,
+}
+
+/// Holds the requests that come under new options, until it is dropped.
+#[derive(Debug)]
+pub struct PoolHold(PoolSource);
+
+impl Drop for PoolHold {
+    fn drop(&mut self) {
+        self.0.0.holds.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 impl PoolSource {
@@ -106,7 +122,8 @@ impl PoolSource {
     }
 
     fn build(feed: MapFeed, has_own_listener: bool) -> Self {
-        let owner_history = Arc::new(OwnerHistory::new());
+        let rooms = Arc::new(Rooms::default());
+        let owner_history = Arc::new(OwnerHistory::new(Arc::clone(&rooms)));
         let (origin, used_ms, map_wanted) = (Instant::now(), AtomicU64::new(0), Notify::new());
         let (samplers, tunnels) = (Mutex::default(), Arc::default());
         Self(Arc::new(SharedPool {
@@ -119,6 +136,9 @@ impl PoolSource {
             tunnels,
             has_own_listener,
             loads: SharedLoads::default(),
+            rooms,
+            uses_tls: Arc::default(),
+            holds: AtomicUsize::new(0),
         }))
     }
 
@@ -175,10 +195,39 @@ impl PoolSource {
 
     /// Records the maps of the pool while servers may lack values that former owners have.
     pub fn set_ask_former_owner(&self, time: Option<Duration>) {
-        match time {
-            Some(_) => self.0.owner_history.enable(&self.0.feed.snapshot.load()),
-            None => self.0.owner_history.disable(),
-        }
+        self.0.owner_history.set_asked(time.is_some(), &self.0.feed.snapshot.load());
+    }
+
+    /// Records the maps of the pool from now on, for [`Pool::former_address`].
+    pub fn remember_owners(&self) {
+        self.0.owner_history.keep(&self.0.feed.snapshot);
+    }
+
+    /// Says whether the servers speak TLS by the options that were just published. Requests under earlier options
+    /// without TLS then get no new server.
+    pub fn set_uses_tls(&self, uses_tls: bool) {
+        self.0.uses_tls.store(uses_tls, Ordering::SeqCst);
+    }
+
+    /// Holds the requests under the next options, while the list of servers changes with them.
+    #[must_use]
+    pub fn hold(&self) -> PoolHold {
+        self.0.holds.fetch_add(1, Ordering::SeqCst);
+        PoolHold(self.clone())
+    }
+
+    /// [`Pool::has_own_listener`].
+    #[must_use]
+    pub fn has_own_listener(&self) -> bool {
+        self.0.has_own_listener
+    }
+
+    pub(crate) fn rooms(&self) -> &Arc<Rooms> {
+        &self.0.rooms
+    }
+
+    pub(crate) fn uses_tls(&self) -> &Arc<AtomicBool> {
+        &self.0.uses_tls
     }
 
     /// Counts a tunnel as open until the returned value is dropped.
@@ -332,7 +381,7 @@ impl Pool {
     #[inline]
     pub fn is_ready(&self) -> bool {
         if !self.ready.get() {
-            self.ready.set((self.source.feed().ready)());
+            self.ready.set(self.source.0.holds.load(Ordering::SeqCst) == 0 && (self.source.feed().ready)());
         }
         self.ready.get()
     }
@@ -445,12 +494,12 @@ impl Pool {
     }
 
     /// The ordinary server with the fewest open requests in proportion to its weight, for a request without a key. Equal
-    /// servers take turns at random. `None` if no server but the one that `failed` looks healthy.
+    /// servers take turns at random. `None` if no server that `is_untried` looks healthy.
     #[cold]
     pub(crate) fn least_loaded(
         &self,
         map: &Map,
-        failed: Option<&NodeId>,
+        is_untried: impl Fn(NodeIndex) -> bool,
         now: Duration,
         random: u64,
     ) -> Option<NodeIndex> {
@@ -460,7 +509,7 @@ impl Pool {
             let (node, index) = (&map.nodes()[*at], NodeIndex(*at as u16));
             matches!(node.health, Health::Alive | Health::Unknown)
                 && node.phase == Phase::Active
-                && failed != Some(&node.id)
+                && is_untried(index)
                 && self.nodes.admits(index, now)
         });
         let loads = healthy.take(SERVERS_COMPARED_MAX).map(|at| {

@@ -20,6 +20,12 @@ impl<V> Default for RecentMap<V> {
 }
 
 impl<V> RecentMap<V> {
+    /// The value of a hash.
+    #[must_use]
+    pub fn get(&self, hash: u64) -> Option<&V> {
+        self.newer.get(&hash).or_else(|| self.older.get(&hash))
+    }
+
     /// Takes the value of a hash out.
     pub fn take(&mut self, hash: u64) -> Option<V> {
         self.newer.remove(&hash).or_else(|| self.older.remove(&hash))

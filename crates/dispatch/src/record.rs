@@ -9,6 +9,7 @@ use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::metrics::{Misdirected, StatusClass};
+use crate::nodes::Fault;
 use crate::request::RoutedRequest;
 
 /// How an attempt ended that brought no response for the client.
@@ -76,9 +77,10 @@ pub fn record_failure(
     let has_answered = matches!(failure, AttemptFailure::Refused { .. });
     let elapsed = record_end(dispatcher, request, target, was_sent, has_answered);
     let (node, nodes) = (&target.node, &request.pool.nodes);
-    let record_lost = || {
+    let record_lost = |fault| {
         node.metrics.failure(elapsed);
         nodes.report(node, || dispatcher.now(), false);
+        node.fault.set(Some((fault, dispatcher.now())));
     };
     let outcome = match failure {
         AttemptFailure::Refused { status, refusal } => {
@@ -93,11 +95,13 @@ pub fn record_failure(
         // The client's fault, so it does not count against the node.
         AttemptFailure::RequestFailed(reason) => AttemptOutcome::RequestBody(reason),
         AttemptFailure::NotSent(reason) => {
-            record_lost();
+            record_lost(Fault::Refuses);
             AttemptOutcome::NotSent(reason)
         }
         AttemptFailure::Lost(reason) | AttemptFailure::GivenUp(reason) => {
-            record_lost();
+            let own = Some(request.progress.hash);
+            let is_only_key = !matches!(node.fault.get(), Some((Fault::Silent(key), _)) if key != own);
+            record_lost(Fault::Silent(own.filter(|_| is_only_key)));
             match reason {
                 Reason::Deadline => AttemptOutcome::Deadline,
                 Reason::Superseded => {

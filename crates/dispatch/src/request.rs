@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_route::{Access, PickReason, Reason, TriedOwners};
+use ringway_route::candidates::{PoolOrder, Preferred, Reach};
+use ringway_route::{Access, HealthView, PickReason, Reason, TriedOwners};
 use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPLICAS_MAX};
 use tokio::time::Instant;
 
@@ -14,7 +15,7 @@ use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
-use crate::nodes::Node;
+use crate::nodes::{Node, Nodes};
 use crate::pool::Pool;
 
 /// How long a claim from a refusal outranks the map. Gossip confirms a committed claim within about a second. A claim
@@ -158,6 +159,16 @@ pub struct RoutedRequest<'r> {
     pub access: Access,
     /// The server that should get the request although it does not own the key.
     pub(crate) preferred_server: Option<PreferredServer>,
+    /// That server has the client's session or room.
+    pub(crate) has_session: bool,
+    /// The last attempt went to that server.
+    pub(crate) is_at_session: bool,
+    /// The request leaves state at its server although it only reads, as a long connection does.
+    pub is_stateful: bool,
+    /// The request can go on in another pool, which is better than a second attempt at one server.
+    pub has_other_pool: bool,
+    /// The ordinary servers that have failed the request.
+    pub(crate) failed_servers: Vec<NodeId>,
     /// The time limits of an attempt and of the request.
     pub(crate) limits: &'r RequestLimits,
     deadline: Cell<Instant>,
@@ -180,7 +191,7 @@ struct LearnedClaim {
 }
 
 impl<'r> RoutedRequest<'r> {
-    /// A request for a partition of this pool. `preferred_server`: the server that should get the request although it does
+    /// A request for a partition of this pool. `preferred_server`: the server with the client's session, which need
     /// not own the key. Only for ordinary servers.
     #[inline]
     #[must_use]
@@ -198,7 +209,12 @@ impl<'r> RoutedRequest<'r> {
             pool,
             partition,
             access,
+            has_session: preferred_server.is_some(),
             preferred_server,
+            is_at_session: false,
+            is_stateful: false,
+            has_other_pool: false,
+            failed_servers: Vec::new(),
             limits,
             tried: TriedOwners::default(),
             claim: None,
@@ -216,7 +232,9 @@ impl<'r> RoutedRequest<'r> {
         let partition;
         (partition, progress.hash) = pool.locate(key);
         progress.partition = Some(partition);
+        let is_stateful = self.is_stateful;
         *self = Self::new(progress, pool, partition, self.access, limits, None);
+        self.is_stateful = is_stateful;
         self.deadline.set(clock::now() + limits.total);
     }
 
@@ -238,7 +256,69 @@ impl<'r> RoutedRequest<'r> {
 
     /// Sends the request to this server first, also if it has no key.
     pub fn prefer(&mut self, server: PreferredServer) {
-        self.preferred_server = Some(server);
+        (self.preferred_server, self.has_session) = (Some(server), false);
+    }
+
+    /// [`Self::prefer`] for a server with the client's session or room. Its errors do not send the request elsewhere.
+    pub fn prefer_session(&mut self, server: PreferredServer) {
+        (self.preferred_server, self.has_session) = (Some(server), true);
+    }
+
+    /// Whether the last attempt went to the server with the client's session or room.
+    #[must_use]
+    pub fn is_at_session(&self) -> bool {
+        self.is_at_session
+    }
+
+    /// The ordinary servers that the request may get.
+    #[must_use]
+    pub fn reach(&self) -> Reach {
+        self.reach_in(self.pool)
+    }
+
+    /// [`Self::reach`] in any pool.
+    #[must_use]
+    pub fn reach_in(&self, pool: &Pool) -> Reach {
+        match self.access {
+            _ if self.progress.is_keyless => Reach::AllServers,
+            Access::Write if pool.ask_former_owner.is_some() => Reach::OnlyOwners,
+            Access::Write => Reach::Owners,
+            _ if self.is_stateful => Reach::Owners,
+            _ => Reach::AllServers,
+        }
+    }
+
+    /// Records that the ordinary server of the last attempt has failed the request. Returns whether a candidate is left
+    /// that has not.
+    #[cold]
+    pub fn leave_server(&mut self, dispatcher: &Dispatcher) -> bool {
+        self.failed_servers.extend(self.progress.node.as_ref().map(|node| node.id.clone()));
+        self.pool.with_map_and_health(|map, _, health| {
+            let order = self.order(dispatcher, map, health);
+            order.servers().any(|candidate| !self.has_failed_at(map, candidate.node))
+        })
+    }
+
+    /// The order of the pool's ordinary servers.
+    pub(crate) fn order<'m>(
+        &self,
+        dispatcher: &Dispatcher,
+        map: &'m Map,
+        health: HealthView,
+    ) -> PoolOrder<'m, Nodes>
+    where
+        'r: 'm,
+    {
+        let server =
+            self.preferred_server.and_then(|server| server.find(map, map.owners(self.partition).as_slice()));
+        let has_session = |node| self.has_session && !self.pool.nodes.is_silent_for(node, self.progress.hash);
+        let preferred = server.map(|node| Preferred { node, has_session: has_session(node) });
+        let (partition, reach, loads) = (self.partition, self.reach(), &*self.pool.nodes);
+        PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }
+    }
+
+    pub(crate) fn has_failed_at(&self, map: &Map, node: NodeIndex) -> bool {
+        map.node(node).is_some_and(|node| self.failed_servers.contains(&node.id))
     }
 
     /// Takes a repeat from the pool's budget, for a request that the protocol dispatches again. `false`: there is none.
@@ -291,11 +371,6 @@ impl<'r> RoutedRequest<'r> {
         self.tried = TriedOwners::default();
     }
 
-    /// The servers to try if the preferred server is not the first of the key's `owners`.
-    pub(crate) fn preferred_owners(&self, map: &Map, owners: &[NodeIndex]) -> Option<Vec<NodeIndex>> {
-        self.preferred_server?.before(map, owners)
-    }
-
     /// Remembers a claim from a refusal if it is about this request's partition and newer than the one remembered.
     #[cold]
     pub(crate) fn remember_claim(&mut self, claim: NodeClaim) {
@@ -342,17 +417,23 @@ impl PreferredServer {
     }
 
     /// This server and then the `owners`. `None` if the server is not listed, or is the first owner.
-    ///
-    /// *Cost*: a hash of each server's name until the server is found, which is usually the first owner.
     #[cold]
     #[must_use]
     pub fn before(self, map: &Map, owners: &[NodeIndex]) -> Option<Vec<NodeIndex>> {
-        let all_nodes = (0..map.nodes().len()).map(|index| NodeIndex(index as u16));
-        let is_server =
-            |index: &NodeIndex| map.node(*index).is_some_and(|node| Self::hash_of(map, &node.id) == self.0);
-        let server = owners.iter().copied().chain(all_nodes).find(is_server)?;
+        let server = self.find(map, owners)?;
         let others = owners.iter().copied().filter(|owner| *owner != server);
         (owners.first() != Some(&server))
             .then(|| std::iter::once(server).chain(others).take(REPLICAS_MAX).collect())
+    }
+
+    /// This server, if it is listed.
+    ///
+    /// *Cost*: a hash of each server's name until the server is found, which is usually the first of the `owners`.
+    #[must_use]
+    pub fn find(self, map: &Map, owners: &[NodeIndex]) -> Option<NodeIndex> {
+        let all_nodes = (0..map.nodes().len()).map(|index| NodeIndex(index as u16));
+        let is_server =
+            |index: &NodeIndex| map.node(*index).is_some_and(|node| Self::hash_of(map, &node.id) == self.0);
+        owners.iter().copied().chain(all_nodes).find(is_server)
     }
 }

@@ -133,6 +133,10 @@ impl Body {
         Self { unparsed_head, ..self }
     }
 
+    pub(crate) fn unparsed_head(&self) -> Option<&UnparsedHead> {
+        self.unparsed_head.as_ref()
+    }
+
     /// The part of the message's head that is not in its header map. `None`: the map is complete.
     #[inline]
     pub fn unparsed_head_mut(&mut self) -> &mut Option<UnparsedHead> {

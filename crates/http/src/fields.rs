@@ -36,23 +36,42 @@ fn has_prefix<const N: usize>(name: &[u8], prefix: &[u8; N]) -> bool {
     })
 }
 
-/// Bytes that are allowed in a host and its port.
+/// Bytes that are allowed in the name of a host.
 const HOST_BYTES: [bool; 256] = {
     let mut is_allowed = [false; 256];
     let mut byte = 0;
     while byte < is_allowed.len() {
         let ascii = byte as u8;
-        is_allowed[byte] =
-            ascii.is_ascii_graphic() && !matches!(ascii, b'/' | b'@' | b'?' | b'#' | b',' | b'\\');
+        is_allowed[byte] = ascii.is_ascii_graphic()
+            && !matches!(ascii, b'/' | b'@' | b'?' | b'#' | b',' | b'\\' | b':' | b'[' | b']');
         byte += 1;
     }
     is_allowed
 };
 
-/// Whether a text can be the value of `Host`.
+/// Whether a text can be the value of `Host`: a name or an address in brackets, and at most one port (RFC 9110 §7.2).
+/// Servers disagree about the host of any other text.
 #[must_use]
 pub fn is_host(text: &[u8]) -> bool {
-    text.iter().all(|byte| HOST_BYTES[usize::from(*byte)])
+    let is_name_byte = |byte: &u8| HOST_BYTES[usize::from(*byte)];
+    let Some(end) = text.iter().position(|byte| !is_name_byte(byte)) else { return true };
+    let port = match text {
+        [b'[', address @ ..] => {
+            let length = address.iter().take_while(|byte| **byte == b':' || is_name_byte(byte)).count();
+            let Some(port) = address[length..].strip_prefix(b"]") else { return false };
+            port
+        }
+        _ => &text[end..],
+    };
+    port.is_empty() || port.strip_prefix(b":").is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
+}
+
+/// Whether some server gives two field names to an application as one variable. CGI, WSGI and PHP write `_` for `-`
+/// (RFC 3875 §4.1.18), and some also for `.` and other signs.
+#[must_use]
+pub fn is_same_variable(one: &[u8], other: &[u8]) -> bool {
+    let in_variable = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
+    one.len() == other.len() && one.iter().map(in_variable).eq(other.iter().map(in_variable))
 }
 
 /// Whether a `Content-Type` is that of gRPC.
@@ -98,5 +117,24 @@ pub fn remove_fields(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool)
     let names: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
     for name in names {
         headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_has_at_most_one_port_and_brackets_only_around_an_address() {
+        for valid in
+            ["", "a.example", "a.example:80", "a:", "[::1]", "[fe80::1%25eth0]:443", "%2Frun%2Fa.sock"]
+        {
+            assert!(is_host(valid.as_bytes()), "{valid}");
+        }
+        for invalid in
+            ["a:80:80", "a::80", "a:http", "a:80x", "::1", "[::1", "[::1]x", "[::1]:1:2", "a[b]", "a b"]
+        {
+            assert!(!is_host(invalid.as_bytes()), "{invalid}");
+        }
     }
 }

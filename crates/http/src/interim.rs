@@ -1,8 +1,8 @@
 //! Passes interim responses (1xx, RFC 9110 §15.2) from a node to the client.
 //!
 //! The client's connection polls the future of its request, and that future reads the node's response. So an interim
-//! response reaches the connection within one poll. [`forward`] stores it in a thread-local list. [`begin_collecting`]
-//! and [`take_collected`], called around the poll, collect the list. `100 Continue` is not forwarded: the connection
+//! response reaches the connection within one poll. `forward` stores it in a thread-local list. `begin_collecting`
+//! and `take_collected`, called around the poll, collect the list. `100 Continue` is not forwarded: the connection
 //! sends its own when the body is first read ([`crate::edge`]), which is when the node asks for the body.
 
 use std::cell::{Cell, RefCell};
@@ -70,6 +70,14 @@ pub(crate) fn forward(status: StatusCode, fields: &[httparse::Header<'_>]) {
     headers.remove(header::CONTENT_LENGTH);
     COLLECTED.with_borrow_mut(|collected| collected.push(InterimAnswer { status, headers }));
     COLLECTOR.set(Collector::Filled);
+}
+
+/// Removes fields from the interim responses of the current poll.
+#[cold]
+pub fn remove_fields(is_removed: impl Fn(&str) -> bool) {
+    COLLECTED.with_borrow_mut(|collected| {
+        collected.iter_mut().for_each(|response| fields::remove_fields(&mut response.headers, &is_removed));
+    });
 }
 
 #[cfg(test)]

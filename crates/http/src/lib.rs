@@ -36,7 +36,7 @@ pub mod edge;
 pub mod fields;
 pub mod http1;
 mod http2;
-mod interim;
+pub mod interim;
 pub mod problem;
 #[doc(hidden)]
 pub mod testing;

@@ -6,7 +6,7 @@ use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::client;
+use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::buffers;
 use ringway_http::http1::unparsed_head::{self, FieldLines, MayTunnel};
@@ -31,10 +31,10 @@ use crate::other_server::OtherServerState;
 use crate::reads::ReadConsistency;
 use crate::router_core::RouterCore;
 use crate::session::ClientSession;
-use crate::sticky::{self, StickyCookie, StickySession};
+use crate::sticky::StickySession;
 use crate::table::{KeyDetails, NoPool, OpenRequest, TableKey};
 
-const EVENT_STREAM: &[u8] = b"text/event-stream";
+pub(crate) const EVENT_STREAM: &[u8] = b"text/event-stream";
 
 /// A request that has a route and may be forwarded.
 pub(crate) struct Exchange<'r> {
@@ -233,21 +233,21 @@ impl<'r> Exchange<'r> {
         started: Instant,
         origin: RequestOrigin,
     ) -> Result<Self, Box<RejectedRequest>> {
-        let lines = match body.unparsed_head_mut().take() {
+        let mut lines = match body.unparsed_head_mut().take() {
             Some(UnparsedHead::Request(lines)) => Some(lines),
             _ => None,
         };
         let mut facts = RequestFacts::new(parts);
         let is_forwarded = origin == RequestOrigin::Router;
         let given_id = if is_forwarded { parts.headers.remove(RINGWAY_REQUEST_ID) } else { None };
+        let client = core.client(&parts.headers, connection.peer.ip());
         if let Some(worker_log) = &core.access_log {
             let (peer, lines) = (connection.peer, lines.as_ref());
-            let client = client::address(&parts.headers, peer.ip(), &core.options.trusted);
-            let client = Some(client).filter(|client| *client != peer.ip().to_canonical());
+            let client = Some(client.address).filter(|client| *client != peer.ip().to_canonical());
             facts.log_line = Some(AccessLogLine::open(worker_log, parts, lines, peer, client, started));
         }
         let (key, appended_fields, limits) =
-            match Self::prepare(core, parts, lines.as_ref(), connection, &mut facts) {
+            match Self::prepare(core, parts, lines.as_ref(), (connection, &client), &mut facts) {
                 Ok(location) => location,
                 Err(reason) => {
                     let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
@@ -260,9 +260,10 @@ impl<'r> Exchange<'r> {
             body.set_client_pause_max(pause_max);
         }
         if let Some(visit) = &facts.visit
-            && let Some(door) = core.front_door(facts.route)
+            && let Some(route) = facts.route
         {
-            facts.screened.host_in_target &= !visit.change_request(door, &mut parts.headers, &mut body);
+            let fields = (&mut parts.headers, &mut lines);
+            facts.screened.host_in_target &= !visit.change_request((core, route), fields, &mut body);
         }
         if !facts.screened.length {
             headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
@@ -316,7 +317,7 @@ impl<'r> Exchange<'r> {
         core: &'r RouterCore,
         parts: &mut request::Parts,
         lines: Option<&FieldLines>,
-        connection: &ConnectionInfo,
+        sender @ (connection, client): (&ConnectionInfo, &Client),
         facts: &mut RequestFacts,
     ) -> Result<(LocatedKey, AppendedFields, &'r RouteLimits), Reason> {
         let options = &core.options;
@@ -336,7 +337,7 @@ impl<'r> Exchange<'r> {
         }
         let (identity, trusted) = (&core.identity, &options.trusted);
         facts.screened =
-            headers::screen_request(parts, &findings, connection, identity, &options.headers, trusted)?;
+            headers::screen_request(parts, &findings, sender, identity, &options.headers, trusted)?;
         if let Some(tunnel) = &facts.tunnel {
             headers::put_upgrade(&mut parts.headers, &tunnel.protocol);
         }
@@ -353,18 +354,18 @@ impl<'r> Exchange<'r> {
             parts.headers.insert(X_REQUEST_ID, id.to_value());
         }
         let head = RoutingHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
-        let client = || Some(client::address(head.headers, connection.peer.ip(), trusted));
-        let routing_key =
-            key::routing_key_of(&options.routes, head, &client).map_err(|(reason, route)| {
+        let routing_key = key::routing_key_of(&options.routes, head, &|| Some(client.address)).map_err(
+            |(reason, route)| {
                 facts.set_route(route, core);
-                front_door::admit(core, head, &[], connection, facts).err().unwrap_or(reason)
-            })?;
+                front_door::admit(core, head, &[], sender, facts).err().unwrap_or(reason)
+            },
+        )?;
         facts.set_route(Some(routing_key.route), core);
-        if core.has_front_doors() {
-            front_door::admit(core, head, routing_key.hashed(), connection, facts)?;
+        let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
+        if core.has_front_doors() || (limits.has_plain_servers && front_door::is_ambiguous(head.uri.path())) {
+            front_door::admit(core, head, routing_key.hashed(), sender, facts)?;
         }
         let mut is_keyless = routing_key.key.is_empty();
-        let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
         let key = routing_key.hashed();
         if limits.other_server.is_some() {
             facts.other_server = Some(OtherServerState::new(key));
@@ -392,21 +393,24 @@ impl<'r> Exchange<'r> {
         if pool.is_plain {
             facts.session = None;
         }
+        let is_tls = || connection.tls || client.reported_tls == Some(true);
         if let Some(cookie) = &limits.sticky_cookie {
-            let session = Self::take_sticky_session(core, parts, cookie);
+            let session = cookie.take_session(&mut parts.headers);
+            let session = session.unwrap_or_else(|| StickySession::new(core.dispatcher.random_word()));
             if is_keyless {
                 (partition, hash) = pool.locate(session.key().as_bytes());
                 is_keyless = false;
+                facts.other_server.iter_mut().for_each(|state| state.key = session.key().into_bytes().into());
                 if pool.is_plain {
                     // An `any` read could go to another server.
                     facts.screened.reads = Some(ReadConsistency::Primary);
                 }
-                facts.sticky_session = Some(Box::new(session.with_tls(connection.tls)));
+                facts.sticky_session = Some(Box::new(session.with_tls(is_tls())));
             }
         }
         if let Some(name) = limits.session_cookie.as_ref().filter(|_| !pool.is_plain) {
             facts.session =
-                Some(ClientSession::with_cookie(facts.session.take(), &parts.headers, name, connection.tls));
+                Some(ClientSession::with_cookie(facts.session.take(), &parts.headers, name, is_tls()));
         }
         Ok((LocatedKey { partition, hash, is_keyless }, appended_fields, limits))
     }
@@ -419,25 +423,43 @@ impl<'r> Exchange<'r> {
         self.routed.change_pool(pool, key, &limits.time);
     }
 
+    /// The parts of the request that routing reads.
+    pub(crate) fn head(&self) -> RoutingHead<'_> {
+        RoutingHead { method: &self.parts.method, uri: &self.parts.uri, headers: &self.parts.headers }
+    }
+
+    /// The host that the client has named, without its port.
+    pub(crate) fn host(&self) -> Option<String> {
+        let in_field = || {
+            let value =
+                unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::HOST).next()?;
+            key::without_port(str::from_utf8(value).ok()?)
+        };
+        self.facts
+            .visit
+            .as_deref()
+            .map(Visit::host)
+            .or(self.parts.uri.host())
+            .or_else(in_field)
+            .map(str::to_owned)
+    }
+
+    /// Whether the client asks for a tunnel, or for an event stream that only reads.
+    pub(crate) fn is_long_connection(&self) -> bool {
+        self.facts.tunnel.is_some() || (self.parts.method == Method::GET && self.accepts_event_stream())
+    }
+
+    /// Whether an ordinary server may get the request twice (RFC 9110 §9.2.2).
+    pub(crate) fn is_idempotent(&self) -> bool {
+        self.routed.is_safe() || self.parts.method.is_idempotent()
+    }
+
     /// Whether the client asks for server-sent events.
     pub(crate) fn accepts_event_stream(&self) -> bool {
         let mut values = unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::ACCEPT);
         values.any(|value| {
             value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM))
         })
-    }
-
-    /// The client's sticky session, or a new one. The cookie is removed from the request, because servers do not need
-    /// it.
-    #[cold]
-    fn take_sticky_session(
-        core: &RouterCore,
-        parts: &mut request::Parts,
-        cookie: &StickyCookie,
-    ) -> StickySession {
-        let session = StickySession::of_request(&parts.headers, &cookie.name);
-        sticky::remove_cookie(&mut parts.headers, &cookie.name);
-        session.unwrap_or_else(|| StickySession::new(core.dispatcher.random_word()))
     }
 
     /// The tunnel that a request asks for, if its protocol is allowed. `findings` is updated when fields are removed.
@@ -477,7 +499,7 @@ impl<'r> Exchange<'r> {
         let (routed, is_safe) = (&self.routed, self.routed.is_safe());
         let is_harmless = if routed.pool.is_plain {
             let has_retry_left = routed.retries < routed.pool.retries_max.max(1);
-            has_retry_left && (is_safe || self.parts.method.is_idempotent())
+            has_retry_left && self.is_idempotent()
         } else {
             is_safe
         };
@@ -559,7 +581,8 @@ impl<'r> Exchange<'r> {
             reads,
             is_detour: target.is_detour,
         });
-        AttemptHeaders { host, via, generated_id, contract }
+        let owner = self.facts.other_server.as_ref().and_then(|state| state.owner_headers.as_ref());
+        AttemptHeaders { host, via, generated_id, contract, owner }
     }
 
     /// Returns the header map's memory to the thread's pool. Nothing may be sent afterwards.

@@ -5,13 +5,12 @@ use std::net::IpAddr;
 use http::header::FORWARDED;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ipnet::IpNet;
-use ringway_http::client::{X_FORWARDED_FOR, is_trusted};
+use ringway_http::client::{Client, X_FORWARDED_FOR, X_FORWARDED_PROTO, is_trusted};
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::fields::{self, is_x_forwarded_field};
 
 use crate::options::HeaderOptions;
 
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// Whether a field says where a request came from. If the router adds one such field, nodes trust all of them, also
@@ -23,32 +22,57 @@ fn is_origin_field(name: &str) -> bool {
 /// Adds the fields that `options` ask for.
 ///
 /// A trusted peer is a proxy: its fields stay, and its address is added to the list. An untrusted peer's fields are
-/// replaced.
+/// replaced. A list that has not named the client begins with the client.
 pub(crate) fn add_origin_fields(
     headers: &mut HeaderMap,
-    connection: &ConnectionInfo,
+    (connection, client): (&ConnectionInfo, &Client),
     options: &HeaderOptions,
     trusted: &[IpNet],
 ) {
     let peer = connection.peer.ip().to_canonical();
     if !is_trusted(trusted, peer) {
         fields::remove_fields(headers, is_origin_field);
+    } else if let Some(believed) = &options.client_field {
+        let others = [(FORWARDED, options.forwarded), (X_FORWARDED_FOR, options.x_forwarded)];
+        others
+            .iter()
+            .filter(|(name, is_written)| *is_written && name != believed)
+            .for_each(|(name, _)| _ = headers.remove(name));
+        if believed == FORWARDED && options.x_forwarded {
+            headers.remove(X_FORWARDED_PROTO);
+        }
     }
+    let (is_relayed, address) =
+        (client.address != peer || !client.is_known, client.is_known.then_some(client.address));
     let host = headers.get(header::HOST).cloned();
-    let proto = if connection.tls { "https" } else { "http" };
+    let scheme = |is_tls| if is_tls { "https" } else { "http" };
+    let (proto, client_proto) =
+        (scheme(connection.tls), scheme(client.reported_tls.unwrap_or(connection.tls)));
     if options.forwarded {
-        let node = match peer {
-            IpAddr::V4(v4) => v4.to_string(),
-            IpAddr::V6(v6) => format!("\"[{v6}]\""),
+        let node_of = |address| match address {
+            Some(IpAddr::V4(v4)) => v4.to_string(),
+            Some(IpAddr::V6(v6)) => format!("\"[{v6}]\""),
+            None => "unknown".to_owned(),
         };
+        if is_relayed && !headers.contains_key(FORWARDED) {
+            add_to_list(headers, FORWARDED, &format!("for={};proto={client_proto}", node_of(address)));
+        }
+        let node = node_of(Some(peer));
         let host = host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
         // A host with a quote in it could be misread, so it is left out.
         let host = if host.contains('"') { String::new() } else { format!(";host=\"{host}\"") };
         add_to_list(headers, FORWARDED, &format!("for={node}{host};proto={proto}"));
     }
     if options.x_forwarded {
+        if is_relayed && !headers.contains_key(X_FORWARDED_FOR) {
+            add_to_list(
+                headers,
+                X_FORWARDED_FOR,
+                &address.map_or_else(|| "unknown".to_owned(), |it| it.to_string()),
+            );
+        }
         add_to_list(headers, X_FORWARDED_FOR, &peer.to_string());
-        headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(proto));
+        headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(client_proto));
         if let Some(host) = host {
             headers.entry(X_FORWARDED_HOST).or_insert(host);
         }
@@ -101,7 +125,13 @@ mod tests {
             ConnectionInfo { peer: "10.1.2.3:4567".parse().unwrap(), ..ConnectionInfo::without_network() };
         let options = HeaderOptions { forwarded: true, x_forwarded: true, ..HeaderOptions::default() };
         let mut of_balancer = headers(&origin_fields);
-        add_origin_fields(&mut of_balancer, &connection, &options, &["10.0.0.0/8".parse().unwrap()]);
+        let client = Client::of_peer(connection.peer.ip());
+        add_origin_fields(
+            &mut of_balancer,
+            (&connection, &client),
+            &options,
+            &["10.0.0.0/8".parse().unwrap()],
+        );
         assert_eq!(
             fields(&of_balancer),
             [
@@ -118,7 +148,7 @@ mod tests {
             ]
         );
         let mut of_stranger = headers(&origin_fields);
-        add_origin_fields(&mut of_stranger, &connection, &options, &[]);
+        add_origin_fields(&mut of_stranger, (&connection, &client), &options, &[]);
         assert_eq!(
             fields(&of_stranger),
             [

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, V
 use http_body::Body as _;
 use ipnet::IpNet;
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::client::{self, is_trusted};
+use ringway_http::client::{self, Client, is_trusted};
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::fields::{self, is_grpc, is_host, is_ringway_field, mark_never_indexed};
 use ringway_http::http1::output_buffer::OutputBuffer;
@@ -21,7 +21,8 @@ use ringway_topology::{Epoch, Partition};
 
 use crate::forwarded;
 use crate::ids::TraceId;
-use crate::options::{HeaderOptions, RoutingOptions};
+use crate::options::{HeaderOptions, RouteOptions, RoutingOptions};
+use crate::other_server::OwnerHeaders;
 use crate::policy::RoutePolicy;
 use crate::reads::ReadConsistency;
 
@@ -221,7 +222,7 @@ pub fn check_head<B>(request: &Request<B>) -> Result<(), Reason> {
 pub(crate) fn screen_request(
     parts: &mut request::Parts,
     findings: &HeaderFindings,
-    connection: &ConnectionInfo,
+    (connection, client): (&ConnectionInfo, &Client),
     identity: &Identity,
     options: &HeaderOptions,
     trusted: &[IpNet],
@@ -249,7 +250,7 @@ pub(crate) fn screen_request(
         join_cookies(&mut parts.headers);
     }
     if adds_forwarded {
-        forwarded::add_origin_fields(&mut parts.headers, connection, options, trusted);
+        forwarded::add_origin_fields(&mut parts.headers, (connection, client), options, trusted);
     }
     parts.version = Version::HTTP_11;
     let explain = findings.explain && is_trusted(trusted, connection.peer.ip());
@@ -423,6 +424,8 @@ pub(crate) struct AttemptHeaders<'r> {
     pub(crate) generated_id: Option<&'r TraceId>,
     /// `None` for an ordinary backend, which knows nothing of ringway.
     pub(crate) contract: Option<ContractHeaders<'r>>,
+    /// What an ordinary backend is told on request.
+    pub(crate) owner: Option<&'r OwnerHeaders>,
 }
 
 /// A request as one attempt sends it.
@@ -457,7 +460,22 @@ impl AddedFields for AttemptHeaders<'_> {
         if let Some(id) = self.generated_id {
             put_field(b"X-Request-Id", id.as_bytes());
         }
-        count + self.contract.as_ref().map_or(0, |contract| contract.put(out))
+        match (&self.contract, self.owner) {
+            (Some(contract), _) => count + contract.put(out),
+            (None, Some(owner)) => count + owner.put(out),
+            (None, None) => count,
+        }
+    }
+}
+
+impl OwnerHeaders {
+    /// Writes whole lines, and returns their number.
+    #[cold]
+    fn put(&self, out: &mut OutputBuffer) -> usize {
+        out.put_field(b"Ringway-Partition", self.partition.to_string().as_bytes());
+        self.former_owner
+            .inspect(|address| out.put_field(b"Ringway-Former-Owner", address.to_string().as_bytes()));
+        1 + usize::from(self.former_owner.is_some())
     }
 }
 
@@ -523,6 +541,21 @@ pub(crate) fn screen_response(
     }
 }
 
+/// Whether trusted proxies may name a request's client, and a setting depends on that client.
+pub(crate) fn needs_named_client(options: &RoutingOptions) -> bool {
+    let is_needed_by_key =
+        |route: &RouteOptions| route.key.sticky_cookie().is_some() || route.key.has_client();
+    let is_needed_by_policy = |it: &RoutePolicy| it.front_door.is_some() || it.session_cookie.is_some();
+    !options.trusted.is_empty()
+        && (options.access_log.is_some()
+            || options.front_door.is_some()
+            || options.https_port.is_some()
+            || options.headers.forwarded
+            || options.headers.x_forwarded
+            || options.routes.iter().any(is_needed_by_key)
+            || options.policies.values().any(is_needed_by_policy))
+}
+
 /// The fields that these options make the router look at, besides those that every router looks at.
 pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
     let mut names = Vec::new();
@@ -537,8 +570,9 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
     }
     let has_session_cookie = |policy: &RoutePolicy| policy.session_cookie.is_some();
     names.extend(options.policies.values().any(has_session_cookie).then_some(header::COOKIE));
-    if options.access_log.is_some() && !options.trusted.is_empty() {
-        names.extend(client::FIELDS);
+    if needs_named_client(options) {
+        names.extend(client::FIELDS.into_iter().chain([client::X_FORWARDED_PROTO]));
+        names.extend(options.headers.client_field.clone());
     }
     names
         .extend(crate::router_core::front_doors(options).iter().flatten().flat_map(crate::FrontDoor::fields));

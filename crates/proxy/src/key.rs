@@ -264,7 +264,11 @@ pub(crate) fn host<'r>(head: RoutingHead<'r>) -> Option<&'r str> {
     if let Some(host) = head.uri.host() {
         return Some(host);
     }
-    let text = head.headers.get(header::HOST)?.to_str().ok()?.trim();
+    without_port(head.headers.get(header::HOST)?.to_str().ok()?.trim())
+}
+
+/// The host in the value of `Host`.
+pub(crate) fn without_port(text: &str) -> Option<&str> {
     let name = match text.rfind(':') {
         Some(colon) if !text[colon..].contains(']') => &text[..colon],
         _ => text,

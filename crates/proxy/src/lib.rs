@@ -62,7 +62,8 @@
 //! # Invariants
 //!
 //! - A worker is one thread with its own listening socket, router, connection pools and counters. A request takes no
-//!   lock and writes no memory that another worker writes, unless it is held or its node names a newer claim.
+//!   lock and writes no memory that another worker writes, unless it is held, its node names a newer claim,
+//!   its route has `busy` or a rate limit, or its pool has long connections.
 //! - This crate knows no gossip. Owners, addresses and health come from the published map only.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and its whole body is
@@ -85,6 +86,7 @@ pub mod claim;
 pub mod embed;
 pub mod error;
 mod exchange;
+mod follow_body;
 mod former_owner;
 mod forward;
 mod forwarded;
@@ -102,6 +104,7 @@ mod policy;
 mod proxy;
 mod reads;
 mod respond;
+mod rooms;
 pub mod router;
 mod router_core;
 mod serve;
@@ -117,7 +120,7 @@ pub use claim::Claim;
 pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
 pub use error::Problem;
 pub use front_door::{
-    Cors, FixedAnswer, FrontDoor, HeaderChange, HeaderTemplate, HeaderTemplateError, RateLimit,
+    Cors, Exemption, FixedAnswer, FrontDoor, HeaderChange, HeaderTemplate, HeaderTemplateError, RateLimit,
     RateLimitSubject, is_protected_header,
 };
 pub use headers::{ADDED_BYTES_MAX, check_head};
@@ -133,7 +136,7 @@ pub use policy::RoutePolicy;
 pub use proxy::{Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
 pub use ringway_dispatch::BusyOptions;
-pub use ringway_dispatch::{PoolOptions, PoolSource};
+pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};

@@ -8,7 +8,7 @@ use crate::options::{RoutingOptions, UpstreamOptions};
 use crate::other_server::OtherServerRules;
 use crate::policy::RoutePolicy;
 use crate::reads::ReadConsistency;
-use crate::sticky::StickyCookie;
+use crate::sticky::RouteCookie;
 use crate::table::LimitsByKey;
 
 /// Stands for "no limit" where a duration is added to a time: a year, which no request outlives.
@@ -21,6 +21,8 @@ pub(crate) struct RouteLimits {
     pub(crate) pool: usize,
     /// The limits in each pool, if the key decides about the pool.
     pub(crate) by_key: Option<Box<LimitsByKey>>,
+    /// The route leads to ordinary servers.
+    pub(crate) has_plain_servers: bool,
     pub(crate) time: RequestLimits,
     /// Longest pause of the client inside the request's body. `None`: the listener's limit.
     pub(crate) client_idle: Option<Duration>,
@@ -30,7 +32,7 @@ pub(crate) struct RouteLimits {
     /// How fresh responses to reads have to be, unless the request says so itself.
     pub(crate) reads: ReadConsistency,
     pub(crate) session_cookie: Option<String>,
-    pub(crate) sticky_cookie: Option<Box<StickyCookie>>,
+    pub(crate) sticky_cookie: Option<Box<RouteCookie>>,
     /// [`RoutePolicy::errors_expected`].
     pub(crate) errors_expected: bool,
     pub(crate) other_server: Option<Box<OtherServerRules>>,
@@ -42,12 +44,17 @@ impl RouteLimits {
         let default_policy = RoutePolicy::default();
         let limits_of = |route: &crate::RouteOptions| {
             let policy = options.policies.get(&route.name).unwrap_or(&default_policy);
-            let sticky_cookie = route.key.sticky_cookie().cloned().map(Box::new);
+            let sticky_cookie = RouteCookie::of(options, route).map(Box::new);
+            // A long connection needs its key for the table. These settings change what the key is read from.
+            let changes_request =
+                options.front_door.iter().chain(&policy.front_door).any(|it| !it.request.is_empty());
+            let loses_key = policy.pool_by_key.is_some() && (changes_request || route.key.has_client());
             let limits_in = |pool: usize| {
                 let PoolOptions { total_timeout, head_timeout, .. } = pools[pool].options;
                 let general = UpstreamOptions { total_timeout, head_timeout, ..options.upstream.clone() };
                 let sticky_cookie = sticky_cookie.clone();
-                let other_server = OtherServerRules::of(policy, None);
+                let other_server =
+                    OtherServerRules::of(&route.name, policy, None).or_else(|| loses_key.then(Box::default));
                 Self { pool, sticky_cookie, other_server, ..Self::new(policy, &general, route.reads) }
             };
             // `RoutingOptions::check` refuses names of other pools.
@@ -60,8 +67,10 @@ impl RouteLimits {
                 .as_ref()
                 .and_then(|name| pools.iter().position(|pool| pool.name.as_ref() == Some(name)));
             Self {
+                has_plain_servers: by_key.is_some() || pools[pool].is_plain,
                 by_key,
-                other_server: OtherServerRules::of(policy, backup.map(limits_in)),
+                other_server: OtherServerRules::of(&route.name, policy, backup.map(limits_in))
+                    .or_else(|| loses_key.then(Box::default)),
                 ..limits_in(pool)
             }
         };
@@ -74,6 +83,7 @@ impl RouteLimits {
         Self {
             pool: 0,
             by_key: None,
+            has_plain_servers: false,
             time: RequestLimits {
                 total: policy.total_timeout.map_or(upstream.total_timeout, limit),
                 attempt: policy.head_timeout.or(policy.total_timeout).map_or(upstream.head_timeout, limit),

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use http::{HeaderName, Method, header};
+use http::{HeaderMap, HeaderName, Method, header};
 use ipnet::IpNet;
 pub use ringway_dispatch::hold::HoldOptions;
 use ringway_dispatch::pool::{GeneralOptions, PoolOptions, PoolSource};
-use ringway_http::client;
+use ringway_http::client::{self, Client};
 use ringway_http::edge::EdgeOptions;
 use ringway_http::tls::UpstreamTls;
 use ringway_route::{BudgetOptions, OutlierOptions, Reason};
@@ -180,7 +181,8 @@ pub enum KeySource {
     /// The inner source with the bytes that the client sent: `a%2Fb` is another key than `a/b`. nginx and HAProxy hash
     /// keys in this form. Use this where such a proxy is replaced, so that each key keeps its server.
     AsSent(Box<KeySource>),
-    /// This claim of the JSON Web Token in `Authorization: Bearer`, if it is a string. The token is not verified.
+    /// This claim of the JSON Web Token in `Authorization`, if it is a string or a number. `a.b` is the member `b` of the
+    /// claim `a`. The token is not verified.
     Token(String),
     /// The values of all these sources, with `/` between them. Inside a value, `/` and `%` are percent-encoded.
     Joined(Vec<KeySource>),
@@ -217,6 +219,11 @@ impl KeySource {
 
     pub(crate) fn has_target(&self) -> bool {
         self.places().contains(&Self::Target)
+    }
+
+    /// Whether the key may depend on the client's address.
+    pub(crate) fn has_client(&self) -> bool {
+        self.fields().contains(&client::X_FORWARDED_FOR)
     }
 
     /// The header fields that the key is read from.
@@ -383,6 +390,9 @@ pub struct HeaderOptions {
     pub forwarded: bool,
     /// Add `X-Forwarded-For`, `-Proto` and `-Host`. Default off.
     pub x_forwarded: bool,
+    /// The one header in which [trusted](RoutingOptions::trusted) proxies name the client. Default: `X-Forwarded-For`,
+    /// or else `Forwarded`.
+    pub client_field: Option<HeaderName>,
     /// Add `Server-Timing` to responses, with the time spent in the router and upstream. Default off.
     pub server_timing: bool,
     /// This router's name in `Via` and `Proxy-Status`; must differ from the names of all proxies in front of this
@@ -397,6 +407,7 @@ impl Default for HeaderOptions {
             plain_backends: false,
             forwarded: false,
             x_forwarded: false,
+            client_field: None,
             server_timing: false,
             pseudonym: None,
         }
@@ -534,6 +545,12 @@ impl RouteOptions {
 }
 
 impl RoutingOptions {
+    /// The sender of a request that this peer has passed on.
+    #[must_use]
+    pub fn client(&self, headers: &HeaderMap, peer: IpAddr) -> Client {
+        Client::of_request(headers, peer, &self.trusted, self.headers.client_field.as_ref())
+    }
+
     /// Checks that the options can be served.
     ///
     /// # Errors

@@ -1,161 +1,326 @@
-//! Three reasons to send a request to another server than its key's owner: the owner is busy, it answers with a chosen
-//! status, or no server of the pool can be reached.
+//! The reasons to send a request to another server than its key's owner: its room is there, the owner is busy or answers
+//! with a chosen status, or the pool has no server left. [`ringway_route::candidates`](mod@ringway_route::candidates) has the order and the rules.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
 
-use bytes::Bytes;
-use http::Response;
-use http_body::{Body as _, Frame, SizeHint};
-use ringway_dispatch::{OpenAtServer, Pool};
-use ringway_http::body::{Body, BodyFollower, BoxError};
+use http::{Response, StatusCode};
+use http_body::Body as _;
+use ringway_dispatch::rooms::Room;
+use ringway_dispatch::{
+    AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, PreferredServer, RoutedRequest,
+};
+use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::Reason;
-use ringway_topology::{Health, Phase};
+use ringway_route::candidates::{PoolHealth, PoolOrder, Reach, Repeat, RepeatContext, Setback, Side, repeat};
+use ringway_route::{Access, AttemptOutcome, Reason, candidates};
+use ringway_topology::Partition;
 
+use crate::RoutePolicy;
 use crate::exchange::Exchange;
+use crate::follow_body::follow_body;
 use crate::limits::RouteLimits;
+use crate::rooms::MOVE_SPREAD;
 use crate::router_core::RouterCore;
-use crate::{BusyOptions, RoutePolicy};
 
-/// The settings of a route that has one of these reasons.
-#[derive(Debug, Clone, PartialEq, Eq)]
+type NodeResponse = Response<UpstreamBody>;
+
+/// The settings of a route that has one of these reasons, or tells its servers of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OtherServerRules {
-    busy: Option<BusyOptions>,
-    retry_statuses: Vec<http::StatusCode>,
+    /// With the name of the route.
+    busy: Option<(Arc<str>, BusyOptions)>,
+    retry_statuses: Vec<StatusCode>,
     /// The route's limits in its backup pool.
-    backup: Option<RouteLimits>,
+    pub(crate) backup: Option<RouteLimits>,
+    has_owner_headers: bool,
 }
 
-/// The state of a request of such a route.
+/// The state of a request of such a route, or of one whose pool has rooms.
+#[derive(Default)]
 pub(crate) struct OtherServerState {
-    /// Empty if the request has none.
-    key: Box<[u8]>,
+    /// The hashed part of the key, or the key of the sticky cookie. Empty if the request has none or its route no rules.
+    pub(crate) key: Box<[u8]>,
+    pub(crate) is_at_backup: bool,
+    /// The room by which the request was routed.
+    pub(crate) room: Weak<Room>,
+    /// The fields for the next attempt.
+    pub(crate) owner_headers: Option<OwnerHeaders>,
     open: Option<OpenAtServer>,
+    /// The route's other pool, until the request has gone there.
+    other_pool: Option<PoolHealth>,
+    /// Why the last attempt has no response.
+    setback: Option<Setback>,
+    /// The last response after which another server was asked, with its server and its pool.
+    withheld: Option<(NodeResponse, Option<Rc<Node>>, usize)>,
+}
+
+/// What an ordinary server is told about a request's key.
+#[derive(Debug)]
+pub(crate) struct OwnerHeaders {
+    pub(crate) partition: Partition,
+    pub(crate) former_owner: Option<SocketAddr>,
 }
 
 impl OtherServerRules {
     /// `None` if the policy has none of the reasons.
-    pub(crate) fn of(policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
-        let (busy, retry_statuses) = (policy.busy, policy.retry_statuses.clone());
-        let has_reason = busy.is_some() || !retry_statuses.is_empty() || backup.is_some();
-        has_reason.then(|| Box::new(Self { busy, retry_statuses, backup }))
+    pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
+        let (busy, retry_statuses) =
+            (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
+        let rules = Self { busy, retry_statuses, backup, has_owner_headers: policy.owner_headers };
+        (rules != Self::default()).then(|| Box::new(rules))
     }
 }
 
 impl OtherServerState {
     #[cold]
     pub(crate) fn new(key: &[u8]) -> Box<Self> {
-        Box::new(Self { key: key.into(), open: None })
+        Box::new(Self { key: key.into(), ..Self::default() })
     }
 
-    /// Whether `busy` has chosen the server.
+    /// Whether the route has `busy`, so that the request's server says nothing about its key's owner.
     pub(crate) fn has_chosen(&self) -> bool {
         self.open.is_some()
     }
 
     #[cold]
-    pub(crate) fn begin_attempt(&mut self, server: &ringway_topology::NodeId) {
-        self.open.iter_mut().for_each(|open| open.move_to(server));
+    pub(crate) fn begin_attempt(
+        &mut self,
+        limits: &RouteLimits,
+        request: &RoutedRequest<'_>,
+        target: &AttemptTarget,
+    ) {
+        self.open.iter_mut().for_each(|open| open.move_to(&target.node.id));
+        self.setback = None;
+        let is_wanted = limits.other_server.as_ref().is_some_and(|rules| rules.has_owner_headers);
+        self.owner_headers =
+            (is_wanted && request.pool.is_plain && !request.progress.is_keyless).then(|| OwnerHeaders {
+                partition: request.partition,
+                former_owner: request.pool.former_address(request, &target.node),
+            });
     }
 
     /// Lets the request count as open until the body of its response has ended.
     #[cold]
     pub(crate) fn follow(self, response: &mut Response<Body>) {
-        if let Some(open) = self.open.filter(|_| !response.body().is_end_stream()) {
-            let mut body = std::mem::take(response.body_mut());
-            let unparsed_head = body.unparsed_head_mut().take();
-            *response.body_mut() =
-                Body::followed(Box::new(CountedBody { body, open: Some(open) }), unparsed_head);
+        let mut open = self.open.filter(|_| !response.body().is_end_stream());
+        if open.is_some() {
+            follow_body(response, move |mut body, cx| {
+                let frame = body.as_mut().poll_frame(cx);
+                open.take_if(|_| body.is_end_stream() || matches!(frame, Poll::Ready(None | Some(Err(_)))));
+                frame
+            });
         }
     }
 }
 
-/// Chooses the pool and the server before the first attempt.
+/// Chooses the pool and the preferred server before the first attempt.
 #[cold]
 pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
-    let Some(rules) = &exchange.limits.other_server else { return };
-    if let Some(backup) = rules.backup.as_ref().filter(|_| is_down(exchange.routed.pool)) {
-        return use_backup(core, exchange, backup);
+    let (limits, pool) = (exchange.limits, exchange.routed.pool);
+    let rules = limits.other_server.as_deref();
+    let room =
+        (follows_rooms(exchange) && pool.has_rooms()).then(|| pool.room(exchange.routed.progress.hash));
+    let state = exchange.facts.other_server.get_or_insert_default();
+    state.room = room.iter().flatten().next().map(Arc::downgrade).unwrap_or_default();
+    if let Some(backup) = rules.and_then(|rules| rules.backup.as_ref()) {
+        let of_backup = &core.dispatcher.pools[backup.pool];
+        let is_room_at_backup = room.iter().flatten().any(|room| room.side == Side::Backup);
+        let request = &exchange.routed;
+        let places = [(pool, request.partition), (of_backup, of_backup.locate(&state.key).0)];
+        let (first, other_pool) = order_pools(core, request, places, is_room_at_backup);
+        state.other_pool = other_pool;
+        if first == Side::Backup {
+            change_pool(core, exchange, backup);
+        }
+        let request = &mut exchange.routed;
+        request.has_other_pool = other_pool == Some(PoolHealth::Up) && request.reach() == Reach::AllServers;
     }
-    let routed = &mut exchange.routed;
-    let key = (!routed.progress.is_keyless).then_some((routed.progress.hash, routed.partition));
-    let busy = rules.busy.filter(|_| routed.pool.is_plain);
-    if let Some((server, open)) =
-        busy.and_then(|busy| routed.pool.choose_unless_busy(&core.dispatcher, key, busy))
-        && let Some(state) = &mut exchange.facts.other_server
-    {
-        routed.prefer(server);
-        state.open = Some(open);
+    let is_at_backup = exchange.facts.other_server.as_ref().is_some_and(|state| state.is_at_backup);
+    match (rules.and_then(|rules| rules.busy.as_ref()), room) {
+        (Some((route, busy)), _) if pool.is_plain && !is_at_backup => {
+            avoid_busy_servers(core, exchange, route, *busy)
+        }
+        (_, Some(room)) => prefer_room(exchange, room.as_deref(), is_at_backup),
+        _ => {}
     }
 }
 
-/// Prepares a further round of attempts after this result. `false`: the client gets the result.
+/// Records an attempt that has brought no response.
+#[cold]
+pub(crate) fn note_failure(exchange: &mut Exchange<'_>, outcome: AttemptOutcome) {
+    exchange.routed.is_stateful |= exchange.is_long_connection();
+    if let Some(state) = &mut exchange.facts.other_server {
+        state.setback = match outcome {
+            AttemptOutcome::NotSent(_) => Some(Setback::NotSent),
+            AttemptOutcome::Lost(_) => Some(Setback::NoResponse),
+            _ => None,
+        };
+    }
+}
+
+/// Prepares a further round of attempts after this result. `false`: the client gets the result, which may have become
+/// an earlier response.
 #[cold]
 pub(crate) fn goes_on<'r>(
     core: &'r RouterCore,
     exchange: &mut Exchange<'r>,
-    result: Result<(), Reason>,
-    response: Option<&Response<UpstreamBody>>,
+    result: &mut Result<(), Reason>,
+    response: &mut Option<NodeResponse>,
 ) -> bool {
-    let Some(rules) = &exchange.limits.other_server else { return false };
-    match (result, response, &rules.backup) {
-        (Ok(()), Some(response), _) => {
-            rules.retry_statuses.contains(&response.status())
-                && exchange.may_be_repeated()
-                && exchange.routed.withdraw_retry(&core.dispatcher, Reason::UpstreamStatus)
+    let (limits, state) = (exchange.limits, exchange.facts.other_server.as_ref());
+    let is_retried = |status| limits.other_server.iter().any(|rules| rules.retry_statuses.contains(&status));
+    let (setback, cause) = match (*result, &*response) {
+        (Ok(()), Some(response)) if is_retried(response.status()) => {
+            (Some(Setback::Status), Reason::UpstreamStatus)
         }
-        (Err(reason), _, Some(backup)) if was_not_sent(reason) && exchange.request_body.replayable() => {
-            use_backup(core, exchange, backup);
-            exchange.routed.progress.repeat_cause = Some(reason);
-            exchange.routed.open(&core.dispatcher).is_ok()
+        (Ok(()), _) => return false,
+        (Err(reason @ Reason::NoLiveOwner), _) => (Some(Setback::NotSent), reason),
+        (Err(reason), _) => (state.and_then(|state| state.setback), reason),
+    };
+    let next = setback
+        .filter(|_| exchange.request_body.replayable())
+        .and_then(|it| next_pool(core, exchange, it, cause));
+    let (Some(state), Some(route)) = (&mut exchange.facts.other_server, exchange.facts.route) else {
+        return false;
+    };
+    let Some(next) = next else {
+        if let Some((earlier, node, pool)) = state.withheld.take().filter(|_| result.is_err()) {
+            (*result, *response) = (Ok(()), Some(earlier));
+            (exchange.routed.progress.node, exchange.facts.pool) = (node, Some(pool));
+            exchange.facts.sticky_session = None;
         }
-        _ => false,
+        return false;
+    };
+    // A response whose request is still being sent cannot wait.
+    if let Some(response) = response.take().filter(|_| exchange.request_body.has_ended()) {
+        state.withheld = Some((response, exchange.routed.progress.node.clone(), limits.pool));
+    }
+    if next == Repeat::OtherPool {
+        let own = &core.limits[route];
+        let backup = own.other_server.as_ref().and_then(|rules| rules.backup.as_ref());
+        let other = backup.filter(|_| !state.is_at_backup).unwrap_or(own);
+        state.other_pool = None;
+        change_pool(core, exchange, other);
+        exchange.routed.progress.repeat_cause = Some(cause);
+        *result = exchange.routed.open(&core.dispatcher);
+        return result.is_ok();
+    }
+    true
+}
+
+/// Whether a request goes to the server of its key's room. With `misses`, a value must be written at its owner.
+pub(crate) fn follows_rooms(exchange: &Exchange<'_>) -> bool {
+    let RoutedRequest { pool, access, progress, .. } = &exchange.routed;
+    pool.is_plain
+        && !progress.is_keyless
+        && *access != Access::ReadAny
+        && exchange.limits.other_server.as_ref().is_none_or(|rules| rules.busy.is_none())
+        && (pool.ask_former_owner.is_none() || exchange.is_long_connection())
+}
+
+/// The pool of the first candidate, and the state of the other pool if that has one. `places`: the own pool and the backup.
+fn order_pools(
+    core: &RouterCore,
+    request: &RoutedRequest<'_>,
+    places: [(&Pool, Partition); 2],
+    is_room_at_backup: bool,
+) -> (Side, Option<PoolHealth>) {
+    let maps = places.map(|(pool, _)| (pool.map(), pool.with_map_and_health(|_, _, health| health)));
+    let [own, backup] = [0, 1].map(|at| {
+        let ((pool, partition), (map, health)) = (places[at], &maps[at]);
+        let (reach, loads, now) = (request.reach_in(pool), &*pool.nodes, core.dispatcher.now());
+        PoolOrder { map, partition, health: *health, preferred: None, reach, loads, now }
+    });
+    let first = candidates(&own, Some(&backup), is_room_at_backup).next().map_or(Side::Own, |(side, _)| side);
+    let other = if first == Side::Own { &backup } else { &own };
+    (first, other.servers().next().map(|_| other.pool_health()))
+}
+
+fn next_pool(
+    core: &RouterCore,
+    exchange: &mut Exchange<'_>,
+    setback: Setback,
+    cause: Reason,
+) -> Option<Repeat> {
+    exchange.routed.is_stateful |= exchange.is_long_connection();
+    let (is_idempotent, request) = (exchange.is_idempotent(), &mut exchange.routed);
+    let context = RepeatContext {
+        reach: request.reach(),
+        is_idempotent,
+        is_at_session: request.is_at_session(),
+        has_untried: setback == Setback::Status && request.leave_server(&core.dispatcher),
+        has_retry: true,
+        other_pool: exchange.facts.other_server.as_ref()?.other_pool,
+    };
+    match repeat(setback, &context)? {
+        Repeat::SamePool if !request.withdraw_retry(&core.dispatcher, cause) => {
+            repeat(setback, &RepeatContext { has_retry: false, ..context })
+        }
+        next => Some(next),
     }
 }
 
-fn is_down(pool: &Pool) -> bool {
-    let map = pool.map();
-    !map.nodes().iter().any(|node| node.phase == Phase::Active && node.health != Health::Dead)
+/// Sends a request from the route's own pool to its backup, or back.
+fn change_pool<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>, limits: &'r RouteLimits) {
+    let Some(mut state) = exchange.facts.other_server.take() else { return };
+    (state.is_at_backup, state.open, state.setback) = (!state.is_at_backup, None, None);
+    exchange.change_pool(core, limits, &state.key);
+    if let Some(server) =
+        exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server())
+    {
+        exchange.routed.prefer_session(server);
+    }
+    exchange.facts.other_server = Some(state);
 }
 
-/// Whether the last attempt has reached no server. Earlier ones were repeated only if that does no harm.
-fn was_not_sent(reason: Reason) -> bool {
-    use Reason::{NoLiveOwner, UpstreamConnectTimeout, UpstreamRefused, UpstreamUnreachable};
-    matches!(reason, NoLiveOwner | UpstreamConnectTimeout | UpstreamRefused | UpstreamUnreachable)
+fn avoid_busy_servers(
+    core: &RouterCore,
+    exchange: &mut Exchange<'_>,
+    route: &Arc<str>,
+    mut busy: BusyOptions,
+) {
+    let (request, session) = (&mut exchange.routed, exchange.facts.sticky_session.as_deref());
+    let has_server = session.and_then(|session| session.preferred_server()).is_some_and(|server| {
+        request.pool.with_map_and_health(|map, _, health| {
+            server.find(map, &[]).is_some_and(|it| health.admits(map, it))
+        })
+    });
+    if session.is_some() {
+        // The cookie remembers the server.
+        busy.remember = std::time::Duration::ZERO;
+    }
+    let key = (!request.progress.is_keyless).then_some((request.progress.hash, request.partition));
+    let chosen = (!has_server)
+        .then(|| request.pool.choose_unless_busy(&core.dispatcher, key, (route, busy)))
+        .flatten();
+    let open = match chosen {
+        Some((server, open)) => {
+            request.prefer(server);
+            open
+        }
+        None => request.pool.count_open(),
+    };
+    exchange.facts.other_server.get_or_insert_default().open = Some(open);
 }
 
-fn use_backup<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>, backup: &'r RouteLimits) {
-    let key = exchange.facts.other_server.take().map(|state| state.key).unwrap_or_default();
-    // The client's cookie goes on naming its own server.
-    exchange.facts.sticky_session = None;
-    exchange.change_pool(core, backup, &key);
-    exchange.routed.progress.is_keyless = key.is_empty();
-}
-
-struct CountedBody {
-    body: Body,
-    /// `None` after the end of the body.
-    open: Option<OpenAtServer>,
-}
-
-impl BodyFollower for CountedBody {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(cx);
-        self.open.take_if(|_| self.body.is_end_stream() || matches!(frame, Poll::Ready(None | Some(Err(_)))));
-        frame
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-
-    fn idle_max(&self) -> Option<Duration> {
-        self.body.idle_max()
-    }
+/// Sends a request to the server of its key's room, or else to the former owner of a partition that has not moved yet.
+fn prefer_room(exchange: &mut Exchange<'_>, room: Option<&Room>, is_at_backup: bool) {
+    let request = &mut exchange.routed;
+    let room = room.filter(|room| (room.side == Side::Backup) == is_at_backup);
+    let may_be_delayed = !is_at_backup && exchange.facts.sticky_session.is_none();
+    request.pool.with_map_and_health(|map, _, health| {
+        let server =
+            |node| map.node(node).map(|node| PreferredServer(PreferredServer::hash_of(map, &node.id)));
+        if let Some(server) = room.and_then(|room| room.server_in(map, health)).and_then(server) {
+            request.prefer_session(server);
+        } else if may_be_delayed
+            && let Some(server) =
+                request.pool.delayed_owner((map, health), request.partition, MOVE_SPREAD).and_then(server)
+        {
+            request.prefer(server);
+        }
+    });
 }

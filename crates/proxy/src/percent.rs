@@ -18,6 +18,20 @@ pub(crate) fn form_decoded(raw: &[u8]) -> Result<Cow<'_, [u8]>, Reason> {
     decoded(raw, true)
 }
 
+/// Decodes `%XX`, and keeps any other `%`, as most servers do.
+pub(crate) fn leniently_decoded(mut raw: &[u8]) -> Vec<u8> {
+    let mut decoded = Vec::with_capacity(raw.len());
+    while let [first, rest @ ..] = raw {
+        let escaped = match raw {
+            [b'%', high, low, ..] => hex_digit(*high).zip(hex_digit(*low)),
+            _ => None,
+        };
+        decoded.push(escaped.map_or(*first, |(high, low)| high << 4 | low));
+        raw = if escaped.is_some() { &rest[2..] } else { rest };
+    }
+    decoded
+}
+
 #[inline]
 fn decoded(raw: &[u8], plus_is_space: bool) -> Result<Cow<'_, [u8]>, Reason> {
     let is_encoded = |byte: u8| byte == b'%' || (plus_is_space && byte == b'+');

@@ -40,8 +40,10 @@ pub struct RoutePolicy {
     pub busy: Option<BusyOptions>,
     /// A request that may be repeated goes to its key's next owner after a response with one of these statuses.
     pub retry_statuses: Vec<StatusCode>,
-    /// The pool that gets a request if all of the route's servers are down, or it reaches none. Only without `pool_by_key`.
+    /// The pool that gets a request if all of the route's servers are down or have failed it. Only without `pool_by_key`.
     pub backup_pool: Option<String>,
+    /// Whether ordinary servers get `Ringway-Partition`, and after a move `Ringway-Former-Owner`.
+    pub owner_headers: bool,
 }
 
 impl RoutePolicy {

@@ -1,5 +1,6 @@
 //! The routing tier: a listener whose workers route requests.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use ringway_http::tls::{TlsCell, TlsError};
 use thiserror::Error;
 use tokio::sync::watch;
 
+use crate::PoolHold;
 use crate::metrics::Metrics;
 use crate::options::{ProxyOptions, RouteError, RoutingOptions};
 use crate::router::{ClusterFeed, Router, RouterError, Routers};
@@ -59,6 +61,12 @@ impl ProxyReloader {
         self.routers.reload(routing)?;
         show_routes(&self.metrics, &self.routers);
         Ok(())
+    }
+
+    /// [`Routers::hold_for_new_tls`].
+    #[must_use]
+    pub fn hold_for_new_tls(&self, routing: &RoutingOptions) -> BTreeMap<Option<String>, PoolHold> {
+        self.routers.hold_for_new_tls(routing)
     }
 
     /// The routing options in use.

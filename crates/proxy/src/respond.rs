@@ -1,32 +1,30 @@
 //! What the client gets: a node's response, or an error of the router.
 
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use http::{HeaderValue, Response, StatusCode, header};
-use ringway_dispatch::{FailedRequest, Node, Pool, RequestProgress};
+use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError, Withdrawal};
+use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_topology::Partition;
 
 use crate::error::{Problem, put_request_id};
-use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
+use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest, is_node_failure};
 use crate::front_door;
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
-use crate::limits::RouteLimits;
 use crate::metrics::UnknownOutcome;
+use crate::rooms::{self, LongConnection, MOVE_SPREAD};
 use crate::router_core::RouterCore;
-use crate::sticky::StickySession;
 use crate::table::{OpenBody, OpenRequest, follow_response};
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
 const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
-
-/// Longest delay before a tunnel is closed because its partition has moved to another node or this process stops.
-const TUNNEL_CLOSING_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
 
 /// Turns an error into the refusal that another router expects from a node: it holds the request, and sends it again.
 #[cold]
@@ -39,19 +37,28 @@ fn refuse_forwarded(response: &mut Response<Body>, reason: Reason) {
     }
 }
 
-/// Sets the sticky cookie unless the client's cookie already names the node that responded.
+/// Sets the sticky cookie unless the client's cookie is right. Neither an error nor the backup takes a client from its server.
 #[cold]
-fn put_sticky_cookie(
-    response: &mut Response<Body>,
-    session: &StickySession,
-    pool: &Pool,
-    limits: &RouteLimits,
-    node: Option<&Node>,
-) {
-    let (Some(cookie), Some(node)) = (&limits.sticky_cookie, node) else { return };
-    if let Some(value) = pool.with_map(|map| session.set_cookie(cookie, map, &node.id)) {
-        response.headers_mut().append(header::SET_COOKIE, value);
+fn put_sticky_cookie(response: &mut Response<Body>, exchange: &Exchange<'_>, is_at_backup: bool) {
+    let (request, session) = (&exchange.routed, exchange.facts.sticky_session.as_deref());
+    let (Some(cookie), Some(session)) = (&exchange.limits.sticky_cookie, session) else { return };
+    let own = session.preferred_server().map(|server| server.0);
+    let has_failed =
+        is_node_failure(response.status()) || response.status() == StatusCode::INTERNAL_SERVER_ERROR;
+    let node = request.progress.node.as_ref().filter(|_| !(has_failed || (is_at_backup && own.is_some())));
+    let server = node.map(|node| request.pool.with_map(|map| PreferredServer::hash_of(map, &node.id)));
+    if let Some(server) = server.or(own) {
+        cookie.put(response, session, server);
     }
+}
+
+/// When a tunnel ends besides by its two sides.
+struct TunnelEnds<'a> {
+    pool: &'a Pool,
+    node: Option<&'a Node>,
+    /// `None`: the tunnel stays while its server is listed.
+    partition: Option<Partition>,
+    connection: Option<Rc<LongConnection>>,
 }
 
 /// Why a request whose row can move stays open after the head of its response. `None`: it does not. A server knows the length
@@ -79,37 +86,42 @@ impl RouterCore {
             Some(_) => open_body(exchange, node_response.body()),
             None => None,
         };
-        exchange.recycle_headers();
-        let (facts, routed) = (&mut exchange.facts, &exchange.routed);
-        let (progress, pool) = (&routed.progress, routed.pool);
-        if progress.is_outcome_unknown {
+        let may_be_long =
+            exchange.facts.tunnel.is_some() || node_response.body().size_hint().exact().is_none();
+        if exchange.routed.progress.is_outcome_unknown {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Resolved);
         }
         node_response.body_mut().set_silence_max(exchange.limits.node_idle);
-        let session = facts.session.take();
-        let session_fields =
-            session.map(|session| session.response_fields(node_response.headers(), routed.partition));
+        let session = exchange.facts.session.take();
+        let session_fields = session
+            .map(|session| session.response_fields(node_response.headers(), exchange.routed.partition));
         let mut response = node_response.map(Body::upstream);
+        let mut connection = if may_be_long { rooms::follow(self, exchange, &response) } else { None };
+        exchange.recycle_headers();
+        let (facts, routed) = (&mut exchange.facts, &exchange.routed);
+        let (progress, pool) = (&routed.progress, routed.pool);
         let (identity, options) = (&self.identity, &self.options.headers);
         headers::screen_response(&mut response, identity, options, facts.request_id.as_ref());
         for (name, value) in session_fields.into_iter().flatten() {
             response.headers_mut().append(name, value);
-        }
-        if let Some(session) = &facts.sticky_session {
-            put_sticky_cookie(&mut response, session, pool, exchange.limits, progress.node.as_deref());
         }
         // A tunnel that no key brought to its server stays until the server is no longer listed.
         let has_no_key = progress.is_keyless
             || facts.sticky_session.is_some()
             || facts.other_server.as_ref().is_some_and(|state| state.has_chosen());
         let partition = (!(has_no_key && pool.is_plain)).then_some(routed.partition);
+        let is_switched = response.status().is_informational();
         if let Some(request) = facts.tunnel.take()
             && let Err(error) = self.open_tunnel(
                 &mut response,
                 *request,
                 &mut facts.open_request,
-                (pool, partition),
-                progress.node.as_deref(),
+                TunnelEnds {
+                    pool,
+                    node: progress.node.as_deref(),
+                    partition,
+                    connection: connection.take_if(|_| is_switched),
+                },
             )
         {
             facts.response_fault = Some(error);
@@ -123,14 +135,22 @@ impl RouterCore {
         {
             follow_response(&mut response, open, kind);
         }
+        if let Some(connection) = connection {
+            rooms::end_events_with(&mut response, connection);
+        }
+        let mut is_at_backup = false;
         if let Some(state) = facts.other_server.take() {
+            is_at_backup = state.is_at_backup;
             state.follow(&mut response);
         }
         self.finish(&mut response, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
             self.route_metrics(facts.route).expected_error();
         }
-        facts.attach_log_line(progress, &mut response, None);
+        if facts.sticky_session.is_some() {
+            put_sticky_cookie(&mut response, exchange, is_at_backup);
+        }
+        exchange.facts.attach_log_line(&exchange.routed.progress, &mut response, None);
         response
     }
 
@@ -144,8 +164,7 @@ impl RouterCore {
         response: &mut Response<Body>,
         request: TunnelRequest,
         open: &mut Option<OpenRequest>,
-        (pool, partition): (&Pool, Option<Partition>),
-        node: Option<&Node>,
+        TunnelEnds { pool, node, partition, connection }: TunnelEnds<'_>,
     ) -> Result<(), UpstreamResponseError> {
         let TunnelRequest { protocol, permit, handshake } = request;
         let succeeded = response.status().is_success();
@@ -158,14 +177,18 @@ impl RouterCore {
         };
         let idle_timeout = self.options.upstream.tunnel_idle_timeout;
         let has_received = Rc::default();
+        let node = node.filter(|_| !connection.as_ref().is_some_and(|connection| connection.has_room()));
+        let open = open.take();
+        let interruption = poll_fn(move |cx| match &open {
+            Some(open) if open.poll_held(cx).is_ready() => Poll::Ready(()),
+            _ => connection.as_ref().map_or(Poll::Pending, |connection| connection.poll_end(cx)),
+        });
         tunnel.set_terms(TunnelTerms {
             idle_timeout,
             withdrawal: pool.withdrawal(partition, node, Rc::clone(&has_received), DEAD_NODE_SILENCE_MAX),
-            interruption: open
-                .take()
-                .map(|open| Box::pin(std::future::poll_fn(move |cx| open.poll_held(cx))) as Withdrawal),
+            interruption: Some(Box::pin(interruption)),
             has_received,
-            closing_spread: TUNNEL_CLOSING_SPREAD,
+            closing_spread: MOVE_SPREAD,
             permit,
         });
         let Some(handshake) = handshake else {
@@ -269,7 +292,7 @@ impl RouterCore {
         let problem = Problem { detail: Some(detail), ..Problem::new(reason) };
         self.report_error(&problem, 0, None);
         let mut response = problem.response(&self.identity.pseudonym);
-        self.front_door(None).inspect(|door| front_door::finish(door, None, &mut response));
+        front_door::finish(self.front_door(None), None, &mut response);
         response
     }
 
@@ -296,8 +319,8 @@ impl RouterCore {
         let now = clock::now();
         let elapsed = now.saturating_duration_since(progress.started);
         self.route_metrics(facts.route).response(facts.method.into(), response.status().into(), elapsed);
-        if let Some(door) = self.front_door(facts.route) {
-            front_door::finish(door, facts.visit.as_deref(), response);
+        if self.has_front_doors() {
+            front_door::finish(self.front_door(facts.route), facts.visit.as_deref(), response);
         }
         if facts.screened.explain {
             let route = facts.route.and_then(|at| self.options.routes.get(at));

@@ -1,6 +1,7 @@
 //! The routers of a process, and the service that a worker makes of its router.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Cache};
 use http::{Request, Response};
-use ringway_dispatch::{Dispatcher, MapFeed, PoolSource};
+use ringway_dispatch::{Dispatcher, MapFeed, PoolHold, PoolSource, PublishedPool};
 use ringway_http::body::Body;
 use ringway_http::clock;
 use ringway_http::edge::{ConnectionInfo, WorkerService};
@@ -25,9 +26,11 @@ use tokio::sync::watch;
 use crate::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
 use crate::error::Problem;
 use crate::exchange::RequestOrigin;
+use crate::front_door::{self, Visit};
 use crate::headers::Identity;
 use crate::hints::ClaimHints;
 use crate::ids::RequestIds;
+use crate::key::{self, RoutingHead};
 use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
 use crate::router_core::{PublishedOptions, RouterCore, WorkerResources};
@@ -145,8 +148,26 @@ impl Routers {
         } else {
             Arc::new(Mutex::new(HoldCapacity::new(options.hold.limits)))
         };
-        self.published.store(Arc::new(PublishedOptions::new(options, hold_capacity, &self.source)));
+        let published = Arc::new(PublishedOptions::new(options, hold_capacity, &self.source));
+        self.published.store(Arc::clone(&published));
+        for PublishedPool { options, .. } in &published.dispatch.pools {
+            options.source.set_uses_tls(options.tls.is_some());
+        }
         Ok(())
+    }
+
+    /// Holds the requests of each pool whose TLS these options turn on or off. Call this before [`Self::reload`], and
+    /// drop a pool's hold when its new list is in use. `None` is the pool of all routes that name none.
+    #[must_use]
+    pub fn hold_for_new_tls(&self, options: &RoutingOptions) -> BTreeMap<Option<String>, PoolHold> {
+        let uses_tls = |name: &Option<String>| match name {
+            Some(name) => options.pools.get(name).map(|pool| pool.tls.is_some()),
+            None => Some(options.upstream.tls.is_some()),
+        };
+        let published = self.published.load();
+        let pools = published.dispatch.pools.iter().filter(|pool| !pool.options.source.has_own_listener());
+        let changed = pools.filter(|pool| uses_tls(&pool.name) == Some(pool.options.tls.is_none()));
+        changed.map(|pool| (pool.name.clone(), pool.options.source.hold())).collect()
     }
 
     /// Reads the files of [`UpstreamOptions::tls`](crate::UpstreamOptions::tls) and of all pools again. If they have
@@ -214,6 +235,7 @@ impl Routers {
                 ids: Rc::new(RequestIds::new(incarnation)),
                 access_log,
                 tunnels: TunnelCapacity::default(),
+                follower: Rc::default(),
                 is_sweeping: false,
             };
             let options = published.load();
@@ -372,6 +394,20 @@ impl WorkerService for Router {
         if let Some(worker_log) = &core.access_log {
             let line = AccessLogLine::open_unread(worker_log, connection.peer, clock::now());
             line.follow(&mut response, Some(Reason::Overloaded));
+        }
+        response
+    }
+
+    fn overloaded_by(&self, request: &Request<Body>, connection: ConnectionInfo) -> Response<Body> {
+        let (core, mut response) = (self.worker.current_core(), self.overloaded(connection));
+        if core.has_front_doors() {
+            let head =
+                RoutingHead { method: request.method(), uri: request.uri(), headers: request.headers() };
+            let is_match = |route| key::is_match(route, head.method, head.uri, key::host(head));
+            let door = core.front_door(core.options.routes.iter().position(is_match));
+            let visit =
+                Visit::new(&core, head, (&connection, &core.client(head.headers, connection.peer.ip())));
+            front_door::finish(door, Some(&visit), &mut response);
         }
         response
     }

@@ -1,13 +1,15 @@
 //! The state of one worker's router.
 
 use std::cell::{Cell, OnceCell};
+use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderName, header};
+use http::{HeaderMap, HeaderName, header};
 use ringway_dispatch::hold::SharedHoldCapacity;
 use ringway_dispatch::{Dispatcher, Pool, PoolOptions, PoolSource, PublishedDispatch, PublishedPool};
+use ringway_http::client::Client;
 use ringway_http::http1::unparsed_head::InspectedHeaders;
 use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
@@ -21,6 +23,7 @@ use crate::limits::RouteLimits;
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
+use crate::rooms::{Follower, LongConnection};
 use crate::router::RouterWorker;
 use crate::table::WorkerTable;
 
@@ -49,6 +52,10 @@ impl PublishedOptions {
         let pools = published_pools(&options, source);
         for PublishedPool { options, .. } in &pools {
             options.source.set_ask_former_owner(options.ask_former_owner);
+        }
+        for policy in options.policies.values().filter(|policy| policy.owner_headers) {
+            let is_used = |pool: &&PublishedPool| policy.pool_by_key.is_some() || pool.name == policy.pool;
+            pools.iter().filter(is_used).for_each(|pool| pool.options.source.remember_owners());
         }
         let dispatch = PublishedDispatch {
             pools,
@@ -96,8 +103,11 @@ pub(crate) struct RouterCore {
     pub(crate) identity: Identity,
     pub(crate) ids: Rc<RequestIds>,
     pub(crate) tunnels: TunnelCapacity,
+    follower: Rc<Follower>,
     /// A route takes its key from a field that the router adds.
     pub(crate) is_keyed_by_added_field: bool,
+    /// Trusted proxies may name the client, and a setting depends on the client.
+    pub(crate) needs_named_client: bool,
     /// The routes in their order.
     routes: Vec<RouteInUse>,
     pub(crate) inspected_headers: InspectedHeaders,
@@ -124,6 +134,7 @@ pub(crate) struct WorkerResources {
     pub(crate) ids: Rc<RequestIds>,
     pub(crate) access_log: Option<Rc<HttpAccessLog>>,
     pub(crate) tunnels: TunnelCapacity,
+    pub(crate) follower: Rc<Follower>,
     pub(crate) is_sweeping: bool,
 }
 
@@ -145,10 +156,12 @@ impl RouterCore {
             identity: resources.identity,
             ids: resources.ids,
             tunnels: resources.tunnels.with_max(options.upstream.tunnels_max),
+            follower: resources.follower,
             is_keyed_by_added_field: options
                 .routes
                 .iter()
                 .any(|route| route.key.fields().iter().any(is_added)),
+            needs_named_client: headers::needs_named_client(options),
             routes: options.routes.iter().map(in_use).collect(),
             inspected_headers: headers::inspected_headers(options),
             limits: RouteLimits::of_all(options, &published.dispatch.pools),
@@ -167,6 +180,7 @@ impl RouterCore {
             ids: Rc::clone(&self.ids),
             access_log: self.access_log.clone(),
             tunnels: self.tunnels.clone(),
+            follower: Rc::clone(&self.follower),
             is_sweeping: self.is_sweeping.get(),
         };
         // Connections with other settings are not reused.
@@ -201,10 +215,36 @@ impl RouterCore {
         self.front_doors.get(route.unwrap_or(self.routes.len()))?.as_ref()
     }
 
+    /// Whether the proxy answers all requests of a route itself.
+    pub(crate) fn has_answer(&self, route: usize) -> bool {
+        self.front_door(Some(route)).is_some_and(|door| door.answer.is_some())
+    }
+
+    /// Whether two routes lead to the same servers.
+    #[cold]
+    pub(crate) fn have_same_pool(&self, one: usize, other: usize) -> bool {
+        let [one, other] = [one, other].map(|route| {
+            let policy = self.options.policies.get(&self.options.routes[route].name);
+            (self.limits[route].pool, policy.and_then(|policy| policy.pool_by_key.as_ref()))
+        });
+        one == other
+    }
+
+    /// The sender of a request. This must be asked before the headers are changed.
+    #[inline]
+    pub(crate) fn client(&self, headers: &HeaderMap, peer: IpAddr) -> Client {
+        if self.needs_named_client { self.options.client(headers, peer) } else { Client::of_peer(peer) }
+    }
+
     /// A route's name.
     #[cold]
     pub(crate) fn route_name(&self, route: usize) -> Option<Rc<str>> {
         self.routes.get(route).map(|route| Rc::clone(&route.name))
+    }
+
+    /// Ends a long connection when its key gets another server.
+    pub(crate) fn follow(&self, connection: &Rc<LongConnection>) {
+        self.follower.add(connection, &self.worker);
     }
 
     /// Starts the task that sweeps the worker, unless it runs already.

@@ -2,6 +2,7 @@
 //! [`dispatch`](ringway_dispatch::dispatch()) sends it from node to node in between.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::rc::Rc;
@@ -21,8 +22,8 @@ use ringway_http::body::Body;
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
-use ringway_http::task_yield;
 use ringway_http::upstream::UpstreamBody;
+use ringway_http::{interim, task_yield};
 use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ pub(crate) fn serve_request(
         {
             return core.respond_with_failure(exchange, reason);
         }
-        if exchange.facts.other_server.is_some() {
+        if exchange.facts.other_server.is_some() || exchange.routed.pool.has_rooms() {
             other_server::begin(core, exchange);
         }
         if let Err(reason) = exchange.routed.open(&core.dispatcher) {
@@ -77,12 +78,11 @@ pub(crate) fn serve_request(
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
         let result = loop {
-            let result =
+            let mut result =
                 dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
             if exchange.facts.other_server.is_some()
-                && other_server::goes_on(core, exchange, result, response.as_ref())
+                && other_server::goes_on(core, exchange, &mut result, &mut response)
             {
-                response = None;
                 continue;
             }
             // The key is gone after the first repeat.
@@ -92,6 +92,7 @@ pub(crate) fn serve_request(
                 break result;
             }
             response = None;
+            other_server::begin(core, exchange);
             if let Err(reason) = exchange.routed.open(&core.dispatcher) {
                 break Err(reason);
             }
@@ -144,7 +145,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             }
             exchange.routed.begin_attempt(target);
             if let Some(state) = &mut exchange.facts.other_server {
-                state.begin_attempt(&target.node.id);
+                state.begin_attempt(exchange.limits, &exchange.routed, target);
             }
             // A handle of its own, so that the deadline can move while the attempt runs.
             let request_body = exchange.request_body.clone();
@@ -162,7 +163,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
                 let attempt_request = exchange.attempt_request(core, target);
                 // Pinned in place: one more move would store the future twice.
-                let forwarding = pin!(forward(
+                let mut forwarding = pin!(forward(
                     &core.dispatcher.connections,
                     &target.node,
                     outstanding,
@@ -170,6 +171,12 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                     &attempt,
                     response
                 ));
+                let door = core.front_door(exchange.facts.route);
+                let forwarding = pin!(poll_fn(|cx| {
+                    let outcome = forwarding.as_mut().poll(cx);
+                    door.inspect(|door| interim::remove_fields(|name| door.hides(name)));
+                    outcome
+                }));
                 let upload = BufferedRequest(&request_body);
                 match within_limits(&core.dispatcher, &exchange.routed, target, &upload, forwarding).await {
                     // Repeats the request once. The node's idle connections have been closed, so the repeat uses a new
@@ -189,6 +196,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             exchange.facts.response_fault = response_fault.get();
             let outcome = record_end(core, exchange, target, sent.get(), result, response);
             if outcome != AttemptOutcome::Answered {
+                other_server::note_failure(exchange, outcome);
                 return ControlFlow::Continue(outcome);
             }
             if former_owner::has_follow_up(exchange, target) {

@@ -21,6 +21,8 @@ pub struct PathTemplate {
     text: String,
     segments: Vec<Segment>,
     end: TemplateEnd,
+    ignores_case: bool,
+    ignores_final_slash: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +95,6 @@ fn parse_segment(segment: &str) -> Result<Segment, &'static str> {
     if segment.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err("a path holds no space; clients send `%20`, so write that");
     }
-    let is_literal_byte = |b: u8| b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(&b);
     if segment.bytes().all(is_literal_byte) {
         return Ok(Segment::Literal(segment.to_owned()));
     }
@@ -131,7 +132,8 @@ impl PathTemplate {
         if segments.len() > SEGMENTS_MAX {
             return Err("it has more than 32 segments");
         }
-        let template = Self { text: text.to_owned(), segments, end };
+        let template =
+            Self { text: text.to_owned(), segments, end, ignores_case: false, ignores_final_slash: false };
         let names: Vec<_> = template.names_in_order().collect();
         if (1..names.len()).any(|i| names[..i].contains(&names[i])) {
             return Err("two segments have the same name");
@@ -152,6 +154,21 @@ impl PathTemplate {
             Some(name) => Ok((before, TemplateEnd::Named(parse_name(name)?))),
             None => Ok((Some(rest), TemplateEnd::Nothing)),
         }
+    }
+
+    /// The same template, whose text matches ASCII letters in either case.
+    #[must_use]
+    pub fn ignoring_case(self) -> Self {
+        Self { ignores_case: true, ..self }
+    }
+
+    /// The same template, which matches a path with and without a final `/`.
+    #[must_use]
+    pub fn ignoring_final_slash(mut self) -> Self {
+        if self.end == TemplateEnd::Nothing && self.segments.len() > 1 {
+            self.segments.pop_if(|last| *last == Segment::Literal(String::new()));
+        }
+        Self { ignores_final_slash: true, ..self }
     }
 
     fn names_in_order(&self) -> impl Iterator<Item = &str> {
@@ -180,7 +197,11 @@ impl PathTemplate {
             (TemplateEnd::Named(_), TemplateEnd::Named(_)) => other_segments.len() >= segments.len(),
             (TemplateEnd::Named(_), _) => has_more_segments,
         };
-        covers_segments && covers_end
+        let is_as_wide = (self.ignores_case || !other.ignores_case)
+            && (self.ignores_final_slash || !other.ignores_final_slash);
+        covers_segments
+            && covers_end
+            && (is_as_wide || (segments.is_empty() && self.end != TemplateEnd::Nothing))
     }
 
     /// Whether the template matches the raw path.
@@ -221,13 +242,16 @@ impl PathTemplate {
                 Segment::Literal(literal) if literal == text => {}
                 // An empty segment matches, too. The route then reports that the key is missing.
                 Segment::Named(name) => on_named(name, text),
-                Segment::Decoded(decoded) if is_encoding_of(text, decoded) => {}
+                Segment::Literal(_) if !self.ignores_case => return false,
+                _ if self.is_spelling_of(segment, text) => {}
                 _ => return false,
             }
             rest = after;
         }
         match (&self.end, rest) {
-            (TemplateEnd::Nothing, rest) => rest.is_none(),
+            (TemplateEnd::Nothing, rest) => {
+                rest.is_none_or(|rest| self.ignores_final_slash && rest.is_empty())
+            }
             (TemplateEnd::Anything, _) => true,
             (TemplateEnd::Named(name), Some(rest)) => {
                 on_named(name, rest);
@@ -236,11 +260,41 @@ impl PathTemplate {
             (TemplateEnd::Named(_), None) => false,
         }
     }
+
+    /// Whether the template would match if each named segment could take several segments, as after the decoding of `a%2Fb`.
+    #[cold]
+    pub(crate) fn spans(&self, path: &str) -> bool {
+        let parts: Vec<&str> = path.split('/').skip(1).collect();
+        // Whether the segments so far can take this many parts.
+        let mut can_take: Vec<bool> = (0..=parts.len()).map(|count| count == 0).collect();
+        for segment in &self.segments {
+            let fewest = can_take.iter().position(|can| *can).unwrap_or(parts.len());
+            let takes = |last: usize| match segment {
+                Segment::Named(_) => last >= fewest,
+                _ => can_take[last] && self.is_spelling_of(segment, parts[last]),
+            };
+            can_take = std::iter::once(false).chain((0..parts.len()).map(takes)).collect();
+        }
+        if self.end == TemplateEnd::Nothing { can_take[parts.len()] } else { can_take.contains(&true) }
+    }
+
+    #[cold]
+    fn is_spelling_of(&self, segment: &Segment, text: &str) -> bool {
+        let is_same =
+            |own: &[u8], text: &[u8]| own == text || (self.ignores_case && own.eq_ignore_ascii_case(text));
+        match segment {
+            Segment::Literal(literal) => is_same(literal.as_bytes(), text.as_bytes()),
+            Segment::Decoded(decoded) => {
+                percent_decoded(text.as_bytes()).is_ok_and(|text| is_same(decoded, &text))
+            }
+            Segment::Named(_) => true,
+        }
+    }
 }
 
-#[cold]
-fn is_encoding_of(text: &str, expected: &[u8]) -> bool {
-    percent_decoded(text.as_bytes()).is_ok_and(|text| *text == *expected)
+/// Whether clients send this byte in a path without encoding it (RFC 3986 §3.3).
+pub(crate) fn is_literal_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(&byte)
 }
 
 impl fmt::Display for PathTemplate {
@@ -343,6 +397,27 @@ mod tests {
         for (pattern, path, expected) in table {
             assert_eq!(template(pattern).matches(path), expected, "{pattern} {path}");
         }
+    }
+
+    #[test]
+    fn path_template_can_ignore_case_and_a_final_slash() {
+        for pattern in ["/Login/{step}", "/login/{step}/"] {
+            let loose = template(pattern).ignoring_case().ignoring_final_slash();
+            assert_eq!(["/login/Ab", "/LOGIN/Ab/"].map(|path| loose.capture(path, "step")), [Some("Ab"); 2]);
+            assert!(!loose.matches("/login/a//") && !loose.matches("/logins/a"), "{pattern}");
+            assert!(!template(pattern).covers(&loose) && template("/**").covers(&loose), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn named_segment_spans_several_segments_and_text_does_not() {
+        let files = template("/projects/{id}/files");
+        assert!(files.spans("/projects/a/b/files") && files.spans("/projects/a/files/files"));
+        assert!(
+            !files.spans("/projects/files")
+                && !files.spans("/projects/a/files/b")
+                && !files.spans("/a/files")
+        );
     }
 
     #[test]

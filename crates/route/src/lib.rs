@@ -9,7 +9,8 @@
 //! 2. [`verdict()`] judges the attempt's outcome: respond, retry, hold or fail.
 //! 3. A retry may need a permit from the [`RetryBudget`]. A held request needs [`HoldCapacity`].
 //!
-//! [`OutlierDetector`] tells [`pick()`] which nodes keep failing. Every error that the router makes itself is a
+//! For ordinary servers, [`candidates()`] orders all servers that may get a request, and [`room`] says when long
+//! connections move. [`OutlierDetector`] tells [`pick()`] which nodes keep failing. Every error that the router makes itself is a
 //! [`Reason`].
 //!
 //! # Example
@@ -40,13 +41,16 @@
 //! Start reading at [`verdict()`]: its `match` is the table of all outcomes.
 
 pub mod budget;
+pub mod candidates;
 mod former_names;
 pub mod hold;
 pub mod outlier;
 pub mod pick;
+pub mod room;
 pub mod verdict;
 
 pub use budget::{BudgetOptions, RetryBudget};
+pub use candidates::candidates;
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::{
     hold::HoldRoom,

@@ -39,6 +39,18 @@ impl HealthView {
         Self::judge(map, DEAD_PERCENT_MAX)
     }
 
+    /// Whether a node may be tried, by its health. A node that left the cluster is never tried, even if health is
+    /// ignored.
+    #[inline]
+    #[must_use]
+    pub fn admits(self, map: &Map, node: NodeIndex) -> bool {
+        match map.node(node).map(|n| n.health) {
+            Some(Health::Alive | Health::Suspect | Health::Unknown) => true,
+            Some(Health::Dead) => self == Self::Ignored,
+            Some(Health::Left) | None => false,
+        }
+    }
+
     /// Decides whether a map's health can be trusted. If all nodes look dead at once, or more than `dead_percent_max`
     /// of them, this process is probably cut off, or its checks are wrong. A single dead node among others never counts
     /// as too many, although one of three is 33 %. Nodes that left the cluster are not counted, and in `derived`
@@ -139,9 +151,9 @@ pub enum PickReason {
     LeastOutstanding,
     /// No other owner could be tried.
     OnlyOwner,
-    /// All owners are dead, so another server gets the request ([`pick_stand_in`]).
+    /// All owners are dead or have failed this request, so another server gets it.
     StandIn,
-    /// The client's sticky cookie names it, or the key's owner was too busy.
+    /// The client's sticky cookie names it, it has the key's room, or the key's owner was too busy.
     StickyCookie,
     /// It looks dead, but it is still the primary of the partition.
     LooksDead,
@@ -159,7 +171,7 @@ impl PickReason {
             Self::LeastOutstanding => "own zone first, then the less loaded of two",
             Self::OnlyOwner => "only owner that can be tried",
             Self::StandIn => "all owners are down",
-            Self::StickyCookie => "named by the sticky cookie or by `busy`",
+            Self::StickyCookie => "named by the sticky cookie, by `busy` or by the key's open connections",
             Self::LooksDead => "still the primary, although it looks dead",
             Self::Detour => "forwards to the primary, which cannot be reached from here",
         }
@@ -176,14 +188,8 @@ impl PickContext<'_> {
         &self.owners[..count]
     }
 
-    /// Whether the node may be tried, by its health. A node that left the cluster is never tried, even if health is
-    /// ignored.
     fn is_eligible(&self, node: NodeIndex) -> bool {
-        match self.map.node(node).map(|n| n.health) {
-            Some(Health::Alive | Health::Suspect | Health::Unknown) => true,
-            Some(Health::Dead) => self.health == HealthView::Ignored,
-            Some(Health::Left) | None => false,
-        }
+        self.health.admits(self.map, node)
     }
 
     /// Whether an owner is left that has not failed this request.
@@ -222,22 +228,33 @@ pub fn pick(context: &PickContext<'_>, loads: &impl NodeLoads) -> PickOutcome {
 #[cold]
 #[must_use]
 pub fn pick_stand_in(context: &PickContext<'_>, partition: Partition, loads: &impl NodeLoads) -> PickOutcome {
-    // Neighbours may have the same owners, so the steps are wide (Fibonacci hashing).
-    let count = u64::from(context.map.settings().partitions.get());
-    let nth = |step: u64| Partition(((u64::from(partition.0) + step * 0x9e37_79b1) % count) as u32);
-    let owner =
-        (1..STAND_IN_TRIES_MAX).map(nth).map(|partition| context.map.owners(partition)).find_map(|owners| {
-            let context =
-                PickContext { owners: owners.as_slice(), tried: TriedOwners::default(), ..*context };
-            match pick_in_order(&context, loads) {
-                PickOutcome::Owner { node, .. } => Some(node),
-                PickOutcome::NoOwner | PickOutcome::NoLiveOwner => None,
-            }
-        });
+    let (is_eligible, is_spared) =
+        (|node| context.is_eligible(node), |node| loads.is_spared(node, context.now));
+    let owner = stand_in(context.map, partition, is_eligible, is_spared);
     owner.map_or(PickOutcome::NoLiveOwner, |node| PickOutcome::Owner {
         position: REPLICAS_MAX as u8,
         node,
         why: PickReason::StandIn,
+    })
+}
+
+/// The first eligible owner of another partition.
+pub(crate) fn stand_in(
+    map: &Map,
+    partition: Partition,
+    is_eligible: impl Fn(NodeIndex) -> bool,
+    is_spared: impl Fn(NodeIndex) -> bool,
+) -> Option<NodeIndex> {
+    // Neighbours may have the same owners, so the steps are wide (Fibonacci hashing).
+    let count = u64::from(map.settings().partitions.get());
+    let nth = |step: u64| Partition(((u64::from(partition.0) + step * 0x9e37_79b1) % count) as u32);
+    (1..STAND_IN_TRIES_MAX).map(|step| map.owners(nth(step))).find_map(|owners| {
+        owners
+            .as_slice()
+            .iter()
+            .copied()
+            .filter(|node| is_eligible(*node))
+            .min_by_key(|node| is_spared(*node))
     })
 }
 

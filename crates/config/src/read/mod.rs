@@ -134,7 +134,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     let mut edge = network::edge(root, &network);
     let mut routing = routing::read(root);
     routing.front_door = front_door::of_all(root);
-    routing.https_port = network::https_port(root, &edge);
+    routing.https_port = network::https_port(root, &network, &edge);
     let backends = backends::read(root, &mut routing);
     routing.headers.plain_backends = has_backends;
     if has_backends && !root.has("outlier", "dead_percent_max") {

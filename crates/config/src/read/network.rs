@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -53,6 +54,8 @@ pub(super) struct Network {
     pub(super) more_data: Vec<SocketAddr>,
     /// The addresses whose requests are redirected to TLS.
     pub(super) plain: Vec<SocketAddr>,
+    /// The port that the redirect names, if clients reach `listen.data` under another.
+    pub(super) public_port: Option<NonZeroU16>,
     /// The Unix socket for requests.
     pub(super) socket: Option<std::path::PathBuf>,
     /// The addresses of pools of Redis servers, each with its pool.
@@ -82,6 +85,7 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
         listen,
         more_data: Vec::new(),
         plain: Vec::new(),
+        public_port: None,
         socket: None,
         of_pools: Vec::new(),
         admin_hosts: Vec::new(),
@@ -90,11 +94,22 @@ pub(super) fn read(root: &Section<'_>, is_node: bool) -> Network {
     };
     let keys: &[&str] = match is_node {
         true => &["data", "admin", "admin_hosts", "peer", "gossip", "advertise"],
-        false => &["data", "plain", "socket", "admin", "admin_hosts", "gossip", "advertise"],
+        false => &["data", "plain", "public_port", "socket", "admin", "admin_hosts", "gossip", "advertise"],
     };
     let Some(section) = root.section("listen", keys) else { return network };
     if !is_node {
         network.plain = section.field("plain").map(|field| data_addresses(&field)).unwrap_or_default();
+        let because = "`plain` redirects to this port in place of that of `data`, as a container needs";
+        let mut public_port = 0;
+        section.count("public_port", &mut public_port, 1..=u16::MAX.into(), because);
+        network.public_port = NonZeroU16::new(public_port);
+        if network.public_port.is_some() && network.plain.is_empty() {
+            section
+                .warn("public_port", "has no effect without `plain`")
+                .accepted("`public_port` beside `plain`")
+                .because(because)
+                .remedy("take it out");
+        }
         network.socket = section.field("socket").and_then(|field| field.path()).map(Path::to_owned);
     }
     let listen = &mut network.listen;
@@ -492,7 +507,7 @@ fn read_limited(field: &Field<'_>, path: &Path, accepted: &str) -> Option<Vec<u8
 }
 
 /// The port to which the requests at `listen.plain` are redirected.
-pub(super) fn https_port(root: &Section<'_>, edge: &EdgeOptions) -> Option<u16> {
+pub(super) fn https_port(root: &Section<'_>, network: &Network, edge: &EdgeOptions) -> Option<u16> {
     let plain = edge.listen_plain.first()?;
     let problem = match edge.listen.port() {
         _ if !root.has("", "tls") => "the file has no `tls`".to_owned(),
@@ -500,7 +515,7 @@ pub(super) fn https_port(root: &Section<'_>, edge: &EdgeOptions) -> Option<u16> 
         port if edge.listen_plain.iter().any(|plain| plain.port() == port) => {
             format!("{plain} has the port of `listen.data`")
         }
-        port => return Some(port),
+        port => return Some(network.public_port.map_or(port, NonZeroU16::get)),
     };
     root.refuse_in("listen", "plain", problem)
         .accepted("`plain` beside `tls`, and `data` with another port")

@@ -1,39 +1,33 @@
-//! `busy:`, `retry_on:` and `backup:` of a route: when a request goes to another server than its key's owner.
+//! `busy:`, `retry_on:`, `backup:` and `owner_headers:` of a route: when a request goes to another server than its key's owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
-use ringway_proxy::{BusyOptions, KeySource, RoutePolicy, RoutingOptions};
+use ringway_proxy::{BusyOptions, RoutePolicy, RoutingOptions};
 
 use super::pools;
 use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::settings::PoolSettings;
 
-pub(super) const KEYS: [&str; 3] = ["busy", "retry_on", "backup"];
+pub(super) const KEYS: [&str; 4] = ["busy", "retry_on", "backup", "owner_headers"];
 
 /// Largest number of statuses in `retry_on`.
 const STATUSES_MAX: usize = 16;
 
 /// Reads the settings into a policy that has its pool. `is_plain`: the route's servers are ordinary ones.
-pub(super) fn read(
-    root: &Section<'_>,
-    route: &Section<'_>,
-    policy: &mut RoutePolicy,
-    key: Option<&KeySource>,
-    is_plain: bool,
-) {
+pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePolicy, is_plain: bool) {
     policy.busy = busy(route);
     let statuses = route.field("retry_on").map(|field| field.items(STATUSES_MAX)).unwrap_or_default();
     policy.retry_statuses = statuses.iter().filter_map(status).collect();
     policy.backup_pool = route.field("backup").and_then(|field| pools::named(&field, root));
-    let is_sticky = key.is_some_and(|key| key.sticky_cookie().is_some());
+    let because = "servers then get a key's partition, and after a move the address of its former owner";
+    route.flag("owner_headers", &mut policy.owner_headers, because);
     for setting in KEYS.into_iter().filter(|setting| route.has("", setting)) {
         let because = match setting {
             _ if !is_plain => "storage nodes serve only their own keys",
             "busy" | "backup" if policy.pool_by_key.is_some() => "the route's key decides about its pool",
-            "busy" | "retry_on" if is_sticky => "the sticky cookie names the server",
             "backup" if policy.backup_pool.is_some() && policy.backup_pool == policy.pool => {
                 "it is the route's own pool"
             }
@@ -50,7 +44,12 @@ pub(super) fn read(
 /// Keeps the pools awake whose routes choose by the state of the servers. A sleeping pool knows nothing of them.
 pub(super) fn keep_pools_awake(pools: &mut BTreeMap<String, PoolSettings>, routing: &RoutingOptions) {
     let needs_state = |policy: &&RoutePolicy| policy.busy.is_some() || policy.backup_pool.is_some();
-    for name in routing.policies.values().filter(needs_state).filter_map(|policy| policy.pool.as_ref()) {
+    for name in routing
+        .policies
+        .values()
+        .filter(needs_state)
+        .flat_map(|policy| policy.pool.iter().chain(&policy.backup_pool))
+    {
         pools.get_mut(name).into_iter().for_each(|pool| pool.may_sleep = false);
     }
 }

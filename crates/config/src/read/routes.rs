@@ -82,6 +82,7 @@ fn route(
         "table",
         "answer",
         "allow_plain",
+        "exempt",
     ];
     let section = field.section(&[&own_keys[..], &front_door::KEYS, &other_server::KEYS].concat())?;
     let mut policy = policy::read(&section, &options.upstream);
@@ -90,7 +91,9 @@ fn route(
     } else if let Some(pool) = section.field("pool") {
         policy.get_or_insert_default().pool = Some(pools::named(&pool, root)?);
     }
-    if let Some(door) = front_door::of_route(&section) {
+    let matching = matching(&section);
+    let path = matching.as_ref().and_then(|matching| matching.path.as_ref());
+    if let Some(door) = front_door::of_route(&section, path, options.front_door.as_ref()) {
         policy.get_or_insert_default().front_door = Some(door);
     }
     let has_answer = section.has("", "answer");
@@ -103,7 +106,6 @@ fn route(
             .because("the proxy answers all requests of the route itself")
             .remedy("take it out");
     }
-    let matching = matching(&section);
     let pool = policy.as_ref().and_then(|policy| policy.pool.as_deref());
     let is_by_key = policy.as_ref().is_some_and(|policy| policy.pool_by_key.is_some());
     let has_pool = pool.is_some() || is_by_key;
@@ -119,7 +121,7 @@ fn route(
     let reads = reads(&section, has_pool || options.headers.plain_backends);
     let name = route_name(&section, matching.as_ref());
     let (mut whole, is_plain) = (policy.unwrap_or_default(), has_pool || options.headers.plain_backends);
-    other_server::read(root, &section, &mut whole, key.as_ref().map(|(key, _)| key), is_plain);
+    other_server::read(root, &section, &mut whole, is_plain);
     let policy = Some(whole).filter(|policy| *policy != RoutePolicy::default());
     let (key, part) = key?;
     if is_by_key && key.sticky_cookie().is_some() {
@@ -194,7 +196,7 @@ pub(super) fn check_reads(root: &Section<'_>, cluster: Option<&ClusterSettings>,
 /// requests.
 fn matching(route: &Section<'_>) -> Option<RouteMatch> {
     let Some(field) = route.field("match") else { return Some(RouteMatch::default()) };
-    let section = field.section(&["path", "host", "method"])?;
+    let section = field.section(&["path", "host", "method", "ignore_case", "ignore_final_slash"])?;
     let because = "it says which requests take the route";
     section.has_pattern("path", "^/");
     section.has_pattern("host", "^[^:/ ]+$");
@@ -202,7 +204,17 @@ fn matching(route: &Section<'_>) -> Option<RouteMatch> {
     if ["path", "host", "method"].into_iter().filter(|key| refuse_list(&section, key)).count() > 0 {
         return None;
     }
-    let path = section.parsed("path", accepted, because);
+    let (mut ignores_case, mut ignores_final_slash) = (false, false);
+    section.flag("ignore_case", &mut ignores_case, "Express and other servers read `/Admin` as `/admin`");
+    section.flag(
+        "ignore_final_slash",
+        &mut ignores_final_slash,
+        "Express and other servers read `/login/` as `/login`",
+    );
+    let path = section.parsed::<PathTemplate>("path", accepted, because).map(|path| {
+        let path = if ignores_case { path.ignoring_case() } else { path };
+        if ignores_final_slash { path.ignoring_final_slash() } else { path }
+    });
     let host = section.parsed("host", "a host like `shop.example` or `*.example`, without a port", because);
     let method =
         section.parsed("method", "a method like `GET`", because).and_then(|value| method(&section, value));

@@ -6,7 +6,7 @@ use ringway_proxy::RoutingOptions;
 use ringway_proxy::options::{REPLAY_BYTES_MAX, may_be_upgrade};
 
 use super::network::RANGE_PATTERN;
-use super::{access_log, upstream_tls};
+use super::{access_log, front_door, upstream_tls};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 
@@ -34,7 +34,7 @@ pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
             "the client address that these peers report is trusted, and they may use `Ringway-Explain`";
         item.has_pattern(RANGE_PATTERN);
         if let Some(range) = item.parsed(accepted, because) {
-            options.trusted.push(range);
+            options.trusted.push(front_door::canonical_range(range));
         }
     }
     options
@@ -160,13 +160,23 @@ pub(super) fn outlier(root: &Section<'_>, options: &mut RoutingOptions) {
 }
 
 fn headers(root: &Section<'_>, options: &mut RoutingOptions) {
-    let keys = ["via", "forwarded", "x_forwarded", "server_timing", "pseudonym"];
+    let keys = ["via", "forwarded", "x_forwarded", "client_address", "server_timing", "pseudonym"];
     let Some(section) = root.section("headers", &keys) else { return };
     let because = "loops are found by it, and some servers compress nothing for a request that has it";
     section.flag("via", &mut options.headers.via, because);
     let because = "it tells nodes where a request came from";
     section.flag("forwarded", &mut options.headers.forwarded, because);
     section.flag("x_forwarded", &mut options.headers.x_forwarded, because);
+    let because = "the proxies in `trusted` name the client in this header, and may pass on what clients write into others";
+    options.headers.client_field =
+        section.parsed("client_address", "the name of a header, like `X-Forwarded-For`", because);
+    if options.headers.client_field.is_some() && !root.has("", "trusted") {
+        section
+            .warn("client_address", "has no effect without `trusted`")
+            .accepted("`trusted` with the addresses of the proxies in front")
+            .because("a client cannot name its own address")
+            .remedy("add `trusted`");
+    }
     let because = "it tells clients where the time went";
     section.flag("server_timing", &mut options.headers.server_timing, because);
     section.has_pattern("pseudonym", "^[A-Za-z0-9._-]+$");

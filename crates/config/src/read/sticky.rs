@@ -17,7 +17,16 @@ pub(super) fn read(key: &Section<'_>) -> Option<StickyCookie> {
     if !field.is_mapping() {
         return cookie_name(key, "sticky_cookie", "visit").map(|name| StickyCookie::new(&name));
     }
-    let section = field.section(&["name", "max_age", "same_site", "secure", "domain"])?;
+    let section = field.section(&[
+        "name",
+        "max_age",
+        "same_site",
+        "secure",
+        "domain",
+        "path",
+        "partitioned",
+        "private",
+    ])?;
     section.required("name", "a name that no server uses for a cookie", "browsers keep cookies by name")?;
     let mut cookie = StickyCookie::new(&cookie_name(&section, "name", "visit")?);
     let mut max_age = Duration::ZERO;
@@ -31,7 +40,42 @@ pub(super) fn read(key: &Section<'_>) -> Option<StickyCookie> {
     if section.field("domain").is_some() {
         cookie.domain = Some(domain(&section)?);
     }
+    if section.field("path").is_some() {
+        cookie.path = Some(path(&section)?);
+    }
+    let because = "browsers then keep the cookie in a frame of another site; that needs `same_site: none`";
+    section.flag("partitioned", &mut cookie.is_partitioned, because);
+    section.flag(
+        "private",
+        &mut cookie.is_private,
+        "shared caches then store no response that sets the cookie",
+    );
+    let has_path = cookie.path.as_ref().is_some_and(|path| path != "/");
+    if cookie.is_for_host_only() && (cookie.domain.is_some() || has_path) {
+        section
+            .warn(
+                if has_path { "path" } else { "domain" },
+                "is left out, because the name begins with `__Host-`",
+            )
+            .accepted("`__Secure-` as the prefix, or neither `domain` nor `path`")
+            .because("browsers would drop the cookie")
+            .remedy("take it out, or change the name");
+    }
     Some(cookie)
+}
+
+fn path(section: &Section<'_>) -> Option<String> {
+    section.has_pattern("path", "^/");
+    let (text, _) = section.text("path")?;
+    if StickyCookie::is_path(text) {
+        return Some(text.to_owned());
+    }
+    section
+        .refuse("path", format!("`{}` is not the path of a cookie", echo(text)))
+        .accepted("a path like `/shop`, without patterns")
+        .because("browsers send the cookie with requests for this path and all below it")
+        .remedy("correct it, or take the line out: the cookie is then for all paths");
+    None
 }
 
 fn domain(section: &Section<'_>) -> Option<String> {

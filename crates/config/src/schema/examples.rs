@@ -56,8 +56,16 @@ macro_rules! every_place {
 macro_rules! front_door {
     () => {
         "request: { set: { any-name: a }, add: { any-name: a }, remove: [a] }, allow: [a], deny: [a],
-         response: { set: { any-name: a }, add: { any-name: a }, remove: [a] },
+         response: { set: { any-name: a }, add: { any-name: a }, remove: [a], status: 200 },
          cors: { origins: [a], methods: [a], headers: [a], expose: [a] }"
+    };
+}
+
+/// The settings of a front door that can also be lists.
+macro_rules! front_door_lists {
+    () => {
+        "rate_limit: [{ requests: 1, except: [a] }],
+         response: [{ set: { any-name: a }, add: { any-name: a }, remove: [a], status: [200] }, { status: 200 }]"
     };
 }
 
@@ -91,15 +99,15 @@ routes:
   - { key: { target: true } }
   - { key: { client: true } }
   - { key: { sticky_cookie: a } }
-  - { key: { sticky_cookie: { name: a, domain: a } } }
+  - { key: { sticky_cookie: { name: a, domain: a, path: / } } }
   - { match: { path: '/{a}' }, key: [{ path: a }, { header: a }, { query: a, as: sent }] }
   - { key: [{ cookie: a, as_written: true }, { host: true }, { target: true }, { client: true }] }
   - { key: [{ sticky_cookie: a }] }
-  - { key: [{ sticky_cookie: { name: a, domain: a } }] }
-  - { key: { any: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] } }
-  - { key: { join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] } }
-  - { key: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] }] }
-  - { key: { any: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a } }] }] } }
+  - { key: [{ sticky_cookie: { name: a, domain: a, path: / } }] }
+  - { key: { any: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] } }
+  - { key: { join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] } }
+  - { key: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] }] }
+  - { key: { any: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] }] } }
   - { key: { token: a, pattern: a }, busy: { above: a }, retry_on: [a], backup: a }
   - { match: { path: '/{a}' }, key: [{ token: a, pattern: a }, { join: ",
             every_place!(),
@@ -115,11 +123,14 @@ routes:
             " }] } }
   - { answer: { body: a, type: a }, ",
             front_door!(),
-            ", rate_limit: { requests: 1 } }
-  - { answer: {}, rate_limit: [{ requests: 1 }] }
+            ", rate_limit: { requests: 1, except: [a] } }
+  - { answer: {}, exempt: [allow], ",
+            front_door_lists!(),
+            " }
+  - { answer: {}, response: { status: [200] } }
 front_door: { ",
             front_door!(),
-            ", rate_limit: { requests: 1 } }
+            ", rate_limit: { requests: 1, except: [a] } }
 "
         )
     };
@@ -131,8 +142,13 @@ const LIST: &str = proxy!(
     "backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {},
              failures: {}, health: { check: http, host: a, statuses: [a] } }"
 );
-const SHORT_LIST: &str = "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { rate_limit: [{ requests: 1 }] }";
+const SHORT_LIST: &str = concat!(
+    "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { ",
+    front_door_lists!(),
+    " }"
+);
 const POOL: &str = "
+front_door: { response: { status: [200] } }
 pools:
   any-name:
     { list: { any-name: a }, retry_budget: {}, outlier: {},

@@ -244,9 +244,19 @@ impl<'t> Field<'t> {
 
     /// The value, parsed by its type. The type's error becomes the message.
     pub(crate) fn parsed<T: FromStr<Err: Display>>(&self, accepted: &str, because: &str) -> Option<T> {
+        self.parsed_by(str::parse, accepted, because)
+    }
+
+    /// The value, parsed by `parse`. Its error becomes the message.
+    pub(crate) fn parsed_by<T, E: Display>(
+        &self,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+        accepted: &str,
+        because: &str,
+    ) -> Option<T> {
         self.record(|recording| recording.add(&self.path, Shape::Text, "", because));
         let text = self.text()?;
-        match text.parse() {
+        match parse(text) {
             Ok(value) => Some(value),
             Err(error) => {
                 let error = echo_error(text, &error);

@@ -74,7 +74,7 @@ impl<S: WorkerService, C: RequestHandler> Http<S, C> {
 }
 
 impl<S: WorkerService, C: RequestHandler> Protocol for Http<S, C> {
-    const ALPN: Alpn = &[ALPN_HTTP2, b"http/1.1"];
+    const ALPN: Alpn = &[ALPN_HTTP2, b"http/1.1", b"http/1.0"];
 
     fn serve(self: Rc<Self>, connection: Accepted) -> impl Future<Output = ConnectionEnd> {
         serve(connection, Rc::clone(&self.worker), self.gate.clone())

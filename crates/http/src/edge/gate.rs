@@ -68,20 +68,22 @@ impl<C: RequestHandler> RequestGate<C> {
         Self { inner: Rc::new(RequestGateState { service, requests_max, requests, free_slots }) }
     }
 
-    /// Starts a request. `None` when the limit is reached.
+    /// Starts a request. The gate must not be [full](Self::is_full).
     ///
     /// *Cost*: a move of the future, and an allocation when no slot is free.
-    pub(super) fn enter(&self, request: Request<Body>, info: ConnectionInfo) -> Option<AdmittedRequest<C>> {
+    pub(super) fn enter(&self, request: Request<Body>, info: ConnectionInfo) -> AdmittedRequest<C> {
         let inner = &self.inner;
-        if inner.requests.get() >= inner.requests_max {
-            return None;
-        }
         inner.requests.set(inner.requests.get() + 1);
         // Made before the service is called, so that a service that panics also gives its permit back.
         let mut admitted = AdmittedRequest { slot: None, inner: Rc::clone(inner) };
         let slot = inner.free_slots.borrow_mut().pop().unwrap_or_else(|| Box::pin(None));
         admitted.slot.insert(slot).set(Some(inner.service.serve(request, info)));
-        Some(admitted)
+        admitted
+    }
+
+    /// Whether the worker has as many requests as it may have.
+    pub(super) fn is_full(&self) -> bool {
+        self.inner.requests.get() >= self.inner.requests_max
     }
 }
 
@@ -150,20 +152,20 @@ mod tests {
         let first_slot =
             || gate.inner.free_slots.borrow().first().map(|slot| std::ptr::from_ref(&**slot).addr());
 
-        assert_eq!(enter("/").unwrap().await.status(), 200);
+        assert_eq!(enter("/").await.status(), 200);
         assert_eq!((gate.inner.free_slots.borrow().len(), dropped.get()), (1, 1));
         let freed_slot = first_slot();
-        let mut given_up = enter("/never").unwrap();
+        let mut given_up = enter("/never");
         let waits = poll_fn(|cx| Poll::Ready(Pin::new(&mut given_up).poll(cx).is_pending()));
         assert!(waits.await);
         assert!(gate.inner.free_slots.borrow().is_empty());
 
-        let other = enter("/").unwrap();
-        assert!(enter("/").is_none(), "two are under way");
+        let other = enter("/");
+        assert!(gate.is_full(), "two are under way");
         drop(other);
-        assert!(enter("/").is_some());
+        assert!(!gate.is_full());
         drop(given_up);
-        assert_eq!((gate.inner.requests.get(), dropped.get()), (0, 4));
+        assert_eq!((gate.inner.requests.get(), dropped.get()), (0, 3));
         assert!(
             gate.inner
                 .free_slots
@@ -183,9 +185,9 @@ mod tests {
         let enter = |path: &str| {
             gate.enter(Request::get(path).body(Body::empty()).unwrap(), ConnectionInfo::without_network())
         };
-        let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| enter("/panic").is_some()));
+        let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(enter("/panic"))));
         assert!(panicked.is_err());
-        assert!(enter("/").is_some());
+        assert!(!gate.is_full());
     }
 
     struct Dropped(Rc<Cell<u32>>);

@@ -95,6 +95,12 @@ pub trait WorkerService: Sized + 'static {
         problem(Reason::Overloaded, None)
     }
 
+    /// [`Self::overloaded`], for a service whose response depends on the request.
+    fn overloaded_by(&self, request: &Request<Body>, connection: ConnectionInfo) -> Response<Body> {
+        let _ = request;
+        self.overloaded(connection)
+    }
+
     /// The response to a malformed HTTP/1.1 request, after which the connection closes, and to an HTTP/2 request
     /// whose head is malformed or too large. `detail` names the mistake. A service that counts its own errors does so
     /// here.

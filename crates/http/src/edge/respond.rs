@@ -54,11 +54,11 @@ impl<C: RequestHandler> PendingResponse<C> {
             .filter(|_| !MayTunnel::is_stream(request.extensions()));
         let source = if let Some(health) = health {
             ResponseSource::Refused(Some(health))
-        } else if let Some(admitted) = gate.enter(request, info) {
-            ResponseSource::Running(admitted)
+        } else if !gate.is_full() {
+            ResponseSource::Running(gate.enter(request, info))
         } else {
             counters::count(&worker.counters.worker.rejections, EdgeRejection::Concurrency);
-            ResponseSource::Refused(Some(Box::new(worker.service.overloaded(info))))
+            ResponseSource::Refused(Some(Box::new(worker.service.overloaded_by(&request, info))))
         };
         Self { source, in_flight_request: Some(in_flight_request) }
     }

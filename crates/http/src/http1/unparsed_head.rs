@@ -5,14 +5,15 @@
 //! router reads, replaces or extends. Fields that only concern this hop, such as `Keep-Alive`, are dropped. All other
 //! fields are forwarded as one block of text. `FieldSorting` decides about each field.
 //!
-//! The block travels with the message's [`Body`](crate::body::Body), where only the router and the edge find it.
+//! The block travels with the message's [`Body`], where only the router and the edge find it.
 
 use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::{BufMut as _, Bytes};
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
+use crate::body::{Body, UnparsedHead};
 use crate::fields::{is_grpc, is_host, is_ringway_field, is_x_forwarded_field};
 use crate::http1::buffers;
 use crate::http1::head::HeadText;
@@ -73,6 +74,13 @@ impl FieldLines {
         }
     }
 
+    /// The names of the fields.
+    pub fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.text
+            .split_inclusive(|byte| *byte == b'\n')
+            .filter_map(|line| line.split(|byte| *byte == b':').next())
+    }
+
     /// The text of the lines, ready to be sent.
     #[inline]
     #[must_use]
@@ -93,14 +101,30 @@ pub fn values<'r>(
     lines: Option<&'r FieldLines>,
     name: HeaderName,
 ) -> impl Iterator<Item = &'r [u8]> {
+    values_in(headers, lines.map_or(&b""[..], FieldLines::text), name)
+}
+
+fn values_in<'m>(
+    headers: &'m HeaderMap,
+    lines: &'m [u8],
+    name: HeaderName,
+) -> impl Iterator<Item = &'m [u8]> {
     let in_map = headers.get_all(&name).into_iter().map(HeaderValue::as_bytes);
-    let in_lines =
-        lines.map_or(&b""[..], FieldLines::text).split(|byte| *byte == b'\n').filter_map(move |line| {
-            let (line_name, value) = line.split_at_checked(name.as_str().len())?;
-            let value = value.strip_prefix(b":")?;
-            line_name.eq_ignore_ascii_case(name.as_str().as_bytes()).then(|| value.trim_ascii())
-        });
+    let in_lines = lines.split(|byte| *byte == b'\n').filter_map(move |line| {
+        let (line_name, value) = line.split_at_checked(name.as_str().len())?;
+        let value = value.strip_prefix(b":")?;
+        line_name.eq_ignore_ascii_case(name.as_str().as_bytes()).then(|| value.trim_ascii())
+    });
     in_map.chain(in_lines)
+}
+
+/// All values of a response's field, also of one that is forwarded unparsed.
+pub fn response_values(response: &Response<Body>, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    let lines: &[u8] = match response.body().unparsed_head() {
+        Some(UnparsedHead::Answer(opening)) => &opening.text,
+        _ => &[],
+    };
+    values_in(response.headers(), lines, name)
 }
 
 /// The beginning of a response in the form in which it is written: the status line and the forwarded fields. It

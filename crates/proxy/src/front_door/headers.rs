@@ -1,10 +1,15 @@
 //! Headers that the configuration sets, adds and removes.
 
-use std::net::IpAddr;
-use std::str::FromStr;
+use std::ops::RangeInclusive;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http_body::Body as _;
 use ringway_http::body::{Body, UnparsedHead};
+use ringway_http::fields::{self, is_same_variable};
+use ringway_http::http1::unparsed_head::FieldLines;
+
+use super::variables::{HeaderTemplate, Variables};
+use crate::follow_body::follow_body;
 
 /// A change of the headers of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,33 +20,8 @@ pub enum HeaderChange {
     Add(HeaderName, HeaderTemplate),
     /// Removes all fields with this name.
     Remove(HeaderName),
-}
-
-/// The value of a header. `{client}`, `{host}`, `{scheme}` and `{request_id}` stand for those of the request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeaderTemplate(Vec<Piece>);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
-    Text(String),
-    Client,
-    Host,
-    Scheme,
-    RequestId,
-}
-
-/// A text that is no [`HeaderTemplate`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct HeaderTemplateError(String);
-
-/// What the variables of a template stand for.
-#[derive(Debug, Default)]
-pub(super) struct Variables {
-    pub(super) client: Option<IpAddr>,
-    pub(super) host: String,
-    pub(super) is_tls: bool,
-    pub(super) request_id: Vec<u8>,
+    /// Changes only a response whose status is in one of these ranges.
+    ForStatus(Vec<RangeInclusive<u16>>, Box<HeaderChange>),
 }
 
 /// Whether a header belongs to the connection, frames the message, or is written by the proxy. It must not be changed.
@@ -64,100 +44,103 @@ pub fn is_protected_header(name: &HeaderName) -> bool {
     NAMES.contains(&name.as_str()) || name.as_str().starts_with("ringway-")
 }
 
-impl FromStr for HeaderTemplate {
-    type Err = HeaderTemplateError;
-
-    fn from_str(text: &str) -> Result<Self, HeaderTemplateError> {
-        if HeaderValue::from_bytes(text.as_bytes()).is_err() {
-            return Err(HeaderTemplateError("it has a line end or another control character".to_owned()));
-        }
-        let (mut pieces, mut rest) = (Vec::new(), text.trim());
-        while let Some((before, after)) = rest.split_once('{') {
-            // Other braces are text, as in JSON.
-            let is_name = |name: &str| {
-                !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
-            };
-            let (piece, after) = match after.split_once('}').filter(|(name, _)| is_name(name)) {
-                None => (Piece::Text("{".to_owned()), after),
-                Some(("client", after)) => (Piece::Client, after),
-                Some(("host", after)) => (Piece::Host, after),
-                Some(("scheme", after)) => (Piece::Scheme, after),
-                Some(("request_id", after)) => (Piece::RequestId, after),
-                Some((name, _)) => {
-                    return Err(HeaderTemplateError(format!("there is no variable `{{{name}}}`")));
-                }
-            };
-            pieces.extend([Piece::Text(before.to_owned()), piece]);
-            rest = after;
-        }
-        pieces.push(Piece::Text(rest.to_owned()));
-        Ok(Self(pieces))
-    }
-}
-
-impl HeaderTemplate {
-    /// `None` if the result cannot be the value of a header.
-    fn fill(&self, variables: &Variables) -> Option<HeaderValue> {
-        let mut value = Vec::new();
-        for piece in &self.0 {
-            match piece {
-                Piece::Text(text) => value.extend(text.as_bytes()),
-                Piece::Client => value.extend(variables.client?.to_string().as_bytes()),
-                Piece::Host => value.extend(variables.host.as_bytes()),
-                Piece::Scheme => value.extend(if variables.is_tls { &b"https"[..] } else { b"http" }),
-                Piece::RequestId => value.extend(&variables.request_id),
-            }
-        }
-        HeaderValue::from_bytes(value.trim_ascii()).ok()
-    }
-}
-
 impl HeaderChange {
     /// The name of the header.
     #[must_use]
     pub fn name(&self) -> &HeaderName {
-        let (Self::Set(name, _) | Self::Add(name, _) | Self::Remove(name)) = self;
-        name
+        match self {
+            Self::Set(name, _) | Self::Add(name, _) | Self::Remove(name) => name,
+            Self::ForStatus(_, change) => change.name(),
+        }
+    }
+
+    /// Whether the change keeps the other side's fields with this name out.
+    pub(super) fn is_guard(&self) -> bool {
+        matches!(self, Self::Set(..) | Self::Remove(_))
     }
 
     pub(super) fn apply(&self, headers: &mut HeaderMap, variables: &Variables) {
-        if !matches!(self, Self::Add(..)) {
+        if self.is_guard() {
             headers.remove(self.name());
         }
-        if let Self::Set(name, template) | Self::Add(name, template) = self
-            && let Some(value) = template.fill(variables)
-        {
-            // A map that is full takes no more fields.
-            let _ = headers.try_append(name, value);
-        }
+        let (Self::Set(name, template) | Self::Add(name, template)) = self else { return };
+        let Some(value) = template.fill(variables) else { return };
+        // A request has one `Cookie` line (RFC 6265 §5.4).
+        let cookies = headers.get(name).filter(|_| name == header::COOKIE);
+        let joined = cookies.map(|cookies| [cookies.as_bytes(), b"; ", value.as_bytes()].concat());
+        // A map that is full takes no more fields.
+        _ = match joined.and_then(|joined| HeaderValue::from_bytes(&joined).ok()) {
+            Some(joined) => headers.try_insert(name, joined).map(drop),
+            None => headers.try_append(name, value).map(drop),
+        };
     }
 
-    pub(super) fn apply_to_response(&self, response: &mut Response<Body>, variables: &Variables) {
-        if !matches!(self, Self::Add(..)) {
-            remove_from_response(response, self.name());
+    fn for_status(&self, status: StatusCode) -> Option<&Self> {
+        let Self::ForStatus(statuses, change) = self else { return Some(self) };
+        statuses.iter().any(|range| range.contains(&status.as_u16())).then(|| change.for_status(status))?
+    }
+}
+
+/// Removes what a server could take for one of these fields: `X_User` for `X-User`, and a trailer with that name.
+pub(super) fn remove_lookalikes(
+    headers: &mut HeaderMap,
+    lines: &mut Option<FieldLines>,
+    names: &[&HeaderName],
+) {
+    if names.is_empty() {
+        return;
+    }
+    let is_guarded = |name: &[u8]| names.iter().any(|own| is_same_variable(name, own.as_ref()));
+    let is_lookalike = |name: &[u8]| {
+        let is_needed = |name: HeaderName| names.contains(&&name) || is_protected_header(&name);
+        is_guarded(name) && !HeaderName::from_bytes(name).is_ok_and(is_needed)
+    };
+    fields::remove_fields(headers, |name| is_lookalike(name.as_bytes()));
+    if let Some(lines) = lines.as_mut().filter(|lines| lines.names().any(is_lookalike)) {
+        *lines = lines.without(is_lookalike);
+    }
+    // Only the trailers that a request announces are forwarded.
+    let announced =
+        headers.get_all(header::TRAILER).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b','));
+    let kept: Vec<&[u8]> = announced.map(<[u8]>::trim_ascii).filter(|name| !is_guarded(name)).collect();
+    match HeaderValue::from_bytes(&kept.join(b", ".as_slice())) {
+        Ok(kept) if !kept.is_empty() => _ = headers.insert(header::TRAILER, kept),
+        _ => _ = headers.remove(header::TRAILER),
+    }
+}
+
+/// Applies changes to the head of a response, and keeps the replaced fields out of its trailers.
+pub(super) fn change_response<'c>(
+    response: &mut Response<Body>,
+    changes: impl Iterator<Item = &'c HeaderChange>,
+    variables: &Variables,
+) {
+    let (status, may_have_trailers) = (response.status(), response.body().size_hint().exact().is_none());
+    let mut replaced = Vec::new();
+    for change in changes.filter_map(|change| change.for_status(status)) {
+        if change.is_guard() {
+            remove_from_response(response, change.name());
+            replaced.extend(may_have_trailers.then(|| change.name().clone()));
         }
-        self.apply(response.headers_mut(), variables);
+        change.apply(response.headers_mut(), variables);
+    }
+    if !replaced.is_empty() {
+        follow_body(response, move |body, cx| {
+            body.poll_frame(cx).map_ok(|mut frame| {
+                frame
+                    .trailers_mut()
+                    .into_iter()
+                    .for_each(|it| replaced.iter().for_each(|name| _ = it.remove(name)));
+                frame
+            })
+        });
     }
 }
 
 /// Removes a header, also from the fields that are forwarded unparsed.
-pub(super) fn remove_from_response(response: &mut Response<Body>, name: &HeaderName) {
+pub(crate) fn remove_from_response(response: &mut Response<Body>, name: &HeaderName) {
     response.headers_mut().remove(name);
     if let Some(UnparsedHead::Answer(opening)) = response.body_mut().unparsed_head_mut() {
         opening.remove_field(name);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn header_template_fills_in_its_variables_and_keeps_other_braces() {
-        let variables =
-            Variables { client: Some([10, 0, 0, 7].into()), is_tls: true, ..Variables::default() };
-        let template: HeaderTemplate = r#"{"for":"{client}","by":{{scheme}}"#.parse().unwrap();
-        assert_eq!(template.fill(&variables).unwrap(), r#"{"for":"10.0.0.7","by":{https}"#);
-        assert!(["{remote_addr}", "a\r\nb: c"].iter().all(|text| text.parse::<HeaderTemplate>().is_err()));
     }
 }

@@ -1,12 +1,13 @@
 //! What the proxy does itself before and after it forwards a request: it changes headers, answers, refuses and counts.
 //!
-//! This file has the options. [`visit`] applies them to a request. A proxy without any of them pays a few comparisons.
-//! Once one route has some, [`path`] reads the path of every request.
+//! This file has the options. [`visit`] applies them to a request, with the guards of every route that one of its
+//! [`readings`] reaches. A proxy without any of them pays a few comparisons.
 
 mod cors;
 mod headers;
-mod path;
 mod rate_limit;
+mod readings;
+mod variables;
 mod visit;
 
 use std::net::IpAddr;
@@ -15,11 +16,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipnet::IpNet;
-use ringway_http::client;
+use ringway_http::client::Client;
 
 pub use cors::Cors;
-pub use headers::{HeaderChange, HeaderTemplate, HeaderTemplateError, is_protected_header};
+pub(crate) use headers::remove_from_response;
+pub use headers::{HeaderChange, is_protected_header};
 pub use rate_limit::{RateLimit, RateLimitSubject};
+pub(crate) use readings::is_ambiguous;
+pub use variables::{HeaderTemplate, HeaderTemplateError};
 pub(crate) use visit::{Visit, admit, finish};
 
 /// The front door of a route, or of all routes.
@@ -43,6 +47,21 @@ pub struct FrontDoor {
     pub answer: Option<FixedAnswer>,
     /// Requests without TLS are served although there is [`RoutingOptions::https_port`](crate::RoutingOptions::https_port).
     pub allows_plain: bool,
+    /// The guards of the door of all routes that do not hold for this route.
+    pub exemptions: Vec<Exemption>,
+}
+
+/// A guard of the door of all routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exemption {
+    /// [`FrontDoor::allow`].
+    Allow,
+    /// [`FrontDoor::deny`].
+    Deny,
+    /// [`FrontDoor::rate_limits`].
+    RateLimit,
+    /// [`FrontDoor::body_bytes_max`].
+    BodyMax,
 }
 
 /// A response that no server is asked for. It is not in the access log.
@@ -64,10 +83,15 @@ impl FrontDoor {
         !has_client(&self.deny) && self.allow.iter().all(has_client)
     }
 
-    /// Whether the door keeps some requests from the servers.
-    fn has_checks(&self) -> bool {
-        let has_lists = !self.allow.is_empty() || !self.deny.is_empty() || !self.rate_limits.is_empty();
-        has_lists || self.body_bytes_max.is_some() || self.answer.is_some()
+    /// [`Self::admits`] for a client that may be unknown. Such a client passes no `allow`.
+    #[must_use]
+    pub fn admits_client(&self, client: &Client) -> bool {
+        self.admits(client.address) && (client.is_known || self.allow.is_empty())
+    }
+
+    /// Whether the door keeps a server's fields with this name out of its responses.
+    pub(crate) fn hides(&self, name: &str) -> bool {
+        self.response.iter().any(|change| change.is_guard() && change.name() == name)
     }
 
     /// Takes over the counts of the rate limits that a reload has not changed.
@@ -80,14 +104,18 @@ impl FrontDoor {
     }
 
     /// The door of a route behind that of all routes. Lists add up, and the route's other settings count first.
-    pub(crate) fn behind(&self, all: &Self) -> Self {
+    #[must_use]
+    pub fn behind(&self, all: &Self) -> Self {
+        let none = Self::default();
+        let unless = |exemption| if self.exemptions.contains(&exemption) { &none } else { all };
         Self {
             request: [&all.request[..], &self.request].concat(),
             response: [&all.response[..], &self.response].concat(),
-            allow: [&all.allow[..], &self.allow].concat(),
-            deny: [&all.deny[..], &self.deny].concat(),
-            rate_limits: [&all.rate_limits[..], &self.rate_limits].concat(),
-            body_bytes_max: self.body_bytes_max.or(all.body_bytes_max),
+            allow: [&unless(Exemption::Allow).allow[..], &self.allow].concat(),
+            deny: [&unless(Exemption::Deny).deny[..], &self.deny].concat(),
+            rate_limits: [&unless(Exemption::RateLimit).rate_limits[..], &self.rate_limits].concat(),
+            body_bytes_max: self.body_bytes_max.or(unless(Exemption::BodyMax).body_bytes_max),
+            exemptions: Vec::new(),
             cors: self.cors.clone().or_else(|| all.cors.clone()),
             answer: self.answer.clone(),
             allows_plain: self.allows_plain,
@@ -96,7 +124,8 @@ impl FrontDoor {
 
     /// The fields of a request that the door reads or changes.
     pub(crate) fn fields(&self) -> impl Iterator<Item = HeaderName> {
-        let read = [header::HOST, header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD];
-        self.request.iter().map(|change| change.name().clone()).chain(read).chain(client::FIELDS)
+        use header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, HOST, ORIGIN};
+        let read = [HOST, ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, ACCESS_CONTROL_REQUEST_HEADERS];
+        self.request.iter().map(|change| change.name().clone()).chain(read)
     }
 }

@@ -1,16 +1,21 @@
 //! One request at the front door: the checks before it is forwarded, and the changes of its response.
 
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
 use ringway_http::body::Body;
+use ringway_http::client::Client;
+use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
-use ringway_http::{client, clock};
+use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_route::Reason;
 
-use super::headers::Variables;
-use super::rate_limit::Quota;
-use super::{FrontDoor, path};
+use super::FrontDoor;
+use super::cors::CorsRequest;
+use super::headers::{self, HeaderChange};
+use super::rate_limit::{self, Quota};
+use super::readings::{self, Reading};
+use super::variables::Variables;
 use crate::exchange::RequestFacts;
 use crate::key::{self, RoutingHead};
 use crate::router_core::RouterCore;
@@ -21,12 +26,24 @@ const HTTPS_PORT: u16 = 443;
 #[derive(Default)]
 pub(crate) struct Visit {
     variables: Variables,
-    origin: Option<HeaderValue>,
-    is_preflight: bool,
+    cors: CorsRequest,
+    /// The client is known to use no TLS. A proxy in front that is not trusted may have ended TLS.
+    is_plain: bool,
     is_redirected: bool,
     quotas: Vec<Quota>,
+    /// The further routes whose guards apply.
+    other_routes: Vec<usize>,
+    body_bytes_max: Option<u64>,
     /// The proxy's own response, which is no error.
     pub(crate) response: Option<Response<Body>>,
+}
+
+/// A door whose guards apply to a request, with the key that the request has there.
+struct Guards<'a> {
+    door: &'a FrontDoor,
+    key: &'a [u8],
+    /// `None` for the request's own route.
+    reading: Option<&'a Reading>,
 }
 
 /// Decides whether a request goes on. `facts` has its route, if it has one. `key` is empty if it has none.
@@ -37,118 +54,216 @@ pub(crate) fn admit(
     core: &RouterCore,
     head: RoutingHead<'_>,
     key: &[u8],
-    connection: &ConnectionInfo,
+    (connection, client): (&ConnectionInfo, &Client),
     facts: &mut RequestFacts,
 ) -> Result<(), Reason> {
-    if core.has_front_doors()
-        && facts.route.is_some_and(|route| path::evades_a_route(&core.options, head, route))
-    {
-        return Err(Reason::MalformedRequest);
-    }
-    let Some(door) = core.front_door(facts.route) else { return Ok(()) };
-    let client = client::address(head.headers, connection.peer.ip(), &core.options.trusted).to_canonical();
-    let visit = facts.visit.insert(Box::default());
-    visit.variables = Variables {
-        client: Some(client),
-        host: key::host(head).unwrap_or_default().to_owned(),
-        is_tls: connection.tls,
-        request_id: facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default(),
+    let readings = match facts.route.filter(|route| !core.has_answer(*route)) {
+        Some(route) => readings::others(core, head, (route, key), client.address),
+        None => Ok(Vec::new()),
     };
-    visit.origin = head.headers.get(header::ORIGIN).cloned();
-    // A Unix socket has no port, and the program in front has ended TLS.
-    let needs_tls = !connection.tls && connection.local.port() != 0 && !door.allows_plain;
-    if let Some(port) = core.options.https_port.filter(|_| needs_tls) {
-        visit.is_redirected = true;
-        return visit.answer(redirect(head, port)?);
+    let own = core.front_door(facts.route).map(|door| Guards { door, key, reading: None });
+    let others = readings.iter().flatten().filter_map(|reading| {
+        Some(Guards {
+            door: core.front_door(Some(reading.route))?,
+            key: &reading.key,
+            reading: Some(reading),
+        })
+    });
+    let guards: Vec<Guards<'_>> = own.into_iter().chain(others).collect();
+    let has_route = readings.as_ref().map(drop).map_err(|reason| *reason);
+    if guards.is_empty() {
+        return has_route;
     }
-    if !door.admits(client) {
-        return Err(Reason::AddressDenied);
-    }
-    let asks_permission =
-        head.method == Method::OPTIONS && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    if asks_permission && door.cors.is_some() && visit.origin.is_some() {
-        visit.is_preflight = true;
-        return visit.answer(response(StatusCode::NO_CONTENT, Body::empty()));
-    }
-    for quota in door.rate_limits.iter().filter_map(|limit| limit.count(client, key, clock::now())) {
-        let is_spent = quota.remaining.is_none();
-        visit.quotas.push(quota);
-        if is_spent {
-            return Err(Reason::RateLimited);
-        }
-    }
-    if let Some(answer) = &door.answer {
-        let mut fixed = response(answer.status, Body::from(answer.body.clone()));
-        fixed
-            .headers_mut()
-            .extend((!answer.body.is_empty()).then(|| (header::CONTENT_TYPE, answer.content_type.clone())));
-        if let Some(line) = facts.log_line.take() {
-            line.discard();
-        }
-        return visit.answer(fixed);
-    }
-    let length = head
-        .headers
-        .get(header::CONTENT_LENGTH)
-        .and_then(|text| text.to_str().ok()?.trim().parse::<u64>().ok());
-    if length.zip(door.body_bytes_max).is_some_and(|(length, max)| length > max) {
-        return Err(Reason::BodyTooLarge);
-    }
-    Ok(())
+    let mut visit = Box::new(Visit::new(core, head, (connection, client)));
+    visit.variables.request_id =
+        facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
+    visit.other_routes = guards.iter().filter_map(|guards| Some(guards.reading?.route)).collect();
+    let result = has_route.and_then(|()| visit.check(core, head, client, &guards, facts));
+    facts.visit = Some(visit);
+    result
 }
 
 impl Visit {
+    /// The visit of a request that no guard has seen yet.
+    pub(crate) fn new(
+        core: &RouterCore,
+        head: RoutingHead<'_>,
+        (connection, client): (&ConnectionInfo, &Client),
+    ) -> Self {
+        // A Unix socket has no port, and the program in front has ended TLS.
+        let is_at_plain_port =
+            core.options.https_port.is_some() && !connection.tls && connection.local.port() != 0;
+        let variables = Variables {
+            client: Some(client.address).filter(|_| client.is_known),
+            host: key::host(head).unwrap_or_default().to_owned(),
+            is_tls: client.reported_tls.unwrap_or(connection.tls),
+            target: head.uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned(),
+            request_id: Vec::new(),
+        };
+        let is_plain = client.reported_tls.map_or(is_at_plain_port, |is_tls| !is_tls);
+        let is_redirected = is_at_plain_port && is_plain;
+        Self { variables, cors: CorsRequest::of(head), is_plain, is_redirected, ..Self::default() }
+    }
+
+    /// The host that the client has named, without its port.
+    pub(crate) fn host(&self) -> &str {
+        &self.variables.host
+    }
+
+    /// The guards in the order of docs/FRONT_DOOR.md. A request that one refuses uses up no rate limit.
+    fn check(
+        &mut self,
+        core: &RouterCore,
+        head: RoutingHead<'_>,
+        client: &Client,
+        guards: &[Guards<'_>],
+        facts: &mut RequestFacts,
+    ) -> Result<(), Reason> {
+        let doors = || guards.iter().map(|guards| guards.door);
+        self.is_redirected &= !doors().all(|door| door.allows_plain);
+        if let Some(port) = core.options.https_port.filter(|_| self.is_redirected) {
+            return self.answer(self.redirect(port)?);
+        }
+        if !doors().all(|door| door.admits_client(client)) {
+            return Err(Reason::AddressDenied);
+        }
+        if self.cors.is_preflight() && core.front_door(facts.route).is_some_and(|door| door.cors.is_some()) {
+            return self.answer(response(StatusCode::NO_CONTENT, Body::empty()));
+        }
+        let answer = guards.iter().find_map(|guards| Some((guards.door.answer.as_ref()?, guards.reading)));
+        self.body_bytes_max =
+            doors().filter_map(|door| door.body_bytes_max).min().filter(|_| answer.is_none());
+        let length = head.headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|text| text.to_str().ok()?.trim().parse::<u64>().ok());
+        if length.zip(self.body_bytes_max).is_some_and(|(length, max)| length > max) {
+            return Err(Reason::BodyTooLarge);
+        }
+        self.count(core, head, client, guards, facts.route)?;
+        let Some((answer, reading)) = answer else { return Ok(()) };
+        // A client of HTTP/2 would take a success for an open WebSocket.
+        if answer.status.is_success()
+            && facts.tunnel.as_ref().is_some_and(|tunnel| tunnel.handshake.is_some())
+        {
+            return Err(Reason::UpgradeUnsupported);
+        }
+        if let Some(reading) = reading {
+            (facts.route, self.variables.target) =
+                (Some(reading.route), reading.uri.path_and_query().cloned());
+        }
+        let mut fixed = response(answer.status, Body::from(answer.body.clone()));
+        let content_type =
+            (!answer.body.is_empty()).then(|| (header::CONTENT_TYPE, answer.content_type.clone()));
+        fixed.headers_mut().extend(content_type);
+        if let Some(line) = facts.log_line.take() {
+            line.discard();
+        }
+        self.answer(fixed)
+    }
+
+    /// Counts the request in all rate limits, or in none.
+    fn count(
+        &mut self,
+        core: &RouterCore,
+        head: RoutingHead<'_>,
+        client: &Client,
+        guards: &[Guards<'_>],
+        own_route: Option<usize>,
+    ) -> Result<(), Reason> {
+        let mut counters = Vec::new();
+        for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
+            let route = reading.map(|reading| reading.route).or(own_route).filter(|_| key.is_empty());
+            let session =
+                route.and_then(|route| core.limits[route].sticky_cookie.as_ref()?.session(head.headers));
+            let session_key = session.map(|session| session.key());
+            let key = session_key.as_ref().map_or(*key, String::as_bytes);
+            for counter in door.rate_limits.iter().filter_map(|limit| limit.counter(client, key)) {
+                counters.extend((!counters.contains(&counter)).then_some(counter));
+            }
+        }
+        self.quotas = rate_limit::count(&counters, clock::now());
+        if self.quotas.iter().any(Quota::is_spent) { Err(Reason::RateLimited) } else { Ok(()) }
+    }
+
     fn answer(&mut self, response: Response<Body>) -> Result<(), Reason> {
         self.response = Some(response);
         Err(Reason::Internal)
     }
 
-    /// Changes a request that is admitted. Returns whether its `Host` is set anew.
+    /// The same URL with `https`. 308 keeps the method and the body.
+    fn redirect(&self, port: u16) -> Result<Response<Body>, Reason> {
+        let host =
+            Some(&self.variables.host).filter(|host| !host.is_empty()).ok_or(Reason::MalformedRequest)?;
+        let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
+        let location = HeaderValue::try_from(format!("https://{host}{port}{}", self.variables.target()));
+        let mut redirect = response(StatusCode::PERMANENT_REDIRECT, Body::empty());
+        redirect.headers_mut().insert(header::LOCATION, location.map_err(|_| Reason::MalformedRequest)?);
+        Ok(redirect)
+    }
+
+    /// Changes a request of this route that is admitted. Returns whether its `Host` is set anew.
     #[cold]
-    pub(crate) fn change_request(&self, door: &FrontDoor, headers: &mut HeaderMap, body: &mut Body) -> bool {
-        door.request.iter().for_each(|change| change.apply(headers, &self.variables));
-        if let Some(max) =
-            door.body_bytes_max.filter(|max| body.size_hint().exact().is_none_or(|length| length > *max))
-        {
+    pub(crate) fn change_request(
+        &self,
+        (core, route): (&RouterCore, usize),
+        (headers, lines): (&mut HeaderMap, &mut Option<FieldLines>),
+        body: &mut Body,
+    ) -> bool {
+        let changes_of =
+            |route: usize| core.front_door(Some(route)).into_iter().flat_map(|door| &door.request);
+        let guarding = || {
+            let of_others =
+                self.other_routes.iter().flat_map(|other| changes_of(*other).map(|it| (it, *other)));
+            of_others.filter(|(change, _)| change.is_guard() && change.name() != header::HOST)
+        };
+        let all = || guarding().map(|(change, _)| change).chain(changes_of(route));
+        headers::remove_lookalikes(
+            headers,
+            lines,
+            &all().filter(|it| it.is_guard()).map(HeaderChange::name).collect::<Vec<_>>(),
+        );
+        for (change, other) in guarding() {
+            // A value that is meant for other servers may be a secret.
+            match core.have_same_pool(route, other) {
+                true => change.apply(headers, &self.variables),
+                false => _ = headers.remove(change.name()),
+            }
+        }
+        changes_of(route).for_each(|change| change.apply(headers, &self.variables));
+        let may_exceed = |max: &u64| body.size_hint().exact().is_none_or(|length| length > *max);
+        if let Some(max) = self.body_bytes_max.filter(may_exceed) {
             *body =
                 Body::boxed(Limited::new(std::mem::take(body), usize::try_from(max).unwrap_or(usize::MAX)));
         }
-        door.request.iter().any(|change| change.name() == header::HOST)
+        changes_of(route).any(|change| change.name() == header::HOST)
     }
 }
 
-/// Changes a response. `visit` is `None` if the request was refused before it had a route.
+/// Changes a response. `door` is that of its route. `visit` is `None` if the request was refused before it had a route.
 #[cold]
-pub(crate) fn finish(door: &FrontDoor, visit: Option<&Visit>, response: &mut Response<Body>) {
+pub(crate) fn finish(door: Option<&FrontDoor>, visit: Option<&Visit>, response: &mut Response<Body>) {
     let unknown = Visit::default();
     let visit = visit.unwrap_or(&unknown);
+    rate_limit::put_fields(&visit.quotas, response.headers_mut(), clock::now());
+    let Some(door) = door else { return };
     if let Some(cors) = &door.cors {
-        cors.apply(response, visit.origin.as_ref(), visit.is_preflight);
+        cors.apply(response, &visit.cors);
     }
-    visit.quotas.iter().for_each(|quota| quota.put_fields(response.headers_mut(), clock::now()));
     // An error of the proxy must stay out of caches, and the redirect to https must keep its target.
     let is_own_error = response.status().as_u16() >= 400
         && response.headers().get(header::CACHE_CONTROL).is_some_and(|value| value == "no-store");
-    let kept = if visit.is_redirected {
-        Some(header::LOCATION)
-    } else {
-        is_own_error.then_some(header::CACHE_CONTROL)
-    };
-    for change in door.response.iter().filter(|change| Some(change.name()) != kept.as_ref()) {
-        change.apply_to_response(response, &visit.variables);
+    let kept = [
+        (visit.is_redirected && response.status() == StatusCode::PERMANENT_REDIRECT)
+            .then_some(header::LOCATION),
+        is_own_error.then_some(header::CACHE_CONTROL),
+        // RFC 6797 §7.2.
+        visit.is_plain.then_some(header::STRICT_TRANSPORT_SECURITY),
+    ];
+    let changes =
+        door.response.iter().filter(|change| !kept.iter().flatten().any(|name| name == change.name()));
+    headers::change_response(response, changes, &visit.variables);
+    if let Some(cors) = &door.cors {
+        cors.put_vary(response.headers_mut(), &visit.cors);
     }
-}
-
-/// The same URL with `https`. 308 keeps the method and the body.
-fn redirect(head: RoutingHead<'_>, port: u16) -> Result<Response<Body>, Reason> {
-    let host = key::host(head).ok_or(Reason::MalformedRequest)?;
-    let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
-    let target =
-        head.uri.path_and_query().map(|target| target.as_str()).filter(|target| target.starts_with('/'));
-    let location = HeaderValue::try_from(format!("https://{host}{port}{}", target.unwrap_or("/")));
-    let mut redirect = response(StatusCode::PERMANENT_REDIRECT, Body::empty());
-    redirect.headers_mut().insert(header::LOCATION, location.map_err(|_| Reason::MalformedRequest)?);
-    Ok(redirect)
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {

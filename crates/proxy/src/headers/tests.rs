@@ -34,8 +34,9 @@ fn screen_with(parts: &mut request::Parts, options: &HeaderOptions) -> Result<Sc
     connection.peer = "10.1.2.3:4567".parse().unwrap();
     let findings = HeaderFindings::of(&parts.headers);
     let version = parts.version;
-    let screened =
-        screen_request(parts, &findings, &connection, &identity(), options, &["10.0.0.0/8".parse().unwrap()]);
+    let trusted = ["10.0.0.0/8".parse().unwrap()];
+    let client = Client::of_request(&parts.headers, connection.peer.ip(), &trusted, None);
+    let screened = screen_request(parts, &findings, (&connection, &client), &identity(), options, &trusted);
     // Adds `Via` as for a route that takes its key from `Via`. For all other routes, each attempt writes `Via`.
     parts.headers.append(header::VIA, identity().via(version).clone());
     screened
@@ -50,7 +51,7 @@ fn contract_headers(
 ) -> HeaderMap {
     let mut text = OutputBuffer::none();
     let contract = Some(ContractHeaders { partition, epoch, request_id, reads, is_detour: false });
-    AttemptHeaders { host: None, via: None, generated_id: None, contract }.put(&mut text);
+    AttemptHeaders { host: None, via: None, generated_id: None, owner: None, contract }.put(&mut text);
     text.put(b"\r\n");
     let mut field_buffer = [httparse::EMPTY_HEADER; 8];
     let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(&text, &mut field_buffer)
@@ -123,7 +124,8 @@ fn ringway_headers_of_clients_are_not_forwarded() {
     let trusted = ["10.0.0.0/8".parse().unwrap()];
     let findings = HeaderFindings::of(&parts.headers);
     let options = HeaderOptions::default();
-    let screened = screen_request(&mut parts, &findings, &stranger, &identity(), &options, &trusted);
+    let sender = (&stranger, &Client::of_peer(stranger.peer.ip()));
+    let screened = screen_request(&mut parts, &findings, sender, &identity(), &options, &trusted);
     assert!(!screened.unwrap().explain);
 }
 

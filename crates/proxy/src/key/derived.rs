@@ -7,11 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use regex_lite::{Regex, RegexBuilder};
 use ringway_route::Reason;
+use serde_json::Value;
 
-/// Longest value of `Authorization` that is read as a token.
-const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// Longest value in which a pattern is searched.
-const SEARCHED_BYTES_MAX: usize = 4 << 10;
+const SEARCHED_BYTES_MAX: usize = 16 << 10;
 /// Largest size of a compiled pattern.
 const PATTERN_BYTES_MAX: usize = 16 << 10;
 
@@ -80,16 +79,52 @@ pub(super) fn join(key: &mut Vec<u8>, value: &[u8]) {
 
 /// A claim of the JSON Web Token (RFC 7519) in this value of `Authorization`. The signature is not verified.
 pub(super) fn token_claim(authorization: &[u8], claim: &str) -> Result<Vec<u8>, Reason> {
-    let is_bearer = |(scheme, _): &(&[u8], &[u8])| scheme.eq_ignore_ascii_case(b"bearer ");
-    let (_, token) = authorization.split_at_checked(7).filter(is_bearer).ok_or(Reason::KeyMissing)?;
-    if token.len() > TOKEN_BYTES_MAX {
-        return Err(Reason::KeyTooLong);
+    let mut words = authorization.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    let is_scheme = |word: &[u8]| word.eq_ignore_ascii_case(b"bearer") || word.eq_ignore_ascii_case(b"dpop");
+    let token = words.next().filter(|word| is_scheme(word)).and(words.next()).ok_or(Reason::KeyMissing)?;
+    let decode = |part: &[u8]| {
+        URL_SAFE_NO_PAD.decode(part.strip_suffix(b"==").or(part.strip_suffix(b"=")).unwrap_or(part))
+    };
+    let parts: Vec<&[u8]> = token.splitn(4, |byte| *byte == b'.').collect();
+    let [header, payload, _] = parts[..] else { return Err(Reason::KeyMissing) };
+    if !header.starts_with(b"ey")
+        && !decode(header).is_ok_and(|json| json.trim_ascii_start().starts_with(b"{"))
+    {
+        return Err(Reason::KeyMissing);
     }
-    let parts: Vec<&[u8]> = token.trim_ascii_start().splitn(4, |byte| *byte == b'.').collect();
-    // The first part is a JSON object in base64.
-    let [[b'e', b'y' | b'w', ..], payload, _] = parts.as_slice() else { return Err(Reason::KeyMissing) };
-    let unpadded = payload.strip_suffix(b"==").or(payload.strip_suffix(b"=")).unwrap_or(payload);
-    let json = URL_SAFE_NO_PAD.decode(unpadded).map_err(|_| Reason::KeyMalformed)?;
-    let claims: serde_json::Value = serde_json::from_slice(&json).map_err(|_| Reason::KeyMissing)?;
-    claims.get(claim).and_then(|value| value.as_str()).map(Into::into).ok_or(Reason::KeyMissing)
+    let json = decode(payload).map_err(|_| Reason::KeyMalformed)?;
+    let claims: Value = serde_json::from_slice(&json).map_err(|_| Reason::KeyMissing)?;
+    match member(&claims, claim) {
+        Some(Value::String(text)) => Ok(text.clone().into()),
+        Some(Value::Number(number)) => Ok(number.to_string().into()),
+        _ => Err(Reason::KeyMissing),
+    }
+}
+
+/// The member with this name, or the one that its dots lead to. A name may have dots itself, as a URL has.
+fn member<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
+    let nested = |(at, _)| member(object.get(&name[..at])?, &name[at + 1..]);
+    object.get(name).or_else(|| name.match_indices('.').find_map(nested))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_may_be_a_number_or_nested_in_a_token_of_any_length() {
+        let claims = format!(
+            r#"{{"id":42,"org":{{"id":"a"}},"https://x.example/app":{{"n":7}},"a.b":"c","list":[1],"long":"{}"}}"#,
+            "x".repeat(9_000)
+        );
+        let token = [" {\"alg\":\"none\"}", &claims, ""].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+        for scheme in ["Bearer", "DPoP "] {
+            let key =
+                |claim| token_claim(format!("{scheme} {token}").as_bytes(), claim).map(String::from_utf8);
+            let keys =
+                ["id", "org.id", "https://x.example/app.n", "a.b"].map(|claim| key(claim).unwrap().unwrap());
+            assert_eq!(keys, ["42", "a", "7", "c"]);
+            assert_eq!(["org", "list", "org.none"].map(key), [const { Err(Reason::KeyMissing) }; 3]);
+        }
+    }
 }

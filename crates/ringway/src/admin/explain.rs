@@ -1,13 +1,12 @@
 //! `/v1/explain`: the owners of a key, and the node that the routing chooses, with the reason.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
-use ringway_proxy::key::{RoutingHead, client_address, routing_key_of};
+use ringway_proxy::key::{RoutingHead, routing_key_of};
 use ringway_proxy::{KeySource, Reason, RouteOptions, StickySession};
 use ringway_route::Access;
 use ringway_route::pick::{
@@ -238,7 +237,8 @@ pub(super) async fn request(
     }
     let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
     let options = (state.sources.routing)();
-    let client = || sample.client.map(|peer| client_address(&headers, peer, &options.trusted));
+    let sender = sample.client.map(|peer| options.client(&headers, peer));
+    let client = || sender.map(|sender| sender.address);
     let routes = &options.routes;
     let found = routing_key_of(routes, head, &client).map_err(|(reason, route)| {
         let key_problem = route.and_then(|at| routes[at].key_problem(reason));
@@ -256,13 +256,13 @@ pub(super) async fn request(
     let route = &routes[found.route];
     let policy = options.policies.get(&route.name);
     let own_door = policy.and_then(|policy| policy.front_door.as_ref());
-    let is_refused = |client: IpAddr| {
-        options.front_door.iter().chain(own_door).any(|door| !door.admits(client.to_canonical()))
-    };
+    let of_all = options.front_door.clone().unwrap_or_default();
+    let door = own_door.map_or_else(|| of_all.clone(), |own| own.behind(&of_all));
+    let is_refused = sender.is_some_and(|sender| !door.admits_client(&sender));
     let answer = own_door.and_then(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
     let of_route = RequestExplanation {
         route: route.name.clone(),
-        own_status: client().is_some_and(is_refused).then_some(Reason::AddressDenied.status()).or(answer),
+        own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
         ..RequestExplanation::default()
     };
@@ -291,7 +291,7 @@ pub(super) async fn request(
     let state = &state.routing_state(map);
     if found.key.is_empty() {
         if let Some(cookie) = route.key.sticky_cookie()
-            && let Some(session) = StickySession::of_request(&headers, &cookie.name)
+            && let Some(session) = StickySession::in_pool(&headers, &cookie.name, pool.as_deref())
         {
             return Ok(RequestExplanation {
                 pool,

@@ -1,7 +1,9 @@
 //! `ringway reload`: a proxy reads its configuration file again and applies it to new requests.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ringway_backends::{BackendSettings, BackendsReloader};
 use ringway_config::{Config, FileSettings, LoadedConfig, ProxyConfig};
@@ -224,6 +226,7 @@ impl Reloader {
         let mut needs_restart = self.initial.changed(&settings);
         needs_restart.retain(|name| !is_reloadable(name));
         needs_restart.extend(held_back);
+        let (mut holds, mut replies) = (BTreeMap::new(), Vec::new());
         if !is_deferred("routes") {
             let before = self.parts.proxy.routing();
             proxy.routing.pools = self.parts.pools.options(&pools);
@@ -242,6 +245,8 @@ impl Reloader {
                 return Err(Refusal::Tables(tables.problems.join("\n")));
             }
             proxy.routing.tables = tables.options();
+            // TLS and the list change in one step: requests wait until the servers of the former list are gone.
+            holds = self.parts.proxy.hold_for_new_tls(&proxy.routing);
             self.parts
                 .proxy
                 .reload(proxy.routing, proxy.edge.tls.as_ref())
@@ -251,13 +256,30 @@ impl Reloader {
                 self.parts.certificates.set_files(tls);
             }
             self.parts.pools.redis().describe_reload(&pools, &mut changed, &mut warnings);
-            // The lists come last: a new server that speaks TLS must get no request in clear text.
-            let replies = self.parts.pools.set(pools);
-            warnings.extend(replies.into_iter().filter_map(pool_warning));
+            let mut at_once = pools.clone();
+            for (_, pool) in at_once.iter_mut().filter(|(name, _)| holds.contains_key(&Some((*name).clone())))
+            {
+                pool.backends.hold_removed = Duration::ZERO;
+            }
+            let is_held = |(name, _): &(String, PoolReply)| holds.contains_key(&Some(name.clone()));
+            let (held, others): (Vec<_>, Vec<_>) =
+                self.parts.pools.set(at_once).into_iter().partition(is_held);
+            warnings.extend(held.into_iter().filter_map(pool_warning));
+            holds.retain(|name, _| name.is_none());
+            replies = others;
+            replies.extend(self.parts.pools.set(pools));
         }
         if let Some(backends) = backends.filter(|_| !is_deferred("backends")) {
+            if !holds.is_empty() {
+                self.reload_backends(BackendSettings { hold_removed: Duration::ZERO, ..backends.clone() });
+            }
+            holds.clear();
             warnings.extend(self.reload_backends(backends));
         }
+        drop(holds);
+        let of_pools: Vec<_> =
+            replies.into_iter().filter_map(pool_warning).filter(|it| !warnings.contains(it)).collect();
+        warnings.extend(of_pools);
         *current = settings.with_sections_of(current, is_deferred);
         Ok(ReloadView { changed, needs_restart, warnings })
     }

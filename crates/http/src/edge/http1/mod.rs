@@ -164,7 +164,11 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
             None => {
                 let request =
                     Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
-                self.gate.enter(request, self.info).ok_or_else(|| self.overloaded())
+                if self.gate.is_full() {
+                    Err(self.overloaded(&request))
+                } else {
+                    Ok(self.gate.enter(request, self.info))
+                }
             }
         };
         DispatchedRequest { facts, has_body: extent != BodyExtent::Nothing, response_source, _guard: guard }
@@ -212,9 +216,9 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
 
     /// The response to a request beyond the concurrency limit.
     #[cold]
-    fn overloaded(&self) -> Box<Response<Body>> {
+    fn overloaded(&self, request: &Request<Body>) -> Box<Response<Body>> {
         counters::count(&self.worker.counters.worker.rejections, EdgeRejection::Concurrency);
-        Box::new(self.worker.service.overloaded(self.info))
+        Box::new(self.worker.service.overloaded_by(request, self.info))
     }
 
     /// Answers a request whose head was refused. The connection cannot be used afterwards.

@@ -42,15 +42,11 @@ fn forwarded(head: &[u8], is_divided: bool) -> Result<(FieldList, ScreeningResul
     let grpc = findings.speaks_grpc();
     let options = HeaderOptions::default();
     let trusted = ["0.0.0.0/0".parse().unwrap()];
-    let screened = screen_request(
-        &mut parts,
-        &findings,
-        &ConnectionInfo::without_network(),
-        &identity(),
-        &options,
-        &trusted,
-    )
-    .map_err(|reason| format!("{reason}, gRPC: {grpc}"))?;
+    let connection = ConnectionInfo::without_network();
+    let client = Client::of_request(&parts.headers, connection.peer.ip(), &trusted, None);
+    let screened =
+        screen_request(&mut parts, &findings, (&connection, &client), &identity(), &options, &trusted)
+            .map_err(|reason| format!("{reason}, gRPC: {grpc}"))?;
     Ok((all_fields(&parts.headers, unparsed_head), screened))
 }
 

@@ -1,0 +1,46 @@
+//! A response body that a function passes on.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use http_body::{Body as _, Frame, SizeHint};
+use ringway_http::body::{Body, BodyFollower, BoxError};
+
+type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+
+/// Lets `poll` make each frame of a response out of its body. `poll` is dropped with the response.
+#[cold]
+pub(crate) fn follow_body(
+    response: &mut Response<Body>,
+    poll: impl FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame + 'static,
+) {
+    let mut body = std::mem::take(response.body_mut());
+    let unparsed_head = body.unparsed_head_mut().take();
+    *response.body_mut() = Body::followed(Box::new(FollowedBody { body, poll }), unparsed_head);
+}
+
+struct FollowedBody<F> {
+    body: Body,
+    poll: F,
+}
+
+impl<F: FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame> BodyFollower for FollowedBody<F> {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> NextFrame {
+        (self.poll)(Pin::new(&mut self.body), cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+
+    fn idle_max(&self) -> Option<Duration> {
+        self.body.idle_max()
+    }
+}

@@ -1,0 +1,235 @@
+//! Long connections follow their key: a WebSocket or an event stream ends when the key's requests go to another server.
+//!
+//! This file says where one connection belongs. [`follower`] asks that for all connections of a worker.
+//! [`ringway_dispatch::rooms`] sends the requests of a key to its connections, and [`ringway_route::room`] has the rules.
+
+mod follower;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use http::{Method, Response, Uri, header};
+use http_body::Body as _;
+use ringway_dispatch::rooms::Room;
+use ringway_dispatch::{Node, Pool};
+use ringway_http::body::Body;
+use ringway_http::http1::unparsed_head::response_values;
+use ringway_route::candidates::{PoolOrder, Preferred, Reach, Side};
+use ringway_route::room::{RoomContext, RoomVerdict, room_verdict};
+use ringway_route::{NodeLoads, Reason, candidates};
+use ringway_topology::{NodeIndex, Partition};
+
+pub(crate) use self::follower::Follower;
+use crate::exchange::{EVENT_STREAM, Exchange};
+use crate::follow_body::follow_body;
+use crate::key;
+use crate::limits::RouteLimits;
+use crate::other_server::follows_rooms;
+use crate::router_core::RouterCore;
+use crate::table::{KeyDetails, NoPool};
+
+/// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
+pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
+
+/// A WebSocket or an event stream at an ordinary server, with a key.
+pub(crate) struct LongConnection {
+    /// The parts of its request that routes match.
+    method: Method,
+    path: Uri,
+    host: Option<String>,
+    key: Box<[u8]>,
+    /// The name of the route's pool, also if the connection is at the backup.
+    pool: Option<String>,
+    /// The hash by which that pool places the key.
+    hash: u64,
+    /// `None` if the key's owner does not decide about the server.
+    room: Option<Arc<Room>>,
+    /// [`RoomContext::was_at_owner`].
+    was_at_owner: Cell<bool>,
+    has_ended: Cell<bool>,
+    waker: Cell<Option<Waker>>,
+}
+
+/// Errors of its server do not move a room.
+struct WithoutLoads;
+
+impl NodeLoads for WithoutLoads {
+    fn outstanding(&self, _: NodeIndex) -> u32 {
+        0
+    }
+
+    fn admits(&self, _: NodeIndex, _: Duration) -> bool {
+        true
+    }
+}
+
+/// Follows the key of a request whose response opens a tunnel or an event stream. A response to a `POST` is never cut.
+#[cold]
+pub(crate) fn follow(
+    core: &RouterCore,
+    exchange: &Exchange<'_>,
+    response: &Response<Body>,
+) -> Option<Rc<LongConnection>> {
+    let (request, facts) = (&exchange.routed, &exchange.facts);
+    let is_event_stream = |value: &[u8]| {
+        value.get(..EVENT_STREAM.len()).is_some_and(|it| it.eq_ignore_ascii_case(EVENT_STREAM))
+    };
+    let is_long = || {
+        response.status().is_informational()
+            || (response.status().is_success()
+                && response_values(response, header::CONTENT_TYPE).any(is_event_stream))
+    };
+    if !request.pool.is_plain || request.progress.is_keyless || exchange.method() != Method::GET || !is_long()
+    {
+        return None;
+    }
+    let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
+    let key = state.map(|state| state.key.clone()).filter(|key| !key.is_empty());
+    let key = key.or_else(|| facts.sticky_session.as_ref().map(|session| session.key().into_bytes().into()));
+    let key =
+        key.or_else(|| Some(key::routing_key(&core.options.routes, exchange.head()).ok()?.hashed().into()));
+    let (side, pool, hash) = match state.filter(|state| state.is_at_backup) {
+        Some(state) => {
+            let pool = &core.dispatcher.pools[core.limits[facts.route?].pool];
+            (Side::Backup, pool, pool.locate(&state.key).1)
+        }
+        None => (Side::Own, request.pool, request.progress.hash),
+    };
+    let has_room = side == Side::Backup || (follows_rooms(exchange) && facts.sticky_session.is_none());
+    let room = has_room
+        .then(|| pool.join_room(hash, (side, server), &state.map(|it| it.room.clone()).unwrap_or_default()));
+    let connection = Rc::new(LongConnection {
+        method: exchange.method().clone(),
+        // A copy, which holds no buffer of the client's connection.
+        path: exchange.head().uri.path().parse().unwrap_or_default(),
+        host: exchange.host(),
+        key: key.unwrap_or_default(),
+        pool: pool.name.clone(),
+        hash,
+        has_ended: Cell::new(matches!(room, Some(None))),
+        room: room.flatten(),
+        was_at_owner: Cell::new(false),
+        waker: Cell::new(None),
+    });
+    core.follow(&connection);
+    Some(connection)
+}
+
+/// Ends an event stream with its connection. The client then connects again.
+#[cold]
+pub(crate) fn end_events_with(response: &mut Response<Body>, connection: Rc<LongConnection>) {
+    follow_body(response, move |mut body, cx| {
+        if connection.poll_end(cx).is_ready() {
+            body.set(Body::empty());
+        }
+        body.poll_frame(cx)
+    });
+}
+
+impl LongConnection {
+    /// Whether the connection moves with its key's room.
+    pub(crate) fn has_room(&self) -> bool {
+        self.room.is_some()
+    }
+
+    /// Ready when the connection must be closed.
+    pub(crate) fn poll_end(&self, cx: &Context<'_>) -> Poll<()> {
+        if self.has_ended.get() {
+            return Poll::Ready(());
+        }
+        self.waker.set(Some(cx.waker().clone()));
+        Poll::Pending
+    }
+
+    fn end(&self) {
+        self.has_ended.set(true);
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Whether the connection is at the server of its key. Ends its room if that must move. `up_for` says for how long a
+    /// server has been taking connections.
+    fn verdict(&self, core: &RouterCore, up_for: impl FnOnce(Rc<Node>) -> Option<Duration>) -> RoomVerdict {
+        if self.room.as_ref().is_some_and(|room| room.has_ended()) {
+            return RoomVerdict::Move;
+        }
+        let is_match = |route| key::is_match(route, &self.method, &self.path, self.host.as_deref());
+        // A connection outlives its route and its pool.
+        let route = core.options.routes.iter().position(is_match).filter(|route| !core.has_answer(*route));
+        let limits = route.map(|route| &core.limits[route]);
+        if limits.is_some_and(|limits| self.has_other_pool(core, limits)) {
+            return RoomVerdict::Move;
+        }
+        let pool = core.dispatcher.pools.iter().find(|pool| pool.name == self.pool);
+        let Some((room, pool)) = self.room.as_ref().zip(pool).filter(|(_, pool)| pool.is_ready()) else {
+            return RoomVerdict::Stay;
+        };
+        let backup = limits.and_then(|limits| limits.other_server.as_ref()?.backup.as_ref());
+        let verdict = self.room_verdict(room, pool, backup.map(|it| &core.dispatcher.pools[it.pool]), up_for);
+        if verdict == RoomVerdict::Move {
+            room.end();
+        }
+        verdict
+    }
+
+    /// Whether the route or its table sends the key to another pool, or to none.
+    fn has_other_pool(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
+        let (pools, mut details) = (&core.dispatcher.pools, KeyDetails::default());
+        let Some(by_key) = limits.by_key.as_ref().filter(|_| !self.key.is_empty()) else {
+            return limits.by_key.is_none() && pools[limits.pool].name != self.pool;
+        };
+        match by_key.of_key(&self.key, (&core.tables, pools), &mut None, &mut details) {
+            Ok(limits) => {
+                let (pool, name) = (&pools[limits.pool], details.main_name.as_deref().unwrap_or(&self.key));
+                pool.name != self.pool || pool.locate(name).1 != self.hash
+            }
+            Err(NoPool::Refused(reason)) => reason == Reason::UnlistedKey,
+            Err(NoPool::Missing(_)) => true,
+            Err(NoPool::Pending(_)) => false,
+        }
+    }
+
+    fn room_verdict(
+        &self,
+        room: &Room,
+        pool: &Pool,
+        backup: Option<&Pool>,
+        up_for: impl FnOnce(Rc<Node>) -> Option<Duration>,
+    ) -> RoomVerdict {
+        let state = |pool: &Pool| (pool.map(), pool.with_map_and_health(|_, _, health| health));
+        let ((map, health), of_backup) =
+            (state(pool), backup.map(|pool| (pool.locate(&self.key).0, state(pool))));
+        let partition = ringway_topology::KeyHasher::new(map.settings()).partition_of(self.hash);
+        let delayed = pool.delayed_owner((&map, health), partition, MOVE_SPREAD);
+        let order = |map, partition: Partition, health, preferred| PoolOrder {
+            map,
+            partition,
+            health,
+            preferred,
+            reach: Reach::Owners,
+            loads: &WithoutLoads,
+            now: Duration::ZERO,
+        };
+        let own = order(&map, partition, health, delayed.map(|node| Preferred { node, has_session: false }));
+        let of_backup =
+            of_backup.as_ref().map(|(partition, (map, health))| order(map, *partition, *health, None));
+        let at = if room.side == Side::Own { Some(&own) } else { of_backup.as_ref() };
+        let server = at.and_then(|at| room.server_in(at.map, at.health)).map(|server| (room.side, server));
+        let home = candidates(&own, of_backup.as_ref(), false).next().map(|(side, it)| (side, it.node));
+        let is_at_home = home.is_none() || home == server;
+        if is_at_home {
+            self.was_at_owner
+                .set(server == delayed.or(map.owners(partition).primary()).map(|it| (Side::Own, it)));
+        }
+        let (is_server_up, was_at_owner) = (server.is_some(), self.was_at_owner.get());
+        let mut context =
+            RoomContext { partition, is_server_up, is_at_home, was_at_owner, home_up_for: None };
+        if let Some((side, home)) = home.filter(|_| room_verdict(&context) == RoomVerdict::Wait) {
+            context.home_up_for =
+                backup.filter(|_| side == Side::Backup).unwrap_or(pool).nodes.at(home).and_then(up_for);
+        }
+        room_verdict(&context)
+    }
+}

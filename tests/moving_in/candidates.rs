@@ -1,0 +1,122 @@
+//! docs/FRONT_DOOR.md, "Another server after a failure", also for sticky cookies.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use super::{Site, echoing, name_in};
+use crate::support::plain::{Server, list, ok};
+use crate::support::{Answer, free_port};
+
+type Log = Arc<Mutex<Vec<&'static str>>>;
+
+/// A server that responds to `/broken` with 503, and writes its name into the log for each such request.
+fn half_broken(name: &'static str, log: &Log) -> Server {
+    let log = Arc::clone(log);
+    let respond = move |request: &str| {
+        if !request.contains("/broken") {
+            return ok(name, "Cache-Control: public, max-age=9\r\n");
+        }
+        log.lock().unwrap().push(name);
+        format!("HTTP/1.1 503 No\r\ncontent-length: {}\r\n\r\n{name}", name.len())
+    };
+    Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond))
+}
+
+fn cookie_of(answer: &Answer) -> String {
+    answer.header("set-cookie").split(';').next().unwrap().to_owned()
+}
+
+#[test]
+fn read_tries_every_server_once_and_then_the_backup_while_a_write_stays_with_its_owner() {
+    let log = Log::default();
+    let (servers, spare) = (["a", "b", "c"].map(|name| half_broken(name, &log)), echoing("spare"));
+    let site = Site::in_front_of(
+        &servers,
+        &format!(
+            "cluster: {{ replicas: 1 }}\nupstream: {{ retries: 2 }}\npools: {{ spare: ['{}'] }}\n\
+             routes: [{{ key: {{ query: k }}, retry_on: [503], backup: spare, errors_expected: true }}]",
+            spare.address
+        ),
+    );
+    let asked = || std::mem::take(&mut *log.lock().unwrap());
+    assert_eq!(site.server_of("/broken?k=1", &[]), "spare");
+    let mut names = asked();
+    let owner = names[0];
+    names.sort_unstable();
+    assert_eq!(names, ["a", "b", "c"]);
+    assert_eq!(site.client.put(&format!("{}/broken?k=1", site.proxy.url), b"value").text(), owner);
+    assert_eq!(asked().into_iter().collect::<BTreeSet<_>>(), [owner].into());
+}
+
+#[test]
+fn client_gets_the_last_response_if_the_backup_is_dead() {
+    let servers = [half_broken("a", &Log::default())];
+    let lines = format!(
+        "pools: {{ spare: ['127.0.0.1:{}'] }}\nroutes: [{{ key: {{ host: true }}, retry_on: [503], backup: spare }}]",
+        free_port()
+    );
+    let answer = Site::in_front_of(&servers, &lines).get("/broken", &[]);
+    assert_eq!((answer.status, answer.text().as_str()), (503, "a"));
+}
+
+#[test]
+fn errors_of_its_server_end_no_session() {
+    let log = Log::default();
+    let servers = ["a", "b", "c"].map(|name| half_broken(name, &log));
+    let site = Site::in_front_of(
+        &servers,
+        "outlier: { failures: 1 }\nroutes: [{ key: { sticky_cookie: visit }, retry_on: [503], busy: { above: 1.25 } }]",
+    );
+    let first = site.get("/", &[]);
+    let cookie = cookie_of(&first);
+    for path in ["/broken"; 30].into_iter().chain(["/"]) {
+        let answer = site.get(path, &[("Cookie", &cookie)]);
+        assert!(answer.text() == first.text() && !answer.headers.contains_key("set-cookie"));
+    }
+    assert!(!site.get("/broken", &[]).headers.contains_key("set-cookie"));
+}
+
+#[test]
+fn session_keeps_one_server_in_the_backup() {
+    let spares = ["x", "y", "z"].map(echoing);
+    let site = Site::start(&format!(
+        "pools:\n  own: ['127.0.0.1:{}']\n  spare:\n   list:\n{}\
+         routes: [{{ key: {{ sticky_cookie: visit }}, pool: own, backup: spare }}]\n",
+        free_port(),
+        list(&spares.each_ref())
+    ));
+    let server_of_user = |_| {
+        let first = site.get("/", &[]);
+        (0..5).for_each(|_| {
+            assert_eq!(site.server_of("/", &[("Cookie", &cookie_of(&first))]), name_in(&first))
+        });
+        name_in(&first)
+    };
+    assert_eq!((0..50).map(server_of_user).collect::<BTreeSet<_>>().len(), 3);
+}
+
+#[test]
+fn cookies_of_two_pools_do_not_replace_each_other_and_have_their_attributes() {
+    let [shop, blog] = ["shop", "blog"].map(|name| half_broken(name, &Log::default()));
+    let site = Site::start(&format!(
+        "pools: {{ shop: ['{}'], blog: ['{}'] }}\nroutes:\n  - {{ match: {{ path: '/shop/**' }}, pool: shop, key: \
+         {{ sticky_cookie: {{ name: visit, path: /shop, same_site: none, partitioned: true, private: true }} }} }}\n  \
+         - {{ pool: blog, key: {{ sticky_cookie: visit }} }}\n",
+        shop.address, blog.address
+    ));
+    let [of_shop, of_blog] = ["/shop/", "/"].map(|path| site.get(path, &[]));
+    assert!(cookie_of(&of_shop).starts_with("visit-shop=") && cookie_of(&of_blog).starts_with("visit-blog="));
+    assert!(
+        of_shop.header("set-cookie").ends_with("; Path=/shop; HttpOnly; SameSite=None; Secure; Partitioned")
+    );
+    assert_eq!(
+        [&of_shop, &of_blog].map(|it| it.header("cache-control")),
+        ["private, max-age=9", "public, max-age=9"]
+    );
+    let both = format!("{}; {}", cookie_of(&of_shop), cookie_of(&of_blog));
+    assert!(
+        ["/shop/", "/"]
+            .iter()
+            .all(|path| !site.get(path, &[("Cookie", &both)]).headers.contains_key("set-cookie"))
+    );
+}

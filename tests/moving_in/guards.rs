@@ -1,0 +1,132 @@
+//! docs/FRONT_DOOR.md: the client, exemptions, variables, and what `ringway check` warns of.
+
+use std::fs;
+use std::sync::Arc;
+
+use super::{Site, echoing};
+use crate::support::plain::Server;
+use crate::support::{raw, run_ok};
+
+#[test]
+fn only_the_chosen_header_names_the_client_and_an_unknown_client_passes_no_allow() {
+    let servers = [echoing("a")];
+    let lines = |more| {
+        format!(
+            "trusted: [127.0.0.1/32]\nheaders: {{ x_forwarded: true{more} }}\n\
+             routes: [{{ key: {{ host: true }}, allow: [127.0.0.1, '::ffff:10.0.0.0/104'] }}]"
+        )
+    };
+    let [usual, chosen] =
+        ["", ", client_address: Forwarded"].map(|more| Site::in_front_of(&servers, &lines(more)));
+    let statuses = |headers: &[(&str, &str)]| [&usual, &chosen].map(|site| site.get("/", headers).status);
+    assert_eq!(statuses(&[("Forwarded", "for=10.1.1.1")]), [200, 200]);
+    assert_eq!(statuses(&[("Forwarded", "for=203.0.113.9")]), [403, 403]);
+    assert_eq!(statuses(&[("Forwarded", "for=unknown")]), [403, 403]);
+    assert_eq!(statuses(&[("Forwarded", "for=203.0.113.9"), ("X-Forwarded-For", "10.1.1.1")]), [200, 403]);
+    let request =
+        chosen.get("/", &[("Forwarded", "for=10.1.1.1;proto=https"), ("X-Forwarded-For", "10.6.6.6")]).text();
+    assert!(
+        request.contains("x-forwarded-for: 10.1.1.1, 127.0.0.1\r\n") && request.contains("-proto: https\r\n"),
+        "{request}"
+    );
+}
+
+#[test]
+fn exempt_route_is_free_of_the_lists_and_limits_for_all_routes_but_opens_no_other_path() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "front_door: { allow: [192.0.2.1], rate_limit: { requests: 1, per: 1h }, body_max: 1B }\nroutes:\n  \
+         - { match: { path: '/acme/**' }, key: { host: true }, exempt: [allow, rate_limit, body_max] }\n  \
+         - { match: { path: /limited }, key: { host: true }, exempt: [allow] }\n  \
+         - { match: { path: /ours }, key: { host: true }, exempt: [allow, rate_limit], \
+             rate_limit: { requests: 1, per: 1h, except: [127.0.0.0/8] } }\n  \
+         - { key: { host: true } }",
+    );
+    let statuses =
+        ["/acme/a", "/acme/a", "/", "/acme/../a", "/limited", "/limited", "/ours", "/ours"].map(|path| {
+            raw(
+                &site.proxy.url,
+                format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes(),
+            )[9..12]
+                .to_owned()
+        });
+    assert_eq!(statuses, ["200", "200", "403", "403", "200", "429", "200", "200"]);
+    assert_eq!(site.client.put(&format!("{}/acme/a", site.proxy.url), b"long").status, 200);
+}
+
+#[test]
+fn redirect_keeps_path_and_query_and_a_status_chooses_response_headers() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "front_door:\n  response:\n    - { status: [2xx, 304], set: { Cache-Control: max-age=9 } }\n    - { set: { Site: a } }\n\
+         routes:\n  - { match: { path: '/old/{page...}' }, answer: { status: 301 }, response: { set: { Location: '/{page}{query}' } } }\n  \
+         - { match: { host: www.example }, answer: { status: 308 }, response: { set: { Location: 'https://example{target}' } } }\n  \
+         - { key: { host: true } }",
+    );
+    let location = |target, host| site.get(target, &[("Host", host)]).header("location").to_owned();
+    assert_eq!(location("/old/a/b%20c?d=1", "a"), "/a/b%20c?d=1");
+    assert_eq!(location("/old//far.example", "a"), "/far.example", "a client chooses no other site");
+    assert_eq!(location("/x?y", "www.example"), "https://example/x?y");
+    let [page, moved] = ["/", "/old/a"].map(|path| site.get(path, &[]));
+    assert_eq!(
+        [page.header("cache-control"), page.header("site"), moved.header("site")],
+        ["max-age=9", "a", "a"]
+    );
+    assert!(!moved.headers.contains_key("cache-control"));
+}
+
+#[test]
+fn removed_header_passes_neither_as_a_trailer_nor_in_an_interim_response() {
+    let respond = |request: &str| {
+        format!(
+            "HTTP/1.1 103 Early\r\nServer: secret\r\nLink: </a>\r\n\r\n\
+             HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: Server, Sum\r\n\r\n{:x}\r\n{request}\r\n\
+             0\r\nServer: secret\r\nSum: 7\r\n\r\n",
+            request.len()
+        )
+    };
+    let servers = [Server::answering("a", ([127, 0, 0, 1], 0).into(), Arc::new(respond))];
+    let site = Site::in_front_of(
+        &servers,
+        "front_door: { request: { remove: [X-User], add: { Cookie: b=2 } }, response: { remove: [Server] } }\n\
+         routes: [{ key: { host: true } }]",
+    );
+    let request =
+        b"POST / HTTP/1.1\r\nHost: a\r\nCookie: a=1\r\nTE: trailers\r\nTransfer-Encoding: chunked\r\n\
+                    Trailer: X-User\r\nConnection: close, TE\r\n\r\n1\r\nx\r\n0\r\nX-User: secret\r\n\r\n";
+    let response = raw(&site.proxy.url, request).to_lowercase();
+    assert!(!response.contains("secret"), "{response}");
+    assert!(
+        ["link: </a>", "sum: 7", "cookie: a=1; b=2\r\n"].iter().all(|part| response.contains(part)),
+        "{response}"
+    );
+}
+
+#[test]
+fn check_warns_of_settings_that_cannot_be_meant() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (top, route, words) in [
+        ("", "allow: [10.0.0.0/8], deny: [0.0.0.0/0]", "no client is admitted"),
+        ("front_door: { allow: [10.0.0.0/8] }", "allow: [192.0.2.1]", "admits no client"),
+        ("", "request: { set: { A: 'https://$host' } }", "variable of nginx"),
+        ("", "request: { set: { Accept-Encoding: '' } }", "empty value"),
+        (
+            "",
+            "cors: { origins: ['https://a.example'], credentials: true, expose: ['*'] }",
+            "exposes no header",
+        ),
+        ("headers: { client_address: X-Real-IP }", "", "without `trusted`"),
+        ("listen: { public_port: 443 }", "", "without `plain`"),
+        ("", "key: { sticky_cookie: { name: __Host-a, path: /a } }", "`__Host-`"),
+    ] {
+        fs::write(
+            &file,
+            format!("{top}\npools: {{ a: ['127.0.0.1:1'] }}\nroutes: [{{ pool: a, {route} }}]\n"),
+        )
+        .unwrap();
+        let printed = run_ok(&["check", file.path().to_str().unwrap()]);
+        assert!(printed.contains("warning") && printed.contains(words), "{printed}");
+    }
+}
