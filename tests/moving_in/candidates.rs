@@ -1,11 +1,12 @@
 //! docs/FRONT_DOOR.md, "Another server after a failure", also for sticky cookies.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::{Site, echoing, name_in};
 use crate::support::plain::{Server, list, ok};
-use crate::support::{Answer, free_port};
+use crate::support::{Answer, eventually, free_port};
 
 type Log = Arc<Mutex<Vec<&'static str>>>;
 
@@ -119,4 +120,73 @@ fn cookies_of_two_pools_do_not_replace_each_other_and_have_their_attributes() {
             .iter()
             .all(|path| !site.get(path, &[("Cookie", &both)]).headers.contains_key("set-cookie"))
     );
+}
+
+/// A server that breaks the connection for each path with `/cut`.
+fn cutting(name: &'static str) -> Server {
+    let respond = move |request: &str| {
+        if request.contains("/cut") { "no HTTP\r\n\r\n".to_owned() } else { ok(name, "") }
+    };
+    Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond))
+}
+
+#[test]
+fn page_without_a_response_ends_no_session_of_a_server_that_responds() {
+    // Only checks that need a response can tell many broken pages from a broken server.
+    for (health, pages) in [("", 1), ("  health: { path: /healthz, timeout: 30s }\n", 5)] {
+        let servers = ["a", "b", "c"].map(cutting);
+        let site =
+            Site::in_front_of(&servers, &format!("{health}routes: [{{ key: {{ sticky_cookie: visit }} }}]"));
+        let users: Vec<_> = (0..15).map(|_| site.get("/", &[])).collect();
+        let mut numbers = 0..;
+        eventually("a server keeps failing", || {
+            for (user, number) in users.iter().zip(&mut numbers) {
+                site.get(&format!("/cut{}", number % pages), &[("Cookie", &cookie_of(user))]);
+            }
+            site.proxy.process.log().contains("keeps failing").then_some(())
+        });
+        users
+            .iter()
+            .for_each(|user| assert_eq!(site.server_of("/", &[("Cookie", &cookie_of(user))]), user.text()));
+    }
+}
+
+#[test]
+fn session_leaves_a_server_that_responds_to_nothing() {
+    let (log, is_broken) = (Log::default(), Arc::new(AtomicBool::new(false)));
+    let breaks = Arc::clone(&is_broken);
+    let respond =
+        move |_: &str| if breaks.load(Ordering::SeqCst) { "no HTTP\r\n\r\n".to_owned() } else { ok("a", "") };
+    let servers =
+        [Server::answering("a", ([127, 0, 0, 1], 0).into(), Arc::new(respond)), half_broken("b", &log)];
+    let site = Site::in_front_of(&servers, "routes: [{ key: { sticky_cookie: visit } }]");
+    let cookie =
+        cookie_of(&std::iter::repeat_with(|| site.get("/", &[])).find(|it| it.text() == "a").unwrap());
+    is_broken.store(true, Ordering::SeqCst);
+    let served = |path| Some(site.get(path, &[("Cookie", &cookie)])).filter(|answer| answer.text() == "b");
+    assert!(!eventually("the one page is served", || served("/")).0.headers.contains_key("set-cookie"));
+    assert_ne!(cookie_of(&eventually("a second page is served", || served("/other")).0), cookie);
+}
+
+#[test]
+fn drained_server_keeps_its_sessions_while_new_users_get_the_backup() {
+    let ([drained, other], spare) = (["a", "b"].map(echoing), echoing("spare"));
+    let site = Site::start(&format!(
+        "backends:\n  list:\n{}pools: {{ spare: ['{}'] }}\nroutes: [{{ key: {{ sticky_cookie: visit }}, backup: spare }}]\n",
+        list(&[&drained, &other]),
+        spare.address
+    ));
+    let cookie =
+        cookie_of(&std::iter::repeat_with(|| site.get("/", &[])).find(|it| name_in(it) == "a").unwrap());
+    site.edit(
+        &format!("\"{}\"", drained.address),
+        &format!("{{ address: '{}', drain: true }}", drained.address),
+    );
+    drop(other);
+    let metrics = format!("{}/metrics", site.proxy.admin);
+    eventually("b fails its checks", || {
+        site.client.get(&metrics).text().contains("backend_up{node=\"b\"} 0").then_some(())
+    });
+    eventually("new users get the backup", || (site.server_of("/", &[]) == "spare").then_some(()));
+    assert_eq!(site.server_of("/", &[("Cookie", &cookie)]), "a");
 }

@@ -130,3 +130,32 @@ fn check_warns_of_settings_that_cannot_be_meant() {
         assert!(printed.contains("warning") && printed.contains(words), "{printed}");
     }
 }
+
+#[test]
+fn headers_follow_the_route_of_each_reading_and_must_not_contradict_each_other() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "routes:\n  - { match: { path: '/open/**' }, key: { host: true }, request: { set: { Login: never } } }\n  \
+         - { match: { path: '/t/{t}/**' }, key: { host: true }, request: { set: { Tenant: '{t}' } } }\n  \
+         - { match: { path: '/f/{name}' }, key: { host: true } }\n  - { match: { path: '/f/**' }, answer: { status: 403 } }\n  \
+         - { key: { host: true }, request: { set: { Login: always } } }",
+    );
+    let get = |target: &str, host: &str| {
+        let request =
+            format!("GET {target} HTTP/1.1\r\nHost: {host}\r\nTenant: forged\r\nConnection: close\r\n\r\n");
+        raw(&site.proxy.url, request.as_bytes())
+    };
+    for (target, part) in [
+        ("/open/../secret", " 400 "),
+        ("/%6fpen/a", " 400 "),
+        ("/t/a/../b/x", " 400 "),
+        ("/f/a%2Fb", " 403 "),
+        ("/open/a/../b%2Fc", "login: never\r\n"),
+        ("/%74/a/x", "tenant: a\r\n"),
+        ("/t/%61/x/../y", "tenant: %61\r\n"),
+    ] {
+        assert!(get(target, "[::1]:80").contains(part), "{target}: {}", get(target, "a"));
+    }
+    assert!(get("/", "[admin.example]").contains(" 400 "));
+}

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use crate::support::plain::{self, Proxy, Server, ok};
-use crate::support::{Answer, Client, run};
+use crate::support::{Answer, Client, run, run_ok};
 
 /// The first block of a page in this language.
 fn block(page: &str, language: &str) -> String {
@@ -81,6 +81,13 @@ impl Site {
             "backends:\n  list:\n{}{lines}\n",
             plain::list(&servers.iter().collect::<Vec<_>>())
         ))
+    }
+
+    /// Replaces a text in the proxy's file, and reloads it.
+    fn edit(&self, from: &str, to: &str) {
+        let file = self.dir.path().join("proxy.yaml");
+        fs::write(&file, replaced(&fs::read_to_string(&file).unwrap(), &[(from, to)])).unwrap();
+        run_ok(&["reload", "--admin", &self.proxy.admin]);
     }
 
     fn get(&self, target: &str, headers: &[(&str, &str)]) -> Answer {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Site, echoing};
 use crate::support::plain::{Server, list, ok};
-use crate::support::{TIMEOUT, addr_of, eventually, run_ok};
+use crate::support::{TIMEOUT, addr_of, eventually};
 
 /// A server that opens WebSockets and endless event streams. Its responses have its name and the request.
 fn room_server(name: &'static str, address: SocketAddr) -> Server {
@@ -19,6 +19,7 @@ fn room_server(name: &'static str, address: SocketAddr) -> Server {
             "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\nAt: {name}\r\n\r\n\
              3\r\n:\n\n\r\n"
         ),
+        request if request.contains(&format!("/cut-{name}")) => "no HTTP\r\n\r\n".to_owned(),
         request if request.starts_with("ping") => "pong\n".to_owned(),
         request => ok(&format!("{name}\n{request}"), ""),
     };
@@ -64,12 +65,6 @@ impl Member {
     }
 }
 
-fn edit(site: &Site, from: &str, to: &str) {
-    let file = site.dir.path().join("proxy.yaml");
-    fs::write(&file, super::replaced(&fs::read_to_string(&file).unwrap(), &[(from, to)])).unwrap();
-    run_ok(&["reload", "--admin", &site.proxy.admin]);
-}
-
 const ROUTE: &str = "{ match: { path: '/{room}/**' }, key: { path: room }";
 
 #[test]
@@ -102,7 +97,7 @@ fn drain_moves_only_the_rooms_of_its_server_and_names_their_former_owner() {
     assert!(request_of(moving).contains("ringway-partition: ") && !request_of(moving).contains("former"));
 
     let address = servers[0].address;
-    edit(&site, &format!("a: \"{address}\""), &format!("a: {{ address: '{address}', drain: true }}"));
+    site.edit(&format!("a: \"{address}\""), &format!("a: {{ address: '{address}', drain: true }}"));
     leaver.wait_for_end();
     let moved = request_of(moving);
     assert!(
@@ -119,18 +114,19 @@ fn room_follows_its_row_in_a_table() {
         fs::write(dir.path().join("new.csv"), format!("bass,one\nsoprano,two\nmezzo,two\n{rows}")).unwrap();
         fs::rename(dir.path().join("new.csv"), dir.path().join("rooms.csv")).unwrap();
     };
-    write_rows("alto,one\ntenor,one\n");
+    write_rows("alto,one\ntenor,one\nsolo,one\n");
     let site = Site::start(&format!(
         "pools: {{ one: ['{}'], two: ['{}'] }}\ntables: {{ rooms: {{ file: {} }} }}\nroutes: [{ROUTE}, table: rooms }}]\n",
         one.address,
         two.address,
         dir.path().join("rooms.csv").display()
     ));
-    let [changed, removed, mut kept] =
-        ["/alto/ws", "/tenor/events", "/bass/ws"].map(|target| Member::join(&site, target));
-    write_rows("alto,two\n");
+    let [changed, removed, held, mut kept] =
+        ["/alto/ws", "/tenor/events", "/solo/ws", "/bass/ws"].map(|target| Member::join(&site, target));
+    write_rows("alto,two\nsolo,hold\n");
     changed.wait_for_end();
     removed.wait_for_end();
+    held.wait_for_end();
     assert_eq!(Member::join(&site, "/alto/ws").server, "two");
     assert!(kept.is_open());
 }
@@ -143,8 +139,31 @@ fn room_follows_its_route_to_another_pool_and_outlives_other_reloads() {
         one.address, two.address
     ));
     let mut member = Member::join(&site, "/alto/ws");
-    edit(&site, "routes: [", "routes: [{ match: { path: /new }, answer: { body: new } }, ");
+    site.edit("routes: [", "routes: [{ match: { path: /new }, answer: { body: new } }, ");
     assert!(member.is_open());
-    edit(&site, "room }, pool: one", "room }, pool: two");
+    site.edit("room }, pool: one", "room }, pool: two");
+    member.wait_for_end();
+}
+
+#[test]
+fn connection_ends_if_a_reload_gives_it_another_key() {
+    let servers = ["a", "b"].map(start);
+    let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE} }}]"));
+    let [upper, mut lower] = ["/Alto/ws", "/bass/ws"].map(|target| Member::join(&site, target));
+    site.edit("path: room }", "path: room, lower: true }");
+    upper.wait_for_end();
+    assert!(lower.is_open());
+}
+
+#[test]
+fn room_ends_when_another_server_gets_its_requests() {
+    let servers = ["a", "b"].map(start);
+    let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE} }}]"));
+    let member = Member::join(&site, "/alto/ws");
+    let mut numbers = 0..;
+    eventually("the room's server counts as silent", || {
+        let server = site.get(&format!("/alto/cut-{}-{}", member.server, numbers.next()?), &[]);
+        (server.status == 200).then_some(())
+    });
     member.wait_for_end();
 }

@@ -181,7 +181,7 @@ impl Speller {
         };
         let name =
             self.pick(&["X-User", "x-user", "X_User", "X_USER", "X.User", "X-Role", "x_role", "X~Role"]);
-        let method = self.pick(&["GET", "POST", "HEAD"]);
+        let method = self.pick(&["GET", "POST", "HEAD", "GET", "POST", "get", "Head"]);
         let request = format!(
             "{method} {origin}{path} HTTP/1.1\r\nHost: {header}\r\n{name}: -forged\r\nContent-Length: 2\r\n\
              Connection: close\r\n\r\nab"

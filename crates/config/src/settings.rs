@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use ringway_backends::BackendSettings;
+use ringway_backends::Probe;
 use ringway_control::ownership::Timing;
 use ringway_gossip::Keyring;
 use ringway_kv::KvOptions;
@@ -148,6 +149,11 @@ impl PoolSettings {
             budget: self.budget,
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
+            checks_responses: self
+                .backends
+                .health
+                .as_ref()
+                .is_some_and(|health| matches!(health.probe, Probe::Http(_))),
         }
     }
 }

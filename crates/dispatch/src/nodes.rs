@@ -68,20 +68,12 @@ pub struct Node {
     broken_responses: Cell<u64>,
     /// When the node last answered a request although it looked dead.
     answered_though_dead: Cell<Option<Duration>>,
-    /// How and when the last attempt has failed. `None` after a success.
-    pub(crate) fault: Cell<Option<(Fault, Duration)>>,
+    /// `None` unless the last attempt has reached the node, and has brought no response.
+    pub(crate) silence: Cell<Option<Silence>>,
 }
 
-/// How a node fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// It takes no connection.
-    Refuses,
-    /// It responds with errors.
-    Errs,
-    /// It has not responded to the requests for the key with this hash, or to those for several keys.
-    Silent(Option<u64>),
-}
+/// The [page](crate::RoutedRequest::page) for which a node is silent. `None`: several pages.
+pub(crate) type Silence = Option<u32>;
 
 impl Nodes {
     pub(crate) fn new(
@@ -167,7 +159,7 @@ impl Nodes {
             outlier: Cell::default(),
             broken_responses: Cell::default(),
             answered_though_dead: Cell::default(),
-            fault: Cell::default(),
+            silence: Cell::default(),
         })
     }
 
@@ -177,13 +169,12 @@ impl Nodes {
         let broken_responses = node.metrics.connections().broken_responses.value();
         let succeeded = succeeded && node.broken_responses.replace(broken_responses) == broken_responses;
         let mut outlier = node.outlier.get();
+        node.silence.set(None);
         if succeeded {
             outlier.succeeded();
-            node.fault.set(None);
             return node.outlier.set(outlier);
         }
         let now = now();
-        node.fault.set(Some((Fault::Errs, now)));
         if outlier.failed(now, &self.outlier) {
             self.metrics.ejection(EJECTED_FAILING);
             if self.are_plain {
@@ -195,11 +186,9 @@ impl Nodes {
         node.outlier.set(outlier);
     }
 
-    /// Whether a server has stopped responding, as far as the client with this key can tell. A page that hangs for one
-    /// client does not make the server silent for the others.
-    pub(crate) fn is_silent_for(&self, node: NodeIndex, hash: u64) -> bool {
-        let is_silent = |(fault, _)| matches!(fault, Fault::Silent(key) if key.is_none_or(|key| key == hash));
-        self.read_node(node, false, |node| node.fault.get().is_some_and(is_silent))
+    /// Whether a server has stopped responding to the requests for this page only, or with `None` for all pages.
+    pub(crate) fn is_silent(&self, node: NodeIndex, page: Silence) -> bool {
+        self.read_node(node, false, |node| node.silence.get() == Some(page))
     }
 
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not
@@ -222,10 +211,10 @@ impl Nodes {
 }
 
 impl Node {
-    /// When the node has last failed a request although it took the connection, unless a success has followed.
+    /// Whether the node keeps failing, so that requests pass it until its pause is over.
     #[must_use]
-    pub fn failed_request_at(&self) -> Option<Duration> {
-        self.fault.get().filter(|(fault, _)| *fault != Fault::Refuses).map(|(_, at)| at)
+    pub fn is_spared(&self, now: Duration) -> bool {
+        self.outlier.get().is_spared(now)
     }
 
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
@@ -281,7 +270,7 @@ impl NodeLoads for Nodes {
     }
 
     fn is_spared(&self, node: NodeIndex, now: Duration) -> bool {
-        self.are_plain && self.read_node(node, false, |node| node.outlier.get().is_spared(now))
+        self.are_plain && self.read_node(node, false, |node| node.is_spared(now))
     }
 }
 

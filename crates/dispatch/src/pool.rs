@@ -52,6 +52,8 @@ pub struct PoolOptions {
     /// For how long requests may also go to servers that owned the key before, if the servers keep values. The time begins
     /// with the start, with each change of the list of servers, and when a server was down. `None`: never.
     pub ask_former_owner: Option<Duration>,
+    /// Whether a server passes its health checks only if it responds to a request.
+    pub checks_responses: bool,
 }
 
 impl PoolOptions {
@@ -285,6 +287,7 @@ pub struct Pool {
     pub dead_percent_max: u32,
     /// [`PoolOptions::ask_former_owner`].
     pub ask_former_owner: Option<Duration>,
+    checks_responses: bool,
     pub(crate) source: PoolSource,
     /// The nodes of the pool, as this worker knows them.
     pub nodes: Rc<Nodes>,
@@ -332,6 +335,7 @@ impl Pool {
             retries_max: options.retries,
             dead_percent_max: options.outlier.dead_percent_max,
             ask_former_owner: options.ask_former_owner,
+            checks_responses: options.checks_responses,
             source: options.source.clone(),
             nodes,
             map_changes: feed.changed.clone(),
@@ -344,6 +348,13 @@ impl Pool {
             open_requests: Cell::new(0),
             all_open_requests: Rc::clone(all_open_requests),
         }
+    }
+
+    /// Whether a server has stopped responding to the requests for this [page](crate::RoutedRequest::page) only, or with
+    /// `None` for all pages. Health checks that need a response know better.
+    #[must_use]
+    pub fn is_silent(&self, node: NodeIndex, page: Option<u32>) -> bool {
+        !self.checks_responses && self.nodes.is_silent(node, page)
     }
 
     /// Reads the current map.

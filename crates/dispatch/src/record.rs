@@ -9,7 +9,6 @@ use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::metrics::{Misdirected, StatusClass};
-use crate::nodes::Fault;
 use crate::request::RoutedRequest;
 
 /// How an attempt ended that brought no response for the client.
@@ -77,10 +76,9 @@ pub fn record_failure(
     let has_answered = matches!(failure, AttemptFailure::Refused { .. });
     let elapsed = record_end(dispatcher, request, target, was_sent, has_answered);
     let (node, nodes) = (&target.node, &request.pool.nodes);
-    let record_lost = |fault| {
+    let record_lost = || {
         node.metrics.failure(elapsed);
         nodes.report(node, || dispatcher.now(), false);
-        node.fault.set(Some((fault, dispatcher.now())));
     };
     let outcome = match failure {
         AttemptFailure::Refused { status, refusal } => {
@@ -95,13 +93,13 @@ pub fn record_failure(
         // The client's fault, so it does not count against the node.
         AttemptFailure::RequestFailed(reason) => AttemptOutcome::RequestBody(reason),
         AttemptFailure::NotSent(reason) => {
-            record_lost(Fault::Refuses);
+            record_lost();
             AttemptOutcome::NotSent(reason)
         }
         AttemptFailure::Lost(reason) | AttemptFailure::GivenUp(reason) => {
-            let own = Some(request.progress.hash);
-            let is_only_key = !matches!(node.fault.get(), Some((Fault::Silent(key), _)) if key != own);
-            record_lost(Fault::Silent(own.filter(|_| is_only_key)));
+            let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
+            record_lost();
+            node.silence.set(Some(request.page.filter(|_| is_only_page)));
             match reason {
                 Reason::Deadline => AttemptOutcome::Deadline,
                 Reason::Superseded => {

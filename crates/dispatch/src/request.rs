@@ -165,6 +165,9 @@ pub struct RoutedRequest<'r> {
     pub(crate) is_at_session: bool,
     /// The request leaves state at its server although it only reads, as a long connection does.
     pub is_stateful: bool,
+    /// A hash of what the request asks for, such as its path. It is set before a failure is recorded, so that one broken page
+    /// does not count as a silent server.
+    pub page: Option<u32>,
     /// The request can go on in another pool, which is better than a second attempt at one server.
     pub has_other_pool: bool,
     /// The ordinary servers that have failed the request.
@@ -213,6 +216,7 @@ impl<'r> RoutedRequest<'r> {
             preferred_server,
             is_at_session: false,
             is_stateful: false,
+            page: None,
             has_other_pool: false,
             failed_servers: Vec::new(),
             limits,
@@ -232,9 +236,9 @@ impl<'r> RoutedRequest<'r> {
         let partition;
         (partition, progress.hash) = pool.locate(key);
         progress.partition = Some(partition);
-        let is_stateful = self.is_stateful;
+        let (is_stateful, retries) = (self.is_stateful, self.retries);
         *self = Self::new(progress, pool, partition, self.access, limits, None);
-        self.is_stateful = is_stateful;
+        (self.is_stateful, self.retries) = (is_stateful, retries);
         self.deadline.set(clock::now() + limits.total);
     }
 
@@ -311,7 +315,7 @@ impl<'r> RoutedRequest<'r> {
     {
         let server =
             self.preferred_server.and_then(|server| server.find(map, map.owners(self.partition).as_slice()));
-        let has_session = |node| self.has_session && !self.pool.nodes.is_silent_for(node, self.progress.hash);
+        let has_session = |node| self.has_session && !self.pool.is_silent(node, None);
         let preferred = server.map(|node| Preferred { node, has_session: has_session(node) });
         let (partition, reach, loads) = (self.partition, self.reach(), &*self.pool.nodes);
         PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }

@@ -58,7 +58,11 @@ pub fn is_host(text: &[u8]) -> bool {
     let port = match text {
         [b'[', address @ ..] => {
             let length = address.iter().take_while(|byte| **byte == b':' || is_name_byte(byte)).count();
-            let Some(port) = address[length..].strip_prefix(b"]") else { return false };
+            // Some servers drop the brackets, also around a name. `%` begins a zone.
+            let digits = address[..length].split(|byte| *byte == b'%').next().unwrap_or_default();
+            let is_ipv6 = digits.contains(&b':')
+                && digits.iter().all(|it| it.is_ascii_hexdigit() || b":.".contains(it));
+            let Some(port) = address[length..].strip_prefix(b"]").filter(|_| is_ipv6) else { return false };
             port
         }
         _ => &text[end..],

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
@@ -442,6 +444,12 @@ impl<'r> Exchange<'r> {
             .or(self.parts.uri.host())
             .or_else(in_field)
             .map(str::to_owned)
+    }
+
+    /// [`RoutedRequest::page`].
+    #[cold]
+    pub(crate) fn page(&self) -> u32 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(self.parts.uri.path()) as u32
     }
 
     /// Whether the client asks for a tunnel, or for an event stream that only reads.

@@ -1,9 +1,11 @@
 //! The limits of a route's requests: its policy, and the settings of its pool for what the policy leaves open.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits};
 
+use crate::KeySource;
 use crate::options::{RoutingOptions, UpstreamOptions};
 use crate::other_server::OtherServerRules;
 use crate::policy::RoutePolicy;
@@ -23,6 +25,8 @@ pub(crate) struct RouteLimits {
     pub(crate) by_key: Option<Box<LimitsByKey>>,
     /// The route leads to ordinary servers.
     pub(crate) has_plain_servers: bool,
+    /// A hash of the settings by which the route reads a key.
+    pub(crate) key_rule: u64,
     pub(crate) time: RequestLimits,
     /// Longest pause of the client inside the request's body. `None`: the listener's limit.
     pub(crate) client_idle: Option<Duration>,
@@ -66,7 +70,11 @@ impl RouteLimits {
                 .backup_pool
                 .as_ref()
                 .and_then(|name| pools.iter().position(|pool| pool.name.as_ref() == Some(name)));
+            let has_path = route.key.places().iter().any(|place| matches!(place, KeySource::Path(_)));
+            let key_rule =
+                format!("{:?}", (&route.key, &route.part, has_path.then_some(&route.matching.path)));
             Self {
+                key_rule: BuildHasherDefault::<DefaultHasher>::new().hash_one(key_rule),
                 has_plain_servers: by_key.is_some() || pools[pool].is_plain,
                 by_key,
                 other_server: OtherServerRules::of(&route.name, policy, backup.map(limits_in))
@@ -84,6 +92,7 @@ impl RouteLimits {
             pool: 0,
             by_key: None,
             has_plain_servers: false,
+            key_rule: 0,
             time: RequestLimits {
                 total: policy.total_timeout.map_or(upstream.total_timeout, limit),
                 attempt: policy.head_timeout.or(policy.total_timeout).map_or(upstream.head_timeout, limit),

@@ -78,6 +78,8 @@ pub struct RoutingOptions {
     /// The time begins with the start, with each change of the list of nodes, and when a node was down. During that time
     /// the owner may lack the key's value. docs/BACKENDS.md has the rules. Default: never.
     pub ask_former_owner: Option<Duration>,
+    /// [`PoolOptions::checks_responses`]. Default: `false`.
+    pub checks_responses: bool,
     /// The access log, which has one line per request. Default: none. Without a log, each request still costs three
     /// branches.
     pub access_log: Option<AccessLogOptions>,
@@ -95,6 +97,7 @@ impl GeneralOptions for RoutingOptions {
             budget: self.budget,
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
+            checks_responses: self.checks_responses,
         }
     }
 }

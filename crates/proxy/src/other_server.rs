@@ -14,7 +14,9 @@ use ringway_dispatch::{
 };
 use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::candidates::{PoolHealth, PoolOrder, Reach, Repeat, RepeatContext, Setback, Side, repeat};
+use ringway_route::candidates::{
+    PoolHealth, PoolOrder, Preferred, Reach, Repeat, RepeatContext, Setback, Side, repeat,
+};
 use ringway_route::{Access, AttemptOutcome, Reason, candidates};
 use ringway_topology::Partition;
 
@@ -44,6 +46,8 @@ pub(crate) struct OtherServerState {
     /// The hashed part of the key, or the key of the sticky cookie. Empty if the request has none or its route no rules.
     pub(crate) key: Box<[u8]>,
     pub(crate) is_at_backup: bool,
+    /// The session stays at its server, although another one may respond.
+    pub(crate) keeps_session: bool,
     /// The room by which the request was routed.
     pub(crate) room: Weak<Room>,
     /// The fields for the next attempt.
@@ -102,9 +106,12 @@ impl OtherServerState {
             });
     }
 
-    /// Lets the request count as open until the body of its response has ended.
+    /// Ends the request's room if another `server` has responded. Lets the request count as open until the body of its
+    /// response has ended.
     #[cold]
-    pub(crate) fn follow(self, response: &mut Response<Body>) {
+    pub(crate) fn follow(self, response: &mut Response<Body>, server: Option<&Node>) {
+        let has_left = |room: &Arc<Room>| server.is_some_and(|server| server.addr != room.address);
+        self.room.upgrade().filter(has_left).inspect(|room| room.end());
         let mut open = self.open.filter(|_| !response.body().is_end_stream());
         if open.is_some() {
             follow_body(response, move |mut body, cx| {
@@ -114,6 +121,12 @@ impl OtherServerState {
             });
         }
     }
+}
+
+/// Whether a request needs [`begin`].
+#[inline]
+pub(crate) fn may_apply(Exchange { facts, routed, .. }: &Exchange<'_>) -> bool {
+    facts.other_server.is_some() || facts.sticky_session.is_some() || routed.pool.has_rooms()
 }
 
 /// Chooses the pool and the preferred server before the first attempt.
@@ -130,7 +143,8 @@ pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
         let is_room_at_backup = room.iter().flatten().any(|room| room.side == Side::Backup);
         let request = &exchange.routed;
         let places = [(pool, request.partition), (of_backup, of_backup.locate(&state.key).0)];
-        let (first, other_pool) = order_pools(core, request, places, is_room_at_backup);
+        let session = exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server());
+        let (first, other_pool) = order_pools(core, request, places, session, is_room_at_backup);
         state.other_pool = other_pool;
         if first == Side::Backup {
             change_pool(core, exchange, backup);
@@ -145,6 +159,20 @@ pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
         }
         (_, Some(room)) => prefer_room(exchange, room.as_deref(), is_at_backup),
         _ => {}
+    }
+    avoid_silent_page(exchange);
+}
+
+/// Lets a session's request pass its server while that keeps failing, if the server has been silent only for this page. It
+/// may hang, or have one broken page, so the session stays.
+fn avoid_silent_page(exchange: &mut Exchange<'_>) {
+    let session = exchange.facts.sticky_session.as_deref();
+    let Some(server) = session.and_then(|session| session.preferred_server()) else { return };
+    let RoutedRequest { pool, partition, .. } = exchange.routed;
+    let node = pool.with_map(|map| server.find(map, map.owners(partition).as_slice()));
+    if node.is_some_and(|node| pool.is_silent(node, Some(exchange.page()))) {
+        exchange.routed.prefer(server);
+        exchange.facts.other_server.get_or_insert_default().keeps_session = true;
     }
 }
 
@@ -226,13 +254,16 @@ fn order_pools(
     core: &RouterCore,
     request: &RoutedRequest<'_>,
     places: [(&Pool, Partition); 2],
+    session: Option<PreferredServer>,
     is_room_at_backup: bool,
 ) -> (Side, Option<PoolHealth>) {
     let maps = places.map(|(pool, _)| (pool.map(), pool.with_map_and_health(|_, _, health| health)));
     let [own, backup] = [0, 1].map(|at| {
         let ((pool, partition), (map, health)) = (places[at], &maps[at]);
         let (reach, loads, now) = (request.reach_in(pool), &*pool.nodes, core.dispatcher.now());
-        PoolOrder { map, partition, health: *health, preferred: None, reach, loads, now }
+        let server = session.and_then(|server| server.find(map, map.owners(partition).as_slice()));
+        let preferred = server.map(|node| Preferred { node, has_session: true });
+        PoolOrder { map, partition, health: *health, preferred, reach, loads, now }
     });
     let first = candidates(&own, Some(&backup), is_room_at_backup).next().map_or(Side::Own, |(side, _)| side);
     let other = if first == Side::Own { &backup } else { &own };

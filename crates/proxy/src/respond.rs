@@ -39,13 +39,13 @@ fn refuse_forwarded(response: &mut Response<Body>, reason: Reason) {
 
 /// Sets the sticky cookie unless the client's cookie is right. Neither an error nor the backup takes a client from its server.
 #[cold]
-fn put_sticky_cookie(response: &mut Response<Body>, exchange: &Exchange<'_>, is_at_backup: bool) {
+fn put_sticky_cookie(response: &mut Response<Body>, exchange: &Exchange<'_>, keeps_session: bool) {
     let (request, session) = (&exchange.routed, exchange.facts.sticky_session.as_deref());
     let (Some(cookie), Some(session)) = (&exchange.limits.sticky_cookie, session) else { return };
     let own = session.preferred_server().map(|server| server.0);
     let has_failed =
         is_node_failure(response.status()) || response.status() == StatusCode::INTERNAL_SERVER_ERROR;
-    let node = request.progress.node.as_ref().filter(|_| !(has_failed || (is_at_backup && own.is_some())));
+    let node = request.progress.node.as_ref().filter(|_| !(has_failed || (keeps_session && own.is_some())));
     let server = node.map(|node| request.pool.with_map(|map| PreferredServer::hash_of(map, &node.id)));
     if let Some(server) = server.or(own) {
         cookie.put(response, session, server);
@@ -138,17 +138,17 @@ impl RouterCore {
         if let Some(connection) = connection {
             rooms::end_events_with(&mut response, connection);
         }
-        let mut is_at_backup = false;
+        let mut keeps_session = false;
         if let Some(state) = facts.other_server.take() {
-            is_at_backup = state.is_at_backup;
-            state.follow(&mut response);
+            keeps_session = state.is_at_backup || state.keeps_session;
+            state.follow(&mut response, progress.node.as_deref());
         }
         self.finish(&mut response, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
             self.route_metrics(facts.route).expected_error();
         }
         if facts.sticky_session.is_some() {
-            put_sticky_cookie(&mut response, exchange, is_at_backup);
+            put_sticky_cookie(&mut response, exchange, keeps_session);
         }
         exchange.facts.attach_log_line(&exchange.routed.progress, &mut response, None);
         response

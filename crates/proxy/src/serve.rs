@@ -54,7 +54,7 @@ pub(crate) fn serve_request(
         {
             return core.respond_with_failure(exchange, reason);
         }
-        if exchange.facts.other_server.is_some() || exchange.routed.pool.has_rooms() {
+        if other_server::may_apply(exchange) {
             other_server::begin(core, exchange);
         }
         if let Err(reason) = exchange.routed.open(&core.dispatcher) {
@@ -259,7 +259,8 @@ fn record_end(
         (Ok(ForwardOutcome::RequestBody(reason)), _) => AttemptFailure::RequestFailed(reason),
         (Err(reason), _) => AttemptFailure::GivenUp(reason),
     };
-    record_failure(dispatcher, routed, target, was_sent, failure)
+    exchange.routed.page = Some(exchange.page());
+    record_failure(dispatcher, &mut exchange.routed, target, was_sent, failure)
 }
 
 /// Whether the response to a repeated write says nothing about the earlier copies of the write, because the node did

@@ -126,7 +126,10 @@ pub fn candidates<'o, L: NodeLoads>(
 ) -> impl Iterator<Item = (Side, Candidate)> {
     let mut pools = [(Side::Own, Some(own)), (Side::Backup, backup)];
     let is_up = |pool: &PoolOrder<'_, L>| pool.pool_health() == PoolHealth::Up;
-    if backup.is_some_and(|backup| is_up(backup) && (is_room_at_backup || !is_up(own))) {
+    // A drained server keeps its sessions.
+    let session = own.preferred.filter(|it| it.has_session).and_then(|it| own.map.node(it.node));
+    let is_own_up = is_up(own) || session.is_some_and(|node| node.health != Health::Dead);
+    if backup.is_some_and(|backup| is_up(backup) && (is_room_at_backup || !is_own_up)) {
         pools.reverse();
     }
     pools

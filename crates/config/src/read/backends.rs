@@ -66,6 +66,7 @@ pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) ->
         "the ring of another proxy places each server by the text that the other proxy hashed for it";
     let ring_name = section.parsed("ring_name", RING_NAME, because);
     let health = health(section);
+    routing.checks_responses = health.as_ref().is_some_and(|health| matches!(health.probe, Probe::Http(_)));
     routing.ask_former_owner = ask_former_owner(section);
     failures(section, &mut routing.failures);
     let given_sources: Vec<_> =

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use http::{Method, Uri};
+use http::{Method, StatusCode, Uri};
 use ringway_route::Reason;
 
 use crate::key::{self, RoutingHead};
@@ -13,7 +13,7 @@ use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 use crate::template::is_literal_byte;
 
-/// What a server does to a path besides decoding it, in the order of these steps.
+/// What a server does to a path besides decoding it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// `;` and the rest of its segment are dropped.
@@ -22,6 +22,8 @@ enum Step {
     EncodedSlashes,
     /// `\` separates segments.
     Backslashes,
+    /// `%5C` separates segments.
+    EncodedBackslashes,
     /// `//a/b` is the path `/b` at the host `a`.
     Authority,
     /// `//` is `/`.
@@ -30,9 +32,9 @@ enum Step {
     Dots,
 }
 
-/// docs/FRONT_DOOR.md has the same table.
-const READINGS: [&[Step]; 10] = {
-    use Step::{Authority, Backslashes, Dots, EmptySegments, EncodedSlashes, Parameters};
+/// The steps of each server, in their order. docs/FRONT_DOOR.md has the same table.
+const READINGS: [&[Step]; 12] = {
+    use Step::{Authority, Backslashes, Dots, EmptySegments, EncodedBackslashes, EncodedSlashes, Parameters};
     [
         // Routers that decode each segment.
         &[],
@@ -42,20 +44,27 @@ const READINGS: [&[Step]; 10] = {
         &[EncodedSlashes, EmptySegments],
         // Rails, and the mounted routers of Express.
         &[EmptySegments],
-        // nginx and Go.
+        // nginx, Go and Caddy.
         &[EncodedSlashes, EmptySegments, Dots],
         // Apache.
         &[EmptySegments, Dots],
-        // `new URL` in Node.js.
+        // `new URL` in Node.js, alone and before a server of files.
         &[Backslashes, Authority, Dots],
+        &[Backslashes, Authority, Dots, EncodedSlashes, EmptySegments, Dots],
+        // `url.parse` in Node.js.
+        &[Backslashes],
         // IIS.
-        &[EncodedSlashes, Backslashes, EmptySegments, Dots],
+        &[EncodedSlashes, Backslashes, EncodedBackslashes, EmptySegments, Dots],
         // Spring.
         &[Parameters],
         // Tomcat and Jetty.
         &[Parameters, EncodedSlashes, EmptySegments, Dots],
     ]
 };
+
+/// Letters that become ASCII when their case changes.
+const LETTERS_LIKE_ASCII: [(&str, &str); 4] =
+    [("%C4%B0", "i"), ("%C4%B1", "i"), ("%C5%BF", "s"), ("%E2%84%AA", "k")];
 
 /// A route that some server's reading of a request reaches.
 #[derive(Debug)]
@@ -65,6 +74,8 @@ pub(super) struct Reading {
     pub(super) uri: Uri,
     /// The hashed part of the key in that target. Empty if there is none.
     pub(super) key: Vec<u8>,
+    /// The path stays within the request's own route, so the headers of that route prevail.
+    pub(super) is_within: bool,
 }
 
 /// Whether some server may read a path differently.
@@ -78,7 +89,7 @@ pub(crate) fn is_ambiguous(path: &str) -> bool {
     })
 }
 
-/// The readings of a request that has this route, except those with the same route and key.
+/// The readings of a request that has this route, except those with the same route and key and without dot segments.
 ///
 /// *Errors*: [`Reason::NoRoute`] if a reading leads to a path of the servers that no route opens.
 pub(super) fn others(
@@ -92,18 +103,22 @@ pub(super) fn others(
         .filter(|host| host.contains('%') || host.ends_with(".."))
         .map(|host| leniently_decoded(host.as_bytes()));
     let mut readings: Vec<Reading> = Vec::new();
-    if !is_ambiguous(head.uri.path()) && decoded_host.is_none() && head.method != Method::HEAD {
+    let (sent, method) = (head.uri.path(), head.method.as_str());
+    let has_one_path = !is_ambiguous(sent) && !sent.ends_with('.') && !sent.contains("./");
+    let has_one_method = method != "HEAD" && !method.contains(char::is_lowercase);
+    if has_one_path && has_one_method && decoded_host.is_none() {
         return Ok(readings);
     }
-    let paths: BTreeSet<_> = READINGS.iter().map(|steps| read_path(head.uri.path(), steps)).collect();
     let origins =
         decoded_host.map(|host| format!("http://{}", String::from_utf8_lossy(&host).trim_end_matches('.')));
     let origins = [origins, Some(head.uri.authority().map(|at| format!("http://{at}")).unwrap_or_default())];
-    // Servers run the handler of `GET` for `HEAD`.
-    let methods = [Some(head.method), (head.method == Method::HEAD).then_some(&Method::GET)];
+    // Flask reads `post` as `POST`. Servers run the handler of `GET` for `HEAD`.
+    let upper = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok();
+    let get = (upper == Some(Method::HEAD)).then_some(&Method::GET);
+    let methods = [Some(head.method), upper.as_ref().filter(|upper| *upper != head.method), get];
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let has_plain_servers = core.limits[own].has_plain_servers;
-    for (path, has_dots) in &paths {
+    for ReadPath { path, has_dots, is_loose } in &paths(sent) {
         let template = routes[own].matching.path.as_ref();
         // A key like `a%2Fb` stays within its route, although nginx reads two segments.
         let is_within = template.is_none_or(|own| own.matches(path) || (!has_dots && own.spans(path)));
@@ -124,54 +139,85 @@ pub(super) fn others(
                 };
             let is_open =
                 route.is_some_and(|route| core.has_answer(route) || core.have_same_pool(own, route));
-            if has_plain_servers && !is_within && !is_open {
+            if has_plain_servers && !is_within && !is_open && !is_loose {
                 return Err(Reason::NoRoute);
             }
-            let Some(route) = route.filter(|route| (*route, &key[..]) != (own, own_key)) else { continue };
-            // A route with `answer` for all other paths is the same as no route. Storage nodes split no key.
-            let is_for_other_paths =
-                route != own && key::is_match(&routes[route], head.method, head.uri, host);
-            let is_skipped =
-                is_within && is_for_other_paths && (core.has_answer(route) || !has_plain_servers);
-            if !is_skipped && !readings.iter().any(|known| (known.route, &known.key) == (route, &key)) {
-                readings.push(Reading { route, uri: uri.clone(), key });
+            let is_other = |route: &usize| *has_dots || (*route, &key[..]) != (own, own_key);
+            let Some(route) = route.filter(is_other) else { continue };
+            let is_fallback = (is_within || *is_loose)
+                && route != own
+                && key::is_match(&routes[route], head.method, head.uri, host);
+            // A route that responds to all other paths with 404 is the same as no route. Storage nodes split no key.
+            let answer = core.front_door(Some(route)).and_then(|door| door.answer.as_ref());
+            let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
+            let is_skipped = is_fallback && (is_missing || !has_plain_servers);
+            if !is_skipped && !readings.iter().any(|known| (known.route, &known.uri) == (route, uri)) {
+                let is_within = is_fallback || (route == own && !has_dots);
+                readings.push(Reading { route, uri: uri.clone(), key, is_within });
             }
         }
     }
     Ok(readings)
 }
 
-/// A path after these steps, with only those bytes encoded that must be. Also whether dot segments were resolved.
-fn read_path(path: &str, steps: &[Step]) -> (String, bool) {
-    let has = |step| steps.contains(&step);
-    let is_separator = |byte: &u8| {
-        (*byte == b'/' && has(Step::EncodedSlashes)) || (*byte == b'\\' && has(Step::Backslashes))
+/// A path as a server reads it, with only those bytes encoded that must be.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReadPath {
+    path: String,
+    /// Dot segments were resolved.
+    has_dots: bool,
+    /// The path differs in its names, so it may well have no route.
+    is_loose: bool,
+}
+
+fn paths(sent: &str) -> BTreeSet<ReadPath> {
+    let mut paths: BTreeSet<_> = READINGS.iter().map(|steps| read_path(sent, steps)).collect();
+    let loose = |read: &ReadPath| {
+        let path = loosely(&read.path);
+        (path != read.path).then_some(ReadPath { path, has_dots: read.has_dots, is_loose: true })
     };
-    let decode = |raw: &str| {
-        let end = raw.find(';').filter(|_| has(Step::Parameters)).unwrap_or(raw.len());
-        leniently_decoded(&raw.as_bytes()[..end])
-    };
-    let decoded: Vec<Vec<u8>> = path.split('/').skip(1).map(decode).collect();
-    let segments: Vec<&[u8]> = decoded.iter().flat_map(|segment| segment.split(is_separator)).collect();
-    let start = match segments.iter().position(|segment| !segment.is_empty()) {
-        Some(host @ 1..) if has(Step::Authority) => host + 1,
-        _ => 0,
-    };
-    let (mut kept, mut has_dots) = (Vec::new(), false);
-    for (position, segment) in segments.iter().copied().enumerate().skip(start) {
-        let is_dots = has(Step::Dots) && matches!(segment, b"." | b"..");
-        has_dots |= is_dots;
-        kept.truncate(kept.len().saturating_sub(usize::from(is_dots && segment.len() == 2)));
-        if !(is_dots || (has(Step::EmptySegments) && segment.is_empty())) {
-            kept.push(segment);
-        } else if position + 1 == segments.len() {
-            kept.push(b"");
-        }
+    paths.extend(paths.iter().filter_map(loose).collect::<Vec<_>>());
+    paths
+}
+
+/// Windows and Caddy drop the dots and spaces at the end of a name, and ignore case by Unicode.
+fn loosely(path: &str) -> String {
+    let path = LETTERS_LIKE_ASCII.iter().fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
+    let path = path.replace("%20", " ");
+    let names: Vec<&str> = path.split('/').map(|name| name.trim_end_matches(['.', ' '])).collect();
+    names.join("/").replace(' ', "%20")
+}
+
+fn read_path(path: &str, steps: &[Step]) -> ReadPath {
+    let (mut segments, mut has_dots): (Vec<&str>, _) = (path.split('/').skip(1).collect(), false);
+    for step in steps {
+        let split = |[upper, lower]: [&'static str; 2]| {
+            segments
+                .iter()
+                .flat_map(|segment| segment.split(upper))
+                .flat_map(|part| part.split(lower))
+                .collect()
+        };
+        segments = match step {
+            Step::Parameters => segments.iter().filter_map(|segment| segment.split(';').next()).collect(),
+            Step::EncodedSlashes => split(["%2F", "%2f"]),
+            Step::Backslashes => split(["\\"; 2]),
+            Step::EncodedBackslashes => split(["%5C", "%5c"]),
+            Step::Authority => match segments.iter().position(|segment| !segment.is_empty()) {
+                Some(host @ 1..) => segments.split_off(host + 1),
+                _ => segments,
+            },
+            Step::EmptySegments => {
+                let last = segments.pop();
+                segments.into_iter().filter(|segment| !segment.is_empty()).chain(last).collect()
+            }
+            Step::Dots => resolve_dots(&segments, &mut has_dots),
+        };
     }
     let mut text = String::with_capacity(path.len());
-    for segment in kept {
+    for segment in segments {
         text.push('/');
-        for byte in segment.iter().copied() {
+        for byte in leniently_decoded(segment.as_bytes()) {
             _ = if is_literal_byte(byte) {
                 text.write_char(byte.into())
             } else {
@@ -179,7 +225,25 @@ fn read_path(path: &str, steps: &[Step]) -> (String, bool) {
             };
         }
     }
-    (if text.is_empty() { "/".to_owned() } else { text }, has_dots)
+    ReadPath { path: if text.is_empty() { "/".to_owned() } else { text }, has_dots, is_loose: false }
+}
+
+/// *Source*: RFC 3986 §5.2.4. Sets `has_dots` if there was a dot segment.
+fn resolve_dots<'p>(segments: &[&'p str], has_dots: &mut bool) -> Vec<&'p str> {
+    let mut kept = Vec::new();
+    for (position, segment) in segments.iter().enumerate() {
+        match &leniently_decoded(segment.as_bytes())[..] {
+            b"." => {}
+            b".." => _ = kept.pop(),
+            _ => {
+                kept.push(*segment);
+                continue;
+            }
+        }
+        *has_dots = true;
+        kept.extend((position + 1 == segments.len()).then_some(""));
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -189,7 +253,7 @@ mod tests {
     use super::*;
 
     fn readings(path: &str) -> BTreeSet<String> {
-        READINGS.iter().map(|steps| read_path(path, steps).0).collect()
+        paths(path).into_iter().map(|read| read.path).collect()
     }
 
     #[test]
@@ -204,6 +268,10 @@ mod tests {
             ("/open/..;/admin;x=1/a", "/admin/a"),
             ("/open\\..%5Cadmin", "/admin"),
             ("//open/admin", "/admin"),
+            ("/o/a%5Cb\\..\\..\\admin", "/admin"),
+            ("//u%5Cv@h/admin", "/admin"),
+            ("/a%2Fb/../admin%2Fs", "/admin/s"),
+            ("/adm%c4%b0n./log%20in.%20", "/admin/log%20in"),
             ("//", "/"),
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));
@@ -213,7 +281,7 @@ mod tests {
     proptest! {
         #[test]
         fn path_that_is_not_ambiguous_has_one_reading(path in r"/[ab/.;\\%2eF:]{0,10}") {
-            prop_assert!(is_ambiguous(&path) || readings(&path) == BTreeSet::from([path]));
+            prop_assert!(is_ambiguous(&path) || READINGS.iter().all(|steps| read_path(&path, steps).path == path));
         }
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct Variables {
     pub(super) is_tls: bool,
     pub(super) request_id: Vec<u8>,
     pub(super) target: Option<PathAndQuery>,
+    /// The path that has the named segments, if that is another reading of the target.
+    pub(super) read_path: Option<String>,
 }
 
 impl FromStr for HeaderTemplate {
@@ -107,7 +109,9 @@ impl HeaderTemplate {
             match piece {
                 Piece::Target => from_path(target),
                 Piece::Path => from_path(path),
-                Piece::Segment(template, name) => from_path(template.capture(path, name)?),
+                Piece::Segment(template, name) => {
+                    from_path(template.capture(variables.read_path.as_deref().unwrap_or(path), name)?)
+                }
                 Piece::Query => value.extend(query.as_bytes()),
                 Piece::Text(text) => value.extend(text.as_bytes()),
                 Piece::Client => value.extend(variables.client?.to_string().as_bytes()),

@@ -1,6 +1,6 @@
 //! One request at the front door: the checks before it is forwarded, and the changes of its response.
 
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
 use ringway_http::body::Body;
@@ -18,6 +18,7 @@ use super::readings::{self, Reading};
 use super::variables::Variables;
 use crate::exchange::RequestFacts;
 use crate::key::{self, RoutingHead};
+use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 
 const HTTPS_PORT: u16 = 443;
@@ -31,8 +32,8 @@ pub(crate) struct Visit {
     is_plain: bool,
     is_redirected: bool,
     quotas: Vec<Quota>,
-    /// The further routes whose guards apply.
-    other_routes: Vec<usize>,
+    /// The request headers that the routes of other readings guard, with the values that these give them.
+    guarded_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
     body_bytes_max: Option<u64>,
     /// The proxy's own response, which is no error.
     pub(crate) response: Option<Response<Body>>,
@@ -77,7 +78,6 @@ pub(crate) fn admit(
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
-    visit.other_routes = guards.iter().filter_map(|guards| Some(guards.reading?.route)).collect();
     let result = has_route.and_then(|()| visit.check(core, head, client, &guards, facts));
     facts.visit = Some(visit);
     result
@@ -98,7 +98,7 @@ impl Visit {
             host: key::host(head).unwrap_or_default().to_owned(),
             is_tls: client.reported_tls.unwrap_or(connection.tls),
             target: head.uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned(),
-            request_id: Vec::new(),
+            ..Variables::default()
         };
         let is_plain = client.reported_tls.map_or(is_at_plain_port, |is_tls| !is_tls);
         let is_redirected = is_at_plain_port && is_plain;
@@ -138,6 +138,9 @@ impl Visit {
         if length.zip(self.body_bytes_max).is_some_and(|(length, max)| length > max) {
             return Err(Reason::BodyTooLarge);
         }
+        if let Some(route) = facts.route.filter(|_| answer.is_none()) {
+            self.guard_headers(core, route, guards)?;
+        }
         self.count(core, head, client, guards, facts.route)?;
         let Some((answer, reading)) = answer else { return Ok(()) };
         // A client of HTTP/2 would take a success for an open WebSocket.
@@ -158,6 +161,56 @@ impl Visit {
             line.discard();
         }
         self.answer(fixed)
+    }
+
+    /// Finds the request headers that the routes of other readings guard.
+    ///
+    /// *Errors*: two readings give a header different values, so no request would be right for every server.
+    fn guard_headers(&mut self, core: &RouterCore, own: usize, guards: &[Guards<'_>]) -> Result<(), Reason> {
+        let own_changes = core.front_door(Some(own)).map_or(&[][..], |door| &door.request);
+        let decoded = |values: &[HeaderValue]| {
+            values.iter().map(|it| leniently_decoded(it.as_bytes())).collect::<Vec<_>>()
+        };
+        for (door, reading) in guards.iter().filter_map(|guards| Some((guards.door, guards.reading?))) {
+            let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
+            // A value that is meant for other servers may be a secret.
+            let is_same_pool = core.have_same_pool(own, reading.route);
+            for name in changes.map(HeaderChange::name) {
+                let values = self.values(&door.request, name, Some(reading)).filter(|_| is_same_pool);
+                let known = self
+                    .guarded_headers
+                    .iter()
+                    .find(|(known, _)| known == name)
+                    .map(|(_, values)| values.clone());
+                match (self.values(own_changes, name, None).or(known), values) {
+                    (None, values) => self.guarded_headers.push((name.clone(), values.unwrap_or_default())),
+                    (Some(known), Some(values))
+                        if !reading.is_within && decoded(&known) != decoded(&values) =>
+                    {
+                        return Err(Reason::MalformedRequest);
+                    }
+                    // The client's values go, also if the own route only adds to the header.
+                    _ => self.guarded_headers.push((name.clone(), Vec::new())),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The values that these changes give a header in a reading. `None` if they leave it alone.
+    fn values(
+        &mut self,
+        changes: &[HeaderChange],
+        name: &HeaderName,
+        reading: Option<&Reading>,
+    ) -> Option<Vec<HeaderValue>> {
+        let (mut changes, mut headers) =
+            (changes.iter().filter(|it| it.name() == name).peekable(), HeaderMap::new());
+        changes.peek()?;
+        self.variables.read_path = reading.map(|reading| reading.uri.path().to_owned());
+        changes.for_each(|change| change.apply(&mut headers, &self.variables));
+        self.variables.read_path = None;
+        Some(headers.get_all(name).iter().cloned().collect())
     }
 
     /// Counts the request in all rate limits, or in none.
@@ -208,33 +261,23 @@ impl Visit {
         (headers, lines): (&mut HeaderMap, &mut Option<FieldLines>),
         body: &mut Body,
     ) -> bool {
-        let changes_of =
-            |route: usize| core.front_door(Some(route)).into_iter().flat_map(|door| &door.request);
-        let guarding = || {
-            let of_others =
-                self.other_routes.iter().flat_map(|other| changes_of(*other).map(|it| (it, *other)));
-            of_others.filter(|(change, _)| change.is_guard() && change.name() != header::HOST)
-        };
-        let all = || guarding().map(|(change, _)| change).chain(changes_of(route));
-        headers::remove_lookalikes(
-            headers,
-            lines,
-            &all().filter(|it| it.is_guard()).map(HeaderChange::name).collect::<Vec<_>>(),
-        );
-        for (change, other) in guarding() {
-            // A value that is meant for other servers may be a secret.
-            match core.have_same_pool(route, other) {
-                true => change.apply(headers, &self.variables),
-                false => _ = headers.remove(change.name()),
-            }
+        let changes = core.front_door(Some(route)).map_or(&[][..], |door| &door.request);
+        let of_others = || self.guarded_headers.iter().map(|(name, _)| name);
+        let guarded: Vec<_> =
+            changes.iter().filter(|it| it.is_guard()).map(HeaderChange::name).chain(of_others()).collect();
+        headers::remove_lookalikes(headers, lines, &guarded);
+        of_others().for_each(|name| _ = headers.remove(name));
+        for (name, values) in &self.guarded_headers {
+            // A map that is full takes no more fields.
+            values.iter().for_each(|value| _ = headers.try_append(name, value.clone()));
         }
-        changes_of(route).for_each(|change| change.apply(headers, &self.variables));
+        changes.iter().for_each(|change| change.apply(headers, &self.variables));
         let may_exceed = |max: &u64| body.size_hint().exact().is_none_or(|length| length > *max);
         if let Some(max) = self.body_bytes_max.filter(may_exceed) {
             *body =
                 Body::boxed(Limited::new(std::mem::take(body), usize::try_from(max).unwrap_or(usize::MAX)));
         }
-        changes_of(route).any(|change| change.name() == header::HOST)
+        changes.iter().any(|change| change.name() == header::HOST)
     }
 }
 

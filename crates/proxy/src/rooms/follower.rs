@@ -21,8 +21,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 
 const DIRECTORY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause between two connections to a server that rooms wait for.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// A server whose last request has failed gets no room back for this long, although it takes connections.
-const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 
 /// The long connections of a worker.
 #[derive(Default)]
@@ -121,7 +119,8 @@ impl Probe {
         probes: &mut Probes,
         earlier: &mut Probes,
     ) -> Option<Duration> {
-        if node.failed_request_at().is_some_and(|at| core.dispatcher.now() < at + FAILURE_MEMORY) {
+        // The members' new connections would pass this server.
+        if node.is_spared(core.dispatcher.now()) {
             return None;
         }
         let mut is_new = false;

@@ -25,11 +25,11 @@ use ringway_topology::{NodeIndex, Partition};
 pub(crate) use self::follower::Follower;
 use crate::exchange::{EVENT_STREAM, Exchange};
 use crate::follow_body::follow_body;
-use crate::key;
+use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
 use crate::other_server::follows_rooms;
 use crate::router_core::RouterCore;
-use crate::table::{KeyDetails, NoPool};
+use crate::table::{KeyDetails, NoPool, PendingPool};
 
 /// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
 pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
@@ -38,9 +38,11 @@ pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 5
 pub(crate) struct LongConnection {
     /// The parts of its request that routes match.
     method: Method,
-    path: Uri,
+    target: Uri,
     host: Option<String>,
     key: Box<[u8]>,
+    /// [`RouteLimits::key_rule`] of the route that has read the key.
+    key_rule: Cell<u64>,
     /// The name of the route's pool, also if the connection is at the backup.
     pool: Option<String>,
     /// The hash by which that pool places the key.
@@ -104,9 +106,15 @@ pub(crate) fn follow(
     let connection = Rc::new(LongConnection {
         method: exchange.method().clone(),
         // A copy, which holds no buffer of the client's connection.
-        path: exchange.head().uri.path().parse().unwrap_or_default(),
+        target: exchange
+            .head()
+            .uri
+            .path_and_query()
+            .and_then(|it| it.as_str().parse().ok())
+            .unwrap_or_default(),
         host: exchange.host(),
         key: key.unwrap_or_default(),
+        key_rule: Cell::new(core.limits[facts.route?].key_rule),
         pool: pool.name.clone(),
         hash,
         has_ended: Cell::new(matches!(room, Some(None))),
@@ -155,11 +163,12 @@ impl LongConnection {
         if self.room.as_ref().is_some_and(|room| room.has_ended()) {
             return RoomVerdict::Move;
         }
-        let is_match = |route| key::is_match(route, &self.method, &self.path, self.host.as_deref());
+        let is_match = |route| key::is_match(route, &self.method, &self.target, self.host.as_deref());
         // A connection outlives its route and its pool.
         let route = core.options.routes.iter().position(is_match).filter(|route| !core.has_answer(*route));
         let limits = route.map(|route| &core.limits[route]);
-        if limits.is_some_and(|limits| self.has_other_pool(core, limits)) {
+        if limits.is_some_and(|limits| self.has_other_key(core, limits) || self.has_other_pool(core, limits))
+        {
             return RoomVerdict::Move;
         }
         let pool = core.dispatcher.pools.iter().find(|pool| pool.name == self.pool);
@@ -174,6 +183,16 @@ impl LongConnection {
         verdict
     }
 
+    /// Whether a reload may have given the request of a room's connection another key. Its headers are not known any more.
+    fn has_other_key(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
+        if !self.has_room() || self.key_rule.replace(limits.key_rule) == limits.key_rule {
+            return false;
+        }
+        let host = self.host.iter().filter_map(|host| Some((header::HOST, host.parse().ok()?)));
+        let head = RoutingHead { method: &self.method, uri: &self.target, headers: &host.collect() };
+        !key::routing_key(&core.options.routes, head).is_ok_and(|key| *key.hashed() == *self.key)
+    }
+
     /// Whether the route or its table sends the key to another pool, or to none.
     fn has_other_pool(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
         let (pools, mut details) = (&core.dispatcher.pools, KeyDetails::default());
@@ -186,7 +205,7 @@ impl LongConnection {
                 pool.name != self.pool || pool.locate(name).1 != self.hash
             }
             Err(NoPool::Refused(reason)) => reason == Reason::UnlistedKey,
-            Err(NoPool::Missing(_)) => true,
+            Err(NoPool::Missing(_) | NoPool::Pending(PendingPool::Row(..))) => true,
             Err(NoPool::Pending(_)) => false,
         }
     }

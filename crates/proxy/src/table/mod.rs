@@ -25,7 +25,7 @@ pub(crate) use open_requests::OpenRequest;
 pub use source::TableSource;
 pub(crate) use streams::{OpenBody, follow_response, watched_head};
 pub(crate) use waiting::{TableKey, find_new_pool, wait_for_pool};
-pub(crate) use worker::{KeyDetails, LimitsByKey, NoPool, WorkerTable};
+pub(crate) use worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, WorkerTable};
 
 /// How the key of a request decides to which pool the request goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
