@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use super::{Site, echoing, name_in};
 use crate::support::plain::{Server, list, ok};
-use crate::support::{Answer, eventually, free_port};
+use crate::support::{Answer, Client, eventually, free_port};
 
 type Log = Arc<Mutex<Vec<&'static str>>>;
 
@@ -189,4 +189,15 @@ fn drained_server_keeps_its_sessions_while_new_users_get_the_backup() {
     });
     eventually("new users get the backup", || (site.server_of("/", &[]) == "spare").then_some(()));
     assert_eq!(site.server_of("/", &[("Cookie", &cookie)]), "a");
+}
+
+#[test]
+fn users_of_different_workers_get_different_keys() {
+    let servers = [echoing("a")];
+    let site =
+        Site::in_front_of(&servers, "edge: { workers: 4 }\nroutes: [{ key: { sticky_cookie: visit } }]");
+    assert_eq!(
+        (0..60).map(|_| cookie_of(&Client::new().get(&site.proxy.url))).collect::<BTreeSet<_>>().len(),
+        60
+    );
 }

@@ -111,6 +111,10 @@ fn check_warns_of_settings_that_cannot_be_meant() {
         ("", "allow: [10.0.0.0/8], deny: [0.0.0.0/0]", "no client is admitted"),
         ("front_door: { allow: [10.0.0.0/8] }", "allow: [192.0.2.1]", "admits no client"),
         ("", "request: { set: { A: 'https://$host' } }", "variable of nginx"),
+        ("", "allow: ", "every client is admitted"),
+        ("", "match: { method: POST|PUT }", "name of one method"),
+        ("", "match: { host: .example }", "write `*.example`"),
+        ("", "match: { path: '/a/:id(x)' }", "write `{id}`"),
         ("", "request: { set: { Accept-Encoding: '' } }", "empty value"),
         (
             "",

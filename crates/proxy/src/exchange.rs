@@ -398,7 +398,7 @@ impl<'r> Exchange<'r> {
         let is_tls = || connection.tls || client.reported_tls == Some(true);
         if let Some(cookie) = &limits.sticky_cookie {
             let session = cookie.take_session(&mut parts.headers);
-            let session = session.unwrap_or_else(|| StickySession::new(core.dispatcher.random_word()));
+            let session = session.unwrap_or_else(StickySession::random);
             if is_keyless {
                 (partition, hash) = pool.locate(session.key().as_bytes());
                 is_keyless = false;

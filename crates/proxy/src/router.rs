@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -239,7 +240,7 @@ impl Routers {
                 is_sweeping: false,
             };
             let options = published.load();
-            let random = incarnation as u64 | 1;
+            let random = RandomState::new().hash_one(incarnation) | 1;
             let dispatcher =
                 Dispatcher::new(&options.dispatch, metrics.shared, self.open_requests_max, random);
             let core = RouterCore::new(options, resources, dispatcher);

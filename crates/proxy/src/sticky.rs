@@ -5,6 +5,7 @@
 //! same list of servers agree, without shared state.
 
 use std::fmt::Write as _;
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -212,8 +213,12 @@ pub struct StickySession {
 }
 
 impl StickySession {
-    /// The session of a new client. `key` is random.
-    pub(crate) fn new(key: u64) -> Self {
+    /// The session of a new client. Its key says nothing about those of others.
+    pub(crate) fn random() -> Self {
+        Self::new(RandomState::new().hash_one(()))
+    }
+
+    fn new(key: u64) -> Self {
         Self { key, server: None, is_tls: false, has_name_of_pool: false }
     }
 

@@ -91,6 +91,13 @@ fn read(section: &Section<'_>, path: Option<&PathTemplate>) -> FrontDoor {
         cors: cors(section),
         ..FrontDoor::default()
     };
+    if section.is_left_empty("allow") {
+        section
+            .warn("allow", "has no value, so every client is admitted")
+            .accepted("a list of addresses and ranges")
+            .because("a setting without a value counts as missing")
+            .remedy("list the addresses; to refuse all, write `answer: { status: 403 }`");
+    }
     if !admits_anybody(&door) {
         section
             .warn("deny", "covers every address of `allow`, so no client is admitted")

@@ -216,6 +216,29 @@ fn matching(route: &Section<'_>) -> Option<RouteMatch> {
         if ignores_final_slash { path.ignoring_final_slash() } else { path }
     });
     let host = section.parsed("host", "a host like `shop.example` or `*.example`, without a port", because);
+    let is_like =
+        |key, is_foreign: fn(&str) -> bool| section.text(key).is_some_and(|(text, _)| is_foreign(text));
+    for (key, is_foreign, remedy) in [
+        (
+            "host",
+            host.is_some() && is_like("host", |text| text.starts_with('.')),
+            "write `*.example` for `.example`, and a second route for `example`",
+        ),
+        (
+            "path",
+            path.is_some()
+                && is_like("path", |text| text.split('/').any(|it| it.starts_with(':') && it.contains('('))),
+            "write `{id}` for `:id(…)`",
+        ),
+    ] {
+        if is_foreign {
+            section
+                .warn(key, "is a pattern of another program, and is taken as plain text")
+                .accepted("`*.` before a host, and `{name}` or `/**` in a path")
+                .because("no usual request takes the route, or meets its guards")
+                .remedy(remedy);
+        }
+    }
     let method =
         section.parsed("method", "a method like `GET`", because).and_then(|value| method(&section, value));
     let is_valid = |key: &str, is_read: bool| is_read || section.field(key).is_none();
@@ -252,6 +275,14 @@ fn method(matching: &Section<'_>, method: Method) -> Option<Method> {
         return None;
     }
     let upper_case = method.as_str().to_ascii_uppercase();
+    if upper_case.contains(['|', '*']) || ["ANY", "ALL"].contains(&upper_case.as_str()) {
+        matching
+            .warn("method", format!("`{}` is taken as the name of one method", echo(method.as_str())))
+            .accepted("one method, like `POST`")
+            .because("no usual request takes the route, or meets its guards")
+            .remedy("write a route for each method, or take `method` out for all");
+        return Some(method);
+    }
     if method.as_str() == upper_case {
         return Some(method);
     }

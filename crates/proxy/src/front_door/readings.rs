@@ -173,7 +173,11 @@ struct ReadPath {
 fn paths(sent: &str) -> BTreeSet<ReadPath> {
     let mut paths: BTreeSet<_> = READINGS.iter().map(|steps| read_path(sent, steps)).collect();
     let loose = |read: &ReadPath| {
-        let path = loosely(&read.path);
+        let mut path = loosely(&read.path);
+        // Servers of files read `/a/.` as `/a`.
+        if path.len() > 1 && path.ends_with('/') && !sent.ends_with('/') {
+            path.pop();
+        }
         (path != read.path).then_some(ReadPath { path, has_dots: read.has_dots, is_loose: true })
     };
     paths.extend(paths.iter().filter_map(loose).collect::<Vec<_>>());
@@ -272,6 +276,7 @@ mod tests {
             ("//u%5Cv@h/admin", "/admin"),
             ("/a%2Fb/../admin%2Fs", "/admin/s"),
             ("/adm%c4%b0n./log%20in.%20", "/admin/log%20in"),
+            ("/f/key.txt%2F.", "/f/key.txt"),
             ("//", "/"),
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));
