@@ -183,10 +183,7 @@ fn drained_server_keeps_its_sessions_while_new_users_get_the_backup() {
         &format!("{{ address: '{}', drain: true }}", drained.address),
     );
     drop(other);
-    let metrics = format!("{}/metrics", site.proxy.admin);
-    eventually("b fails its checks", || {
-        site.client.get(&metrics).text().contains("backend_up{node=\"b\"} 0").then_some(())
-    });
+    site.wait_until_down("b");
     eventually("new users get the backup", || (site.server_of("/", &[]) == "spare").then_some(()));
     assert_eq!(site.server_of("/", &[("Cookie", &cookie)]), "a");
 }

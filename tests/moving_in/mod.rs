@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use crate::support::plain::{self, Proxy, Server, ok};
-use crate::support::{Answer, Client, run, run_ok};
+use crate::support::{Answer, Client, eventually, run, run_ok};
 
 /// The first block of a page in this language.
 fn block(page: &str, language: &str) -> String {
@@ -88,6 +88,15 @@ impl Site {
         let file = self.dir.path().join("proxy.yaml");
         fs::write(&file, replaced(&fs::read_to_string(&file).unwrap(), &[(from, to)])).unwrap();
         run_ok(&["reload", "--admin", &self.proxy.admin]);
+    }
+
+    /// Waits until a server of `backends` has failed its checks.
+    fn wait_until_down(&self, server: &str) {
+        let (url, series) =
+            (format!("{}/metrics", self.proxy.admin), format!("backend_up{{node=\"{server}\"}} 0"));
+        eventually("the server fails its checks", || {
+            self.client.get(&url).text().contains(&series).then_some(())
+        });
     }
 
     fn get(&self, target: &str, headers: &[(&str, &str)]) -> Answer {

@@ -167,3 +167,14 @@ fn room_ends_when_another_server_gets_its_requests() {
     });
     member.wait_for_end();
 }
+
+#[test]
+fn room_whose_owner_is_down_names_it_as_the_former_owner() {
+    let mut servers = Vec::from(["a", "b"].map(start));
+    let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE}, owner_headers: true }}]"));
+    let name = site.server_of("/alto/", &[]);
+    let address = servers.remove(usize::from(name == "b")).address;
+    let _member = Member::join(&site, "/alto/ws");
+    site.wait_until_down(&name);
+    assert!(site.get("/alto/", &[]).text().contains(&format!("ringway-former-owner: {address}\r\n")));
+}

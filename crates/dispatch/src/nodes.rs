@@ -109,7 +109,7 @@ impl Nodes {
         let table = &mut *table;
         if !Arc::ptr_eq(&table.map, map) {
             self.owner_history.record_map(map);
-            table.map = Arc::clone(map);
+            let before = std::mem::replace(&mut table.map, Arc::clone(map));
             table.health = HealthView::judge(map, self.outlier.dead_percent_max);
             table.map_version += 1;
             table.by_index.clear();
@@ -120,8 +120,13 @@ impl Nodes {
             });
             // Their open requests and failures count under the new map, too.
             for (id, node) in &table.by_id {
-                if let Some((index, _)) = map.node_by_id(id) {
+                if let Some((index, entry)) = map.node_by_id(id) {
                     table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
+                    // Each worker has its own pause, so they would return to a restarted server one after the other.
+                    let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health == Health::Dead);
+                    if self.are_plain && was_dead && entry.health == Health::Alive {
+                        node.outlier.take();
+                    }
                 }
             }
         }
