@@ -313,7 +313,14 @@ impl<'t> Section<'t> {
     /// Reads the boolean (`true` or `false`) under `key` into `target`.
     pub(crate) fn flag(&self, key: &str, target: &mut bool, because: &str) {
         self.record_value(key, Shape::Flag, &target.to_string(), because);
-        if let Some(value) = self.chosen(key, &[("true", true), ("false", false)], because) {
+        // The other spellings of YAML 1.2's core schema.
+        let capitals = [("True", true), ("TRUE", true), ("False", false), ("FALSE", false)];
+        let field = self.field(key).filter(|field| !field.is_list() && !field.is_mapping());
+        let text = field.and_then(|field| field.value_text());
+        let in_capitals = capitals.iter().find(|(name, _)| Some(*name) == text).map(|(_, value)| *value);
+        if let Some(value) =
+            in_capitals.or_else(|| self.chosen(key, &[("true", true), ("false", false)], because))
+        {
             *target = value;
         }
     }

@@ -56,14 +56,17 @@ pub(crate) fn remedy(section: &str, name: &str, known: &[&str]) -> Option<String
     let Some((.., setting)) = elsewhere else {
         return nearest(&name, known).map(|known| format!("did you mean `{known}`?"));
     };
-    Some(match setting.rsplit_once('.') {
+    let remedy = match setting.rsplit_once('.') {
         Some((parent, setting)) if parent == section => format!("did you mean `{setting}`?"),
         Some((parent, setting)) => {
             let parent = parent.strip_prefix(&section).unwrap_or(parent).trim_start_matches('.');
             format!("did you mean `{setting}` under `{parent}`?")
         }
         None => format!("did you mean `{setting}`?"),
-    })
+    };
+    // `path` alone would match only that one path.
+    let is_prefix = *setting == "routes[].match.path" && ["prefix", "location"].contains(&name.as_str());
+    Some(remedy + if is_prefix { " `/api/**` matches `/api` and all below it" } else { "" })
 }
 
 /// The known name that the user probably meant: the words are the same in another order (`max_connections`), at most a

@@ -264,6 +264,23 @@ mod tests {
     }
 
     #[test]
+    fn boolean_may_have_the_capitals_of_yaml() {
+        let via = |word| {
+            let text = format!(
+                "pools: {{ a: ['127.0.0.1:1'] }}\nroutes: [{{ pool: a }}]\nheaders: {{ via: {word} }}"
+            );
+            match crate::load_str("a.yaml", &text).ok()?.config {
+                crate::Config::Proxy(proxy) => Some(proxy.proxy.routing.headers.via),
+                crate::Config::Kv(_) => None,
+            }
+        };
+        assert_eq!(
+            ["True", "TRUE", "False", "FALSE", "tRUE"].map(via),
+            [Some(true), Some(true), Some(false), Some(false), None]
+        );
+    }
+
+    #[test]
     fn the_reference_files_name_every_setting() {
         for text in [
             include_str!("../../../../config/reference-proxy.yaml"),
