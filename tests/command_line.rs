@@ -209,7 +209,10 @@ fn init_writes_valid_files_and_never_overwrites_existing_ones() {
         assert_eq!(code, Some(0));
         // The printed command checks all of them.
         let check = printed.lines().find_map(|line| line.trim().strip_prefix("ringway check ")).unwrap();
-        let checked = run(&[&["check"], &check.split(' ').collect::<Vec<_>>()[..]].concat());
+        let mut command = ringway();
+        command.current_dir(printed.lines().find_map(|line| line.trim().strip_prefix("cd ")).unwrap());
+        command.arg("check").args(check.split(' '));
+        let checked = finish(command);
         assert!(checked.status.success(), "{}", text(&checked.stdout));
         assert_eq!(text(&checked.stdout).matches(": ok, for `ringway ").count(), files, "{setup}");
     }

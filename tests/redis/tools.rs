@@ -126,3 +126,16 @@ fn error_about_the_command_line_never_repeats_a_password() {
         }
     }
 }
+
+#[test]
+fn explain_with_a_pool_of_redis_asks_no_table() {
+    let (servers, rows) = ([RedisServer::start()], tempfile::NamedTempFile::new().unwrap());
+    fs::write(&rows, "h1,north\n").unwrap();
+    let more = format!(
+        "  north: ['127.0.0.1:1']\ntables: {{ hotels: {{ file: {} }} }}\nroutes: [{{ key: {{ query: hotel }}, table: hotels }}]",
+        rows.path().display()
+    );
+    let file = config(&servers, "", &more).replace("listen: { admin", "listen: { data: '127.0.0.1:0', admin");
+    let explained = RedisProxy::start(&file).operate(&["explain", "--pool", "main", "user:7"]);
+    assert!(explained.contains("r1") && !explained.contains("404"), "{explained}");
+}

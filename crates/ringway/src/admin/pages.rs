@@ -389,7 +389,9 @@ async fn explain(
     let mut options = (state.sources.routing)();
     if let Some(pool) = pool {
         let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
-        routes.retain(|route| pools::reaches(policies.get(&route.name), pool));
+        // A table may name any pool, but no pool with a listener of its own.
+        let has_routes = of_page.sources.redis.is_none();
+        routes.retain(|route| has_routes && pools::reaches(policies.get(&route.name), pool));
     }
     let name = question.as_ref().and_then(|question| question.route.as_deref());
     let route = match name.or(query.route.as_deref()) {

@@ -23,6 +23,7 @@ use crate::exit::Failure;
 const BATCH_KEYS: usize = 2_000;
 /// Largest total size of the encoded keys in one request, in bytes. The admin listener accepts 8 MiB.
 const BATCH_BYTES: usize = 4 << 20;
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Explains one key, every line of a file, or a request.
 ///
@@ -185,6 +186,13 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     } else {
         text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
+    // In UTF-16, ASCII has a zero in every other byte. A key may have zeros, but hardly so.
+    let is_utf16 = matches!(
+        text[..],
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..]
+    );
+    anyhow::ensure!(!is_utf16, "{} is UTF-16 text; save it as UTF-8", file.display());
+    text.drain(..if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 });
     Ok(text)
 }
 
@@ -297,5 +305,16 @@ mod tests {
     fn key_to_explain_must_have_1_to_4096_bytes() {
         assert_eq!(encode(b"a/b c").unwrap(), "a%2Fb%20c");
         assert!(encode(b"").is_err() && encode(&[b'x'; 4_097]).is_err());
+    }
+
+    #[test]
+    fn file_of_keys_may_have_a_byte_order_mark_but_is_no_utf_16() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let keys = |bytes: &[u8]| std::fs::write(&file, bytes).map(|()| read(file.path())).unwrap();
+        assert_eq!(keys(b"\xef\xbb\xbfa\nb").unwrap(), b"a\nb");
+        assert_eq!(keys(b"a\0\0b").unwrap(), b"a\0\0b");
+        for text in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0b\0", b"\0a\0b"] {
+            assert!(keys(text).unwrap_err().to_string().contains("UTF-16"));
+        }
     }
 }

@@ -78,13 +78,16 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
         // `create_new` also refuses a file that was created since the check.
         let mut file = File::create_new(path(template)).with_context(advice)?;
         file.write_all(template.text.as_bytes()).with_context(advice)?;
-        let name = quoted(&path(template).to_string_lossy());
+        let name = &template.name;
         let _ = write!(checked, " {name}");
         let _ = writeln!(steps, "  ringway {} {name}", template.command);
     }
     let written = if templates.len() == 1 { "a file" } else { "files" };
+    // Paths in the files are relative to the working directory, so a node must always start in the same one.
+    let dir = args.dir.to_string_lossy();
+    let change = if dir == "." { String::new() } else { format!("  cd {}\n", quoted(&dir)) };
     print(&format!(
-        "Wrote {written} for this machine. Edit the addresses, then:\n\n  ringway check{checked}\n{steps}"
+        "Wrote {written} for this machine. Edit the addresses, then run these commands in the same directory:\n\n{change}  ringway check{checked}\n{steps}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }
