@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::plain::Server;
+use crate::support::plain::{Server, with_file};
 use crate::support::{Client, Finally, Process, eventually, ringway, run_ok};
 
 /// The name in the backend's certificate.
@@ -134,5 +134,42 @@ fn reload_changes_tls_and_the_list_in_one_step() {
             fs::write(dir.join("front.yaml"), text.replace(from, to)).expect("a file");
             assert!(run_ok(&["reload", "--admin", &front.admin]).contains("upstream"));
         }
+    });
+}
+
+#[test]
+fn session_waits_for_a_server_that_pauses_in_the_handshake() {
+    let (apps, dir) = (["a", "b"].map(Server::start), tempfile::tempdir().expect("a directory"));
+    let (dir, shown) = (dir.path(), dir.path().display());
+    certificate(dir, "web");
+    let tls = format!("tls: [{{ certificate: {shown}/web.pem, key: {shown}/web.key }}]\n");
+    let backends = apps.each_ref().map(|app| {
+        proxy(dir, app.name, &format!("backends: {{ list: {{ app: '{}' }} }}\n{tls}", app.address))
+    });
+    let file = format!(
+        "backends: {{ list: {{ a: '{}', b: '{}' }}, health: {{ check: none }} }}\nroutes: [{{ key: {{ sticky_cookie: v }} }}]\n\
+         upstream: {{ connect_timeout: 2s, tls: {{ ca: {shown}/web.pem, name: {NAME} }} }}\n",
+        &backends[0].url["https://".len()..],
+        &backends[1].url["https://".len()..]
+    );
+    let (earlier, other_dir) = (with_file(dir, &file), tempfile::tempdir().expect("a directory"));
+    let first = Client::new().get(&format!("{}/users/1", earlier.url));
+    let cookie = first.header("set-cookie").split(';').next().expect("a cookie");
+    // A new proxy has no open connection.
+    let (front, paused) = (with_file(other_dir.path(), &file), &backends[usize::from(first.text() == "b")]);
+    paused.process.signal("STOP");
+    std::thread::scope(|scope| {
+        let request = scope.spawn(|| {
+            Client::new().send("GET", &format!("{}/users/1", front.url), &[("Cookie", cookie)], b"")
+        });
+        let (metrics, failure) = (
+            format!("{}/metrics", front.admin),
+            format!("upstream_failures_total{{node=\"{}\"}} 1", first.text()),
+        );
+        eventually("a handshake has timed out", || {
+            Client::new().get(&metrics).text().contains(&failure).then_some(())
+        });
+        paused.process.signal("CONT");
+        assert_eq!(request.join().expect("no panic").text(), first.text());
     });
 }

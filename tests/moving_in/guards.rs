@@ -111,6 +111,7 @@ fn check_warns_of_settings_that_cannot_be_meant() {
         ("", "allow: [10.0.0.0/8], deny: [0.0.0.0/0]", "no client is admitted"),
         ("front_door: { allow: [10.0.0.0/8] }", "allow: [192.0.2.1]", "admits no client"),
         ("", "request: { set: { A: 'https://$host' } }", "variable of nginx"),
+        ("", "match: { path: /a%2fb }, deny: [10.0.0.1]", "does not guard"),
         ("", "allow: ", "every client is admitted"),
         ("", "match: { method: POST|PUT }", "name of one method"),
         ("", "match: { host: .example }", "write `*.example`"),
@@ -162,4 +163,20 @@ fn headers_follow_the_route_of_each_reading_and_must_not_contradict_each_other()
         assert!(get(target, "[::1]:80").contains(part), "{target}: {}", get(target, "a"));
     }
     assert!(get("/", "[admin.example]").contains(" 400 "));
+}
+
+#[test]
+fn route_can_ignore_a_suffix_and_have_its_own_headers_for_head() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "routes:\n  - { match: { path: /login, ignore_suffix: true }, answer: { status: 403 } }\n  \
+         - { match: { method: HEAD }, key: { host: true }, request: { set: { Kind: head } } }\n  \
+         - { key: { host: true }, request: { set: { Kind: other } } }",
+    );
+    let statuses =
+        ["/login.json", "/login%2Ehtml", "/login.json/a", "/logins"].map(|path| site.get(path, &[]).status);
+    assert_eq!(statuses, [403, 403, 200, 200]);
+    let head = raw(&site.proxy.url, b"HEAD /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 }

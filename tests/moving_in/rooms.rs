@@ -39,11 +39,17 @@ struct Member {
 impl Member {
     /// Opens an event stream if the target has `/events`, and else a WebSocket.
     fn join(site: &Site, target: &str) -> Self {
+        Self::join_with(site, target, "")
+    }
+
+    fn join_with(site: &Site, target: &str, lines: &str) -> Self {
         let mut stream = TcpStream::connect(addr_of(&site.proxy.url)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let upgrade = "Upgrade: websocket\r\nConnection: Upgrade";
         let fields = if target.contains("/events") { "Connection: close" } else { upgrade };
-        stream.write_all(format!("GET {target} HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n").as_bytes()).unwrap();
+        stream
+            .write_all(format!("GET {target} HTTP/1.1\r\nHost: a\r\n{lines}{fields}\r\n\r\n").as_bytes())
+            .unwrap();
         let mut reader = BufReader::new(stream);
         let head: Vec<String> =
             reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
@@ -93,7 +99,13 @@ fn drain_moves_only_the_rooms_of_its_server_and_names_their_former_owner() {
     let room_at = |server| (0..).find(|room| site.server_of(&format!("/{room}/"), &[]) == server).unwrap();
     let [moving, staying] = ["a", "b"].map(room_at);
     let [leaver, mut stayer] = [moving, staying].map(|room| Member::join(&site, &format!("/{room}/ws")));
-    let request_of = |room| site.get(&format!("/{room}/"), &[("Ringway-Former-Owner", "forged")]).text();
+    let request_of = |room| {
+        site.get(
+            &format!("/{room}/"),
+            &[("Ringway-Former-Owner", "forged"), ("Ringway.Former.Owner", "forged")],
+        )
+        .text()
+    };
     assert!(request_of(moving).contains("ringway-partition: ") && !request_of(moving).contains("former"));
 
     let address = servers[0].address;
@@ -177,4 +189,33 @@ fn room_whose_owner_is_down_names_it_as_the_former_owner() {
     let _member = Member::join(&site, "/alto/ws");
     site.wait_until_down(&name);
     assert!(site.get("/alto/", &[]).text().contains(&format!("ringway-former-owner: {address}\r\n")));
+}
+
+#[test]
+fn connections_end_when_a_reload_gives_their_route_rooms_or_their_pool_another_hash() {
+    let servers = ["a", "b"].map(start);
+    for (key, before, after) in [
+        ("key: { sticky_cookie: v }, ", "sticky_cookie: v", "query: r"),
+        ("", "pool: p", "pool: p, key: { query: r }"),
+        ("key: { query: r }, ", "{ query: r }", "[{ header: R }, { query: r }]"),
+        ("key: { query: r }, ", "hash_seed: 1", "hash_seed: 2"),
+    ] {
+        let list = list(&servers.each_ref());
+        let site = Site::start(&format!(
+            "pools:\n p:\n  hash_seed: 1\n  list:\n{list}routes: [{{ {key}pool: p }}]\n"
+        ));
+        let member = Member::join(&site, "/ws?r=1");
+        site.edit(before, after);
+        member.wait_for_end();
+    }
+}
+
+#[test]
+fn client_that_accepts_any_read_joins_the_same_room() {
+    let servers = ["a", "b", "c"].map(start);
+    let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE} }}]"));
+    let owner = site.server_of("/alto/", &[]);
+    (0..20).for_each(|_| {
+        assert_eq!(Member::join_with(&site, "/alto/ws", "Ringway-Reads: any\r\n").server, owner)
+    });
 }

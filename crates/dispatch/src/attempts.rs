@@ -19,6 +19,8 @@ use crate::request::RoutedRequest;
 /// Maximum number of attempts of one request: a last limit that depends on no setting. Attempts without a pause are
 /// bounded by the retries and [`verdict::MISDIRECTED_REPEATS_MAX`], attempts after a hold by the hold's time.
 const ATTEMPTS_MAX: u32 = 10_000;
+/// The server of a session or room gets this many times `upstream.connect_timeout`. One that pauses completes no handshake.
+const SESSION_CONNECTS_MAX: u32 = 5;
 
 /// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.
@@ -71,6 +73,12 @@ pub fn dispatch<'r>(
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
                 Ok(mut target) => match exchange.attempt(&target).await {
                     ControlFlow::Break(end) => return end,
+                    ControlFlow::Continue(AttemptOutcome::NotSent(Reason::UpstreamConnectTimeout))
+                        if exchange.request().is_at_session
+                            && exchange.request().progress.attempts < SESSION_CONNECTS_MAX =>
+                    {
+                        continue;
+                    }
                     ControlFlow::Continue(outcome) => {
                         let can_repeat = exchange.upload().can_repeat();
                         let request = exchange.request();

@@ -25,15 +25,16 @@ pub fn is_x_forwarded_field(name: &[u8]) -> bool {
 
 /// Whether a name begins with `prefix`, which must consist of lower-case letters and hyphens.
 ///
-/// An underscore counts as a hyphen: CGI, WSGI and PHP give both to an application as one variable (RFC 3875 §4.1.18).
+/// Every sign counts as a hyphen, as in [`is_same_variable`].
 ///
 /// *Cost*: a dozen instructions, because the length is known at compile time.
 fn has_prefix<const N: usize>(name: &[u8], prefix: &[u8; N]) -> bool {
-    let normalised = |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
-    name.first_chunk::<N>().is_some_and(|first| {
-        first.iter().zip(prefix).fold(0, |difference, (byte, known)| difference | (normalised(byte) ^ known))
-            == 0
-    })
+    let difference = |(byte, known): (&u8, &u8)| match known {
+        b'-' => u8::from(byte.is_ascii_alphanumeric()),
+        _ => byte.to_ascii_lowercase() ^ known,
+    };
+    name.first_chunk::<N>()
+        .is_some_and(|first| first.iter().zip(prefix).map(difference).fold(0, |all, one| all | one) == 0)
 }
 
 /// Bytes that are allowed in the name of a host.

@@ -271,7 +271,13 @@ impl<'r> Exchange<'r> {
             headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
         }
         let safe = parts.method.is_safe() || limits.only_reads;
-        let mut reads = facts.screened.reads.unwrap_or(limits.reads);
+        // A client must not open a second room for a key.
+        let is_long = || facts.tunnel.is_some() || accepts_event_stream(parts, lines.as_ref());
+        let mut reads = facts
+            .screened
+            .reads
+            .filter(|it| !(it.is_any() && pool.is_plain && is_long()))
+            .unwrap_or(limits.reads);
         if let Some(session) = &facts.session {
             reads = session.put_required_position(&mut parts.headers, partition, reads);
         }
@@ -464,10 +470,7 @@ impl<'r> Exchange<'r> {
 
     /// Whether the client asks for server-sent events.
     pub(crate) fn accepts_event_stream(&self) -> bool {
-        let mut values = unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::ACCEPT);
-        values.any(|value| {
-            value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM))
-        })
+        accepts_event_stream(self.parts, self.lines.as_ref())
     }
 
     /// The tunnel that a request asks for, if its protocol is allowed. `findings` is updated when fields are removed.
@@ -602,4 +605,9 @@ impl<'r> Exchange<'r> {
 /// Whether a status counts as a failure of the node, and not of the request.
 pub(crate) fn is_node_failure(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+}
+
+fn accepts_event_stream(parts: &request::Parts, lines: Option<&FieldLines>) -> bool {
+    let mut values = unparsed_head::values(&parts.headers, lines, header::ACCEPT);
+    values.any(|value| value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM)))
 }

@@ -25,8 +25,8 @@ pub(crate) struct RouteLimits {
     pub(crate) by_key: Option<Box<LimitsByKey>>,
     /// The route leads to ordinary servers.
     pub(crate) has_plain_servers: bool,
-    /// A hash of the settings by which the route reads a key.
-    pub(crate) key_rule: u64,
+    /// A hash of the settings by which the route reads a key. `None` if the route has no rooms.
+    pub(crate) key_rule: Option<u64>,
     pub(crate) time: RequestLimits,
     /// Longest pause of the client inside the request's body. `None`: the listener's limit.
     pub(crate) client_idle: Option<Duration>,
@@ -70,11 +70,8 @@ impl RouteLimits {
                 .backup_pool
                 .as_ref()
                 .and_then(|name| pools.iter().position(|pool| pool.name.as_ref() == Some(name)));
-            let has_path = route.key.places().iter().any(|place| matches!(place, KeySource::Path(_)));
-            let key_rule =
-                format!("{:?}", (&route.key, &route.part, has_path.then_some(&route.matching.path)));
             Self {
-                key_rule: BuildHasherDefault::<DefaultHasher>::new().hash_one(key_rule),
+                key_rule: key_rule(route, policy),
                 has_plain_servers: by_key.is_some() || pools[pool].is_plain,
                 by_key,
                 other_server: OtherServerRules::of(&route.name, policy, backup.map(limits_in))
@@ -92,7 +89,7 @@ impl RouteLimits {
             pool: 0,
             by_key: None,
             has_plain_servers: false,
-            key_rule: 0,
+            key_rule: None,
             time: RequestLimits {
                 total: policy.total_timeout.map_or(upstream.total_timeout, limit),
                 attempt: policy.head_timeout.or(policy.total_timeout).map_or(upstream.head_timeout, limit),
@@ -107,6 +104,16 @@ impl RouteLimits {
             other_server: None,
         }
     }
+}
+
+/// [`RouteLimits::key_rule`].
+fn key_rule(route: &crate::RouteOptions, policy: &RoutePolicy) -> Option<u64> {
+    let has_key =
+        route.key.places().iter().any(|place| !matches!(place, KeySource::Unkeyed | KeySource::Sticky(_)));
+    let path = route.key.fields().is_empty().then_some(&route.matching.path);
+    (has_key && policy.busy.is_none() && !route.reads.is_any()).then(|| {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{:?}", (&route.key, &route.part, path)))
+    })
 }
 
 #[cfg(test)]

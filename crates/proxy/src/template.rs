@@ -23,6 +23,7 @@ pub struct PathTemplate {
     end: TemplateEnd,
     ignores_case: bool,
     ignores_final_slash: bool,
+    ignores_suffix: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,8 +133,14 @@ impl PathTemplate {
         if segments.len() > SEGMENTS_MAX {
             return Err("it has more than 32 segments");
         }
-        let template =
-            Self { text: text.to_owned(), segments, end, ignores_case: false, ignores_final_slash: false };
+        let template = Self {
+            text: text.to_owned(),
+            segments,
+            end,
+            ignores_case: false,
+            ignores_final_slash: false,
+            ignores_suffix: false,
+        };
         let names: Vec<_> = template.names_in_order().collect();
         if (1..names.len()).any(|i| names[..i].contains(&names[i])) {
             return Err("two segments have the same name");
@@ -171,6 +178,12 @@ impl PathTemplate {
         Self { ignores_final_slash: true, ..self }
     }
 
+    /// The same template, which also matches a path with a suffix like `.json`.
+    #[must_use]
+    pub fn ignoring_suffix(self) -> Self {
+        Self { ignores_suffix: true, ..self }
+    }
+
     fn names_in_order(&self) -> impl Iterator<Item = &str> {
         let rest = if let TemplateEnd::Named(name) = &self.end { Some(name.as_str()) } else { None };
         self.segments.iter().filter_map(Segment::name).chain(rest)
@@ -198,7 +211,8 @@ impl PathTemplate {
             (TemplateEnd::Named(_), _) => has_more_segments,
         };
         let is_as_wide = (self.ignores_case || !other.ignores_case)
-            && (self.ignores_final_slash || !other.ignores_final_slash);
+            && (self.ignores_final_slash || !other.ignores_final_slash)
+            && (self.ignores_suffix || !other.ignores_suffix);
         covers_segments
             && covers_end
             && (is_as_wide || (segments.is_empty() && self.end != TemplateEnd::Nothing))
@@ -242,8 +256,9 @@ impl PathTemplate {
                 Segment::Literal(literal) if literal == text => {}
                 // An empty segment matches, too. The route then reports that the key is missing.
                 Segment::Named(name) => on_named(name, text),
-                Segment::Literal(_) if !self.ignores_case => return false,
+                Segment::Literal(_) if !self.ignores_case && !self.ignores_suffix => return false,
                 _ if self.is_spelling_of(segment, text) => {}
+                _ if after.is_none_or(str::is_empty) && self.has_suffix_after(segment, text) => {}
                 _ => return false,
             }
             rest = after;
@@ -276,6 +291,12 @@ impl PathTemplate {
             can_take = std::iter::once(false).chain((0..parts.len()).map(takes)).collect();
         }
         if self.end == TemplateEnd::Nothing { can_take[parts.len()] } else { can_take.contains(&true) }
+    }
+
+    #[cold]
+    fn has_suffix_after(&self, segment: &Segment, text: &str) -> bool {
+        self.ignores_suffix
+            && text.rsplit_once('.').is_some_and(|(stem, _)| self.is_spelling_of(segment, stem))
     }
 
     #[cold]

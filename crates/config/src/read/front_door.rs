@@ -52,6 +52,17 @@ pub(super) fn of_route(
             .because("a client must pass the lists of `front_door` and those of its route")
             .remedy("add `exempt: [allow, deny]` to the route");
     }
+    let has_guard = !door.allow.is_empty()
+        || !door.deny.is_empty()
+        || !door.rate_limits.is_empty()
+        || door.answer.is_some();
+    if has_guard && path.is_some_and(|path| path.to_string().to_ascii_uppercase().contains("%2F")) {
+        route
+            .warn_in("match", "path", "has `%2F`, and does not guard the same path with `/`")
+            .accepted("a route for each of the two paths")
+            .because("many servers read them as one path")
+            .remedy("add a route with `/` and the same guards, and keep this one");
+    }
     let because = "`true` serves requests at `listen.plain` instead of redirecting them";
     route.flag("allow_plain", &mut door.allows_plain, because);
     if door.cors.is_some() && route.has("match", "method") {

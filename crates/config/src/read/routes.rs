@@ -196,7 +196,8 @@ pub(super) fn check_reads(root: &Section<'_>, cluster: Option<&ClusterSettings>,
 /// requests.
 fn matching(route: &Section<'_>) -> Option<RouteMatch> {
     let Some(field) = route.field("match") else { return Some(RouteMatch::default()) };
-    let section = field.section(&["path", "host", "method", "ignore_case", "ignore_final_slash"])?;
+    let section =
+        field.section(&["path", "host", "method", "ignore_case", "ignore_final_slash", "ignore_suffix"])?;
     let because = "it says which requests take the route";
     section.has_pattern("path", "^/");
     section.has_pattern("host", "^[^:/ ]+$");
@@ -204,15 +205,17 @@ fn matching(route: &Section<'_>) -> Option<RouteMatch> {
     if ["path", "host", "method"].into_iter().filter(|key| refuse_list(&section, key)).count() > 0 {
         return None;
     }
-    let (mut ignores_case, mut ignores_final_slash) = (false, false);
+    let (mut ignores_case, mut ignores_final_slash, mut ignores_suffix) = (false, false, false);
     section.flag("ignore_case", &mut ignores_case, "Express and other servers read `/Admin` as `/admin`");
     section.flag(
         "ignore_final_slash",
         &mut ignores_final_slash,
         "Express and other servers read `/login/` as `/login`",
     );
+    section.flag("ignore_suffix", &mut ignores_suffix, "Rails reads `/login.json` as `/login`");
     let path = section.parsed::<PathTemplate>("path", accepted, because).map(|path| {
         let path = if ignores_case { path.ignoring_case() } else { path };
+        let path = if ignores_suffix { path.ignoring_suffix() } else { path };
         if ignores_final_slash { path.ignoring_final_slash() } else { path }
     });
     let host = section.parsed("host", "a host like `shop.example` or `*.example`, without a port", because);

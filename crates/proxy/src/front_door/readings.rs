@@ -18,6 +18,8 @@ use crate::template::is_literal_byte;
 enum Step {
     /// `;` and the rest of its segment are dropped.
     Parameters,
+    /// `;` ends the path.
+    Semicolon,
     /// `%2F` separates segments.
     EncodedSlashes,
     /// `\` separates segments.
@@ -33,8 +35,11 @@ enum Step {
 }
 
 /// The steps of each server, in their order. docs/FRONT_DOOR.md has the same table.
-const READINGS: [&[Step]; 12] = {
-    use Step::{Authority, Backslashes, Dots, EmptySegments, EncodedBackslashes, EncodedSlashes, Parameters};
+const READINGS: [&[Step]; 13] = {
+    use Step::{
+        Authority, Backslashes, Dots, EmptySegments, EncodedBackslashes, EncodedSlashes, Parameters,
+        Semicolon,
+    };
     [
         // Routers that decode each segment.
         &[],
@@ -55,6 +60,8 @@ const READINGS: [&[Step]; 12] = {
         &[Backslashes],
         // IIS.
         &[EncodedSlashes, Backslashes, EncodedBackslashes, EmptySegments, Dots],
+        // Fastify 4.
+        &[Semicolon],
         // Spring.
         &[Parameters],
         // Tomcat and Jetty.
@@ -152,7 +159,8 @@ pub(super) fn others(
             let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
             let is_skipped = is_fallback && (is_missing || !has_plain_servers);
             if !is_skipped && !readings.iter().any(|known| (known.route, &known.uri) == (route, uri)) {
-                let is_within = is_fallback || (route == own && !has_dots);
+                let is_for_own_method = method != head.method && routes[own].matching.method.is_some();
+                let is_within = is_fallback || (!has_dots && (route == own || is_for_own_method));
                 readings.push(Reading { route, uri: uri.clone(), key, is_within });
             }
         }
@@ -184,10 +192,11 @@ fn paths(sent: &str) -> BTreeSet<ReadPath> {
     paths
 }
 
-/// Windows and Caddy drop the dots and spaces at the end of a name, and ignore case by Unicode.
+/// Windows and Caddy drop the dots and spaces at the end of a name, and ignore case by Unicode. In Python, the pattern
+/// of a route can leave a final line feed out.
 fn loosely(path: &str) -> String {
     let path = LETTERS_LIKE_ASCII.iter().fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
-    let path = path.replace("%20", " ");
+    let path = path.strip_suffix("%0A").unwrap_or(&path).replace("%20", " ");
     let names: Vec<&str> = path.split('/').map(|name| name.trim_end_matches(['.', ' '])).collect();
     names.join("/").replace(' ', "%20")
 }
@@ -204,6 +213,7 @@ fn read_path(path: &str, steps: &[Step]) -> ReadPath {
         };
         segments = match step {
             Step::Parameters => segments.iter().filter_map(|segment| segment.split(';').next()).collect(),
+            Step::Semicolon => path.split(';').next().unwrap_or_default().split('/').skip(1).collect(),
             Step::EncodedSlashes => split(["%2F", "%2f"]),
             Step::Backslashes => split(["\\"; 2]),
             Step::EncodedBackslashes => split(["%5C", "%5c"]),
@@ -277,6 +287,8 @@ mod tests {
             ("/a%2Fb/../admin%2Fs", "/admin/s"),
             ("/adm%c4%b0n./log%20in.%20", "/admin/log%20in"),
             ("/f/key.txt%2F.", "/f/key.txt"),
+            ("/login%0a", "/login"),
+            ("/login;x/y", "/login"),
             ("//", "/"),
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));

@@ -34,15 +34,17 @@ use crate::table::{KeyDetails, NoPool, PendingPool};
 /// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
 pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
 
-/// A WebSocket or an event stream at an ordinary server, with a key.
+/// A WebSocket or an event stream at an ordinary server.
 pub(crate) struct LongConnection {
     /// The parts of its request that routes match.
     method: Method,
     target: Uri,
     host: Option<String>,
+    is_keyless: bool,
+    /// Empty if the request had none, or if the front door has changed it.
     key: Box<[u8]>,
     /// [`RouteLimits::key_rule`] of the route that has read the key.
-    key_rule: Cell<u64>,
+    key_rule: Cell<Option<u64>>,
     /// The name of the route's pool, also if the connection is at the backup.
     pool: Option<String>,
     /// The hash by which that pool places the key.
@@ -84,8 +86,7 @@ pub(crate) fn follow(
             || (response.status().is_success()
                 && response_values(response, header::CONTENT_TYPE).any(is_event_stream))
     };
-    if !request.pool.is_plain || request.progress.is_keyless || exchange.method() != Method::GET || !is_long()
-    {
+    if !request.pool.is_plain || exchange.method() != Method::GET || !is_long() {
         return None;
     }
     let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
@@ -93,14 +94,16 @@ pub(crate) fn follow(
     let key = key.or_else(|| facts.sticky_session.as_ref().map(|session| session.key().into_bytes().into()));
     let key =
         key.or_else(|| Some(key::routing_key(&core.options.routes, exchange.head()).ok()?.hashed().into()));
+    let limits = &core.limits[facts.route?];
     let (side, pool, hash) = match state.filter(|state| state.is_at_backup) {
         Some(state) => {
-            let pool = &core.dispatcher.pools[core.limits[facts.route?].pool];
+            let pool = &core.dispatcher.pools[limits.pool];
             (Side::Backup, pool, pool.locate(&state.key).1)
         }
         None => (Side::Own, request.pool, request.progress.hash),
     };
-    let has_room = side == Side::Backup || (follows_rooms(exchange) && facts.sticky_session.is_none());
+    let has_room = (side == Side::Backup && !request.progress.is_keyless)
+        || (follows_rooms(exchange) && facts.sticky_session.is_none());
     let room = has_room
         .then(|| pool.join_room(hash, (side, server), &state.map(|it| it.room.clone()).unwrap_or_default()));
     let connection = Rc::new(LongConnection {
@@ -113,8 +116,9 @@ pub(crate) fn follow(
             .and_then(|it| it.as_str().parse().ok())
             .unwrap_or_default(),
         host: exchange.host(),
-        key: key.unwrap_or_default(),
-        key_rule: Cell::new(core.limits[facts.route?].key_rule),
+        is_keyless: request.progress.is_keyless,
+        key: key.filter(|key| limits.by_key.is_some() || pool.locate(key).1 == hash).unwrap_or_default(),
+        key_rule: Cell::new(limits.key_rule),
         pool: pool.name.clone(),
         hash,
         has_ended: Cell::new(matches!(room, Some(None))),
@@ -183,27 +187,32 @@ impl LongConnection {
         verdict
     }
 
-    /// Whether a reload may have given the request of a room's connection another key. Its headers are not known any more.
+    /// Whether a reload may have put the connection's request into another room. Its headers are not known any more.
     fn has_other_key(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
-        if !self.has_room() || self.key_rule.replace(limits.key_rule) == limits.key_rule {
+        if self.key_rule.replace(limits.key_rule) == limits.key_rule || limits.key_rule.is_none() {
             return false;
         }
         let host = self.host.iter().filter_map(|host| Some((header::HOST, host.parse().ok()?)));
         let head = RoutingHead { method: &self.method, uri: &self.target, headers: &host.collect() };
-        !key::routing_key(&core.options.routes, head).is_ok_and(|key| *key.hashed() == *self.key)
+        let key = key::routing_key(&core.options.routes, head);
+        let needs_headers =
+            |route: usize| core.options.routes[route].key.fields().iter().any(|name| name != header::HOST);
+        !(self.has_room() && key.is_ok_and(|key| *key.hashed() == *self.key && !needs_headers(key.route)))
     }
 
-    /// Whether the route or its table sends the key to another pool, or to none.
+    /// Whether the route or its table sends the key to another pool or to none, or the pool has another hash.
     fn has_other_pool(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
         let (pools, mut details) = (&core.dispatcher.pools, KeyDetails::default());
-        let Some(by_key) = limits.by_key.as_ref().filter(|_| !self.key.is_empty()) else {
-            return limits.by_key.is_none() && pools[limits.pool].name != self.pool;
+        let is_other = |pool: &Pool, key| pool.name != self.pool || pool.locate(key).1 != self.hash;
+        let by_key = match &limits.by_key {
+            _ if self.is_keyless => return false,
+            None if self.key.is_empty() => return pools[limits.pool].name != self.pool,
+            Some(_) if self.key.is_empty() => return false,
+            None => return is_other(&pools[limits.pool], &self.key),
+            Some(by_key) => by_key,
         };
         match by_key.of_key(&self.key, (&core.tables, pools), &mut None, &mut details) {
-            Ok(limits) => {
-                let (pool, name) = (&pools[limits.pool], details.main_name.as_deref().unwrap_or(&self.key));
-                pool.name != self.pool || pool.locate(name).1 != self.hash
-            }
+            Ok(limits) => is_other(&pools[limits.pool], details.main_name.as_deref().unwrap_or(&self.key)),
             Err(NoPool::Refused(reason)) => reason == Reason::UnlistedKey,
             Err(NoPool::Missing(_) | NoPool::Pending(PendingPool::Row(..))) => true,
             Err(NoPool::Pending(_)) => false,
