@@ -21,6 +21,8 @@ use crate::request::RoutedRequest;
 const ATTEMPTS_MAX: u32 = 10_000;
 /// The server of a session or room gets this many times `upstream.connect_timeout`. One that pauses completes no handshake.
 const SESSION_CONNECTS_MAX: u32 = 5;
+/// Longer than the time for which a node's pool fails at once after a failed connection.
+const SESSION_CONNECT_PAUSE: Duration = Duration::from_millis(300);
 
 /// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.
@@ -77,6 +79,7 @@ pub fn dispatch<'r>(
                         if exchange.request().is_at_session
                             && exchange.request().progress.attempts < SESSION_CONNECTS_MAX =>
                     {
+                        tokio::time::sleep(SESSION_CONNECT_PAUSE).await;
                         continue;
                     }
                     ControlFlow::Continue(outcome) => {

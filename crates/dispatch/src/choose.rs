@@ -85,7 +85,7 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
         };
         request.tried.insert(position);
         context.tried = request.tried;
-        let Some(node) = pool.nodes.at(node) else { return Err(Verdict::Fail(Reason::NotReady)) };
+        let Some(node) = pool.nodes.at(node) else { return Err(Verdict::Hold { cause: Reason::NotReady }) };
         if pool.is_plain && node.pool.outstanding() >= dispatcher.requests_per_node_max {
             return Err(Verdict::Fail(Reason::Overloaded));
         }

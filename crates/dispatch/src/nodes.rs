@@ -2,10 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringway_net::tls::UpstreamTls;
@@ -16,7 +16,7 @@ use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
-use crate::pool::PublishedPool;
+use crate::pool::{PoolSource, PublishedPool};
 
 /// How long after its last answer a node that looks dead gets all requests for its partitions.
 const ANSWERING_TIME: Duration = Duration::from_secs(1);
@@ -29,8 +29,7 @@ pub struct Nodes {
     /// The name of the pool, if it has one. Metrics and logs put it in front of a node's name.
     pool: Option<String>,
     tls: Option<UpstreamTls>,
-    /// Whether the newest options have TLS, which may be later ones than these.
-    uses_tls: Arc<AtomicBool>,
+    source: PoolSource,
     outlier: OutlierOptions,
     /// The nodes are ordinary servers, which are spared while they only fail.
     are_plain: bool,
@@ -91,7 +90,7 @@ impl Nodes {
         Self {
             pool: pool.name.clone(),
             tls: pool.options.tls.clone(),
-            uses_tls: Arc::clone(pool.options.source.uses_tls()),
+            source: pool.options.source.clone(),
             outlier,
             are_plain: pool.is_plain,
             metrics,
@@ -133,7 +132,7 @@ impl Nodes {
         (table.map_version, table.health)
     }
 
-    /// The node at an index of the current map. `None` also for a new server that must get no clear text.
+    /// The node at an index of the current map. `None` also for a new server while a reload turns TLS on or off.
     pub fn at(&self, index: NodeIndex) -> Option<Rc<Node>> {
         let mut table = self.table.borrow_mut();
         let table = &mut *table;
@@ -141,18 +140,22 @@ impl Nodes {
         if let Some(node) = slot {
             return Some(Rc::clone(node));
         }
-        let entry =
-            table.map.node(index).filter(|_| self.tls.is_some() || !self.uses_tls.load(Ordering::SeqCst))?;
-        let host = table.map.host_name(&entry.id);
-        let node = table.by_id.entry(entry.id.clone()).or_insert_with(|| self.create_node(entry, host));
+        let entry = table.map.node(index)?;
+        let node = match table.by_id.entry(entry.id.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let tls = self.source.tls_for_new_server(self.tls.as_ref()).ok()?;
+                place.insert(self.create_node(entry, table.map.host_name(&entry.id), tls))
+            }
+        };
         *slot = Some(Rc::clone(node));
         Some(Rc::clone(node))
     }
 
     #[cold]
-    fn create_node(&self, entry: &NodeEntry, host: Option<&str>) -> Rc<Node> {
+    fn create_node(&self, entry: &NodeEntry, host: Option<&str>, tls: Option<UpstreamTls>) -> Rc<Node> {
         let (id, addr) = (entry.id.as_str(), entry.data);
-        let tls = self.tls.as_ref().map(|tls| tls.to_node(id, host, addr.ip()));
+        let tls = tls.map(|tls| tls.to_node(id, host, addr.ip()));
         let name = self.pool.as_ref().map_or_else(|| id.to_owned(), |pool| format!("{pool}/{id}"));
         let metrics = self.metrics.node(&name);
         Rc::new(Node {

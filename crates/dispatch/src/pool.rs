@@ -5,8 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use ringway_net::tls::UpstreamTls;
@@ -90,8 +90,8 @@ struct SharedPool {
     /// For routes with [`BusyOptions`](crate::BusyOptions).
     loads: SharedLoads,
     rooms: Arc<Rooms>,
-    /// The servers speak TLS by the newest options.
-    uses_tls: Arc<AtomicBool>,
+    /// TLS by the options of the last reload, if there was one.
+    reloaded_tls: OnceLock<Mutex<Option<UpstreamTls>>>,
     /// Number of reloads that hold the pool's requests.
     holds: AtomicUsize,
 }
@@ -139,7 +139,7 @@ impl PoolSource {
             has_own_listener,
             loads: SharedLoads::default(),
             rooms,
-            uses_tls: Arc::default(),
+            reloaded_tls: OnceLock::new(),
             holds: AtomicUsize::new(0),
         }))
     }
@@ -205,10 +205,9 @@ impl PoolSource {
         self.0.owner_history.keep(&self.0.feed.snapshot);
     }
 
-    /// Says whether the servers speak TLS by the options that were just published. Requests under earlier options
-    /// without TLS then get no new server.
-    pub fn set_uses_tls(&self, uses_tls: bool) {
-        self.0.uses_tls.store(uses_tls, Ordering::SeqCst);
+    /// Sets TLS by the options that were just published. Requests under earlier options need it for new servers.
+    pub fn set_tls(&self, tls: Option<UpstreamTls>) {
+        *self.0.reloaded_tls.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner) = tls;
     }
 
     /// Holds the requests under the next options, while the list of servers changes with them.
@@ -228,8 +227,15 @@ impl PoolSource {
         &self.0.rooms
     }
 
-    pub(crate) fn uses_tls(&self) -> &Arc<AtomicBool> {
-        &self.0.uses_tls
+    /// TLS for a server that a worker with `own` has not used yet. *Errors*: a reload is turning TLS on or off, so the server
+    /// may be of either list.
+    pub(crate) fn tls_for_new_server(&self, own: Option<&UpstreamTls>) -> Result<Option<UpstreamTls>, ()> {
+        let reloaded =
+            self.0.reloaded_tls.get().map(|tls| tls.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        match reloaded.filter(|tls| tls.is_some() != own.is_some()) {
+            Some(_) if self.0.holds.load(Ordering::SeqCst) > 0 => Err(()),
+            reloaded => Ok(reloaded.unwrap_or_else(|| own.cloned())),
+        }
     }
 
     /// Counts a tunnel as open until the returned value is dropped.

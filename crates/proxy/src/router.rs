@@ -152,7 +152,7 @@ impl Routers {
         let published = Arc::new(PublishedOptions::new(options, hold_capacity, &self.source));
         self.published.store(Arc::clone(&published));
         for PublishedPool { options, .. } in &published.dispatch.pools {
-            options.source.set_uses_tls(options.tls.is_some());
+            options.source.set_tls(options.tls.clone());
         }
         Ok(())
     }
