@@ -180,3 +180,36 @@ fn route_can_ignore_a_suffix_and_have_its_own_headers_for_head() {
     let head = raw(&site.proxy.url, b"HEAD /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 }
+
+#[test]
+fn spelling_reaches_no_pool_that_routes_and_tables_keep_it_from() {
+    let ([app, gate], rows) = (["app", "gate"].map(echoing), tempfile::NamedTempFile::new().unwrap());
+    fs::write(&rows, "h1,app\nh2,gate\n").unwrap();
+    let site = Site::start(&format!(
+        "pools: {{ app: ['{}'], gate: ['{}'] }}\ntables: {{ t: {{ file: {} }} }}\nroutes:\n  \
+         - {{ match: {{ path: '/admin/**' }}, pool: gate }}\n  - {{ match: {{ path: /page, method: GET }}, pool: gate }}\n  \
+         - {{ match: {{ path: '/t/{{h}}/**' }}, key: {{ path: h }}, table: t }}\n  - {{ pool: app }}\n",
+        app.address,
+        gate.address,
+        rows.path().display()
+    ));
+    let status = |start| {
+        raw(&site.proxy.url, format!("{start} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes())
+            [9..12]
+            .to_owned()
+    };
+    assert_eq!(["GET /%61dmin/s", "GET //admin/s", "GET /t/h1/../h2/x"].map(status), ["404"; 3]);
+    assert_eq!(["GET /%61bout", "GET /t/h1/a/../b", "HEAD /page"].map(status), ["200"; 3]);
+}
+
+#[test]
+fn key_with_encoded_slashes_is_served_unless_it_leads_out_of_its_route() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "routes: [{ match: { path: '/queues/{host}/jobs' }, key: { path: host } }]",
+    );
+    let status = |key| site.get(&format!("/queues/{key}/jobs"), &[]).status;
+    assert_eq!(["%2F", "%2Fa", "a%2f", ".%2Fa%2Fb", "a..b%2Fc"].map(status), [200; 5]);
+    assert_eq!(["..%2Fa", "a%2F%2E%2E%2F..", "a;"].map(status), [404; 3]);
+}

@@ -277,18 +277,21 @@ impl PathTemplate {
     }
 
     /// Whether the template would match if each named segment could take several segments, as after the decoding of `a%2Fb`.
+    /// `may_vanish`: or none, as after that of `%2F`.
     #[cold]
-    pub(crate) fn spans(&self, path: &str) -> bool {
+    pub(crate) fn spans(&self, path: &str, may_vanish: bool) -> bool {
         let parts: Vec<&str> = path.split('/').skip(1).collect();
         // Whether the segments so far can take this many parts.
         let mut can_take: Vec<bool> = (0..=parts.len()).map(|count| count == 0).collect();
         for segment in &self.segments {
             let fewest = can_take.iter().position(|can| *can).unwrap_or(parts.len());
+            let could_take_any = can_take[fewest];
             let takes = |last: usize| match segment {
                 Segment::Named(_) => last >= fewest,
                 _ => can_take[last] && self.is_spelling_of(segment, parts[last]),
             };
             can_take = std::iter::once(false).chain((0..parts.len()).map(takes)).collect();
+            can_take[fewest] |= may_vanish && could_take_any && matches!(segment, Segment::Named(_));
         }
         if self.end == TemplateEnd::Nothing { can_take[parts.len()] } else { can_take.contains(&true) }
     }
@@ -433,11 +436,11 @@ mod tests {
     #[test]
     fn named_segment_spans_several_segments_and_text_does_not() {
         let files = template("/projects/{id}/files");
-        assert!(files.spans("/projects/a/b/files") && files.spans("/projects/a/files/files"));
+        assert!(files.spans("/projects/a/b/files", false) && files.spans("/projects/a/files/files", false));
         assert!(
-            !files.spans("/projects/files")
-                && !files.spans("/projects/a/files/b")
-                && !files.spans("/a/files")
+            !files.spans("/projects/files", false)
+                && !files.spans("/projects/a/files/b", false)
+                && !files.spans("/a/files", false)
         );
     }
 

@@ -124,11 +124,15 @@ pub(super) fn others(
     let get = (upper == Some(Method::HEAD)).then_some(&Method::GET);
     let methods = [Some(head.method), upper.as_ref().filter(|upper| *upper != head.method), get];
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let lower = sent.to_ascii_lowercase();
+    let (has_encoded_slash, may_have_parent) =
+        (lower.contains("%2f"), lower.replace("%2e", ".").contains(".."));
     let has_plain_servers = core.limits[own].has_plain_servers;
     for ReadPath { path, has_dots, is_loose } in &paths(sent) {
-        let template = routes[own].matching.path.as_ref();
+        let (template, has_parent) = (routes[own].matching.path.as_ref(), *has_dots && may_have_parent);
         // A key like `a%2Fb` stays within its route, although nginx reads two segments.
-        let is_within = template.is_none_or(|own| own.matches(path) || (!has_dots && own.spans(path)));
+        let is_within = template
+            .is_none_or(|own| own.matches(path) || (!has_parent && own.spans(path, has_encoded_slash)));
         let uris = origins.iter().flatten().filter_map(|origin| {
             Uri::try_from(format!("{origin}{path}{query}"))
                 .or_else(|_| Uri::try_from(format!("{origin}{path}")))
@@ -146,7 +150,10 @@ pub(super) fn others(
                 };
             let is_open =
                 route.is_some_and(|route| core.has_answer(route) || core.have_same_pool(own, route));
-            if has_plain_servers && !is_within && !is_open && !is_loose {
+            // An earlier route takes its paths away from the own one.
+            let has_left = !is_within || (method == head.method && route.is_some_and(|route| route < own));
+            let may_have_other_pool = *has_dots && core.limits[own].by_key.is_some() && key != own_key;
+            if has_plain_servers && !is_loose && ((has_left && !is_open) || may_have_other_pool) {
                 return Err(Reason::NoRoute);
             }
             let is_other = |route: &usize| *has_dots || (*route, &key[..]) != (own, own_key);

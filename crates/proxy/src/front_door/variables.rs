@@ -99,19 +99,12 @@ impl HeaderTemplate {
         let (mut value, target) = (Vec::new(), variables.target());
         let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
         for piece in &self.0 {
-            let mut from_path = |text: &str| {
-                // As a `Location`, `//a.example` would lead to a site that the client has chosen.
-                let is_near_start = value.is_empty() || value == b"/";
-                let rest = if is_near_start { text.trim_start_matches(['/', '\\']) } else { text };
-                value.extend((value.is_empty() && rest.len() < text.len()).then_some(b'/'));
-                value.extend(rest.as_bytes());
-            };
             match piece {
-                Piece::Target => from_path(target),
-                Piece::Path => from_path(path),
-                Piece::Segment(template, name) => {
-                    from_path(template.capture(variables.read_path.as_deref().unwrap_or(path), name)?)
-                }
+                Piece::Target => value.extend(target.as_bytes()),
+                Piece::Path => value.extend(path.as_bytes()),
+                Piece::Segment(template, name) => value.extend(
+                    template.capture(variables.read_path.as_deref().unwrap_or(path), name)?.as_bytes(),
+                ),
                 Piece::Query => value.extend(query.as_bytes()),
                 Piece::Text(text) => value.extend(text.as_bytes()),
                 Piece::Client => value.extend(variables.client?.to_string().as_bytes()),
@@ -119,6 +112,11 @@ impl HeaderTemplate {
                 Piece::Scheme => value.extend(if variables.is_tls { &b"https"[..] } else { b"http" }),
                 Piece::RequestId => value.extend(&variables.request_id),
             }
+        }
+        // As a `Location`, `//a.example` would lead to a site that the client has chosen.
+        let slashes = value.iter().take_while(|byte| b"/\\".contains(byte)).count();
+        if slashes > 1 && !matches!(self.0.first(), Some(Piece::Text(text)) if text.starts_with("//")) {
+            value.splice(..slashes, *b"/");
         }
         HeaderValue::from_bytes(value.trim_ascii()).ok()
     }
@@ -141,6 +139,13 @@ mod tests {
             Variables { client: Some([10, 0, 0, 7].into()), is_tls: true, ..Variables::default() };
         let template: HeaderTemplate = r#"{"for":"{client}","by":{{scheme}}"#.parse().unwrap();
         assert_eq!(template.fill(&variables).unwrap(), r#"{"for":"10.0.0.7","by":{https}"#);
+        let path = "/old/{a}/{b}".parse().unwrap();
+        let variables = Variables { target: "/old//far.example".parse().ok(), ..variables };
+        let filled = |text| HeaderTemplate::in_route(text, Some(&path)).unwrap().fill(&variables).unwrap();
+        assert_eq!(
+            ["/{a}/{b}", "//cdn.example/{b}"].map(filled),
+            ["/far.example", "//cdn.example/far.example"]
+        );
         assert!(["{remote_addr}", "a\r\nb: c"].iter().all(|text| text.parse::<HeaderTemplate>().is_err()));
     }
 
