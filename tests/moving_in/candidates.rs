@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use ringway_route::outlier::SPARED_AFTER;
+
 use super::{Site, echoing, name_in};
 use crate::support::plain::{Server, list, ok};
-use crate::support::{Answer, Client, eventually, free_port};
+use crate::support::{Answer, Client, eventually, free_port, now};
 
 type Log = Arc<Mutex<Vec<&'static str>>>;
 
@@ -138,12 +140,12 @@ fn page_without_a_response_ends_no_session_of_a_server_that_responds() {
         let site =
             Site::in_front_of(&servers, &format!("{health}routes: [{{ key: {{ sticky_cookie: visit }} }}]"));
         let users: Vec<_> = (0..15).map(|_| site.get("/", &[])).collect();
-        let mut numbers = 0..;
-        eventually("a server keeps failing", || {
+        let (mut numbers, start) = (0.., now());
+        eventually("the servers have failed for longer than the proxy waits", || {
             for (user, number) in users.iter().zip(&mut numbers) {
                 site.get(&format!("/cut{}", number % pages), &[("Cookie", &cookie_of(user))]);
             }
-            site.proxy.process.log().contains("keeps failing").then_some(())
+            (start.elapsed() > SPARED_AFTER * 5 / 4).then_some(())
         });
         users
             .iter()
