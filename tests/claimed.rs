@@ -197,9 +197,9 @@ fn invalid_or_unsafe_drain_evict_and_plan_commands_are_refused_with_a_remedy() {
     let printed = refused_here(&["plan", "--drain", "n1", "--drain", "n2", "--commit"]);
     assert!(printed.contains("2 live nodes") && printed.contains("join one node more first"), "{printed}");
 
-    // Requests that a web page could send are refused.
+    // Requests that a web page could send are refused. They have no body, because a late one would end the connection.
     for (method, path) in [("POST", "/v1/pause"), ("POST", "/v1/members/n1/drain")] {
-        let answer = client.send(method, &format!("{admin}{path}"), &[("content-type", "text/plain")], b"x");
+        let answer = client.send(method, &format!("{admin}{path}"), &[("content-type", "text/plain")], b"");
         assert_eq!((answer.status, answer.reason().as_str()), (403, "not_an_operator"));
     }
     assert_eq!(client.get(&format!("{admin}/v1/pause")).status, 405);

@@ -174,9 +174,9 @@ fn route_can_ignore_a_suffix_and_have_its_own_headers_for_head() {
          - { match: { method: HEAD }, key: { host: true }, request: { set: { Kind: head } } }\n  \
          - { key: { host: true }, request: { set: { Kind: other } } }",
     );
-    let statuses =
-        ["/login.json", "/login%2Ehtml", "/login.json/a", "/logins"].map(|path| site.get(path, &[]).status);
-    assert_eq!(statuses, [403, 403, 200, 200]);
+    let statuses = ["/login.json", "/login%2Ehtml", "//login.a%2Eb", "/login/", "/login.json/a", "/logins"]
+        .map(|path| site.get(path, &[]).status);
+    assert_eq!(statuses, [403, 403, 403, 403, 200, 200]);
     let head = raw(&site.proxy.url, b"HEAD /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 }
@@ -207,9 +207,10 @@ fn key_with_encoded_slashes_is_served_unless_it_leads_out_of_its_route() {
     let servers = [echoing("a")];
     let site = Site::in_front_of(
         &servers,
-        "routes: [{ match: { path: '/queues/{host}/jobs' }, key: { path: host } }]",
+        "routes: [{ match: { path: '/queues/{host}/jobs', ignore_suffix: true }, key: { path: host } }]",
     );
     let status = |key| site.get(&format!("/queues/{key}/jobs"), &[]).status;
-    assert_eq!(["%2F", "%2Fa", "a%2f", ".%2Fa%2Fb", "a..b%2Fc"].map(status), [200; 5]);
-    assert_eq!(["..%2Fa", "a%2F%2E%2E%2F..", "a;"].map(status), [404; 3]);
+    assert_eq!(["/", ".json"].map(|end| site.get(&format!("/queues/a%2Fb/jobs{end}"), &[]).status), [200; 2]);
+    assert_eq!(["%2F", "%2Fa", "a%2f", ".%2Fa%2Fb", "a..b%2Fc", "1;2"].map(status), [200; 6]);
+    assert_eq!(["..%2Fa", "a%2F%2E%2E%2F.."].map(status), [404; 2]);
 }

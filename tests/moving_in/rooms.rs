@@ -198,13 +198,14 @@ fn connections_end_when_a_reload_gives_their_route_rooms_or_their_pool_another_h
         ("key: { sticky_cookie: v }, ", "sticky_cookie: v", "query: r"),
         ("", "pool: p", "pool: p, key: { query: r }"),
         ("key: { query: r }, ", "{ query: r }", "[{ header: R }, { query: r }]"),
+        ("match: { path: '/{a}/**' }, key: { join: [{ host: true }, { path: a }] }, ", "/{a}/**", "/{b}/{a}"),
         ("key: { query: r }, ", "hash_seed: 1", "hash_seed: 2"),
     ] {
         let list = list(&servers.each_ref());
         let site = Site::start(&format!(
             "pools:\n p:\n  hash_seed: 1\n  list:\n{list}routes: [{{ {key}pool: p }}]\n"
         ));
-        let member = Member::join(&site, "/ws?r=1");
+        let member = Member::join(&site, "/ws/1?r=1");
         site.edit(before, after);
         member.wait_for_end();
     }

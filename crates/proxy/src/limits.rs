@@ -110,9 +110,10 @@ impl RouteLimits {
 fn key_rule(route: &crate::RouteOptions, policy: &RoutePolicy) -> Option<u64> {
     let has_key =
         route.key.places().iter().any(|place| !matches!(place, KeySource::Unkeyed | KeySource::Sticky(_)));
-    let path = route.key.fields().is_empty().then_some(&route.matching.path);
+    let path = route.key.has_path().then_some(&route.matching.path);
     (has_key && policy.busy.is_none() && !route.reads.is_any()).then(|| {
-        BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{:?}", (&route.key, &route.part, path)))
+        BuildHasherDefault::<DefaultHasher>::new()
+            .hash_one(format!("{:?}", (&route.key, &route.part, path, policy.pool_by_key.is_some())))
     })
 }
 

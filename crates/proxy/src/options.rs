@@ -224,6 +224,18 @@ impl KeySource {
         self.places().contains(&Self::Target)
     }
 
+    /// Whether the key may depend on a named part of the path.
+    pub(crate) fn has_path(&self) -> bool {
+        match self {
+            Self::First(sources) | Self::Joined(sources) => sources.iter().any(Self::has_path),
+            Self::AsWritten(source)
+            | Self::AsSent(source)
+            | Self::Lower(source)
+            | Self::Matched(source, _) => source.has_path(),
+            source => matches!(source, Self::Path(_)),
+        }
+    }
+
     /// Whether the key may depend on the client's address.
     pub(crate) fn has_client(&self) -> bool {
         self.fields().contains(&client::X_FORWARDED_FOR)

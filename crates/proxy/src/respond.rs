@@ -14,7 +14,7 @@ use ringway_route::Reason;
 use ringway_topology::Partition;
 
 use crate::error::{Problem, put_request_id};
-use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest, is_node_failure};
+use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
 use crate::front_door;
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
@@ -43,8 +43,7 @@ fn put_sticky_cookie(response: &mut Response<Body>, exchange: &Exchange<'_>, kee
     let (request, session) = (&exchange.routed, exchange.facts.sticky_session.as_deref());
     let (Some(cookie), Some(session)) = (&exchange.limits.sticky_cookie, session) else { return };
     let own = session.preferred_server().map(|server| server.0);
-    let has_failed =
-        is_node_failure(response.status()) || response.status() == StatusCode::INTERNAL_SERVER_ERROR;
+    let has_failed = response.status().is_server_error();
     let node = request.progress.node.as_ref().filter(|_| !(has_failed || (keeps_session && own.is_some())));
     let server = node.map(|node| request.pool.with_map(|map| PreferredServer::hash_of(map, &node.id)));
     if let Some(server) = server.or(own) {

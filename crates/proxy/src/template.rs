@@ -7,6 +7,9 @@ use thiserror::Error;
 
 use crate::percent::percent_decoded;
 
+/// A suffix begins at one of the first dots of a segment. The bound keeps a segment of dots cheap.
+const SUFFIX_DOTS_MAX: usize = 8;
+
 /// Maximum number of segments in a path template.
 pub const SEGMENTS_MAX: usize = 32;
 
@@ -178,10 +181,10 @@ impl PathTemplate {
         Self { ignores_final_slash: true, ..self }
     }
 
-    /// The same template, which also matches a path with a suffix like `.json`.
+    /// The same template, which also matches a path with a suffix like `.json`, or with a final `/`.
     #[must_use]
     pub fn ignoring_suffix(self) -> Self {
-        Self { ignores_suffix: true, ..self }
+        Self { ignores_suffix: true, ..self.ignoring_final_slash() }
     }
 
     fn names_in_order(&self) -> impl Iterator<Item = &str> {
@@ -280,6 +283,7 @@ impl PathTemplate {
     /// `may_vanish`: or none, as after that of `%2F`.
     #[cold]
     pub(crate) fn spans(&self, path: &str, may_vanish: bool) -> bool {
+        let path = path.strip_suffix('/').filter(|_| self.ignores_final_slash).unwrap_or(path);
         let parts: Vec<&str> = path.split('/').skip(1).collect();
         // Whether the segments so far can take this many parts.
         let mut can_take: Vec<bool> = (0..=parts.len()).map(|count| count == 0).collect();
@@ -288,7 +292,11 @@ impl PathTemplate {
             let could_take_any = can_take[fewest];
             let takes = |last: usize| match segment {
                 Segment::Named(_) => last >= fewest,
-                _ => can_take[last] && self.is_spelling_of(segment, parts[last]),
+                _ => {
+                    can_take[last]
+                        && (self.is_spelling_of(segment, parts[last])
+                            || self.has_suffix_after(segment, parts[last]))
+                }
             };
             can_take = std::iter::once(false).chain((0..parts.len()).map(takes)).collect();
             can_take[fewest] |= may_vanish && could_take_any && matches!(segment, Segment::Named(_));
@@ -299,7 +307,10 @@ impl PathTemplate {
     #[cold]
     fn has_suffix_after(&self, segment: &Segment, text: &str) -> bool {
         self.ignores_suffix
-            && text.rsplit_once('.').is_some_and(|(stem, _)| self.is_spelling_of(segment, stem))
+            && text
+                .match_indices('.')
+                .take(SUFFIX_DOTS_MAX)
+                .any(|(at, _)| self.is_spelling_of(segment, &text[..at]))
     }
 
     #[cold]

@@ -124,7 +124,7 @@ pub(super) fn others(
     let get = (upper == Some(Method::HEAD)).then_some(&Method::GET);
     let methods = [Some(head.method), upper.as_ref().filter(|upper| *upper != head.method), get];
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let lower = sent.to_ascii_lowercase();
+    let lower = sent.to_ascii_lowercase().replace("%u00", "%");
     let (has_encoded_slash, may_have_parent) =
         (lower.contains("%2f"), lower.replace("%2e", ".").contains(".."));
     let has_plain_servers = core.limits[own].has_plain_servers;
@@ -181,12 +181,16 @@ struct ReadPath {
     path: String,
     /// Dot segments were resolved.
     has_dots: bool,
-    /// The path differs in its names, so it may well have no route.
+    /// Few servers read the path so, and usual requests would have no route.
     is_loose: bool,
 }
 
 fn paths(sent: &str) -> BTreeSet<ReadPath> {
-    let mut paths: BTreeSet<_> = READINGS.iter().map(|steps| read_path(sent, steps)).collect();
+    // Jetty 9 and IIS read `%u0061` as `%61`.
+    let narrowed = Some(sent.replace("%u00", "%").replace("%U00", "%")).filter(|path| path != sent);
+    let spellings = std::iter::once(sent).chain(narrowed.as_deref());
+    let mut paths: BTreeSet<_> =
+        spellings.flat_map(|path| READINGS.iter().map(|steps| read_path(path, steps))).collect();
     let loose = |read: &ReadPath| {
         let mut path = loosely(&read.path);
         // Servers of files read `/a/.` as `/a`.
@@ -246,7 +250,11 @@ fn read_path(path: &str, steps: &[Step]) -> ReadPath {
             };
         }
     }
-    ReadPath { path: if text.is_empty() { "/".to_owned() } else { text }, has_dots, is_loose: false }
+    ReadPath {
+        path: if text.is_empty() { "/".to_owned() } else { text },
+        has_dots,
+        is_loose: steps.contains(&Step::Semicolon),
+    }
 }
 
 /// *Source*: RFC 3986 §5.2.4. Sets `has_dots` if there was a dot segment.
@@ -296,6 +304,7 @@ mod tests {
             ("/f/key.txt%2F.", "/f/key.txt"),
             ("/login%0a", "/login"),
             ("/login;x/y", "/login"),
+            ("/open/%u002e%u002E/%u0061", "/a"),
             ("//", "/"),
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));
