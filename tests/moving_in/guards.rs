@@ -171,12 +171,14 @@ fn route_can_ignore_a_suffix_and_have_its_own_headers_for_head() {
     let site = Site::in_front_of(
         &servers,
         "routes:\n  - { match: { path: /login, ignore_suffix: true }, answer: { status: 403 } }\n  \
+         - { match: { path: '/files/{rest...}', ignore_final_slash: true }, answer: { status: 403 } }\n  \
          - { match: { method: HEAD }, key: { host: true }, request: { set: { Kind: head } } }\n  \
          - { key: { host: true }, request: { set: { Kind: other } } }",
     );
-    let statuses = ["/login.json", "/login%2Ehtml", "//login.a%2Eb", "/login/", "/login.json/a", "/logins"]
-        .map(|path| site.get(path, &[]).status);
-    assert_eq!(statuses, [403, 403, 403, 403, 200, 200]);
+    let statuses =
+        ["/login.json", "/login%2Ehtml", "//login.a%2Eb", "/files", "/login/", "/login.json/a", "/logins"]
+            .map(|path| site.get(path, &[]).status);
+    assert_eq!(statuses, [403, 403, 403, 403, 403, 200, 200]);
     let head = raw(&site.proxy.url, b"HEAD /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 }

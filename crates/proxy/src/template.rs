@@ -275,7 +275,10 @@ impl PathTemplate {
                 on_named(name, rest);
                 true
             }
-            (TemplateEnd::Named(_), None) => false,
+            (TemplateEnd::Named(name), None) => {
+                on_named(name, "");
+                self.ignores_final_slash
+            }
         }
     }
 

@@ -121,7 +121,8 @@ pub(super) fn others(
     let origins = [origins, Some(head.uri.authority().map(|at| format!("http://{at}")).unwrap_or_default())];
     // Flask reads `post` as `POST`. Servers run the handler of `GET` for `HEAD`.
     let upper = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok();
-    let get = (upper == Some(Method::HEAD)).then_some(&Method::GET);
+    let is_opened_for_head = routes[own].matching.method == Some(Method::HEAD);
+    let get = (upper == Some(Method::HEAD) && !is_opened_for_head).then_some(&Method::GET);
     let methods = [Some(head.method), upper.as_ref().filter(|upper| *upper != head.method), get];
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let lower = sent.to_ascii_lowercase().replace("%u00", "%");
@@ -166,8 +167,7 @@ pub(super) fn others(
             let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
             let is_skipped = is_fallback && (is_missing || !has_plain_servers);
             if !is_skipped && !readings.iter().any(|known| (known.route, &known.uri) == (route, uri)) {
-                let is_for_own_method = method != head.method && routes[own].matching.method.is_some();
-                let is_within = is_fallback || (!has_dots && (route == own || is_for_own_method));
+                let is_within = is_fallback || (route == own && !has_dots);
                 readings.push(Reading { route, uri: uri.clone(), key, is_within });
             }
         }
@@ -194,7 +194,9 @@ fn paths(sent: &str) -> BTreeSet<ReadPath> {
     let loose = |read: &ReadPath| {
         let mut path = loosely(&read.path);
         // Servers of files read `/a/.` as `/a`.
-        if path.len() > 1 && path.ends_with('/') && !sent.ends_with('/') {
+        let is_slash_made =
+            (read.has_dots && !sent.ends_with('/')) || sent.ends_with("%2F") || sent.ends_with("%2f");
+        if path.len() > 1 && read.path.ends_with('/') && is_slash_made {
             path.pop();
         }
         (path != read.path).then_some(ReadPath { path, has_dots: read.has_dots, is_loose: true })
@@ -309,6 +311,13 @@ mod tests {
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));
         }
+    }
+
+    #[test]
+    fn last_segment_without_a_name_keeps_the_slash_before_it() {
+        assert!(
+            ["/docs/;id=1", "/docs/%20", "/docs/..."].iter().all(|path| !readings(path).contains("/docs"))
+        );
     }
 
     proptest! {
