@@ -35,7 +35,7 @@ enum Step {
 }
 
 /// The steps of each server, in their order. docs/FRONT_DOOR.md has the same table.
-const READINGS: [&[Step]; 13] = {
+const READINGS: [&[Step]; 14] = {
     use Step::{
         Authority, Backslashes, Dots, EmptySegments, EncodedBackslashes, EncodedSlashes, Parameters,
         Semicolon,
@@ -64,7 +64,9 @@ const READINGS: [&[Step]; 13] = {
         &[Semicolon],
         // Spring.
         &[Parameters],
-        // Tomcat and Jetty.
+        // Jetty 9.
+        &[Parameters, EncodedSlashes, Dots, EmptySegments],
+        // Tomcat.
         &[Parameters, EncodedSlashes, EmptySegments, Dots],
     ]
 };
@@ -307,6 +309,7 @@ mod tests {
             ("/login%0a", "/login"),
             ("/login;x/y", "/login"),
             ("/open/%u002e%u002E/%u0061", "/a"),
+            ("/.%2Fadmin%2F%2F..%2Fs", "/admin/s"),
             ("//", "/"),
         ] {
             assert!(readings(path).contains(reading), "{path} has {:?}", readings(path));
