@@ -1,7 +1,6 @@
-//! Copies the sources of `ringway-control` and `ringway-redis-core` to the build folder, and makes the edits of every
-//! mutant in the copies.
+//! Copies the sources that have mutants to the build folder, and makes the edits of every mutant in the copies.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{env, fs, io};
 
 #[path = "src/table.rs"]
@@ -16,7 +15,11 @@ use redis_table::RedisMutant;
 use table::{Edit, INVARIANTS, Mutant};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let ownership = copy_crate("control", "crate::")?.join("ownership");
+    let out = env::var("OUT_DIR")?;
+    let (ownership, redis) = (Path::new(&out).join("ownership"), Path::new(&out).join("redis-core"));
+    copy_module("../ownership/src/lib.rs", &ownership, "crate::")?;
+    copy_module("../table/src/row_move/mod.rs", &ownership.join("row_move"), "ringway_table::")?;
+    copy_module("../redis-core/src/lib.rs", &redis, "crate::redis::")?;
     for mutant in Mutant::ALL {
         let name = format!("{mutant:?}");
         for edit in mutant.edits() {
@@ -26,7 +29,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for edit in INVARIANTS {
         make(edit, &ownership, "INVARIANTS", "crate::Mutant::is_any_on()")?;
     }
-    let redis = copy_crate("redis-core", "crate::redis::")?;
     for mutant in RedisMutant::ALL {
         let name = format!("{mutant:?}");
         for edit in mutant.edits() {
@@ -36,21 +38,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Copies a crate's sources, and returns their new folder. `root` is the path of the copy within this crate.
-fn copy_crate(name: &str, root: &str) -> Result<PathBuf, Box<dyn std::error::Error>> {
-    // The folder is relative to this package. So cargo looks at the sources of the right checkout, even if several
-    // checkouts share one target folder.
-    let sources = format!("../{name}/src");
+/// Copies the folder of a module's top file to `copy`. `root` replaces `crate::` in the copy.
+///
+/// `top_file` is relative to this package. So cargo looks at the sources of the right checkout, even if several
+/// checkouts share one target folder.
+fn copy_module(top_file: &str, copy: &Path, root: &str) -> io::Result<()> {
+    let (sources, top_name) = top_file.rsplit_once('/').expect("the file is in another package");
     println!("cargo::rerun-if-changed={sources}");
-    let copy = Path::new(&env::var("OUT_DIR")?).join(name);
     if copy.exists() {
-        fs::remove_dir_all(&copy)?;
+        fs::remove_dir_all(copy)?;
     }
-    copy_folder(Path::new(&sources), &copy, root)?;
-    // `include!` accepts no documentation of the crate.
-    let lib = copy.join("lib.rs");
-    fs::write(&lib, fs::read_to_string(&lib)?.replace("//!", "//"))?;
-    Ok(copy)
+    copy_folder(Path::new(sources), copy, root)?;
+    // `include!` accepts no documentation of the module.
+    let top = copy.join(top_name);
+    fs::write(&top, fs::read_to_string(&top)?.replace("//!", "//"))
 }
 
 fn copy_folder(from: &Path, to: &Path, root: &str) -> io::Result<()> {

@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringway_topology::{
-    ClusterSettings, ClusterUuid, Epoch, Membership, NodeId, NodeIndex, Owner, Partition, Placement,
-    PlacementNode, PlacementParams,
+    ClusterSettings, ClusterUuid, Membership, NodeId, NodeIndex, Owner, Partition, Placement, PlacementNode,
+    PlacementParams,
 };
 use xxhash_rust::xxh3::Xxh3;
 
@@ -30,8 +30,7 @@ use crate::plane::names;
 use crate::records::{Binding, BindingRecord, BootstrapRecord, Founder, Record};
 use crate::view::FatalReason;
 
-/// The epoch of the claims that follow from the bootstrap record.
-pub const FIRST_EPOCH: Epoch = Epoch(1);
+pub use ringway_topology::claim::FIRST_EPOCH;
 
 /// The reason why a cluster has not formed from the known bindings.
 #[derive(Debug, Clone, PartialEq, Eq)]

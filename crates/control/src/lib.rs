@@ -3,20 +3,19 @@
 //! # What it is for
 //!
 //! Routers need one immutable map that says which node owns each partition, and whether that node is alive. This crate
-//! computes the map from gossip. In `claimed` ownership it also contains the consensus protocol by which the owners of
-//! a partition replicate its writes and agree on the next owners.
+//! computes the map from gossip. In `claimed` ownership the owners of a partition replicate its writes and agree on
+//! the next owners. That protocol is the crate `ringway-ownership`, re-exported as [`ownership`].
 //!
 //! # Entry points
 //!
 //! | type | runs in | input → output |
 //! |---|---|---|
 //! | [`Plane`] | every gossip member | datagrams, streams, timers, commands → packets, maps, events |
-//! | [`ownership::Ownership`] | storage nodes (`claimed`) | messages, writes, disk results → messages, disk batches |
 //! | [`backends::BackendPlane`] | routers without gossip | lists of servers, health checks → maps |
 //!
-//! All three are state machines of one style: `handle_*` takes an input, `poll_*` returns an output, and `now` is an
-//! argument. `ringway-member`, `ringway-node` and `ringway-backends` drive them with real sockets, disks and clocks. A
-//! simulator drives the same code with virtual ones.
+//! Both are state machines of one style: `handle_*` takes an input, `poll_*` returns an output, and `now` is an
+//! argument. `ringway-member` and `ringway-backends` drive them with real sockets and clocks. A simulator drives the
+//! same code with virtual ones.
 //!
 //! # Invariants
 //!
@@ -34,7 +33,6 @@
 //! 3. For `claimed` ownership: [`bootstrap`] (how a cluster forms), `claims` (the latest claim of every partition),
 //!    [`desired`] (which owners each primary should move its partitions to), then [`ownership`] (the protocol).
 //! 4. [`keys`]: how the encryption keys of the cluster are rotated.
-//! 5. [`row_move`]: how a key that a table lists moves to another pool. It shares nothing with the modules above.
 
 pub mod backends;
 pub mod bootstrap;
@@ -47,11 +45,9 @@ pub mod health;
 pub mod keys;
 mod own;
 mod owners;
-pub mod ownership;
 pub mod plane;
 pub mod readiness;
 pub mod records;
-pub mod row_move;
 pub mod stand_in;
 pub mod view;
 
@@ -62,6 +58,8 @@ pub use records::{
     NodeRecord, Nonce, Order, OrderPhase, Pause, Record, RecordProblem, ReplicaOrder, START_KEY_PREFIX,
     StartRecord,
 };
+pub use ringway_ownership as ownership;
+pub use ringway_table::row_move;
 pub use view::{
     BrokenPath, ClusterView, FatalReason, HELD_BACK_SHOWN_MAX, HeldBack, MemberStatus, OverriddenWeight,
     OwnershipView, PlaneEvent, PlaneStats, Readiness,

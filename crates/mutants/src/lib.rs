@@ -1,4 +1,4 @@
-//! For tests: a copy of `ringway-control` in which each rule of the ownership protocol can be switched off.
+//! For tests: copies of the protocols in which each rule can be switched off.
 //!
 //! # What it is for
 //!
@@ -8,22 +8,32 @@
 //!
 //! # How it works
 //!
-//! The build script copies the sources of `ringway-control` to the build folder and makes the edits of all mutants in
-//! the copy. Each edit takes effect only while its mutant is [switched on](with_mutant). This crate is the copy. When
-//! the simulator is compiled for its own unit tests, it uses this crate by the name `ringway_control`. The
-//! module `redis` is such a copy of `ringway-redis-core`, with the edits of [`RedisMutant`].
+//! The build script copies the sources to the build folder and makes the edits of all mutants in the copies. Each edit
+//! takes effect only while its mutant is [switched on](with_mutant).
+//!
+//! | original | copy | edits |
+//! |---|---|---|
+//! | `ringway-ownership` | the root of this crate, which the simulator's unit tests name `ringway_ownership` | [`Mutant`] |
+//! | `ringway_table::row_move` | the module `row_move` | [`Mutant`] |
+//! | `ringway-redis-core` | the module `redis` | [`RedisMutant`] |
 //!
 //! # Why a copy
 //!
 //! - One copy with a switch for each mutant is compiled once. A copy for each mutant would be compiled dozens of times.
 //! - The simulator's unit tests are compiled anyway, so no second build of the simulator is needed.
-//! - `ringway-control` needs no feature for mutants. Cargo would turn such a feature on in every program that is built
+//! - The originals need no feature for mutants. Cargo would turn such a feature on in every program that is built
 //!   together with the tests.
 
 #![allow(clippy::all, reason = "clippy checks the original, and replacements need not be pretty")]
 
 #[cfg(not(any(test, doc)))]
-include!(concat!(env!("OUT_DIR"), "/control/lib.rs"));
+include!(concat!(env!("OUT_DIR"), "/ownership/lib.rs"));
+
+/// The copy of `ringway_table::row_move`.
+#[cfg(not(any(test, doc)))]
+pub mod row_move {
+    include!(concat!(env!("OUT_DIR"), "/ownership/row_move/mod.rs"));
+}
 
 /// The copy of `ringway-redis-core`.
 #[cfg(not(any(test, doc)))]

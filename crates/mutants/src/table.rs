@@ -1,8 +1,8 @@
 //! The mutants, and the edits that make them. The build script and the crate share this file.
 //!
-//! To add a mutant, add a row to the table. An edit names a file in `crates/control/src/ownership/`, a text that occurs
-//! exactly once there, and the text that replaces it. In the replacement, `{on}` stands for "this mutant is switched
-//! on". While it is off, the replacement must do the same as the original.
+//! To add a mutant, add a row to the table. An edit names a file in `crates/ownership/src/` (`row_move/` is in
+//! `crates/table/src/`), a text that occurs exactly once there, and the text that replaces it. In the replacement,
+//! `{on}` stands for "this mutant is switched on". While it is off, the replacement must do the same as the original.
 
 /// A replacement in one file of the protocol.
 #[derive(Debug)]
@@ -67,9 +67,9 @@ mutants! {
         "takeover.rs": "fetching: None,\n"
             => "fetching: None,
             leading,\n",
-        "takeover.rs": "pub(super) proposal: Option<Proposal>,"
-            => "pub(super) proposal: Option<Proposal>,
-    pub(super) leading: Option<Box<super::replication::LeaderTerm>>,",
+        "takeover.rs": "pub(crate) proposal: Option<Proposal>,"
+            => "pub(crate) proposal: Option<Proposal>,
+    pub(crate) leading: Option<Box<super::replication::LeaderTerm>>,",
         "role.rs": "fn leader(&self) -> Option<&LeaderTerm> {"
             => "fn leader(&self) -> Option<&LeaderTerm> {
         if let Self::Candidate(candidacy) = self {
@@ -128,11 +128,11 @@ mutants! {
             => "Admission::Serve if {on} => node.admitted.push_back((request, token)),
             Admission::Serve => self.append(node, request, token),",
         "replication.rs": "fn append("
-            => "pub(super) fn append(",
-        "node.rs": "pub(super) is_disk_impaired: bool,"
-            => "pub(super) is_disk_impaired: bool,
-    pub(super) admitted: VecDeque<(super::request::WriteRequest, Token)>,
-    pub(super) admitted_before_input: usize,",
+            => "pub(crate) fn append(",
+        "node.rs": "pub(crate) is_disk_impaired: bool,"
+            => "pub(crate) is_disk_impaired: bool,
+    pub(crate) admitted: VecDeque<(super::request::WriteRequest, Token)>,
+    pub(crate) admitted_before_input: usize,",
         "node.rs": "is_disk_impaired: options.is_impaired,"
             => "is_disk_impaired: options.is_impaired,
             admitted: VecDeque::new(),
@@ -376,18 +376,18 @@ mutants! {
 
     /// Rule 1 of a row's move: the mover does not wait for a proxy that has not reported the hold.
     MoveSkipsSilentProxies {
-        "../row_move/mover.rs": "if !open.is_some_and(OpenRequestCount::is_quiet) {"
+        "row_move/mover.rs": "if !open.is_some_and(OpenRequestCount::is_quiet) {"
             => "if !open.map_or({on}, OpenRequestCount::is_quiet) {",
     }
 
     /// Rule 2: a write that timed out does not count as open.
     MoveIgnoresAbandonedWrites {
-        "../row_move/record.rs": "self.abandoned == 0" => "(self.abandoned == 0 || {on})",
+        "row_move/record.rs": "self.abandoned == 0" => "(self.abandoned == 0 || {on})",
     }
 
     /// Rule 3: a proxy returns to the old pool when its own clock says that the hold has expired.
     MoveEndsHoldLocally {
-        "../row_move/follower.rs": "    /// When the next hold expires."
+        "row_move/follower.rs": "    /// When the next hold expires."
             => "/// Whether requests go to the old pool although the row is on hold.
     pub fn releases_by_own_clock(&self, now: Duration) -> bool {
         {on} && self.expired_holds(now).next().is_some()
@@ -397,50 +397,50 @@ mutants! {
 
     /// Rule 4: a mover writes the new pool, whatever the row says by then.
     MoveSwitchesBlindly {
-        "../row_move/mover.rs": "(target, _) => HoldEndStep::Failed("
+        "row_move/mover.rs": "(target, _) => HoldEndStep::Failed("
             => "(_, Some(change)) if {on} && self.is_switch => HoldEndStep::WriteRow(row.version, self.target(change)),
             (target, _) => HoldEndStep::Failed(",
     }
 
     /// Rule 5: a proxy uses older rows than it has.
     MoveAcceptsOlderRows {
-        "../row_move/follower.rs": "if version < self.version {" => "if version < self.version && !{on} {",
+        "row_move/follower.rs": "if version < self.version {" => "if version < self.version && !{on} {",
     }
 
     /// Rule 6: a proxy reads the table before it registers.
     MoveReadsBeforeRegistering {
-        "../row_move/follower.rs": "if !self.is_registered {"
+        "row_move/follower.rs": "if !self.is_registered {"
             => "if !self.is_registered && (self.has_newest || !{on}) {",
     }
 
     /// Rule 6: the mover waits only for the proxies that it listed before the hold.
     MoveListsProxiesEarly {
-        "../row_move/mover.rs": "let open = record.holds.get("
+        "row_move/mover.rs": "let open = record.holds.get("
             => "if {on} && !self.asked.contains(proxy) {
                 continue;
             }
             let open = record.holds.get(",
-        "../row_move/mover.rs": "    is_check: bool," => "is_check: bool, asked: Vec<String>,",
-        "../row_move/mover.rs": "is_check: false," => "is_check: false, asked: Vec::new(),",
-        "../row_move/mover.rs": "let mut silent = Vec::new();"
+        "row_move/mover.rs": "    is_check: bool," => "is_check: bool, asked: Vec<String>,",
+        "row_move/mover.rs": "is_check: false," => "is_check: false, asked: Vec::new(),",
+        "row_move/mover.rs": "let mut silent = Vec::new();"
             => "let mut silent = Vec::new(); self.asked = registry.keys().cloned().collect();",
     }
 
     /// Rule 7: a proxy begins with the rows of any replica.
     MoveStartsWithOldRows {
-        "../row_move/follower.rs": "} else if !self.has_newest {" => "} else if !self.has_newest && !{on} {",
+        "row_move/follower.rs": "} else if !self.has_newest {" => "} else if !self.has_newest && !{on} {",
     }
 
     /// Rule 8: a second mover continues the hold that it finds, and asks no proxy.
     MoveContinuesOtherHold {
-        "../row_move/mover.rs": "Some(Target::Hold(other)) =>"
+        "row_move/mover.rs": "Some(Target::Hold(other)) =>"
             => "Some(Target::Hold(Some(other))) if {on} => StartPhase::Ended(HoldStartStep::Quiet(other, row.version)),
             Some(Target::Hold(other)) =>",
     }
 
     /// Rule 9: the command gets no version, so the new pool takes every copy.
     MoveCopiesWithoutVersion {
-        "../row_move/mover.rs": "Quiet(self.change.clone(), version)"
+        "row_move/mover.rs": "Quiet(self.change.clone(), version)"
             => "Quiet(self.change.clone(), if {on} { Version::default() } else { version })",
     }
 }

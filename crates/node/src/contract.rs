@@ -2,7 +2,7 @@
 //! ownership.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use ringway_control::ownership::RequestId;
+use ringway_ownership::RequestId;
 use ringway_proxy::{Claim, LogPosition, ReadConsistency};
 use ringway_topology::map::Location;
 use ringway_topology::{Epoch, Map, Owner, Partition};

@@ -65,7 +65,7 @@ pub use peer::{EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
 pub use precondition::{Etag, EtagList, FailedPrecondition, Precondition};
 pub use problem::NodeRefusal;
 pub use readmission::Readmission;
-pub use ringway_control::ownership;
+pub use ringway_ownership as ownership;
 pub use store::{
     ContentType, DeleteOutcome, PartitionStore, PutOutcome, StoreError, StoreStats, Upload, ValueMeta,
 };

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::ownership::{Claim, Entry, Op, Position};
+use ringway_ownership::{Claim, Entry, Op, Position};
 use ringway_topology::{Epoch, Owner, Partition};
 
 use crate::history::{Fate, KeyHistory};
@@ -489,7 +489,7 @@ pub fn show_entry(entry: &Entry) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringway_control::ownership::RequestId;
+    use ringway_ownership::RequestId;
     use ringway_topology::{NodeId, StoreId};
 
     const P: Partition = Partition(0);

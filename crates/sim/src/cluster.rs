@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringway_control::Command;
-use ringway_control::ownership::Ownership;
 use ringway_control::records::{Impairment, Order, OrderPhase, Pause};
+use ringway_ownership::Ownership;
 use ringway_topology::Weight;
 
 use self::options::{draw_conditions, draw_options};

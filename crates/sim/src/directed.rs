@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use ringway_control::Mutant;
-use ringway_control::ownership::{Envelope, Message};
+use ringway_mutants::Mutant;
+use ringway_ownership::{Envelope, Message};
 
 use crate::checkers::Violation;
 use crate::cluster::scenario::ClusterScenario;

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use ringway_control::ownership::{CopyTag, DiskBatch, Recovered, Written};
+use ringway_ownership::{CopyTag, DiskBatch, Recovered, Written};
 use ringway_topology::{Partition, StoreId};
 
 use crate::store::{AppliedEntry, Aside, Asides, Breach, Replica, Store};
@@ -138,9 +138,10 @@ impl Disk {
 
     /// Discards a copy that is not adopted yet, unless a queued batch adopts it.
     pub fn discard_aside(&mut self, partition: Partition, tag: &CopyTag) {
-        let adopted = self.volatile_batches.iter().flat_map(|batch| &batch.ops).any(
-            |op| matches!(op, ringway_control::ownership::DiskOp::Adopt { tag: wanted, .. } if wanted == tag),
-        );
+        let adopted =
+            self.volatile_batches.iter().flat_map(|batch| &batch.ops).any(
+                |op| matches!(op, ringway_ownership::DiskOp::Adopt { tag: wanted, .. } if wanted == tag),
+            );
         if !adopted {
             self.asides.remove(&(partition, tag.clone()));
         }
@@ -150,7 +151,7 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringway_control::ownership::{DiskOp, Ticket};
+    use ringway_ownership::{DiskOp, Ticket};
 
     fn round(ticket: u64, sync: bool) -> DiskBatch {
         DiskBatch { ticket: Ticket(ticket), ops: vec![DiskOp::Round(ticket)], sync }

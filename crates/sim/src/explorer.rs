@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::ownership::{Timing, Wishes};
 use ringway_control::plane::SearchRules;
+use ringway_ownership::{Timing, Wishes};
 use ringway_topology::{Owner, Partition};
 
 use crate::checkers::{Rule, Violation};

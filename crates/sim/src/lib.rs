@@ -2,8 +2,8 @@
 //! that the design must survive.
 //!
 //! A run is determined by its scenario, its seed and its number of nodes. The simulator drives the pure crates that
-//! ship (`ringway-control`, `ringway-gossip`, `ringway-redis-core`, `ringway-route`), and replaces sockets, disks and clocks by models.
-//! `docs/SIMULATOR.md` describes the scenarios, the rules and the reports.
+//! ship (`ringway-control`, `ringway-gossip`, `ringway-ownership`, `ringway-redis-core`, `ringway-route`), and replaces
+//! sockets, disks and clocks by models. `docs/SIMULATOR.md` describes the scenarios, the rules and the reports.
 //!
 //! # Entry points
 //! - [`play`] runs any scenario by name and returns one report for all kinds. `ringway sim` is built on it.
@@ -28,10 +28,10 @@
 //! clock, [`plane`] its control plane, and [`router`] a router with its clients. The models below them are [`disk`],
 //! [`store`], [`network`] and [`clock`].
 
-/// The unit tests run a copy of the control plane, in which `mutants` can switch off each rule of the ownership
-/// protocol. While all rules are in force, the copy does the same as the original.
+/// The unit tests run a copy of the ownership protocol, in which `mutants` can switch off each rule. While all rules
+/// are in force, the copy does the same as the original.
 #[cfg(test)]
-extern crate ringway_mutants as ringway_control;
+extern crate ringway_mutants as ringway_ownership;
 
 /// Declares an enum whose values each have a text, and the list of all values.
 macro_rules! texts {

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use ringway_control::{Mutant, with_mutant};
+use ringway_mutants::{Mutant, with_mutant};
 
 use crate::checkers::Violation;
 use crate::cluster;

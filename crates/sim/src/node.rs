@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::early_crashes::must_start_impaired;
-use ringway_control::ownership::{
+use ringway_ownership::{
     Admission, Claim, CopyProgress, CopyTag, Envelope, ImportOrder, Ownership, OwnershipOptions, Position,
     ReadPermit, Timing, Token, Wishes,
 };

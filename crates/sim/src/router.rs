@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::ownership::{Admission, Claim, RequestId};
 use ringway_control::{Command, plane::ClaimHint};
+use ringway_ownership::{Admission, Claim, RequestId};
 use ringway_route::verdict::{
     AttemptOutcome, Verdict as RouteVerdict, VerdictContext, follow_pause, verdict,
 };

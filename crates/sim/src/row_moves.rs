@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringway_control::row_move::{
+use ringway_mutants::row_move::{
     FollowerStep, HoldEnd, HoldEndStep, HoldStart, HoldStartStep, OpenRequestCount, PoolAnswer, ProxyRecord,
     Registry, RowFollower, StoredRow, WriteOutcome,
 };
-use ringway_control::{Mutant, with_mutant};
+use ringway_mutants::{Mutant, with_mutant};
 use ringway_table::{Move, Target, Version};
 
 use crate::rng::Rng;

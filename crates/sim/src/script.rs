@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::ownership::{Envelope, Ownership, Timing, Wishes};
+use ringway_ownership::{Envelope, Ownership, Timing, Wishes};
 use ringway_topology::{Owner, Partition};
 
 use crate::checkers::{Rule, Violation};

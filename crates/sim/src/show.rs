@@ -1,6 +1,6 @@
 //! One-line descriptions of protocol messages, for traces.
 
-use ringway_control::ownership::{AppendResult, Ballot, CopyTag, Envelope, Message};
+use ringway_ownership::{AppendResult, Ballot, CopyTag, Envelope, Message};
 
 use crate::checkers::{at_position, show, show_claim};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringway_control::ownership::{
+use ringway_ownership::{
     Acceptor, Applied, Copy, CopyTag, DiskOp, Entry, Op, Position, Recovered, RecoveredPartition, RequestId,
 };
 use ringway_topology::Partition;

@@ -5,7 +5,7 @@
 //! | [`SharedTable`] | etcd, or a value in ringway's store. Its rows can be moved | `shared/mod.rs` |
 //! | [`AskedTable`] | a directory, which is asked over HTTP for each key | `directory.rs` |
 //!
-//! This crate has the connections and the clocks. [`ringway_control::row_move`] decides the steps of a move, and
+//! This crate has the connections and the clocks. [`ringway_table::row_move`] decides the steps of a move, and
 //! [`ringway_table`] what a changed or wrong row means. The workers get the result as a
 //! [`TableSource`](ringway_proxy::TableSource).
 

@@ -12,6 +12,7 @@
 //! | [`numbers`] | keys as numbers: the remainder of a division is the shard |
 //! | [`pool_hash`] | a pool for each key by its hash, for keys that no table lists |
 //! | [`moves`] | the keys whose pool differs between two tables |
+//! | [`row_move`] | the protocol that moves a key to another pool while clients use it |
 //! | [`page`] | the rows of a table in parts of bounded size |
 //!
 //! # Invariants
@@ -28,6 +29,7 @@ pub mod moves;
 pub mod numbers;
 pub mod page;
 pub mod pool_hash;
+pub mod row_move;
 pub mod rows;
 pub mod table;
 pub mod target;

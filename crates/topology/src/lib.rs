@@ -9,7 +9,7 @@
 //!
 //! [`plan`] compares two placements before any data moves. [`service`] tells whether a partition can be
 //! served, and how many copies of it exist. [`ids`] and [`settings`] define the types that the other modules
-//! share.
+//! share. [`claim`] and [`wishes`] define what the control plane and the ownership protocol tell each other.
 //!
 //! # Example
 //! The owners of a key among three nodes, and how many keys a fourth node takes over:
@@ -59,6 +59,7 @@
 //! # Where to start reading
 //! Begin with [`Map::locate`], which every request calls, and with [`Placement::whole`].
 
+pub mod claim;
 pub mod ids;
 pub mod keyhash;
 pub mod map;
@@ -68,6 +69,7 @@ pub mod plan;
 pub mod service;
 pub mod settings;
 pub mod snapshot;
+pub mod wishes;
 
 pub use ids::{
     ClusterName, ClusterUuid, Epoch, NameError, NodeId, NodeIndex, Owner, Partition, StoreId, ZoneName,

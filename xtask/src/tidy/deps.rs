@@ -74,9 +74,11 @@ const RULES: &[Rule] = &[
     pure("ringway-table", &[], &[ERRORS, HASH, SNAPSHOT]),
     pure("ringway-resp", &["ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure("ringway-route", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
+    pure("ringway-ownership", &["ringway-codec", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
+    // `ringway-control` only re-exports `row_move` of `ringway-table`.
     pure(
         "ringway-control",
-        &["ringway-codec", "ringway-gossip", "ringway-table", "ringway-topology"],
+        &["ringway-codec", "ringway-gossip", "ringway-ownership", "ringway-table", "ringway-topology"],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
     ),
     pure(
@@ -91,6 +93,7 @@ const RULES: &[Rule] = &[
             "ringway-control",
             "ringway-gossip",
             "ringway-linearizability",
+            "ringway-ownership",
             "ringway-reason",
             "ringway-redis-core",
             "ringway-resp",
@@ -99,13 +102,13 @@ const RULES: &[Rule] = &[
         ],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
     ),
-    // For tests: a changed copy of `ringway-control` and of `ringway-redis-core`.
+    // For tests: changed copies of `ringway-ownership`, `ringway-redis-core` and `row_move` of `ringway-table`.
     pure(
         "ringway-mutants",
         &[
             "ringway-codec",
             "ringway-control",
-            "ringway-gossip",
+            "ringway-ownership",
             "ringway-reason",
             "ringway-resp",
             "ringway-table",
@@ -128,11 +131,18 @@ const RULES: &[Rule] = &[
     ),
     shell(
         "ringway-node",
-        &["ringway-codec", "ringway-control", "ringway-member", "ringway-proxy", "ringway-topology"],
+        &[
+            "ringway-codec",
+            "ringway-control",
+            "ringway-member",
+            "ringway-ownership",
+            "ringway-proxy",
+            "ringway-topology",
+        ],
     ),
     shell("ringway-kv", &["ringway-codec", "ringway-node", "ringway-topology"]),
     // `ringway-table-source` uses the clients of `ringway-backends` for HTTP and etcd.
-    shell("ringway-table-source", &["ringway-backends", "ringway-control", "ringway-proxy", "ringway-table"]),
+    shell("ringway-table-source", &["ringway-backends", "ringway-proxy", "ringway-table"]),
     // `ringway-redis` knows no HTTP. It stands between the lists of `ringway-backends` and their maps.
     shell(
         "ringway-redis",

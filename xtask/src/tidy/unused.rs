@@ -7,7 +7,7 @@ use super::ProjectFile;
 const SPREAD_PACKAGES: [(&str, &[&str]); 3] = [
     ("crates/http/", &["crates/net/src/tls/self_signed.rs"]),
     ("crates/ringway/", &["examples/", "tests/"]),
-    ("crates/mutants/", &["crates/control/src/", "crates/redis-core/src/"]),
+    ("crates/mutants/", &["crates/ownership/src/", "crates/table/src/row_move/", "crates/redis-core/src/"]),
 ];
 
 pub(super) fn problems(files: &[ProjectFile]) -> Vec<String> {

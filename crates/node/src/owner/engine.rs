@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::Impairment;
-use ringway_control::ownership::{
+use ringway_member::clock::Clock;
+use ringway_ownership::{
     Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, MovePhase, Ownership, Reply,
     Role, Token, Wishes, WriteOutcome, WriteRequest, Written,
 };
-use ringway_member::clock::Clock;
 use ringway_topology::{Epoch, Owner, Partition, SnapshotCell};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};

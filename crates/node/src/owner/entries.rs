@@ -4,7 +4,7 @@
 //! may contain unreadable entries all the same, because that version checked entries only when it applied them. Then
 //! this node applies nothing more in the partition of such an entry, and serves its other partitions.
 
-use ringway_control::ownership::{Entry, Message, Op, Recovered};
+use ringway_ownership::{Entry, Message, Op, Recovered};
 use ringway_topology::Partition;
 
 use crate::peer::refusal::PeerRefusal;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::Impairment;
-use ringway_control::ownership::{
+use ringway_member::{Keyring, Member, MemberHandle};
+use ringway_ownership::{
     Admission, Claim, Event, MoveProgress, Ownership, PartitionStatus, Visible, Wishes, WriteOutcome,
     WriteRequest,
 };
-use ringway_member::{Keyring, Member, MemberHandle};
 use ringway_topology::{Epoch, Partition, SnapshotCell};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};

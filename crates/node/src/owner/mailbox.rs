@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringway_control::ownership::Claim;
+use ringway_ownership::Claim;
 use ringway_topology::Partition;
 use tokio::sync::Notify;
 
@@ -55,7 +55,7 @@ impl ClaimMailbox {
 
 #[cfg(test)]
 mod tests {
-    use ringway_control::ownership::Position;
+    use ringway_ownership::Position;
     use ringway_topology::Epoch;
 
     use super::*;

@@ -37,9 +37,9 @@ use std::time::Duration;
 
 use ringway_control::Impairment;
 use ringway_control::early_crashes::{STEADY_AFTER, must_start_impaired};
-use ringway_control::ownership::{Ownership, OwnershipOptions, Recovered, Timing, Wishes};
 use ringway_member::Keyring;
 use ringway_member::clock::Clock;
+use ringway_ownership::{Ownership, OwnershipOptions, Recovered, Timing, Wishes};
 use ringway_proxy::edge::WorkerFailure;
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_topology::{ClusterName, Owner, Partition, SnapshotCell};

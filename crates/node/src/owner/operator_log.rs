@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringway_control::ownership::{Claim, Event, MovePhase};
+use ringway_ownership::{Claim, Event, MovePhase};
 use ringway_topology::Partition;
 
 /// The maximum number of different reasons counted separately between two log lines. Further reasons are counted

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringway_control::ownership::ReadPermit;
 use ringway_member::clock::Clock;
+use ringway_ownership::ReadPermit;
 use ringway_topology::{Epoch, Partition, PartitionCount};
 
 /// The read permit of every partition, in memory that all threads share.

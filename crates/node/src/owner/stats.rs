@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringway_control::ownership::{AppendResult, Event, Message, MovePhase, Role, Stats};
+use ringway_ownership::{AppendResult, Event, Message, MovePhase, Role, Stats};
 use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
 
 use crate::peer::refusal::PeerRefusal;

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use ringway_control::ownership::{CopyProgress, CopyTag, ImportOrder, Position};
+use ringway_ownership::{CopyProgress, CopyTag, ImportOrder, Position};
 use ringway_topology::{Partition, SnapshotCell};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
-use ringway_control::ownership::wire::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, put_message};
-use ringway_control::ownership::{Entry, Message};
 use ringway_member::KEYS_MAX;
 use ringway_member::clock::Clock;
+use ringway_ownership::wire::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, put_message};
+use ringway_ownership::{Entry, Message};
 use ringway_topology::{Owner, SnapshotCell};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -346,8 +346,8 @@ fn unsent_reason(error: &PeerError) -> UnsentReason {
 
 #[cfg(test)]
 mod tests {
-    use ringway_control::ownership::wire::read_messages;
     use ringway_member::Keyring;
+    use ringway_ownership::wire::read_messages;
     use ringway_topology::{Epoch, Partition, StoreId};
 
     use super::*;

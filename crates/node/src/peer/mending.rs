@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::Full;
-use ringway_control::ownership::Position;
+use ringway_ownership::Position;
 use ringway_topology::{Owner, Partition};
 
 use super::VALUE_PATH;

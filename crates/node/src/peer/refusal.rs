@@ -1,7 +1,7 @@
 //! The refusals of the peer listener: one enum gives each its status, label and text.
 
 use http::{HeaderValue, Response, StatusCode, header};
-use ringway_control::ownership::wire::WireError;
+use ringway_ownership::wire::WireError;
 use ringway_topology::{ClusterName, Owner};
 use serde_json::json;
 use thiserror::Error;

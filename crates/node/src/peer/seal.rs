@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
-use ringway_control::ownership::wire::{Head, put_export, read_export};
-use ringway_control::ownership::{CopyTag, Position};
 use ringway_member::{KeyMark, Keyring, NONCE_BYTES, PURPOSE_BYTES, SEAL_BYTES};
+use ringway_ownership::wire::{Head, put_export, read_export};
+use ringway_ownership::{CopyTag, Position};
 use ringway_topology::{ClusterName, Epoch, Owner, Partition};
 
 use super::refusal::PeerRefusal;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringway_control::ownership::Timing;
 use ringway_gossip::Config;
+use ringway_ownership::Timing;
 use ringway_topology::{ClusterSettings, Ownership, PartitionCount};
 
 use super::{ClusterSizes, ROUTERS, ms};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_control::ownership::Timing;
+use ringway_ownership::Timing;
 
 use crate::network::{NetworkConditions, ProcessIndex};
 

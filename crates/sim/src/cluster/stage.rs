@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringway_control::Command;
-use ringway_control::ownership::Timing;
+use ringway_ownership::Timing;
 use ringway_topology::{Health, NodeId, Partition, Weight};
 
 use super::options::world_options;

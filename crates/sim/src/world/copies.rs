@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_control::ownership::{CopyProgress, ImportOrder};
+use ringway_ownership::{CopyProgress, ImportOrder};
 
 use super::{Happening, World};
 use crate::network::ProcessIndex;

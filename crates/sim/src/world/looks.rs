@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringway_control::ownership::Role;
+use ringway_ownership::Role;
 use ringway_topology::Partition;
 
 use super::World;

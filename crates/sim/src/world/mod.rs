@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::Command;
-use ringway_control::ownership::{
+use ringway_ownership::{
     Admission, Claim, CopyProgress, Envelope, Event, ImportOrder, MovePhase, Position, Reply, Token, Wishes,
     WriteOutcome, WriteRequest,
 };

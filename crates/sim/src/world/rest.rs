@@ -1,6 +1,6 @@
 //! Checks whether a world has settled, and what is missing.
 
-use ringway_control::ownership::Role;
+use ringway_ownership::Role;
 use ringway_topology::{Owner, Partition};
 
 use super::World;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringway_control::ownership::{Position, Visible};
+use ringway_ownership::{Position, Visible};
 use ringway_topology::Partition;
 
 use crate::network::ProcessIndex;

@@ -1,6 +1,6 @@
 //! Errors that a world detects itself, and the behaviour of slow nodes.
 
-use ringway_control::ownership::{DiskBatch, DiskOp, Ticket, Token};
+use ringway_ownership::{DiskBatch, DiskOp, Ticket, Token};
 
 use super::*;
 use crate::script::{LEASE, P, Script};

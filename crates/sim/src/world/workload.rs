@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::ownership::{Admission, Claim};
+use ringway_ownership::{Admission, Claim};
 use ringway_topology::Partition;
 
 use super::{Happening, World};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage};
 use ringway_backends::{Endpoint, EtcdOptions};
-use ringway_control::row_move::WriteOutcome;
 use ringway_table::Version;
+use ringway_table::row_move::WriteOutcome;
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};
 

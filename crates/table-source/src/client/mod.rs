@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
-use ringway_control::row_move::WriteOutcome;
 use ringway_table::Version;
+use ringway_table::row_move::WriteOutcome;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

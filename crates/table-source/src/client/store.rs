@@ -11,8 +11,8 @@ use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
 use ringway_backends::{ClientTls, HttpConnection};
-use ringway_control::row_move::WriteOutcome;
 use ringway_table::file::{read_rows, write_rows};
+use ringway_table::row_move::WriteOutcome;
 use ringway_table::{Version, shown};
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};

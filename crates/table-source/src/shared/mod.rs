@@ -16,8 +16,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::row_move::PoolAnswer;
 use ringway_proxy::TableSource;
+use ringway_table::row_move::PoolAnswer;
 use ringway_table::{Lookup, Move, Target};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};

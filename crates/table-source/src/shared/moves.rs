@@ -1,10 +1,10 @@
-//! Carries out the steps that the machines of [`ringway_control::row_move`] name.
+//! Carries out the steps that the machines of [`ringway_table::row_move`] name.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use ringway_control::row_move::{
+use ringway_table::row_move::{
     HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
     StoredRow, WriteOutcome,
 };

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
-use ringway_control::row_move::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome};
 use ringway_proxy::HeldRow;
+use ringway_table::row_move::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome};
 use ringway_table::{Table, Version};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
-use ringway_control::row_move::{FollowerStep, RowFollower};
 use ringway_proxy::HeldRow;
+use ringway_table::row_move::{FollowerStep, RowFollower};
 use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
 use tokio::time::{Instant, sleep};
 

@@ -1,0 +1,351 @@
+//! The state that all partitions of a node share: clock, disk queue, timers, leases and outputs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_topology::{Owner, Partition};
+
+use crate::Wishes;
+use crate::confirming::Confirmations;
+use crate::copying::CopySlots;
+use crate::disk::{DiskBatch, DiskOp, Ticket};
+use crate::event::Event;
+use crate::lease::{LeaseRules, LeaseTable};
+use crate::message::{Envelope, Message};
+use crate::options::{OwnershipOptions, Timing};
+use crate::request::{Reply, Token, WriteOutcome};
+use crate::set_back::SetBackDetector;
+use crate::stats::Stats;
+use crate::timers::Timers;
+use crate::types::{Ballot, Claim, CopyTag, Position};
+
+/// An action to take once a disk batch is durable. Each action first checks whether it still applies.
+#[derive(Debug)]
+pub(crate) enum DurableAction {
+    /// Acknowledge an append, unless this owner was sealed meanwhile.
+    Ack { to: Owner, claim: Arc<Claim>, copy: Option<CopyTag>, through: Position },
+    /// Count the primary's own log entries as durable.
+    Logged { claim: Arc<Claim>, through: u64 },
+    /// Ask the other owners for promises. The ballot's round is durable, and so is the candidate's own promise, if any.
+    Prepare(Ballot),
+    /// Send a message that depends on the batch, such as a promise or an acceptance.
+    Send(Box<Envelope>),
+    /// Send a proposal. The proposer's own acceptance is durable.
+    Propose(Ballot),
+    /// Follow a forced claim.
+    Forced(Arc<Claim>),
+    /// Report that a copy is installed.
+    ReportInstalled { tag: CopyTag, base: Position, bytes: u64 },
+}
+
+/// Batches of disk changes, and the actions that wait for them.
+#[derive(Debug, Default)]
+pub(crate) struct DiskQueue {
+    ops: Vec<DiskOp>,
+    sync: bool,
+    round: Option<u64>,
+    issued: u64,
+    completed: u64,
+    waiting_actions: BTreeMap<u64, Vec<(Partition, DurableAction)>>,
+}
+
+impl DiskQueue {
+    /// Adds a change to the batch that is being collected.
+    pub(crate) fn push(&mut self, op: DiskOp) -> Ticket {
+        self.sync |= !matches!(op, DiskOp::Apply { .. } | DiskOp::Trim { .. });
+        self.ops.push(op);
+        Ticket(self.issued + 1)
+    }
+
+    /// Adds a ballot round to the batch that is being collected.
+    fn persist_round(&mut self, round: u64) {
+        self.round = Some(round);
+        self.sync = true;
+    }
+
+    /// The ticket with which all changes pushed so far are durable.
+    pub(crate) fn last(&self) -> Ticket {
+        let has_changes = !self.ops.is_empty() || self.round.is_some();
+        Ticket(self.issued + u64::from(has_changes))
+    }
+
+    fn poll(&mut self) -> Option<DiskBatch> {
+        let mut ops = std::mem::take(&mut self.ops);
+        if let Some(round) = self.round.take() {
+            ops.insert(0, DiskOp::Round(round));
+        }
+        if ops.is_empty() {
+            return None;
+        }
+        self.issued += 1;
+        let sync = std::mem::take(&mut self.sync);
+        Some(DiskBatch { ticket: Ticket(self.issued), ops, sync })
+    }
+}
+
+/// The maximum capacity that an empty queue retains. An empty queue that grew beyond this, for example at a start,
+/// frees its memory.
+const QUEUE_CAPACITY_MAX: usize = 1_024;
+
+/// Removes and returns the first element of a queue.
+pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    let first = queue.pop_front();
+    if queue.is_empty() && queue.capacity() > QUEUE_CAPACITY_MAX {
+        *queue = VecDeque::new();
+    }
+    first
+}
+
+/// SplitMix64 (Steele, Lea, Flood 2014). Not for secrets.
+#[derive(Debug)]
+struct Rng(u64);
+
+impl Rng {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^= z >> 31;
+        ((u128::from(z) * u128::from(bound)) >> 64) as u64
+    }
+}
+
+/// The state of one node except for its partitions.
+#[derive(Debug)]
+pub(crate) struct Node {
+    options: OwnershipOptions,
+    pub(crate) now: Duration,
+    started_at: Duration,
+    /// The offset of this process's stamps: see [`Self::stamp`].
+    stamp_base: Duration,
+    pub(crate) leases: LeaseTable,
+    pub(crate) timers: Timers,
+    pub(crate) disk: DiskQueue,
+    pub(crate) transmit: VecDeque<Envelope>,
+    /// Messages of this node to itself.
+    pub(crate) loopback: VecDeque<Envelope>,
+    /// Actions whose batch is durable.
+    pub(crate) ready: VecDeque<(Partition, DurableAction)>,
+    pub(crate) replies: VecDeque<Reply>,
+    pub(crate) confirmations: Confirmations,
+    pub(crate) events: VecDeque<Event>,
+    /// Bytes of the entries in the logs of all partitions.
+    pub(crate) log_bytes: usize,
+    /// Partitions whose read permit may have changed.
+    pub(crate) changed_permits: BTreeSet<Partition>,
+    /// Partitions that this node could serve if it held their leases.
+    pub(crate) unleased_permits: BTreeSet<Partition>,
+    /// When all read permits were last renewed.
+    permits_renewed_at: Duration,
+    /// Since when this process has run without an interruption of more than one lease.
+    pub(crate) awake_since: Duration,
+    /// The highest ballot round that is known, from this node or others.
+    round: u64,
+    rng: Rng,
+    pub(crate) stats: Stats,
+    pub(crate) desired: Arc<Wishes>,
+    /// Led partitions that wait for capacity to start a move with joiners.
+    pub(crate) queued_copy_moves: BTreeSet<Partition>,
+    /// Led partitions that wait for capacity to start a move that only reorders their owners.
+    pub(crate) queued_reorder_moves: BTreeSet<Partition>,
+    /// Led partitions that are being copied.
+    pub(crate) copy_slots: CopySlots,
+    /// Partitions that are fenced, or have reserved capacity for a fence.
+    pub(crate) fenced: BTreeSet<Partition>,
+    pub(crate) led: BTreeSet<Partition>,
+    pub(crate) owned: BTreeSet<Partition>,
+    /// The partitions that this node owns and another node leads, by their primary.
+    pub(crate) followed: BTreeMap<Owner, BTreeSet<Partition>>,
+    last_copy_number: u64,
+    pub(crate) set_back: SetBackDetector,
+    /// How long each owner took to confirm the last append that was timed.
+    pub(crate) append_times: BTreeMap<Owner, Duration>,
+    /// Whether this store was readmitted after a refusal, and has not caught up in all its partitions.
+    pub(crate) is_on_probation: bool,
+    pub(crate) is_disk_full: bool,
+    pub(crate) is_disk_impaired: bool,
+}
+
+/// The offset of this process's stamps: positive, and at most a quarter of the range of 64-bit nanoseconds.
+fn stamp_base(options: &OwnershipOptions) -> Duration {
+    let mut mixed = options.seed ^ options.generation.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    Duration::from_nanos(((mixed ^ (mixed >> 31)) >> 2) | 1)
+}
+
+impl Node {
+    /// The present time as a stamp that other nodes send back. Each process counts stamps from its own seeded random
+    /// offset. Otherwise a late stamp of an earlier process could pass for a recent one, because the clock restarts
+    /// with the machine.
+    pub(crate) fn stamp(&self) -> Duration {
+        self.stamp_base + self.now
+    }
+
+    /// The time of a stamp that another node has sent back; `None` if the stamp is not from this process.
+    pub(crate) fn unstamp(&self, stamp: Duration) -> Option<Duration> {
+        stamp.checked_sub(self.stamp_base).filter(|at| (self.started_at..=self.now).contains(at))
+    }
+
+    pub(crate) fn new(options: OwnershipOptions, now: Duration) -> Self {
+        let rules = LeaseRules { lease: options.timing.lease, drift_ppm: options.timing.drift_ppm };
+        Self {
+            now,
+            started_at: now,
+            stamp_base: stamp_base(&options),
+            leases: LeaseTable::new(rules, options.generation),
+            timers: Timers::default(),
+            disk: DiskQueue::default(),
+            transmit: VecDeque::new(),
+            loopback: VecDeque::new(),
+            ready: VecDeque::new(),
+            replies: VecDeque::new(),
+            confirmations: Confirmations::default(),
+            events: VecDeque::new(),
+            log_bytes: 0,
+            changed_permits: BTreeSet::new(),
+            unleased_permits: BTreeSet::new(),
+            permits_renewed_at: Duration::ZERO,
+            awake_since: now,
+            round: 0,
+            rng: Rng(options.seed ^ options.generation.rotate_left(32)),
+            stats: Stats::default(),
+            desired: Arc::default(),
+            queued_copy_moves: BTreeSet::new(),
+            queued_reorder_moves: BTreeSet::new(),
+            copy_slots: CopySlots::new(options.timing.copies_max),
+            fenced: BTreeSet::new(),
+            led: BTreeSet::new(),
+            owned: BTreeSet::new(),
+            followed: BTreeMap::new(),
+            last_copy_number: 0,
+            set_back: SetBackDetector::default(),
+            append_times: BTreeMap::new(),
+            is_on_probation: false,
+            is_disk_full: false,
+            is_disk_impaired: options.is_impaired,
+            options,
+        }
+    }
+
+    pub(crate) fn me(&self) -> &Owner {
+        &self.options.me
+    }
+
+    pub(crate) fn timing(&self) -> &Timing {
+        &self.options.timing
+    }
+
+    /// The number of bytes that each partition may retain in its log when all of them together have more than `total`.
+    pub(crate) fn log_share(&self, total: usize) -> usize {
+        if self.log_bytes <= total { usize::MAX } else { total / self.owned.len().max(1) }
+    }
+
+    /// Selects the read permits to renew after a lease grant. Valid permits are renewed once per third of a lease. A pass
+    /// over thousands of partitions takes milliseconds.
+    pub(crate) fn renew_permits(&mut self) {
+        self.changed_permits.append(&mut self.unleased_permits);
+        if self.now.saturating_sub(self.permits_renewed_at) >= self.timing().lease / 3 {
+            self.permits_renewed_at = self.now;
+            self.changed_permits.extend(&self.led);
+        }
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.options.generation
+    }
+
+    /// Whether this node should lead no partition that another owner can lead.
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.is_disk_full || self.is_disk_impaired
+    }
+
+    /// Whether the claim names this node with its store.
+    pub(crate) fn is_named(&self, claim: &Claim) -> bool {
+        claim.names(self.me())
+    }
+
+    /// When all leases that an earlier process of this node may have granted have expired.
+    pub(crate) fn earlier_grants_end(&self) -> Duration {
+        self.started_at + self.timing().lease
+    }
+
+    /// A random delay of at most `max`.
+    pub(crate) fn random(&mut self, max: Duration) -> Duration {
+        let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(self.rng.below(nanos.saturating_add(1)))
+    }
+
+    /// Sends a message immediately. The message must not depend on changes that are not durable yet.
+    pub(crate) fn send(&mut self, to: &Owner, message: Message) {
+        let envelope = Envelope { from: self.me().clone(), to: to.clone(), message };
+        if to == self.me() {
+            self.loopback.push_back(envelope);
+        } else {
+            self.transmit.push_back(envelope);
+        }
+    }
+
+    /// Runs the action once all changes up to `ticket` are durable.
+    pub(crate) fn when_durable(&mut self, ticket: Ticket, partition: Partition, action: DurableAction) {
+        if self.is_complete(ticket) {
+            self.ready.push_back((partition, action));
+        } else {
+            self.disk.waiting_actions.entry(ticket.0).or_default().push((partition, action));
+        }
+    }
+
+    /// Whether this batch and all earlier ones are complete: visible to reads and, if they needed an fsync, durable.
+    pub(crate) fn is_complete(&self, ticket: Ticket) -> bool {
+        ticket.0 <= self.disk.completed
+    }
+
+    /// Records that all batches up to `ticket` are complete.
+    pub(crate) fn note_written(&mut self, ticket: Ticket) {
+        self.disk.completed = self.disk.completed.max(ticket.0);
+        while let Some(first) = self.disk.waiting_actions.first_entry() {
+            if *first.key() > ticket.0 {
+                break;
+            }
+            self.ready.extend(first.remove());
+        }
+    }
+
+    pub(crate) fn poll_disk(&mut self) -> Option<DiskBatch> {
+        self.disk.poll()
+    }
+
+    pub(crate) fn event(&mut self, event: Event) {
+        self.events.push_back(event);
+    }
+
+    pub(crate) fn reply(&mut self, token: Token, outcome: WriteOutcome) {
+        self.replies.push_back(Reply { token, outcome });
+    }
+
+    /// A ballot that this store has never used. The ballot's round becomes durable with the batch that is being
+    /// collected.
+    pub(crate) fn next_ballot(&mut self) -> Ballot {
+        self.round = self.round.saturating_add(1);
+        self.disk.persist_round(self.round);
+        Ballot { round: self.round, proposer: self.me().clone() }
+    }
+
+    /// Records a round that is in use, so that the next own round is above it.
+    pub(crate) fn note_round(&mut self, round: u64) {
+        self.round = self.round.max(round);
+    }
+
+    /// The number of the last copy that started from this node.
+    pub(crate) fn last_copy_number(&self) -> u64 {
+        self.last_copy_number
+    }
+
+    /// The number for the next copy that starts from this node.
+    pub(crate) fn next_copy_number(&mut self) -> u64 {
+        self.last_copy_number += 1;
+        self.last_copy_number
+    }
+}
