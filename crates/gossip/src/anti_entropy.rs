@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_base::Rng;
+
 use crate::core::Gossip;
 use crate::event::State;
 use crate::members::Slot;
@@ -73,7 +75,7 @@ impl Gossip {
     /// Begins a round: sends one Hello to a live member, and one to a dead member, because the latter may only have
     /// been cut off.
     pub(crate) fn on_anti_entropy_due(&mut self, now: Duration) {
-        let next = now + self.rng.jitter(self.config.anti_entropy_interval);
+        let next = now + jitter(self.config.anti_entropy_interval, &mut self.rng);
         self.timers.set(Timer::AntiEntropy, next);
         if !self.takes_part() {
             return;
@@ -328,4 +330,10 @@ impl Gossip {
         assert_eq!(self.sums.records.len(), self.records.iter().count());
         assert!(self.sums.records.iter().all(|(key, record)| *key == key_hash(record)));
     }
+}
+
+/// Returns `interval`, made longer or shorter by up to a tenth, so that members do not all act at the same time.
+fn jitter(interval: Duration, rng: &mut Rng) -> Duration {
+    let tenth = interval.as_nanos() as u64 / 10;
+    interval + Duration::from_nanos(rng.below(2 * tenth + 1)) - Duration::from_nanos(tenth)
 }

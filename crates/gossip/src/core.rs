@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_base::{Rng, Timers};
 use thiserror::Error;
 
 use crate::anti_entropy::Sums;
@@ -16,10 +17,9 @@ use crate::merge::{EvidenceSource, MergeOutcome};
 use crate::paths::PathState;
 use crate::probe::{Probe, RelayedPing};
 use crate::records::{RecordMergeOutcome, Records};
-use crate::rng::Rng;
 use crate::seal::{ENVELOPE_BYTES, OpenError, Sealer, Undecrypted};
 use crate::stranger::PinnedRecord;
-use crate::timers::{Timer, Timers};
+use crate::timers::Timer;
 use crate::wire::{self, Body, Message, News, RecordEntry, WireError};
 use crate::{
     Config, DATAGRAM_BYTES_MAX, Event, ID_BYTES_MAX, Identity, KeyMark, Keyring, MEMBERS_MAX, MemberView,
@@ -118,7 +118,7 @@ pub struct Gossip {
     /// Earliest time for the next Hello to a member that encrypts with another key than this member.
     hello_under_other_key_not_before: Duration,
     pub(crate) rng: Rng,
-    pub(crate) timers: Timers,
+    pub(crate) timers: Timers<Timer>,
     pub(crate) members: Members,
     pub(crate) records: Records,
     pub(crate) sums: Sums,
@@ -182,7 +182,7 @@ impl Gossip {
         let mut rng = Rng::new(seed ^ xxhash_rust::xxh3::xxh3_64(identity.id.as_bytes()));
         let mut timers = Timers::default();
         let phase =
-            |interval: Duration, rng: &mut Rng| now + interval.mul_f64(rng.below(1_000) as f64 / 1_000.0);
+            |interval: Duration, rng: &mut Rng| now + interval.mul_f64(rng.index(1_000) as f64 / 1_000.0);
         timers.set(Timer::ProbePeriod, phase(config.probe_interval, &mut rng));
         timers.set(Timer::AntiEntropy, phase(config.anti_entropy_interval, &mut rng));
         timers.set(Timer::Isolation, now + config.isolation_after);

@@ -66,7 +66,7 @@ impl Gossip {
                 self.stats.joins_dropped += 1;
                 continue;
             }
-            let nonce = self.rng.next_u64();
+            let nonce = self.rng.bits();
             self.joins.insert(nonce, now + JOIN_TIMEOUT);
             let (cluster, terms) = (self.cluster.clone(), self.terms.clone());
             let updates = self.full_state();
@@ -217,7 +217,7 @@ impl Gossip {
             return;
         }
         id_status.recent_checks.push_back((other_addr, now));
-        let seq = self.rng.next_u64();
+        let seq = self.rng.bits();
         id_status.check = Some(IdCheck { other_addr, generation, seq, tries: 0 });
         self.on_contest_due(now);
     }
@@ -287,7 +287,7 @@ impl Gossip {
             self.stats.answers_unexpected += 1;
             return;
         };
-        self.timers.cancel(Timer::Contest);
+        self.timers.cancel(&Timer::Contest);
         self.id_status.deferred_sync = None;
         let other_addr = check.other_addr;
         let newcomer = (self.uptime_ms(now), self.addr) < (uptime_ms, other_addr);

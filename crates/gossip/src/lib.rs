@@ -49,7 +49,6 @@ mod merge;
 mod paths;
 mod probe;
 mod records;
-mod rng;
 mod seal;
 mod stats;
 mod stranger;

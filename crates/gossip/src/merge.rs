@@ -123,8 +123,8 @@ impl Gossip {
     ) {
         let Some(member) = self.members.at(slot) else { return };
         let (previous, addr) = (member.evidence, member.addr);
-        self.timers.cancel(Timer::Suspicion(slot));
-        self.timers.cancel(Timer::Forget(slot));
+        self.timers.cancel(&Timer::Suspicion(slot));
+        self.timers.cancel(&Timer::Forget(slot));
         let by = (!update.by.is_empty()).then(|| Arc::from(update.by));
         let belief = Belief { evidence, addr: update.addr, by };
         self.members.set(slot, belief, now, &mut self.rng, &mut self.sums);
@@ -161,7 +161,7 @@ impl Gossip {
                 self.timers.set(Timer::Suspicion(slot), suspicion.deadline());
                 self.members.suspect(slot, suspicion);
                 self.stats.suspicions += 1;
-                if is_second_hand && self.rng.below(members) < EXTRA_PROBERS {
+                if is_second_hand && self.rng.index(members) < EXTRA_PROBERS {
                     self.queue_probe(slot);
                 }
                 if previous != State::Suspect {
@@ -283,7 +283,7 @@ impl Gossip {
     /// Stops listing a dead or departed member. Its records stay.
     pub(crate) fn on_forget_due(&mut self, slot: Slot) {
         self.broadcasts.forget_member(slot);
-        self.timers.cancel(Timer::Suspicion(slot));
+        self.timers.cancel(&Timer::Suspicion(slot));
         self.forget_path(slot);
         if let Some(id) = self.members.forget(slot, &mut self.sums) {
             self.stats.members_forgotten += 1;
@@ -413,7 +413,7 @@ impl Gossip {
 
     fn schedule_gossip(&mut self, now: Duration) {
         let earliest = now + GOSSIP_DELAY;
-        let due = self.timers.deadline(Timer::Gossip);
+        let due = self.timers.deadline(&Timer::Gossip);
         // Send a backlog at once, not in the next round.
         if due.is_none_or(|due| due > earliest && self.broadcasts.has_backlog()) {
             self.timers.set(Timer::Gossip, earliest);

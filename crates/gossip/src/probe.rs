@@ -11,7 +11,7 @@ use crate::core::{Gossip, Mode, ReplyKey};
 use crate::event::{Event, State};
 use crate::members::Slot;
 use crate::suspicion::{SuspectShare, Suspicion};
-use crate::timers::Timer;
+use crate::timers::{Timer, suspects_from};
 use crate::wire::Body;
 
 /// Largest number of pings in flight on behalf of other members.
@@ -83,7 +83,7 @@ impl Gossip {
     }
 
     fn judge_probes(&mut self, now: Duration) {
-        self.timers.cancel(Timer::ProbeTimeout);
+        self.timers.cancel(&Timer::ProbeTimeout);
         for probe in std::mem::take(&mut self.probes) {
             let is_listed = self.members.at(probe.slot).is_some_and(|member| *member.id == *probe.id);
             if !is_listed {
@@ -125,7 +125,7 @@ impl Gossip {
             return;
         }
         let Some(id) = self.members.at(slot).map(|member| Arc::<str>::from(member.id)) else { return };
-        let seq = self.rng.next_u32();
+        let seq = self.rng.bits_u32();
         self.stats.probes += 1;
         self.send_to(slot, &Body::Ping { seq, target: &id });
         self.probes.push(Probe { slot, id, seq, ack_route: None, relays_asked: 0, nacks: 0 });
@@ -172,7 +172,7 @@ impl Gossip {
     fn warn_suspects(&mut self, now: Duration) {
         let is_healing = self.is_healing(now);
         let first = self.members.any_slot(&mut self.rng);
-        let suspects_to_warn = self.timers.suspects_from(first).filter(|slot| {
+        let suspects_to_warn = suspects_from(&self.timers, first).filter(|slot| {
             let suspicion = self.members.suspicion(*slot);
             suspicion.is_some_and(|suspicion| is_healing || suspicion.is_accused_only_by(&self.id))
         });
@@ -195,7 +195,7 @@ impl Gossip {
 
     /// Handles a missing ack: asks other members to ping the target, and repeats the ping by stream.
     pub(crate) fn on_probe_timeout(&mut self, now: Duration) {
-        let period_end = self.timers.deadline(Timer::ProbePeriod).unwrap_or(now);
+        let period_end = self.timers.deadline(&Timer::ProbePeriod).unwrap_or(now);
         let timeout_ms = period_end.saturating_sub(now).as_millis().min(u128::from(u16::MAX)) as u16;
         let mut probes = std::mem::take(&mut self.probes);
         for probe in probes.iter_mut().filter(|probe| probe.ack_route.is_none()) {
@@ -240,12 +240,12 @@ impl Gossip {
                 return;
             }
             if self.probes.iter().all(|probe| probe.ack_route.is_some()) {
-                self.timers.cancel(Timer::ProbeTimeout);
+                self.timers.cancel(&Timer::ProbeTimeout);
             }
             self.set_health(self.health.saturating_sub(1));
         } else if let Some(relay) = self.relays.remove(&seq) {
-            self.timers.cancel(Timer::RelayNack(seq));
-            self.timers.cancel(Timer::RelayEnd(seq));
+            self.timers.cancel(&Timer::RelayNack(seq));
+            self.timers.cancel(&Timer::RelayEnd(seq));
             self.reply_to_requester(&relay, &Body::Ack { seq: relay.requester_seq });
         } else {
             self.stats.answers_unexpected += 1;
@@ -268,7 +268,7 @@ impl Gossip {
         target: (&str, SocketAddr),
         timeout_ms: u16,
     ) {
-        let own_seq = self.rng.next_u32();
+        let own_seq = self.rng.bits_u32();
         if self.relays.len() >= RELAYS_MAX || self.relays.contains_key(&own_seq) {
             self.stats.relays_refused += 1;
             return;
@@ -321,7 +321,7 @@ impl Gossip {
     pub(crate) fn on_pause_noticed(&mut self, now: Duration) {
         self.stats.pauses += 1;
         self.paused_at = Some(now);
-        self.timers.cancel(Timer::ProbeTimeout);
+        self.timers.cancel(&Timer::ProbeTimeout);
         self.probes.clear();
         self.worsen_health(1);
     }

@@ -1,7 +1,6 @@
-//! Timers as data: this module knows which timer is due next, and `core` decides what each timer does.
+//! The timers of one member. `core` decides what each one does.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use ringway_base::Timers;
 
 use crate::members::{SELF, Slot};
 
@@ -30,55 +29,13 @@ pub(crate) enum Timer {
     RelayEnd(u32),
 }
 
-/// A set of timers. *Cost*: O(log n) for each operation.
-#[derive(Debug, Default)]
-pub(crate) struct Timers {
-    deadlines: BTreeMap<Timer, Duration>,
-    order: BTreeSet<(Duration, Timer)>,
-}
-
-impl Timers {
-    /// Starts a timer, or moves it.
-    pub(crate) fn set(&mut self, timer: Timer, at: Duration) {
-        if let Some(old) = self.deadlines.insert(timer, at) {
-            self.order.remove(&(old, timer));
-        }
-        self.order.insert((at, timer));
-    }
-
-    pub(crate) fn cancel(&mut self, timer: Timer) {
-        if let Some(at) = self.deadlines.remove(&timer) {
-            self.order.remove(&(at, timer));
-        }
-    }
-
-    pub(crate) fn deadline(&self, timer: Timer) -> Option<Duration> {
-        self.deadlines.get(&timer).copied()
-    }
-
-    /// The suspects in table order, from `first` on and then from the beginning.
-    pub(crate) fn suspects_from(&self, first: Slot) -> impl Iterator<Item = Slot> {
-        let from_first = self.deadlines.range(Timer::Suspicion(first)..);
-        let before_first = self.deadlines.range(Timer::Suspicion(SELF)..Timer::Suspicion(first));
-        let suspect = |(timer, _): (&Timer, &Duration)| match timer {
-            Timer::Suspicion(slot) => Some(*slot),
-            _ => None,
-        };
-        from_first.map_while(suspect).chain(before_first.map_while(suspect))
-    }
-
-    pub(crate) fn next(&self) -> Option<Duration> {
-        self.order.first().map(|(at, _)| *at)
-    }
-
-    /// Takes the earliest timer that is due.
-    pub(crate) fn pop(&mut self, now: Duration) -> Option<Timer> {
-        let (at, timer) = *self.order.first()?;
-        if at > now {
-            return None;
-        }
-        self.order.remove(&(at, timer));
-        self.deadlines.remove(&timer);
-        Some(timer)
-    }
+/// The suspects in table order, from `first` on and then from the beginning.
+pub(crate) fn suspects_from(timers: &Timers<Timer>, first: Slot) -> impl Iterator<Item = Slot> {
+    let from_first = timers.range(Timer::Suspicion(first)..);
+    let before_first = timers.range(Timer::Suspicion(SELF)..Timer::Suspicion(first));
+    let suspect = |timer: &Timer| match timer {
+        Timer::Suspicion(slot) => Some(*slot),
+        _ => None,
+    };
+    from_first.map_while(suspect).chain(before_first.map_while(suspect))
 }

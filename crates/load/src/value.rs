@@ -1,6 +1,6 @@
 //! Values that identify the write they come from.
 
-use crate::random::mix;
+use crate::random::Random;
 
 /// Length of the line with which every value begins: `ringway-load`, run, key and number in hexadecimal, and a newline.
 pub const VALUE_BYTES_MIN: usize = 13 + 17 + 9 + 9;
@@ -26,10 +26,9 @@ impl Values {
     pub(crate) fn write(&self, key: u32, number: u32, out: &mut Vec<u8>) {
         let end = out.len() + self.bytes;
         out.extend_from_slice(self.opening(key, number).as_bytes());
-        let mut state = self.run ^ (u64::from(key) << 32 | u64::from(number));
+        let mut random = Random::new(self.run ^ (u64::from(key) << 32 | u64::from(number)));
         while out.len() < end {
-            state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-            out.extend_from_slice(&mix(state).to_le_bytes());
+            out.extend_from_slice(&random.bits().to_le_bytes());
         }
         out.truncate(end);
     }

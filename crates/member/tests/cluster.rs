@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use ringway_base::Rng;
 use ringway_gossip::State;
 use ringway_member::clock::Clock;
 use ringway_member::{Fatal, FatalReason, Goodbye, Member, MemberOptions, NodeRecord, StartError};
@@ -150,17 +151,17 @@ async fn malformed_packets_are_counted_and_do_not_affect_healthy_members() {
     let bank = ClusterSettings { name: ClusterName::new("bank").unwrap(), ..settings() };
     let foreign = start(MemberOptions { settings: bank, ..router(9, &[target]) }).await;
 
-    let mut noise = Noise(1);
+    let mut rng = Rng::new(1);
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for round in 0..600_u32 {
-        let len = [0, 1, 20, 300, 1_400, 1_401, 9_000][noise.below(7)];
-        socket.send_to(&noise.bytes(len), target).await.unwrap();
+        let len = [0, 1, 20, 300, 1_400, 1_401, 9_000][(rng.bits() % 7) as usize];
+        socket.send_to(&noise(&mut rng, len), target).await.unwrap();
         if round % 64 == 0 {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
     for len in [0, 3, 4, 100, 5_000] {
-        let bytes = noise.bytes(len);
+        let bytes = noise(&mut rng, len);
         tcp(target, &bytes);
         // The same noise, but inside a well-formed frame.
         tcp(target, &[&(len as u32).to_be_bytes(), bytes.as_slice()].concat());
@@ -283,23 +284,6 @@ fn tcp(target: SocketAddr, bytes: &[u8]) {
     let _ = stream.write_all(bytes);
 }
 
-/// Reproducible noise (SplitMix64).
-struct Noise(u64);
-
-impl Noise {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit as u64) as usize
-    }
-
-    fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.next() as u8).collect()
-    }
+fn noise(rng: &mut Rng, len: usize) -> Vec<u8> {
+    (0..len).map(|_| rng.bits() as u8).collect()
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_base::{Rng, Timers, mix};
 use ringway_topology::{Owner, Partition};
 
 use crate::Wishes;
@@ -17,7 +18,7 @@ use crate::options::{OwnershipOptions, Timing};
 use crate::request::{Reply, Token, WriteOutcome};
 use crate::set_back::SetBackDetector;
 use crate::stats::Stats;
-use crate::timers::Timers;
+use crate::timers::Timer;
 use crate::types::{Ballot, Claim, CopyTag, Position};
 
 /// An action to take once a disk batch is durable. Each action first checks whether it still applies.
@@ -97,21 +98,6 @@ pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
     first
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014). Not for secrets.
-#[derive(Debug)]
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^= z >> 31;
-        ((u128::from(z) * u128::from(bound)) >> 64) as u64
-    }
-}
-
 /// The state of one node except for its partitions.
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -121,7 +107,7 @@ pub(crate) struct Node {
     /// The offset of this process's stamps: see [`Self::stamp`].
     stamp_base: Duration,
     pub(crate) leases: LeaseTable,
-    pub(crate) timers: Timers,
+    pub(crate) timers: Timers<Timer>,
     pub(crate) disk: DiskQueue,
     pub(crate) transmit: VecDeque<Envelope>,
     /// Messages of this node to itself.
@@ -170,10 +156,8 @@ pub(crate) struct Node {
 
 /// The offset of this process's stamps: positive, and at most a quarter of the range of 64-bit nanoseconds.
 fn stamp_base(options: &OwnershipOptions) -> Duration {
-    let mut mixed = options.seed ^ options.generation.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    Duration::from_nanos(((mixed ^ (mixed >> 31)) >> 2) | 1)
+    let mixed = mix(options.seed ^ options.generation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    Duration::from_nanos((mixed >> 2) | 1)
 }
 
 impl Node {
@@ -210,7 +194,7 @@ impl Node {
             permits_renewed_at: Duration::ZERO,
             awake_since: now,
             round: 0,
-            rng: Rng(options.seed ^ options.generation.rotate_left(32)),
+            rng: Rng::new(options.seed ^ options.generation.rotate_left(32)),
             stats: Stats::default(),
             desired: Arc::default(),
             queued_copy_moves: BTreeSet::new(),

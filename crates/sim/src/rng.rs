@@ -5,32 +5,28 @@ use std::time::Duration;
 /// One million: all probabilities of the simulator are in parts per million.
 pub const MILLION: u32 = 1_000_000;
 
-/// SplitMix64 (Steele, Lea, Flood 2014).
+/// A random stream with the distributions that scenarios need.
 #[derive(Debug, Clone)]
-pub struct Rng(u64);
+pub struct Rng(ringway_base::Rng);
 
 impl Rng {
     /// The stream of a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         // Neighbouring seeds differ in few bits; the first step spreads them.
-        let mut rng = Self(seed ^ 0x5eed_0fa5_1d1e_u64);
+        let mut rng = Self(ringway_base::Rng::new(seed ^ 0x5eed_0fa5_1d1e_u64));
         rng.next_u64();
         rng
     }
 
     /// The next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.bits()
     }
 
     /// A uniform number below `bound`; 0 when `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
-        ((u128::from(self.next_u64()) * bound as u128) >> 64) as usize
+        self.0.index(bound)
     }
 
     /// A uniform number from `low` to `high`, both included.

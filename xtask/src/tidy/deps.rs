@@ -66,15 +66,20 @@ const AEAD: &[&str] = &[
 ];
 
 const RULES: &[Rule] = &[
+    pure("ringway-base", &[], &[]),
     pure("ringway-codec", &[], &[]),
     pure("ringway-topology", &[], &[ERRORS, HASH, RINGS, SNAPSHOT]),
-    pure("ringway-gossip", &["ringway-codec"], &[ERRORS, HASH, AEAD]),
+    pure("ringway-gossip", &["ringway-base", "ringway-codec"], &[ERRORS, HASH, AEAD]),
     pure("ringway-linearizability", &[], &[]),
     pure("ringway-reason", &[], &[]),
     pure("ringway-table", &[], &[ERRORS, HASH, SNAPSHOT]),
     pure("ringway-resp", &["ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure("ringway-route", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
-    pure("ringway-ownership", &["ringway-codec", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
+    pure(
+        "ringway-ownership",
+        &["ringway-base", "ringway-codec", "ringway-topology"],
+        &[ERRORS, HASH, RINGS, SNAPSHOT],
+    ),
     // `ringway-control` only re-exports `row_move` of `ringway-table`.
     pure(
         "ringway-control",
@@ -90,6 +95,7 @@ const RULES: &[Rule] = &[
     pure(
         "ringway-sim",
         &[
+            "ringway-base",
             "ringway-control",
             "ringway-gossip",
             "ringway-linearizability",
@@ -106,6 +112,7 @@ const RULES: &[Rule] = &[
     pure(
         "ringway-mutants",
         &[
+            "ringway-base",
             "ringway-codec",
             "ringway-control",
             "ringway-ownership",
@@ -158,7 +165,7 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
-    shell("ringway-load", &["ringway-linearizability", "ringway-resp"]),
+    shell("ringway-load", &["ringway-base", "ringway-linearizability", "ringway-resp"]),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
         "ringway-config",

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_base::Rng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::index::{Index, reserve_one};
@@ -15,7 +16,6 @@ use self::packed::{Names, PackedMember};
 use crate::MEMBERS_MAX;
 use crate::anti_entropy::Sums;
 use crate::event::{Identity, MemberView, State};
-use crate::rng::Rng;
 use crate::suspicion::{SuspectShare, Suspicion};
 use crate::wire::{BUCKETS, Update};
 
@@ -300,7 +300,7 @@ impl Members {
 
     /// The slot at a random position of the table, whether it is in use or vacant.
     pub(crate) fn any_slot(&self, rng: &mut Rng) -> Slot {
-        Slot(rng.below(self.slots.len()) as u32)
+        Slot(rng.index(self.slots.len()) as u32)
     }
 
     pub(crate) fn live(&self) -> &[Slot] {
@@ -390,7 +390,7 @@ impl Members {
         if self.cursor >= self.live.len() {
             self.cursor = 0;
             for last in (1..self.live.len()).rev() {
-                let other = rng.below(last + 1);
+                let other = rng.index(last + 1);
                 self.swap_live(last, other);
             }
         }
@@ -429,12 +429,12 @@ impl Members {
         }
         // In a small table, walk from a random start. In a large table, draw a new random position each time.
         let is_small = count * 2 >= self.live.len();
-        let start = rng.below(self.live.len());
+        let start = rng.index(self.live.len());
         for step in 0..self.live.len().min(count * SAMPLE_DRAWS) {
             if out.len() == count {
                 break;
             }
-            let index = if is_small { (start + step) % self.live.len() } else { rng.below(self.live.len()) };
+            let index = if is_small { (start + step) % self.live.len() } else { rng.index(self.live.len()) };
             let slot = self.live[index];
             if Some(slot) == excluded || out.contains(&slot) || others.contains(&slot) {
                 continue;
@@ -453,7 +453,7 @@ impl Members {
     /// Draws a random dead member. Members that have left are not drawn. *Cost*: a bounded number of draws.
     pub(crate) fn sample_dead(&self, rng: &mut Rng) -> Option<Slot> {
         (0..self.not_live.len().min(SAMPLE_DRAWS))
-            .map(|_| self.not_live[rng.below(self.not_live.len())])
+            .map(|_| self.not_live[rng.index(self.not_live.len())])
             .find(|slot| self.at(*slot).is_some_and(|member| member.state() == State::Dead))
     }
 
@@ -473,7 +473,7 @@ impl Members {
         self.set_list_index(slot, index);
         if live {
             // Insert the member at random among those not yet probed, so that it is probed in this round.
-            let other = self.cursor + rng.below(index + 1 - self.cursor.min(index));
+            let other = self.cursor + rng.index(index + 1 - self.cursor.min(index));
             self.swap_live(index, other.min(index));
         }
     }
@@ -633,7 +633,7 @@ mod tests {
     fn random_member_sample_has_no_duplicates_and_no_excluded_member() {
         let (members, mut rng, _) = table(40);
         for _ in 0..200 {
-            let excluded = members.live()[rng.below(40)];
+            let excluded = members.live()[rng.index(40)];
             let sample = members.sample(3, Some(excluded), &mut rng);
             assert_eq!(sample.len(), 3);
             assert!(!sample.contains(&excluded));

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::rng::Rng;
+use ringway_base::Rng;
+
 use crate::wire::{Body, News};
 use crate::{Config, Event, Gossip, Identity, Key, Keyring, State, Via};
 
@@ -132,7 +133,7 @@ impl Cluster {
 
     pub(super) fn add(&mut self, id: &str, generation: u64, host: usize, make: &Make) -> usize {
         let identity = Identity { id: id.into(), generation, addr: addr(host) };
-        let seed = self.rng.next_u64();
+        let seed = self.rng.bits();
         let (config, terms, keyring) = (make.config.clone(), make.terms.into(), make.keyring.clone());
         let gossip = Gossip::new(config, make.cluster, terms, identity, keyring, seed, self.now);
         let index = self.nodes.len();
@@ -305,11 +306,11 @@ impl Cluster {
                 return;
             }
         }
-        if packet.kind == Kind::Datagram && self.rng.below(100) < self.loss_percent {
+        if packet.kind == Kind::Datagram && self.rng.index(100) < self.loss_percent {
             return;
         }
         self.sent += 1;
-        let delay = Duration::from_micros(300 + self.rng.below(1_200) as u64);
+        let delay = Duration::from_micros(300 + self.rng.index(1_200) as u64);
         self.flying.insert((self.now + delay, self.sent), packet);
     }
 

@@ -321,7 +321,7 @@ fn period_with_two_probes(is_answered: impl Fn(bool) -> bool) -> (u64, u64) {
         }
         assert_eq!(gossip.probes.len(), 2);
         assert!(gossip.probes[1].slot() == suspect && gossip.probes[0].slot() != suspect);
-        let is_waiting = |gossip: &Gossip| gossip.timers.deadline(Timer::ProbeTimeout).is_some();
+        let is_waiting = |gossip: &Gossip| gossip.timers.deadline(&Timer::ProbeTimeout).is_some();
         let seqs: Vec<u32> = gossip.probes.iter().map(Probe::seq).collect();
         for (seq, beside) in seqs.into_iter().zip([false, true]).filter(|(_, beside)| is_answered(*beside)) {
             assert!(is_waiting(gossip), "{beside}: the timer runs until both have answered");
@@ -435,7 +435,7 @@ fn member_with_low_health_needs_confirmation_to_declare_another_dead() {
         let verdict = update("n009", State::Dead, "n001", 9);
         // The verdict must not take effect before this member's own suspicion has run out.
         gossip.merge_update(now, &verdict, EvidenceSource::Exchange { spread: true });
-        assert!(gossip.timers.deadline(Timer::Suspicion(slot)) > Some(now));
+        assert!(gossip.timers.deadline(&Timer::Suspicion(slot)) > Some(now));
 
         let (expires, hellos) = (now + S(2), gossip.stats().hellos);
         gossip.health = 3;
@@ -468,10 +468,10 @@ fn member_with_low_health_needs_confirmation_to_declare_another_dead() {
             gossip.on_suspicion_expired(expires, slot);
         }
         assert_eq!((gossip.stats().expiries_gated, gossip.stats().hellos), (3, hellos + 1));
-        assert!(gossip.timers.deadline(Timer::Suspicion(slot)) > Some(expires));
+        assert!(gossip.timers.deadline(&Timer::Suspicion(slot)) > Some(expires));
         let verdict = update("n009", State::Dead, "n002", 9);
         gossip.merge_update(expires, &verdict, EvidenceSource::Exchange { spread: true });
-        assert_eq!(gossip.timers.deadline(Timer::Suspicion(slot)), Some(expires));
+        assert_eq!(gossip.timers.deadline(&Timer::Suspicion(slot)), Some(expires));
     });
 }
 
@@ -608,12 +608,12 @@ fn final_grace_period_of_a_warned_suspect_is_not_shortened_by_new_accusers() {
         };
         (2..=4).for_each(|by| accuse(gossip, by, now));
         let slot = gossip.members.find("n001").unwrap();
-        let expires = gossip.timers.deadline(Timer::Suspicion(slot)).unwrap();
+        let expires = gossip.timers.deadline(&Timer::Suspicion(slot)).unwrap();
         gossip.last_contact = expires;
         gossip.on_suspicion_expired(expires, slot);
         assert_eq!(gossip.stats().warnings, 1, "the suspect is told");
         accuse(gossip, 5, expires + MS(1));
-        assert_eq!(gossip.timers.deadline(Timer::Suspicion(slot)), Some(expires + MS(500)));
+        assert_eq!(gossip.timers.deadline(&Timer::Suspicion(slot)), Some(expires + MS(500)));
     });
 }
 
