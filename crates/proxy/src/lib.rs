@@ -101,6 +101,7 @@ pub mod options;
 mod other_server;
 mod percent;
 mod policy;
+mod protocol;
 mod proxy;
 mod reads;
 mod respond;
@@ -133,6 +134,7 @@ pub use options::{
     RouteOptions, RoutingOptions, UpstreamOptions,
 };
 pub use policy::RoutePolicy;
+pub use protocol::HttpPool;
 pub use proxy::{Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
 pub use ringway_dispatch::BusyOptions;

@@ -22,6 +22,7 @@ mod client;
 mod log_line;
 mod options;
 mod plan;
+mod protocol;
 mod server;
 mod service;
 mod session;

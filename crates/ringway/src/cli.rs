@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use ringway_admin::text::parse_duration;
 use ringway_load::{OptionsError, Target};
 use ringway_topology::ClusterName;
 
@@ -12,7 +13,7 @@ use crate::commands::addresses;
 use crate::commands::completion::Shell;
 use crate::commands::init::Setup;
 use crate::commands::keys::KeysArgs;
-use crate::commands::load::{LoadArgs, duration};
+use crate::commands::load::LoadArgs;
 use crate::commands::move_key::MoveArgs;
 use crate::commands::proxy::KeyPlace;
 use crate::commands::sim::SimArgs;
@@ -522,7 +523,7 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub wait: bool,
     /// Longest time to wait (30s, 5m). After it, the status is printed as it is.
-    #[arg(long, value_name = "TIME", requires = "wait", value_parser = duration)]
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Show it again every 2 seconds, until `q` or Ctrl-C.
     #[arg(long, conflicts_with = "wait")]

@@ -1,12 +1,11 @@
-//! The `ringway` program: command line, admin listener and demo.
+//! The `ringway` program: command line, wiring and demo.
 //!
 //! # Where to start reading
 //! - [`cli`]: every command with its flags. Its doc comments are the `--help` texts.
 //! - [`commands`]: one file per command. Most commands ask the admin listener of a running process over HTTP.
 //! - [`process`]: the long-running commands (`proxy`, `kv`, `demo`), assembled from the library crates.
 //!   [`process::run`] starts, watches and stops them.
-//! - [`admin`]: the admin listener, with probes, metrics and a JSON API.
-//! - [`plan`]: previews how much data a change of the cluster would move, for `ringway plan` and `POST /v1/plans`.
+//! - [`ringway_admin`]: the admin listener, which most commands ask.
 //!
 //! # Invariants
 //! - Requests run on runtimes of their own, one per core. Everything in this crate runs on a separate runtime, which
@@ -17,27 +16,22 @@
 #![warn(clippy::print_stderr)]
 #![allow(rustdoc::private_intra_doc_links, reason = "these docs are for people who change the program")]
 
-mod admin;
 mod cli;
 mod commands;
 mod demo;
-mod events;
 mod exit;
 mod log;
-mod page;
-mod plan;
 mod process;
 mod progress_line;
 mod terminal;
-mod text;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ringway_admin::OrderVerb;
+use ringway_admin::client::{use_certificates, use_pool, use_token_file};
 use ringway_backends::ClientTls;
 
-use crate::admin::OrderVerb;
-use crate::admin::client::{use_certificates, use_pool, use_token_file};
 use crate::cli::{Cli, Command, KvCommand};
 use crate::exit::Failure;
 
@@ -55,7 +49,7 @@ pub fn main() -> ExitCode {
     let is_demo = matches!(&cli.command, Command::Demo(args) if args.command.is_none() && !args.redis);
     let code = match log::init(cli.log_format, is_demo).and_then(|()| run(cli)) {
         Ok(code) => code,
-        Err(failure) => failure.report(),
+        Err(failure) => exit::report(&failure),
     };
     log::flush();
     code

@@ -4,9 +4,10 @@ use std::fmt::Display;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use ringway_admin::text;
 use ringway_member::clock::Clock;
 
-use crate::{log, text};
+use crate::log;
 
 /// Time between two lines if stderr is not a terminal.
 const QUIET_INTERVAL: Duration = Duration::from_secs(10);

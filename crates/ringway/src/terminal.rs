@@ -218,7 +218,7 @@ impl Line {
 
     /// Appends a text.
     pub(crate) fn add(mut self, style: Style, text: impl Into<String>) -> Self {
-        self.0.push((style, crate::text::printable(&text.into())));
+        self.0.push((style, ringway_admin::text::printable(&text.into())));
         self
     }
 

@@ -42,6 +42,8 @@ const RINGS: &[&str] =
 /// The buffers of links, and the JSON of the record, for Redis.
 const REDIS: &[&str] =
     &["bytes", "itoa", "memchr", "serde", "serde_core", "serde_derive", "serde_json", "zmij"];
+/// The edit distance, for suggestions after a misspelt name.
+const SPELLING: &[&str] = &["strsim"];
 /// The snapshot cell.
 const SNAPSHOT: &[&str] = &["arc-swap", "rustversion"];
 /// XChaCha20-Poly1305 for gossip packets. `libc` is needed only on platforms where the system must be asked for the
@@ -106,7 +108,7 @@ const RULES: &[Rule] = &[
             "ringway-route",
             "ringway-topology",
         ],
-        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
+        &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS, SPELLING],
     ),
     // For tests: changed copies of `ringway-ownership`, `ringway-redis-core` and `row_move` of `ringway-table`.
     pure(
@@ -131,7 +133,7 @@ const RULES: &[Rule] = &[
     // `ringway-http` speaks the protocols. It does not choose the node for a request, so it knows no cluster.
     shell("ringway-http", &["ringway-net", "ringway-reason"]),
     // `ringway-dispatch` chooses the node for a request. It knows no protocol either.
-    shell("ringway-dispatch", &["ringway-net", "ringway-route", "ringway-topology"]),
+    shell("ringway-dispatch", &["ringway-net", "ringway-reason", "ringway-route", "ringway-topology"]),
     shell(
         "ringway-proxy",
         &["ringway-dispatch", "ringway-http", "ringway-route", "ringway-table", "ringway-topology"],
@@ -182,9 +184,32 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
+    // `ringway-admin` knows no protocol of a pool but HTTP, which its own listener speaks.
+    shell(
+        "ringway-admin",
+        &[
+            "ringway-backends",
+            "ringway-config",
+            "ringway-control",
+            "ringway-dispatch",
+            "ringway-gossip",
+            "ringway-kv",
+            "ringway-member",
+            "ringway-node",
+            "ringway-proxy",
+            "ringway-reason",
+            "ringway-route",
+            "ringway-table",
+            "ringway-table-source",
+            "ringway-topology",
+        ],
+    ),
     shell(
         "ringway",
         &[
+            "ringway-admin",
+            "ringway-dispatch",
+            "ringway-reason",
             "ringway-backends",
             "ringway-config",
             "ringway-control",

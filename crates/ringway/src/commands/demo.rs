@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::admin::DemoVerb;
-use crate::admin::client::AdminClient;
+use ringway_admin::DemoVerb;
+use ringway_admin::client::AdminClient;
+use ringway_admin::demo::DemoNode;
+
 use crate::cli::DemoCommand;
 use crate::commands::{print, print_json};
-use crate::demo::DemoNode;
 use crate::exit::Failure;
 
 /// Longest wait for a node. A stopping node first hands over its partitions and finishes its requests; a starting node

@@ -3,16 +3,16 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ringway_admin::client::AdminClient;
+use ringway_admin::events::EventView;
+use ringway_admin::text::printable;
 use ringway_proxy::access_log::rfc3339;
 use serde::Deserialize;
 
-use crate::admin::client::AdminClient;
 use crate::cli::EventsArgs;
 use crate::commands::print_to_reader;
-use crate::events::EventView;
 use crate::exit::Failure;
 use crate::log;
-use crate::text::printable;
 
 /// Pause between two requests of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

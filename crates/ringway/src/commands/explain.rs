@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use ringway_admin::api::{Explanation, MembersView, PartitionView, PlaceView, RequestExplanation, RowView};
+use ringway_admin::client::{AdminClient, member_url};
+use ringway_admin::percent_encode;
 use ringway_topology::KEY_BYTES_MAX;
 
-use crate::admin::api::{Explanation, MembersView, PartitionView, PlaceView, RequestExplanation, RowView};
-use crate::admin::client::{AdminClient, member_url};
-use crate::admin::percent_encode;
 use crate::cli::ExplainArgs;
 use crate::commands::status::waits_for;
 use crate::commands::watch::{self, Output, Repeat};

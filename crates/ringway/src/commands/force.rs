@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::admin::client::AdminClient;
-use crate::admin::{ForceRequest, ForceView, ForcedRow, RefusedRow};
+use ringway_admin::client::AdminClient;
+use ringway_admin::{ForceRequest, ForceView, ForcedRow, RefusedRow};
+
 use crate::cli::ForceArgs;
 use crate::commands::{print, print_json};
 use crate::exit::Failure;

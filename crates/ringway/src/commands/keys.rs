@@ -6,16 +6,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use ringway_admin::client::{AdminClient, TIMEOUT};
+use ringway_admin::text::table;
+use ringway_admin::{InstallRequest, KeyRequest, KeyVerb, KeysOrderView, KeysView};
 use ringway_member::Key;
 
-use crate::admin::client::{AdminClient, TIMEOUT};
-use crate::admin::{InstallRequest, KeyRequest, KeyVerb, KeysOrderView, KeysView};
 use crate::cli::{AdminArgs, WatchArgs};
 use crate::commands::watch::{self, Output, Repeat};
 use crate::commands::{print, print_json};
 use crate::exit::{Failure, NOT_READY};
 use crate::log;
-use crate::text::table;
 
 /// Pause between two requests for the members' keys.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -116,7 +116,7 @@ async fn list(args: &WatchArgs) -> Result<ExitCode, Failure> {
 
 async fn change_key(verb: KeyVerb, args: &KeyArgs) -> Result<ExitCode, Failure> {
     // Send the id unchecked: the listener checks it, and the refusal describes a valid id.
-    let id = crate::admin::percent_encode(args.id.as_bytes());
+    let id = ringway_admin::percent_encode(args.id.as_bytes());
     let path = format!("/v1/keys/{id}/{}", verb.as_str());
     let body = serde_json::to_string(&KeyRequest { force: args.how.force })?;
     order(&path, body, verb.as_str(), &args.how).await
@@ -179,7 +179,7 @@ fn order_text(action: &str, view: &KeysOrderView, is_waiting: bool) -> String {
 
 fn render(view: &KeysView) -> String {
     let members = view.members.len();
-    let row = |key: &crate::admin::KeyView| {
+    let row = |key: &ringway_admin::KeyView| {
         [
             key.id.clone(),
             if key.in_use { "encrypts" } else { "decrypts" }.to_owned(),
@@ -237,7 +237,7 @@ fn one_key(text: &str) -> Result<String, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::{KeyMemberView, KeyView};
+    use ringway_admin::{KeyMemberView, KeyView};
 
     #[test]
     fn invalid_gossip_key_file_is_refused_without_quoting_the_key() {

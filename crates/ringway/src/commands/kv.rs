@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ringway_admin::api::PartitionsView;
+use ringway_admin::client::AdminClient;
 use ringway_config::Config;
 use ringway_kv::{DumpCounts, DumpError, KvStore};
 use ringway_node::Readmission;
 
-use crate::admin::api::PartitionsView;
-use crate::admin::client::AdminClient;
 use crate::cli::{ADMIN_VARIABLE, RunArgs};
 use crate::commands::{load, runtime};
 use crate::exit::Failure;

@@ -7,13 +7,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use ringway_admin::text::parse_duration;
+use ringway_admin::text::table;
 use ringway_load::workload::{Distribution, Mix, Preset, THETA};
 use ringway_load::{LoadError, Objectives, Options, Reads, RunProgress, Summary, Target};
 
 use crate::commands::print;
 use crate::exit::{self, Failure};
 use crate::log;
-use crate::text::table;
 
 /// Seconds between progress lines if stderr is not a terminal.
 const QUIET_LINE_EVERY: u64 = 10;
@@ -31,10 +32,10 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "PER_SECOND", default_value_t = 1_000.0)]
     rate: f64,
     /// Length of the measurement, for example 30s, 500ms or 5m.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     duration: Duration,
     /// Length of the load before the measurement.
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     warmup: Duration,
     /// Number of keys.
     #[arg(long, value_name = "N", default_value_t = 10_000)]
@@ -66,7 +67,7 @@ pub(crate) struct LoadArgs {
     connections: usize,
     /// Timeout of a request, counted from its scheduled time. Keep it longer than the proxy's, which is 15 s by
     /// default.
-    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
     timeout: Duration,
     /// Check that the history of every key is linearizable: no write is lost, and no read is stale or made up.
     #[arg(long)]
@@ -81,7 +82,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "SHARE")]
     max_error_rate: Option<f64>,
     /// Exit with code 1 when the 99th percentile of the latency is above this.
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     p99: Option<Duration>,
     /// An admin listener whose metrics go into the report. Repeatable; the events come from the first one.
     #[arg(long = "admin", value_name = "URL", value_parser = Target::admin)]
@@ -302,38 +303,6 @@ fn write(output: &OutputTarget, text: &str) -> Result<(), Failure> {
         OutputTarget::Stdout => Ok(print(text)?),
         OutputTarget::File(file) => {
             std::fs::write(file, text).map_err(|error| anyhow::anyhow!("{}: {error}", file.display()).into())
-        }
-    }
-}
-
-/// Parses `500ms`, `30s`, `5m` or `1h`. A number without a unit is seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let seconds = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        _ => return Err(format!("`{unit}` is no unit of time; use ms, s, m or h")),
-    };
-    let number: f64 =
-        number.parse().map_err(|_| format!("`{text}` is no time; write it like 500ms, 30s or 5m"))?;
-    Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn load_command_accepts_durations_with_units_from_milliseconds_to_hours() {
-        for (text, ms) in [("500ms", 500), ("30s", 30_000), ("2", 2_000), ("1.5m", 90_000), ("1h", 3_600_000)]
-        {
-            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
-        }
-        for wrong in ["", "s", "5d", "-1s", "1.2.3s", "99999999999999999999h"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use crate::admin::api::{MemberView, MembersView};
-use crate::admin::client::AdminClient;
+use ringway_admin::api::{MemberView, MembersView};
+use ringway_admin::client::AdminClient;
+use ringway_admin::text::table;
+
 use crate::cli::WatchArgs;
 use crate::commands::watch::{self, Output, Repeat};
 use crate::exit::Failure;
-use crate::text::table;
 
 /// Prints every member.
 ///

@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use ringway_admin::client::{AdminClient, TIMEOUT};
+use ringway_admin::text::parse_duration;
+use ringway_admin::text::printable;
+use ringway_admin::{HOLD_MAX_DEFAULT, RowOrderView, RowVerb, is_of_mover_name, percent_encode};
 use ringway_topology::ClusterName;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep};
 
-use crate::admin::client::{AdminClient, TIMEOUT};
-use crate::admin::{HOLD_MAX_DEFAULT, RowOrderView, RowVerb, is_of_mover_name, percent_encode};
 use crate::cli::AdminArgs;
-use crate::commands::load::duration;
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
 use crate::process::{StopSignals, host_name};
-use crate::text::printable;
 
 /// Pause between two looks whether the command has ended. Requests wait meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -39,7 +39,7 @@ pub(crate) struct MoveArgs {
     #[arg(long)]
     check: bool,
     /// How long requests may wait. After that, the command is ended and the key stays in its old pool.
-    #[arg(long, value_name = "TIME", default_value = HOLD_MAX_DEFAULT, value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = HOLD_MAX_DEFAULT, value_parser = parse_duration)]
     hold_max: Duration,
     /// Remove these proxies from the table's registry first. Name only processes that have ended.
     #[arg(long, value_name = "PROXY", value_delimiter = ',')]

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use crate::admin::api::MapView;
-use crate::admin::client::{AdminClient, TIMEOUT};
-use crate::admin::{OrderVerb, OrderView, PauseView};
+use ringway_admin::api::MapView;
+use ringway_admin::client::{AdminClient, TIMEOUT};
+use ringway_admin::{OrderVerb, OrderView, PauseView};
+
 use crate::cli::{AdminArgs, OrderArgs};
 use crate::commands::progress::{self, Goal};
 use crate::commands::{print, print_json};

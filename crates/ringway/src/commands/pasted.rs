@@ -2,8 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-
-use crate::admin::api::SampleRequest;
+use ringway_admin::api::SampleRequest;
 
 /// Characters that browsers decode when they show a URL, but encode in the request.
 const NOT_IN_TARGETS: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use ringway_admin::CommitView;
+use ringway_admin::client::{AdminClient, TIMEOUT};
+use ringway_admin::plan::{Changes, Join, PlanInput, PlanRefusal, PlanView, check_weight, parse_name};
+use ringway_admin::text;
 use ringway_topology::settings::EPSILON_PPM_DEFAULT;
 use ringway_topology::{
     Algorithm, Membership, NodeId, PartitionCount, PlacementNode, PlacementParams, RingNames, Weight,
     ZoneName,
 };
 
-use crate::admin::CommitView;
-use crate::admin::client::{AdminClient, TIMEOUT};
 use crate::cli::{CommitArgs, PlanArgs};
 use crate::commands::plan_table;
 use crate::commands::progress::{self, Goal};
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
-use crate::plan::{Changes, Join, PlanInput, PlanRefusal, PlanView, check_weight, parse_name};
-use crate::text;
 
 /// Previews a change of a running cluster, or of an imaginary one with `--nodes`. `--commit` carries it out.
 ///

@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use ringway_admin::api::{PoolsView, TableRowsView, TableView};
+use ringway_admin::client::AdminClient;
+use ringway_admin::text::table;
 use ringway_config::TableFile;
 use ringway_proxy::{PoolByKey, RoutingOptions, TableOptions, TableSource, Unlisted};
 use ringway_table::moves::{Moves, place};
 use ringway_table::{Lookup, Rows, Table, Version, shown};
 use serde::Serialize;
 
-use crate::admin::api::{PoolsView, TableRowsView, TableView};
-use crate::admin::client::AdminClient;
 use crate::cli::PlanArgs;
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
-use crate::text::table;
 
 /// Stands for the place of a key that has no pool.
 const UNLISTED: &str = "unlisted";

@@ -1,11 +1,10 @@
 //! The pools of a proxy in `ringway status`: one line each.
 
+use ringway_admin::api::{PoolView, PoolsView, TableView};
+use ringway_admin::client::{AdminClient, names_pool};
+use ringway_admin::problems::Problem;
+use ringway_admin::text::{printable, table};
 use serde::Serialize;
-
-use crate::admin::api::{PoolView, PoolsView, TableView};
-use crate::admin::client::{AdminClient, names_pool};
-use crate::admin::problems::Problem;
-use crate::text::{printable, table};
 
 /// The verdict on a proxy whose servers are all in pools. This is the output of `--json`.
 #[derive(Debug, Serialize)]

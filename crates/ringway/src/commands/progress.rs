@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use ringway_admin::api::{AwaitedView, MapView, MembersView, NodeView, WaitingView};
+use ringway_admin::client::AdminClient;
+use ringway_admin::reports::fetch_reports;
+use ringway_admin::text;
+use ringway_admin::{CommitView, OrderView};
 use ringway_member::clock::Clock;
 
-use crate::admin::api::{AwaitedView, MapView, MembersView, NodeView, WaitingView};
-use crate::admin::client::AdminClient;
-use crate::admin::reports::fetch_reports;
-use crate::admin::{CommitView, OrderView};
 use crate::commands::status;
 use crate::exit::Failure;
+use crate::log;
 use crate::progress_line::estimate;
-use crate::{log, text};
 
 /// Pause between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -206,7 +207,7 @@ fn progress(elapsed: Duration, total: RemainingWork, remaining: RemainingWork) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api::ClaimsView;
+    use ringway_admin::api::ClaimsView;
 
     fn map(phase: &str, health: &str, owned: u64) -> MapView {
         serde_json::from_value(serde_json::json!({

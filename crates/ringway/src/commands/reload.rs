@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use crate::admin::api::ReloadView;
-use crate::admin::client::{AdminClient, TIMEOUT};
+use ringway_admin::api::ReloadView;
+use ringway_admin::client::{AdminClient, TIMEOUT};
+
 use crate::cli::AdminArgs;
 use crate::commands::{print, print_json};
 use crate::exit::Failure;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use ringway_admin::text::table;
 use ringway_sim::checkers::Rule;
 use ringway_sim::gossip::checkers::MembershipRule;
 use ringway_sim::play::{Figure, Report, Scenario, named, play, scenarios};
@@ -12,7 +13,6 @@ use serde::Serialize;
 
 use crate::commands::{print, print_json};
 use crate::exit::{self, Failure};
-use crate::text::table;
 
 /// Arguments of `sim`.
 ///

@@ -8,18 +8,19 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringway_member::clock::{Clock, wall_generation};
-use serde::Serialize;
-
-use crate::admin::api::{
+use ringway_admin::api::{
     BackendsView, ClaimsView, HereView, MapView, MembersView, MoveRow, NodeView, PoolView, TableView,
     WaitingView,
 };
-use crate::admin::client::AdminClient;
-use crate::admin::hot::HotView;
-use crate::admin::problems::{lagging_nodes, problems, unknown_disks, unserved_partitions};
-use crate::admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
-use crate::admin::warnings::warnings;
+use ringway_admin::client::AdminClient;
+use ringway_admin::hot::HotView;
+use ringway_admin::problems::{lagging_nodes, problems, unknown_disks, unserved_partitions};
+use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
+use ringway_admin::text::{bytes, table};
+use ringway_admin::warnings::warnings;
+use ringway_member::clock::{Clock, wall_generation};
+use serde::Serialize;
+
 use crate::cli::StatusArgs;
 use crate::commands::pools::{self, PoolsStatus};
 use crate::commands::print;
@@ -27,7 +28,6 @@ use crate::commands::watch::{self, Output, Repeat};
 use crate::exit::{self, Failure};
 use crate::log;
 use crate::progress_line::estimate;
-use crate::text::{bytes, table};
 
 /// Number of checks before a partition counts as unserved. Every move and every hand-over leaves a partition unserved
 /// for a few milliseconds.
@@ -436,7 +436,7 @@ pub(super) fn waits_for(row: &WaitingView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api::MovingView;
+    use ringway_admin::api::MovingView;
 
     #[test]
     fn remaining_copy_time_is_estimated_from_the_progress_so_far() {

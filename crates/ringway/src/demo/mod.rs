@@ -3,7 +3,6 @@
 //! The nodes and the proxy are the same as in `ringway kv` and `ringway proxy`. Only their configuration comes from
 //! [`settings`] and not from files.
 
-mod control;
 mod dataset;
 mod directory;
 pub(crate) mod redis;
@@ -16,11 +15,12 @@ use std::process::ExitCode;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use ringway_admin::DemoVerb;
+use ringway_admin::demo::{self as control, DemoHandle, DemoNode, NodeOrder, RefusalText};
 use ringway_member::Member;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use crate::admin::DemoVerb;
 use crate::cli::{DemoArgs, admin_option};
 use crate::commands::{print, restore};
 use crate::exit::Failure;
@@ -31,9 +31,6 @@ use crate::process::ready_file::ReadyFile;
 use crate::process::{self, RunningProcess, StopSignals};
 use crate::progress_line::ProgressLine;
 
-pub(crate) use control::{DemoHandle, DemoNode};
-
-use control::{NodeOrder, RefusalText};
 use directory::{DemoDirectory, DemoLog};
 use settings::NodeAddresses;
 

@@ -1,10 +1,10 @@
 //! Reloads the TLS certificates of a proxy: the certificates for its clients, and those for its connections to nodes.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
+use ringway_admin::{CertificateDates, ReadCertificates};
 use ringway_proxy::Proxy;
 use ringway_proxy::edge::TlsOptions;
 use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
@@ -22,17 +22,6 @@ const RELOADS: [&str; 2] = [
     "tls_reloads_total",
     "Reloads of certificates and keys, by outcome. After a failure the old ones stay in use.",
 ];
-
-/// Returns the certificates that the data listener shows to clients.
-pub(crate) type ReadCertificates = Arc<dyn Fn() -> Vec<CertificateDates> + Send + Sync>;
-
-/// The time during which a certificate is valid.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CertificateDates {
-    pub(crate) file: PathBuf,
-    pub(crate) not_before: SystemTime,
-    pub(crate) not_after: SystemTime,
-}
 
 /// The certificate files of a proxy, and the number of reloads.
 pub(super) struct Certificates {

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_admin::events::EventLog;
 use ringway_backends::{Backends, BackendsOptions, BackendsReloader, CheckConnector};
 use ringway_config::{BackendSettings, GossipSettings, ListenAddresses};
 use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
 use ringway_control::{ClusterView, Readiness};
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_member::{Goodbye, Member, MemberHandle, MemberOptions};
+use ringway_member::{Goodbye, Member, MemberOptions};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, ClusterFeed};
 use ringway_topology::{ClusterSettings, Map, NodeId, SnapshotCell};
@@ -17,8 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::links::pass_hints;
-use super::{UnservedPartitions, VERSION, control_metrics, failure_of};
-use crate::events::{self, EventLog};
+use super::{ClusterSources, UnservedPartitions, VERSION, control_metrics, failure_of};
 
 /// The cluster that a proxy routes to.
 #[expect(clippy::large_enum_variant, reason = "there is one in a process")]
@@ -61,34 +61,6 @@ impl NoServers {
         let (readiness, _) = watch::channel(Readiness::Ready);
         let (maps, _) = watch::channel(0);
         Self { snapshot: SnapshotCell::new(Map::empty(Arc::new(settings))), views, readiness, maps }
-    }
-}
-
-/// The state of a cluster, as the admin listener reads it. The type is the same for a gossip group and for a list.
-pub(crate) struct ClusterSources {
-    /// The map.
-    pub snapshot: SnapshotCell,
-    /// The members of the cluster.
-    pub views: watch::Receiver<Arc<ClusterView>>,
-    /// Spreads operators' orders. `None` for listed backends, because operators change the list instead.
-    pub member: Option<MemberHandle>,
-    /// Recent events.
-    pub events: EventLog,
-}
-
-impl From<&Member> for ClusterSources {
-    fn from(member: &Member) -> Self {
-        let events = EventLog::default();
-        events::follow(member, events.clone());
-        Self { snapshot: member.snapshot(), views: member.views(), member: Some(member.handle()), events }
-    }
-}
-
-impl ClusterSources {
-    /// The state of a list of servers, whose events are added to `events`.
-    pub(super) fn of_backends(backends: &Backends, events: EventLog) -> Self {
-        events::follow_backends(backends, events.clone());
-        Self { snapshot: backends.snapshot(), views: backends.views(), member: None, events }
     }
 }
 

@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ringway_admin::NodeSources;
+use ringway_admin::events;
+use ringway_admin::{Admin, AdminSources, hot};
 use ringway_config::{KvConfig, NodeSettings};
 use ringway_control::{Binding, Readiness};
 use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
@@ -14,7 +17,7 @@ use ringway_node::{
 use ringway_proxy::metrics::Metrics;
 use ringway_proxy::{ClaimHints, ClusterFeed, RouteOptions, RoutingOptions};
 use ringway_topology::settings::CONTRACT_VERSION;
-use ringway_topology::{Map, NodeId, Owner, Ownership, Phase, SnapshotCell, StoreId};
+use ringway_topology::{Map, NodeId, Owner, Ownership, Phase, SnapshotCell};
 use tokio::sync::watch;
 
 use super::binding::bind;
@@ -22,8 +25,7 @@ use super::limits;
 use super::links::{self, Links};
 use super::store::Store;
 use super::{Addresses, RunningProcess, VERSION, failure_of, observe, process_metrics, worker_failure};
-use crate::admin::{Admin, AdminSources, hot};
-use crate::{events, log};
+use crate::log;
 
 /// The file in the data directory in which the node stores the records of all nodes for its next start.
 const RECORD_FILE: &str = "records";
@@ -31,21 +33,6 @@ const RECORD_FILE: &str = "records";
 const HANDOVER_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Time between two checks whether a drained node may end.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The sources of the admin pages that only a storage node has.
-#[derive(Clone)]
-pub(crate) struct NodeSources {
-    /// The ownership engine; `None` in derived ownership.
-    pub(crate) owner: Option<OwnerHandle>,
-    /// Limit for the incoming copies of all partitions together, in bytes per second.
-    pub(crate) import_bytes_per_second: Option<u64>,
-    /// Time after which a node that is not alive is replaced.
-    pub(crate) replace_after: Duration,
-    /// The id of the node's store.
-    pub(crate) id: StoreId,
-    /// The node's store.
-    pub(crate) store: Store,
-}
 
 /// A running storage node.
 pub(crate) struct RunningNode {
@@ -125,8 +112,13 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
         events::follow_owner(owner, sources.events.clone());
     }
     let (owner, store_pages) = (data.owner().cloned(), store.clone());
-    sources.store =
-        Some(NodeSources { owner, import_bytes_per_second, replace_after, id: me.store, store: store_pages });
+    sources.store = Some(NodeSources {
+        owner,
+        import_bytes_per_second,
+        replace_after,
+        id: me.store,
+        store: Arc::new(store_pages),
+    });
     let admin = admin.serve(sources)?;
     Ok(RunningNode {
         id: me.node,

@@ -7,7 +7,6 @@ mod binding;
 pub(crate) mod certificates;
 mod check_tls;
 mod cluster;
-mod control_metrics;
 pub(crate) mod kv;
 pub(crate) mod limits;
 mod links;
@@ -30,6 +29,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ringway_admin::AdminAddresses;
 use ringway_member::{Member, MemberKind, Readiness};
 use ringway_proxy::edge::{EdgeOptions, WorkerFailure};
 use ringway_topology::{Health, NodeId};
@@ -37,16 +37,11 @@ use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::admin::AdminAddresses;
 use crate::exit::Failure;
 use ready_file::ReadyFile;
 
-pub(crate) use cluster::ClusterSources;
-pub(crate) use control_metrics::{UnservedPartitions, observe};
-pub(crate) use kv::NodeSources;
-
-/// This program's version. The other members and the metric `ringway_build_info` show it.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) use ringway_admin::control_metrics::{self, UnservedPartitions, observe};
+pub(crate) use ringway_admin::{ClusterSources, VERSION};
 
 /// Time until the first log line that says why a process is not ready. [`WARNING_INTERVAL`] is the time between later
 /// lines.

@@ -9,12 +9,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use ringway_admin::api::PoolView;
+use ringway_admin::events::EventLog;
+use ringway_admin::{PoolSet, PoolState, SharedTraffic, pool_routing};
 use ringway_backends::{BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, Source};
 use ringway_config::PoolSettings;
 use ringway_control::ClusterView;
-use ringway_member::clock::Clock;
-use ringway_proxy::metrics::{Metrics, TrafficTotals};
-use ringway_proxy::{ClaimHints, ClusterFeed, FailureLimits, PoolOptions, PoolSource};
+use ringway_dispatch::PoolProtocol;
+use ringway_proxy::{ClaimHints, ClusterFeed, FailureLimits, HttpPool, PoolOptions, PoolSource};
 use ringway_redis::Service;
 use ringway_table::row_move::PoolAnswer;
 use ringway_topology::{Map, NodeId, SnapshotCell};
@@ -26,9 +29,6 @@ use super::check_tls::{self, DataPlane};
 use super::control_metrics::ObservedList;
 use super::redis::RedisPools;
 use super::{ClusterSources, VERSION};
-use crate::admin::api::PoolView;
-use crate::admin::{PoolState, pool_routing};
-use crate::events::EventLog;
 
 /// A pool without requests for this long falls asleep.
 const IDLE_TIME: Duration = Duration::from_secs(600);
@@ -38,9 +38,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait at the start for the first lists. A source that answers later costs its own pool alone.
 const FIRST_LISTS_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The pools read their traffic once a second.
-const TRAFFIC_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// What all pools of a process share.
 pub(super) struct PoolContext {
@@ -53,30 +50,11 @@ pub(super) struct PoolContext {
     pub(super) redis: RedisPools,
 }
 
-/// The traffic of all pools, added up once for all of them. Clones share it.
-#[derive(Clone)]
-pub(crate) struct SharedTraffic {
-    read: Arc<dyn Fn() -> TrafficTotals + Send + Sync>,
-    last: Arc<Mutex<Option<TimedTotals>>>,
-}
-
-struct TimedTotals {
-    at: Duration,
-    totals: Arc<TrafficTotals>,
-}
-
-impl SharedTraffic {
-    pub(super) fn new(metrics: &Metrics) -> Self {
-        Self { read: Arc::new(metrics.traffic()), last: Arc::default() }
-    }
-
-    /// The totals, which are at most [`TRAFFIC_AGE_MAX`] old.
-    pub(crate) fn totals(&self) -> Arc<TrafficTotals> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Clock::now();
-        match &*last {
-            Some(TimedTotals { at, totals }) if now < *at + TRAFFIC_AGE_MAX => Arc::clone(totals),
-            _ => Arc::clone(&last.insert(TimedTotals { at: now, totals: Arc::new((self.read)()) }).totals),
+impl PoolContext {
+    fn protocol(&self, pool: &str) -> Arc<dyn PoolProtocol> {
+        match self.redis.get(pool) {
+            Some(service) => Arc::new(service.clone()),
+            None => Arc::new(HttpPool),
         }
     }
 }
@@ -115,9 +93,9 @@ struct PoolChange {
 }
 
 /// The servers of a pool that is not asleep.
-pub(crate) struct AwakePool {
+struct AwakePool {
     backends: Backends,
-    pub(crate) state: PoolState,
+    state: Arc<PoolState>,
 }
 
 impl Pools {
@@ -160,11 +138,6 @@ impl Pools {
         &self.context.redis
     }
 
-    /// The names of all pools.
-    pub(crate) fn names(&self) -> Vec<String> {
-        self.running().keys().cloned().collect()
-    }
-
     /// The servers of all pools that are awake, for metrics.
     pub(super) fn lists(&self) -> Vec<ObservedList> {
         let running = self.running();
@@ -177,7 +150,7 @@ impl Pools {
     }
 
     /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
-    pub(crate) async fn wake(&self, name: &str) -> Option<Arc<AwakePool>> {
+    async fn wake(&self, name: &str) -> Option<Arc<AwakePool>> {
         let mut awake = {
             let running = self.running();
             let pool = running.get(name)?;
@@ -208,8 +181,25 @@ impl Pools {
         view.ok().and_then(Result::ok).and_then(|view| answer(&view)).unwrap_or(PoolAnswer::Down)
     }
 
-    /// All pools for status pages.
-    pub(crate) fn views(&self) -> Vec<PoolView> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningPool>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PoolSet for Pools {
+    fn names(&self) -> Vec<String> {
+        self.running().keys().cloned().collect()
+    }
+
+    fn protocol(&self, name: &str) -> Option<Arc<dyn PoolProtocol>> {
+        self.running().contains_key(name).then(|| self.context.protocol(name))
+    }
+
+    fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>> {
+        Box::pin(async move { Some(Arc::clone(&self.wake(name).await?.state)) })
+    }
+
+    fn views(&self) -> Vec<PoolView> {
         let pools: Vec<_> = {
             let running = self.running();
             let pool = |(name, pool): (&String, &RunningPool)| {
@@ -229,10 +219,6 @@ impl Pools {
             None => without_map,
         };
         pools.into_iter().map(view).collect()
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningPool>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -364,8 +350,16 @@ impl PoolFollower {
         let sources = ClusterSources::of_backends(&backends, events.of_pool(&self.name));
         let routing = pool_routing(self.name.clone(), Arc::clone(data_plane), self.failures.subscribe());
         let (id, source) = (id.to_string(), self.source.clone());
-        let state = PoolState::start(&self.name, id, sources, source, traffic.clone(), routing, redis);
-        Ok(AwakePool { backends, state })
+        let state = PoolState::start(
+            &self.name,
+            id,
+            sources,
+            source,
+            traffic.clone(),
+            routing,
+            self.context.protocol(&self.name),
+        );
+        Ok(AwakePool { backends, state: Arc::new(state) })
     }
 
     /// Publishes the pool's maps, and applies changed settings. Returns `None` when the pool is idle. If the placement has

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use ringway_admin::demo::DemoHandle;
+use ringway_admin::events::EventLog;
+use ringway_admin::{Admin, AdminSources, SharedTraffic, hot};
 use ringway_config::ProxyConfig;
 use ringway_control::Readiness;
 use ringway_member::Member;
@@ -18,7 +21,7 @@ use super::certificates::Certificates;
 use super::check_tls::{self, DataPlane};
 use super::cluster::{FollowedCluster, RouterIdentity};
 use super::control_metrics::{self, ObservedList};
-use super::pools::{PoolContext, Pools, SharedTraffic, first_lists_read, names_for_http};
+use super::pools::{PoolContext, Pools, first_lists_read, names_for_http};
 use super::redis::RedisPools;
 use super::reload::{ConfigFile, ReloadableParts, Reloader};
 use super::tables::Tables;
@@ -26,9 +29,6 @@ use super::{
     Addresses, RunningProcess, VERSION, host_name, limits, process_metrics, random_router_id, scheme,
     worker_failure,
 };
-use crate::admin::{Admin, AdminSources, hot};
-use crate::demo::DemoHandle;
-use crate::events::EventLog;
 use crate::log;
 
 /// A running proxy.
@@ -152,14 +152,14 @@ pub(crate) async fn start(
         placement,
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
-    sources.reloader = reload.transpose()?.map(Arc::new);
+    sources.reloader = reload.transpose()?.map(|reloader| Arc::new(reloader) as _);
     (sources.demo, sources.unserved) = (demo, unserved);
     sources.certificates = certificates.reader();
     sources.hosts = admin_hosts;
     sources.key_rates = hot::observe(&metrics, partitions)?;
     sources.traffic = traffic(&metrics, &reloader, has_pools_only);
-    (sources.pools, sources.has_pools_only) = (Some(followed_pools), has_pools_only);
-    sources.tables = Arc::clone(&followed_tables);
+    (sources.pools, sources.has_pools_only) = (Some(followed_pools as _), has_pools_only);
+    sources.tables = followed_tables.clone();
     let admin = admin.serve(sources)?;
     let id = id.to_string();
     Ok(RunningProxy {
@@ -176,7 +176,7 @@ pub(crate) async fn start(
     })
 }
 
-fn table_context(pools: &Arc<Pools>, events: EventLog) -> TableContext {
+pub(super) fn table_context(pools: &Arc<Pools>, events: EventLog) -> TableContext {
     let pools = Arc::clone(pools);
     TableContext {
         process: format!("{}:{}", host_name(), std::process::id()),

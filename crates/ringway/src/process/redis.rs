@@ -131,11 +131,6 @@ impl RedisPools {
         }
     }
 
-    /// The pool that offers a change under this digest.
-    pub(crate) fn of_digest(&self, digest: &str) -> Option<&Service> {
-        self.get(digest.rsplit_once('-')?.0)
-    }
-
     fn with_options(&self) -> impl Iterator<Item = (&String, &Service, &RedisOptions)> {
         self.0.iter().filter_map(|(name, (service, pool))| Some((name, service, pool.redis.as_ref()?)))
     }

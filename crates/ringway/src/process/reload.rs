@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ringway_admin::ConfigReloader;
+use ringway_admin::api::ReloadView;
+use ringway_admin::problems::Problem;
 use ringway_backends::{BackendSettings, BackendsReloader};
 use ringway_config::{Config, FileSettings, LoadedConfig, ProxyConfig};
 use ringway_proxy::metrics::{Metrics, RegisterError};
@@ -16,8 +19,6 @@ use super::certificates::Certificates;
 use super::pools::{PoolReply, Pools, names_for_http};
 use super::reload_counts::ReloadCounts;
 use super::tables::Tables;
-use crate::admin::api::ReloadView;
-use crate::admin::problems::Problem;
 
 /// The sections whose changes a reload applies (*live* sections). Changes in all other sections need a restart.
 const RELOADABLE_SECTIONS: [&str; 12] = [
@@ -120,74 +121,6 @@ impl Reloader {
         let ConfigFile { path, settings: initial } = file;
         let current = Mutex::new(initial.clone());
         Ok(Self { path, initial, current, parts, counts, last: Mutex::default() })
-    }
-
-    /// Reads the file and applies it. An invalid file changes nothing.
-    ///
-    /// Blocks while it reads the file and the certificates, and for some seconds when a new source of backends does not
-    /// answer. Call this on a blocking thread of a runtime.
-    ///
-    /// # Errors
-    /// The problems of the file, as `ringway check` prints them.
-    pub(crate) fn reload(&self, by: &str) -> Result<ReloadView, String> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let outcome = self.apply(&mut current).map_err(|refusal| {
-            self.last().refused = Some(refusal.clone());
-            refusal.into_problems()
-        });
-        match &outcome {
-            Ok(ReloadView { changed, needs_restart, .. }) => {
-                self.counts.add(true);
-                *self.last() = LastReload { refused: None, needs_restart: needs_restart.clone() };
-                self.parts.certificates.forget_failures();
-                let (changed, needs_restart) = (changed.join(", "), needs_restart.join(", "));
-                tracing::info!(by, changed, needs_restart, "the configuration file was read again");
-            }
-            Err(problems) => {
-                self.counts.add(false);
-                tracing::error!(
-                    by,
-                    "the configuration file is invalid, and nothing has changed:\n{problems}"
-                );
-            }
-        }
-        outcome
-    }
-
-    /// What the next start would do otherwise than this process, according to the last reloads of the configuration
-    /// file and of the certificates.
-    pub(crate) fn restart_warnings(&self) -> Vec<Problem> {
-        let last = self.last();
-        let path = self.path.display();
-        let mut warnings = Vec::new();
-        if let Some(Refusal::Tables(problems)) = &last.refused {
-            warnings.push(Problem::new(
-                format!("the last reload was refused: {}", problems.lines().next().unwrap_or_default()),
-                "correct it, then run `ringway reload`; after a restart, requests that need the table would get 503",
-            ));
-        } else if let Some(Refusal::Config(problems)) = &last.refused {
-            // Warnings may come before the first error.
-            let error = problems.lines().find(|line| line.contains(": error: "));
-            let error = error.or(problems.lines().next()).unwrap_or_default();
-            warnings.push(Problem::new(
-                format!("the last reload was refused, and a restart would fail: {error}"),
-                format!(
-                    "correct the file until `ringway check {path}` accepts it, then run `ringway reload`"
-                ),
-            ));
-        } else if !last.needs_restart.is_empty() {
-            warnings.push(Problem::new(
-                format!("{path} has changes that need a restart: {}", last.needs_restart.join(", ")),
-                "restart the proxy, or undo them and run `ringway reload`",
-            ));
-        }
-        warnings.extend(self.parts.certificates.failures().into_iter().map(|(setting, error)| {
-            Problem::new(
-                format!("the files in `{setting}` cannot be used, and a restart would fail: {error}"),
-                "correct them, and send SIGHUP to the proxy",
-            )
-        }));
-        warnings
     }
 
     fn last(&self) -> MutexGuard<'_, LastReload> {
@@ -319,6 +252,67 @@ impl Reloader {
         Some(format!(
             "{source} cannot be used yet: {problem}; the last list stays in use while {source} is retried; see `ringway status`"
         ))
+    }
+}
+
+impl ConfigReloader for Reloader {
+    fn reload(&self, by: &str) -> Result<ReloadView, String> {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = self.apply(&mut current).map_err(|refusal| {
+            self.last().refused = Some(refusal.clone());
+            refusal.into_problems()
+        });
+        match &outcome {
+            Ok(ReloadView { changed, needs_restart, .. }) => {
+                self.counts.add(true);
+                *self.last() = LastReload { refused: None, needs_restart: needs_restart.clone() };
+                self.parts.certificates.forget_failures();
+                let (changed, needs_restart) = (changed.join(", "), needs_restart.join(", "));
+                tracing::info!(by, changed, needs_restart, "the configuration file was read again");
+            }
+            Err(problems) => {
+                self.counts.add(false);
+                tracing::error!(
+                    by,
+                    "the configuration file is invalid, and nothing has changed:\n{problems}"
+                );
+            }
+        }
+        outcome
+    }
+
+    fn restart_warnings(&self) -> Vec<Problem> {
+        let last = self.last();
+        let path = self.path.display();
+        let mut warnings = Vec::new();
+        if let Some(Refusal::Tables(problems)) = &last.refused {
+            warnings.push(Problem::new(
+                format!("the last reload was refused: {}", problems.lines().next().unwrap_or_default()),
+                "correct it, then run `ringway reload`; after a restart, requests that need the table would get 503",
+            ));
+        } else if let Some(Refusal::Config(problems)) = &last.refused {
+            // Warnings may come before the first error.
+            let error = problems.lines().find(|line| line.contains(": error: "));
+            let error = error.or(problems.lines().next()).unwrap_or_default();
+            warnings.push(Problem::new(
+                format!("the last reload was refused, and a restart would fail: {error}"),
+                format!(
+                    "correct the file until `ringway check {path}` accepts it, then run `ringway reload`"
+                ),
+            ));
+        } else if !last.needs_restart.is_empty() {
+            warnings.push(Problem::new(
+                format!("{path} has changes that need a restart: {}", last.needs_restart.join(", ")),
+                "restart the proxy, or undo them and run `ringway reload`",
+            ));
+        }
+        warnings.extend(self.parts.certificates.failures().into_iter().map(|(setting, error)| {
+            Problem::new(
+                format!("the files in `{setting}` cannot be used, and a restart would fail: {error}"),
+                "correct them, and send SIGHUP to the proxy",
+            )
+        }));
+        warnings
     }
 }
 

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::future::BoxFuture;
+use ringway_admin::NodeStore;
 use ringway_kv::{FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError, ReplicatedStore};
 use ringway_node::StoreError;
 use ringway_topology::{Ownership, StoreId};
@@ -59,30 +61,27 @@ impl Store {
         })
     }
 
-    /// The space for further values, in bytes.
-    pub(crate) fn spare_bytes(&self) -> u64 {
+    /// Commits queued writes and closes the store.
+    pub(super) async fn close(&self) {
+        match self {
+            Self::Plain(store) => store.close().await,
+            Self::Replicated(store) => store.close().await,
+        }
+    }
+}
+
+impl NodeStore for Store {
+    fn spare_bytes(&self) -> u64 {
         match self {
             Self::Plain(store) => store.spare_bytes(),
             Self::Replicated(store) => store.spare_bytes(),
         }
     }
 
-    /// Starts a dump of a consistent snapshot, as JSON lines.
-    ///
-    /// # Errors
-    /// The store is closed or has failed.
-    pub(crate) async fn dump_live(&self) -> Result<LiveDump, StoreError> {
+    fn dump_live(&self) -> BoxFuture<'_, Result<LiveDump, StoreError>> {
         match self {
-            Self::Plain(store) => store.dump_live().await,
-            Self::Replicated(store) => store.dump_live().await,
-        }
-    }
-
-    /// Commits queued writes and closes the store.
-    pub(super) async fn close(&self) {
-        match self {
-            Self::Plain(store) => store.close().await,
-            Self::Replicated(store) => store.close().await,
+            Self::Plain(store) => Box::pin(store.dump_live()),
+            Self::Replicated(store) => Box::pin(store.dump_live()),
         }
     }
 }

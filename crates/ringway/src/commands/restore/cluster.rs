@@ -10,12 +10,12 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use ringway_admin::percent_encode;
 use ringway_load::Target;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::dumps::{Entry, checksum};
-use crate::admin::percent_encode;
 
 /// Longest time that a value is retried while the cluster is busy or unreachable.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);

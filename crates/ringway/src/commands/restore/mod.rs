@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringway_admin::text::bytes;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -25,7 +26,6 @@ use crate::commands::{print, print_json};
 use crate::exit::{self, Failure};
 use crate::log;
 use crate::progress_line::{ProgressLine, estimate};
-use crate::text::bytes;
 
 /// Number of values in flight, each on its own connection.
 const CONNECTIONS: usize = 16;

@@ -1,13 +1,13 @@
 //! The data of `ringway top`: `/v1/overview`, or for processes of earlier versions the pages that they have.
 
-use serde::Deserialize;
-
-use crate::admin::api::{
+use ringway_admin::api::{
     BackendsView, ClusterSettingsView, MapView, MembersView, MinuteView, NodeView, ServiceView,
 };
-use crate::admin::client::AdminClient;
-use crate::admin::hot::HotView;
-use crate::admin::problems::{Problem, problems};
+use ringway_admin::client::AdminClient;
+use ringway_admin::hot::HotView;
+use ringway_admin::problems::{Problem, problems};
+use serde::Deserialize;
+
 use crate::exit::Failure;
 
 /// The part of `/v1/overview` that is shown.

@@ -1,8 +1,9 @@
 //! The screen of `ringway top`, as lines.
 
+use ringway_admin::text;
+
 use super::overview::{HistoryView, MovesView, NodeRow, Overview};
 use crate::terminal::{Line, Size, Style};
-use crate::text;
 
 /// Largest number of problems and warnings that are shown. `ringway status` lists all of them.
 const PROBLEMS_MAX: usize = 4;
@@ -265,8 +266,8 @@ fn short(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api::MinuteView;
     use crate::commands::top::overview::tests::example;
+    use ringway_admin::api::MinuteView;
 
     const SMALL: Size = Size { columns: 80, rows: 24 };
 

@@ -3,14 +3,16 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
+use ringway_admin::SharedTraffic;
+use ringway_admin::events::EventLog;
 use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListedBackend, Source};
 use ringway_control::Readiness;
 use ringway_proxy::edge::TlsOptions;
 use ringway_proxy::{ClaimHints, ClusterFeed, Proxy};
 
-use super::super::pools::{PoolContext, SharedTraffic};
+use super::super::pools::PoolContext;
 use super::*;
-use crate::events::EventLog;
+use crate::process::proxy::table_context;
 
 #[test]
 fn routes_and_backends_are_reloadable_and_listen_addresses_need_a_restart() {
@@ -179,18 +181,19 @@ impl ReloadFixture {
             hints: ClaimHints::default(),
         };
         let proxy = Proxy::start(proxy, feed, &metrics).unwrap();
+        let pools = Arc::new(Pools::new(PoolContext {
+            redis: crate::process::redis::RedisPools::default(),
+            id: "proxy".parse().unwrap(),
+            admin: ([127, 0, 0, 1], 1).into(),
+            traffic: SharedTraffic::new(&metrics),
+            events: EventLog::default(),
+            data_plane: Arc::default(),
+        }));
         let parts = ReloadableParts {
             proxy: proxy.reloader(),
             backends: Some(cluster.reloader()),
-            pools: Arc::new(Pools::new(PoolContext {
-                redis: crate::process::redis::RedisPools::default(),
-                id: "proxy".parse().unwrap(),
-                admin: ([127, 0, 0, 1], 1).into(),
-                traffic: SharedTraffic::new(&metrics),
-                events: EventLog::default(),
-                data_plane: Arc::default(),
-            })),
-            tables: Arc::default(),
+            tables: Arc::new(Tables::new(table_context(&pools, EventLog::default()))),
+            pools,
             has_pools_only: false,
             certificates: Arc::clone(&certificates),
             placement,

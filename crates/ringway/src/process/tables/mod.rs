@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
+use ringway_admin::TableSet;
+use ringway_admin::api::TableView;
+use ringway_admin::problems::Problem;
 use ringway_config::{RowSource, TableSettings};
 use ringway_proxy::{Directory, TableOptions, TableSource, Unlisted};
 use ringway_table::{LoadCounts, Lookup, Table, Version};
@@ -16,8 +19,6 @@ use ringway_table_source::{AskedTable, SharedTable, TableContext, TableRules, Ta
 use tokio::runtime::Handle;
 
 use self::file::{FILE_HAS_CHANGED, FileTable};
-use crate::admin::api::TableView;
-use crate::admin::problems::Problem;
 
 /// Longest wait for the first rows of new tables. A million rows in a file take less than a second.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,11 +26,9 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The tables of a proxy.
-#[derive(Default)]
 pub(crate) struct Tables {
     running: Mutex<BTreeMap<String, RunningTable>>,
-    /// `None` in a process without pools.
-    context: Option<TableContext>,
+    context: TableContext,
 }
 
 /// A table and what follows its source. That ends with the last clone.
@@ -68,7 +67,7 @@ impl PreparedTables {
 impl Tables {
     /// No tables yet.
     pub(super) fn new(context: TableContext) -> Self {
-        Self { running: Mutex::default(), context: Some(context) }
+        Self { running: Mutex::default(), context }
     }
 
     /// Reads the tables that are new, and checks that the others fit the pools. Call this on a blocking thread of a runtime.
@@ -127,8 +126,7 @@ impl Tables {
                 TableFollower::Directory(AskedTable::start(name, options.clone(), Arc::clone(pools)))
             }
             RowSource::Shared(source) => {
-                let context =
-                    self.context.clone().ok_or_else(|| anyhow::anyhow!("this process has no pools"))?;
+                let context = self.context.clone();
                 let rules = rules(settings, pools);
                 TableFollower::Shared(SharedTable::start(
                     name,
@@ -167,50 +165,43 @@ impl Tables {
         join_all(shared.iter().map(|table| table.stop(STOP_WAIT_MAX))).await;
     }
 
-    /// The rows that a table has in use. `None`: there is no such table.
-    pub(crate) fn table(&self, name: &str) -> Option<Arc<Table>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningTable>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TableSet for Tables {
+    fn table(&self, name: &str) -> Option<Arc<Table>> {
         self.running().get(name).map(|table| table.source().table())
     }
 
-    /// The table with this name, if it is in etcd or in ringway's store.
-    pub(crate) fn shared(&self, name: &str) -> Option<SharedTable> {
+    fn shared(&self, name: &str) -> Option<SharedTable> {
         match &self.running().get(name)?.follower {
             TableFollower::Shared(table) => Some(table.clone()),
             TableFollower::File(_) | TableFollower::Directory(_) => None,
         }
     }
 
-    /// All tables for status pages.
-    pub(crate) fn views(&self) -> Vec<TableView> {
+    fn views(&self) -> Vec<TableView> {
         self.running().iter().map(|(name, table)| table.view(name)).collect()
     }
 
-    /// Whether a digest for `ringway commit` is that of a table, and not of a plan.
-    pub(crate) fn has_digest(&self, digest: &str) -> bool {
-        digest.rsplit_once('-').is_some_and(|(name, _)| self.running().contains_key(name))
-    }
-
-    /// Uses a source that has less than half of the rows. `None`: the digest names no table. The error: the source has
-    /// changed since then, or is wrong.
-    pub(crate) async fn commit(&self, digest: &str) -> Option<Result<(), String>> {
-        let (name, _) = digest.rsplit_once('-')?;
-        let follower = self.running().get(name)?.follower.clone();
-        Some(match follower {
-            TableFollower::File(table) => table.commit(digest).await,
-            TableFollower::Shared(table) if table.commit(digest.to_owned()).await => Ok(()),
-            _ => Err(FILE_HAS_CHANGED.replace("file", "table")),
+    fn commit<'c>(&'c self, digest: &'c str) -> BoxFuture<'c, Option<Result<(), String>>> {
+        Box::pin(async move {
+            let (name, _) = digest.rsplit_once('-')?;
+            let follower = self.running().get(name)?.follower.clone();
+            Some(match follower {
+                TableFollower::File(table) => table.commit(digest).await,
+                TableFollower::Shared(table) if table.commit(digest.to_owned()).await => Ok(()),
+                _ => Err(FILE_HAS_CHANGED.replace("file", "table")),
+            })
         })
     }
 
-    /// The line of each of these rows in the table's file. `None`: it has no file. Blocks the thread.
-    pub(crate) fn lines(&self, table: &str, rows: &BTreeSet<Vec<u8>>) -> Option<BTreeMap<Vec<u8>, usize>> {
+    fn lines(&self, table: &str, rows: &BTreeSet<Vec<u8>>) -> Option<BTreeMap<Vec<u8>, usize>> {
         let table = self.running().get(table).cloned()?;
         let RowSource::File(path) = &table.settings.rows else { return None };
         Some(file::lines(&table.settings.of_file(path), &table.source().table(), rows))
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningTable>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

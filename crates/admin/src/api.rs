@@ -1,0 +1,852 @@
+//! The JSON types of the admin API, shared by the listener and by the commands that ask it. New fields must have a
+//! default, because the listener and the command may have different versions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+
+use ringway_topology::Algorithm;
+use serde::{Deserialize, Serialize};
+
+use super::problems::Problem;
+
+/// `/v1/map`: settings, nodes, and the number of partitions that each node owns.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MapView {
+    /// The settings that all members share.
+    pub cluster: ClusterSettingsView,
+    /// Digest of the map. Processes with equal digests route identically.
+    pub digest: String,
+    /// Every node of the map, ascending by id.
+    pub nodes: Vec<NodeView>,
+    /// Number of partitions without an owner. In `claimed` ownership: without a claim that the responding process
+    /// knows.
+    pub unowned: u64,
+    /// Number of partitions by service state; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub service: Option<ServiceView>,
+    /// The state of the claims, in `claimed` ownership.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub claims: Option<ClaimsView>,
+}
+
+impl MapView {
+    /// The report of the responding node; `None` from a router.
+    pub fn own_report(&self) -> Option<HereView> {
+        self.claims.as_ref()?.here.clone()
+    }
+}
+
+/// The number of partitions in each service state, from their claims and the health of their owners.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ServiceView {
+    /// Enough owners are alive: a majority in `claimed` ownership, one in `derived` ownership.
+    pub served: u64,
+    /// Some owners are alive, but no majority. A majority still has its disks.
+    pub no_majority: u64,
+    /// A majority of the owners has lost its disks.
+    pub majority_lost: u64,
+    /// No owner is alive.
+    pub no_live_owner: u64,
+    /// The partition has no owner.
+    pub unowned: u64,
+    /// Partitions with fewer copies than the settings ask for, in `claimed` ownership.
+    pub short_of_copies: u64,
+    /// Partitions that take no values, because the disks of too many of their owners are full.
+    #[serde(default)]
+    pub disks_full: u64,
+}
+
+/// A node that must be available before some partitions can move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedView {
+    /// The node's id.
+    pub node: String,
+    /// The reason: `dead`, `left`, `unknown`, `not_ready`, `disk_full`, `disk_slow` or `store_fails`.
+    pub why: String,
+    /// The number of partitions that wait for the node.
+    pub partitions: u64,
+}
+
+/// Partitions that should have other owners, and do not start to move.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WaitingView {
+    /// The reason: `paused`, `failed`, `new_primary`, `queued` or `no_successor`. With `node`, the same words as in
+    /// [`AwaitedView`].
+    pub why: String,
+    /// The node that must be available before the partitions can move.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub node: Option<String>,
+    /// Why the last move failed.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub detail: Option<String>,
+    /// The number of partitions.
+    pub partitions: u64,
+}
+
+impl From<AwaitedView> for WaitingView {
+    fn from(AwaitedView { node, why, partitions }: AwaitedView) -> Self {
+        Self { why, node: Some(node), detail: None, partitions }
+    }
+}
+
+/// The state of the claims, as the responding member knows it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ClaimsView {
+    /// The cluster's uuid; `None` before the cluster has formed.
+    pub formed: Option<String>,
+    /// Number of partitions whose owners are not the desired ones.
+    pub to_move: u64,
+    /// Nodes that must be available before those partitions can move, by the last reports of the nodes. Empty in the
+    /// first seconds in which a client asks for it.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub awaited: Vec<AwaitedView>,
+    /// Whether an operator has paused moves.
+    pub paused: bool,
+    /// The address of that operator.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub paused_by: Option<String>,
+    /// Nodes that have been down for longer than `node.replace_after`. Their partitions are copied to other nodes.
+    pub replaced: Vec<String>,
+    /// Number of partitions for which the map shows an earlier claim, because the responding member does not know the
+    /// primary of the latest claim.
+    #[serde(default)]
+    pub held_back: u64,
+    /// The first of these partitions, ascending.
+    #[serde(default)]
+    pub held_back_first: Vec<HeldBackView>,
+    /// The report of the responding node; `None` from a router.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub here: Option<HereView>,
+}
+
+/// A partition whose latest claim names an unknown primary.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HeldBackView {
+    /// The partition.
+    pub partition: u32,
+    /// The epoch of the partition's latest claim.
+    pub epoch: u64,
+    /// The node id of the primary in the latest claim.
+    pub primary: String,
+    /// The store id of that primary.
+    pub store: String,
+    /// The epoch of the claim that the map shows instead; 0 if it shows none.
+    pub shown_epoch: u64,
+}
+
+/// `/v1/report`: a node's report about its own partitions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct HereView {
+    /// The number of partitions by the node's role: `primary`, `taking_office`, `replica`, `sealed`, `joiner`,
+    /// `former`.
+    pub roles: BTreeMap<String, u64>,
+    /// The first moves from this node, ascending by partition.
+    pub moves: Vec<MoveRow>,
+    /// The number of all moves from this node.
+    pub moving: u64,
+    /// Why partitions that the node leads do not start to move.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub waiting: Vec<WaitingView>,
+    /// The partitions that the node serves at this moment, as `0-5,9`; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub served: Option<String>,
+    /// For the partitions that this node leads: the number of copies that lack committed writes, by the node that holds
+    /// these copies.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub behind: BTreeMap<String, u64>,
+    /// The partitions in which the node applies nothing more, because it cannot read an entry of their logs, as
+    /// `0-5,9`.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    pub unreadable: String,
+    /// Bytes of keys and values that still have to be copied from this node.
+    #[serde(default)]
+    pub bytes_to_copy: u64,
+    /// `node.replace_after` of this node; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub replace_after_seconds: Option<f64>,
+    /// This node's store id; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub store: Option<String>,
+    /// The time on this node's clock, in milliseconds since 1970; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub at_ms: Option<u64>,
+}
+
+/// A move in flight, with its partition.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MoveRow {
+    /// The partition.
+    pub partition: u32,
+    /// The move.
+    #[serde(flatten)]
+    pub moving: MovingView,
+}
+
+/// The settings that all members share.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ClusterSettingsView {
+    /// The cluster's name.
+    pub name: String,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// Number of owners per partition.
+    pub replicas: u8,
+    /// Seed of the key hash.
+    pub hash_seed: u64,
+    /// How far a node may exceed its fair share of partitions, in parts per million.
+    pub epsilon_ppm: u32,
+    /// The placement, for example `balanced` or `tokens/V`.
+    pub placement: String,
+    /// `derived` or `claimed`.
+    pub ownership: String,
+}
+
+/// One node of the map.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NodeView {
+    /// The node's id.
+    pub id: String,
+    /// The node's failure zone.
+    pub zone: String,
+    /// The node's weight, which sets the node's share of the partitions.
+    pub weight: u32,
+    /// The weight in the node's own file, if an operator's order overrides it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub file_weight: Option<u32>,
+    /// The node's store id.
+    pub store: String,
+    /// A fault of the node's disk: `disk_full`, `disk_slow` or `store_fails`. During the fault, other owners lead the
+    /// node's partitions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub impaired: Option<String>,
+    /// The address of the node's data listener.
+    pub data: String,
+    /// `active`, `leaving` or `evicted`.
+    pub phase: String,
+    /// `alive`, `suspect`, `dead`, `left` or `unknown`.
+    pub health: String,
+    /// The number of partitions that the node leads.
+    pub primaries: u64,
+    /// The number of partitions that the node owns as primary or replica.
+    pub owned: u64,
+}
+
+/// `/v1/overview`: the state of the cluster, and its last ten minutes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OverviewView {
+    /// The time at which this response was made, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The start of the responding process, in milliseconds since 1970. When it changes, event numbers start at 1
+    /// again, and earlier digests in `owners` are invalid.
+    pub life: u64,
+    /// The id of the responding process.
+    pub asked: String,
+    /// The responding process's version of ringway.
+    pub version: String,
+    /// Whether the responding process is ready.
+    pub ready: bool,
+    /// Why the responding process is not ready.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub reason: Option<String>,
+    /// The settings that all members share.
+    pub cluster: ClusterSettingsView,
+    /// The `digest` of `/v1/owners`.
+    pub owners: String,
+    /// Seconds since another member, or the list of backends, last confirmed the map.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub map_age_seconds: Option<f64>,
+    /// Seconds since the last message from another member, if the responding process is cut off from all others.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub isolated_seconds: Option<f64>,
+    /// `node.replace_after` of the nodes. `None` in `derived` ownership, and until a node has reported it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub replace_after_seconds: Option<f64>,
+    /// What is wrong, with the next steps. Empty if all is well.
+    pub problems: Vec<Problem>,
+    /// What needs attention before it becomes a problem, with the next steps.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub warnings: Vec<Problem>,
+    /// Nodes whose admin listener the responding process does not reach. Their part of `problems` and `under_way` is
+    /// unknown.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub unreachable: Vec<String>,
+    /// The number of partitions by service state.
+    pub service: ServiceView,
+    /// Every node, ascending by id.
+    pub nodes: Vec<OverviewNode>,
+    /// The moves of partitions; `None` in `derived` ownership.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub moves: Option<MovesView>,
+    /// The list of ordinary servers; `None` in a cluster.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub backends: Option<BackendsView>,
+    /// The routes in front of ordinary servers.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub routes: Vec<RouteView>,
+    /// The traffic of the last ten minutes.
+    pub history: HistoryView,
+}
+
+/// A node, and the traffic that the responding process sends to it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OverviewNode {
+    /// The node as in `/v1/map`.
+    #[serde(flatten)]
+    pub node: NodeView,
+    /// Time of the last change of health, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub since_ms: Option<u64>,
+    /// Whether the node counts as alive, but no attempt of the last seconds got a response.
+    pub failing: bool,
+    /// Responses per second.
+    pub per_second: f64,
+    /// The 90th percentile of the response times.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub p90_ms: Option<f64>,
+    /// Number of attempts without a response.
+    pub failed: u64,
+    /// Why the last health check of a listed backend failed.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub check_problem: Option<String>,
+    /// The last health check of a listed backend.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub last_check: Option<LastCheckView>,
+    /// The number of open connections to the node.
+    #[serde(default)]
+    pub connections: u64,
+    /// The requests of the last minute. Only for ordinary servers.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub minute: Option<MinuteView>,
+    /// Whether the node is much slower than the others.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub slow: bool,
+    /// Whether the node gets many more requests than the others.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub hot: bool,
+}
+
+/// A health check that has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct LastCheckView {
+    /// When the check ended, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// How long the check took.
+    pub took_ms: f64,
+}
+
+/// The requests of the last minute at a server, or on a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct MinuteView {
+    /// Number of requests.
+    pub requests: u64,
+    /// Number of requests that were answered with 5xx.
+    pub errors: u64,
+    /// Number of requests without an answer.
+    #[serde(default)]
+    pub unanswered: u64,
+}
+
+impl MinuteView {
+    /// Number of requests that failed.
+    pub fn failed(self) -> u64 {
+        self.errors + self.unanswered
+    }
+}
+
+/// A route and its requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteView {
+    /// The route's name.
+    pub name: String,
+    /// The requests of the last minute.
+    pub minute: MinuteView,
+}
+
+/// The moves of partitions in the whole cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MovesView {
+    /// Number of partitions whose owners are not the desired ones.
+    pub to_move: u64,
+    /// Number of moves that are running; `None` until the nodes have reported them.
+    pub under_way: Option<u64>,
+    /// Number of partitions per second that reached their desired owners lately.
+    pub per_second: f64,
+    /// The operator who has paused the moves.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub paused_by: Option<String>,
+    /// Nodes that must be available before some partitions can move.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub awaited: Vec<AwaitedView>,
+    /// Drained and evicted nodes that still own partitions.
+    pub leaving: Vec<LeavingView>,
+}
+
+/// The progress of a drain or an eviction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeavingView {
+    /// The node's id.
+    pub node: String,
+    /// When the responding process learnt of the order, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The number of partitions that the node owned then.
+    pub owned_then: u64,
+    /// The number of partitions that the node still owns.
+    pub owned: u64,
+}
+
+/// The traffic of one second: the number of answered requests, the number of responses with status 5xx, the 99th
+/// percentile of all response times in milliseconds, and the number of requests held at the end of the second.
+pub type HistoryRow = (u64, u64, Option<f64>, u64);
+
+/// `history` of `/v1/overview`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryView {
+    /// Milliseconds between two rows.
+    pub step_ms: u64,
+    /// The rows, oldest first.
+    pub rows: VecDeque<HistoryRow>,
+}
+
+/// `/v1/owners`: the whole table, or its changes since an earlier digest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnersView {
+    /// Names this state of the table at the responding process.
+    pub digest: String,
+    /// The number of partitions.
+    pub partitions: usize,
+    /// The number of entries for each partition in `owners`, and in `wanted`. Unused entries are 65535.
+    pub copies: usize,
+    /// The node ids. Owners in the other fields are positions in this list. Only with the whole table.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub nodes: Option<Vec<String>>,
+    /// The owners of each partition, primary first, as base64 of little-endian u16; 65535 for none.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub owners: Option<String>,
+    /// The desired owners, like `owners`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub wanted: Option<String>,
+    /// Each changed partition with its owners and its desired owners. Only without the whole table.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub changes: Option<Vec<Vec<u32>>>,
+}
+
+/// `/v1/members`: the gossip group, or the listed backends, as this process sees them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MembersView {
+    /// The id of the responding process.
+    pub asked: String,
+    /// Whether this process is ready.
+    pub ready: bool,
+    /// Why this process is not ready.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub reason: Option<String>,
+    /// The digest of the process's map.
+    pub digest: String,
+    /// Every known member, this process included, ascending by id.
+    pub members: Vec<MemberView>,
+    /// Whether this process ignores health and tries every owner, because too many nodes look dead.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub health_ignored: bool,
+    /// One sentence for each live member that this process can reach only in part: the problem, and what to do about
+    /// it.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub broken_paths: Vec<String>,
+    /// What needs attention according to this process alone, although it is no problem of the cluster yet.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub warnings: Vec<Problem>,
+    /// The list of backends; `None` in a gossip group.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub backends: Option<BackendsView>,
+}
+
+/// `/v1/pools`: the pools of a proxy.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct PoolsView {
+    /// Whether all servers are in pools. Pages about one of several pools then need its name.
+    pub only: bool,
+    /// The pools, by name.
+    pub pools: Vec<PoolView>,
+    /// Requests and connections that the process refuses before a pool gets them. If not all servers are in pools,
+    /// `/v1/members` has these, and the warnings.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub failures: Vec<Problem>,
+    /// What needs attention in the process itself.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub warnings: Vec<Problem>,
+    /// The tables that say in which pool a key lives, by name.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub tables: Vec<TableView>,
+}
+
+/// A table that says in which pool a key lives.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TableView {
+    /// The table's name.
+    pub name: String,
+    /// Where its rows are, for people.
+    pub source: String,
+    /// A directory is asked for each key, so the table needs no first reading.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_directory: bool,
+    /// How the row of a key is found.
+    #[serde(flatten)]
+    pub lookup: LookupView,
+    /// Where keys without a row go.
+    #[serde(default)]
+    pub unlisted: UnlistedView,
+    /// Number of rows in use.
+    pub rows: usize,
+    /// For how long the rows have been in use, in seconds. `None`: no row has been read yet.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub seconds: Option<f64>,
+    /// Why the rows in use may differ from those of the source.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub problem: Option<Problem>,
+    /// The rows that are on hold for a move, in words.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub holds: Vec<String>,
+    /// The proxies that a move waits for.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub proxies: Vec<String>,
+}
+
+/// Where keys without a row go, with the names that the configuration file has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnlistedView {
+    /// Nowhere.
+    #[default]
+    Refuse,
+    /// To this pool.
+    Pool(String),
+    /// To one of these pools.
+    Hash(Vec<String>),
+    /// To the pool that another table names.
+    Table(String),
+}
+
+/// `/v1/tables/{name}/rows?after=N`: rows in use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TableRowsView {
+    /// Another number after each change of the rows.
+    pub version: u64,
+    /// The key and the target of each row after the first N. Empty after the last row.
+    pub rows: Vec<(String, String)>,
+}
+
+/// How the row of a key is found, with the names that the configuration file has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LookupView {
+    /// `bytes`: rows are ranges of keys.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub order: Option<String>,
+    /// The number of shards, if rows are ranges of shards.
+    #[serde(rename = "mod", skip_serializing_if = "Option::is_none", default)]
+    pub shards: Option<u32>,
+    /// The hash that makes a number of each key.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub hash: Option<String>,
+}
+
+/// Where a key goes on a route with a table, or with a pool like `pod-{key}`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlaceView {
+    /// The pool. `None`: requests for the key are refused, or wait.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pool: Option<String>,
+    /// The table that decided.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub table: Option<String>,
+    /// The rows that lead from the key to the pool. Empty: the key has no row.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub rows: Vec<RowView>,
+    /// The rows are not in a file, so they have no lines.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub has_no_file: bool,
+    /// The table has not been read yet, or its directory gives no answer.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_unread: bool,
+}
+
+/// A row of a table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowView {
+    /// The key, a range of keys or a range of shards, as text.
+    pub key: String,
+    /// What the row says: a pool, `=KEY` or `hold`.
+    pub target: String,
+    /// The row's line in the table's file. `None` if the file has changed and is not in use.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub line: Option<usize>,
+}
+
+/// A pool of a proxy.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PoolView {
+    /// The pool's name.
+    pub name: String,
+    /// Whether the pool is asleep, because it gets no requests: its servers are not checked.
+    pub idle: bool,
+    /// Number of servers; `None` if the list is only read when the pool is used.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub servers: Option<usize>,
+    /// The servers that fail their health checks.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub down: Vec<String>,
+    /// Requests per second.
+    pub per_second: f64,
+    /// What is wrong with the servers.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub problems: Vec<Problem>,
+    /// Requests that fail.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub failures: Vec<Problem>,
+    /// What needs attention before clients notice it.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub warnings: Vec<Problem>,
+}
+
+/// The state of a list of ordinary servers.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BackendsView {
+    /// The setting that names the source, for example `backends.consul`.
+    pub source: String,
+    /// Whether the list in use comes from the source before the last reload, because the new source has not provided a
+    /// list yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_former_list: bool,
+    /// Why the last read failed. The list of an earlier read stays in use.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub problem: Option<String>,
+    /// Seconds since the last successful read; 0 for a list in the configuration file.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub age_seconds: Option<f64>,
+    /// Backends that are missing from the list but keep their keys for a while.
+    pub missing: Vec<String>,
+    /// The problem of each backend whose last health check failed.
+    pub failing: BTreeMap<String, String>,
+    /// Faults in the answers that clients get.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub answers: Vec<Problem>,
+    /// The servers are Redis. Then `answers` has the problem of each server that is down.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_redis: bool,
+}
+
+/// One member of the gossip group.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MemberView {
+    /// The member's id.
+    pub id: String,
+    /// `node` or `router`; `unknown` until its record arrives.
+    pub kind: String,
+    /// `alive`, `suspect`, `dead` or `left`.
+    pub state: String,
+    /// The member's restart count.
+    pub generation: u64,
+    /// The member's refutation count within this generation.
+    pub incarnation: u64,
+    /// The member's gossip address; empty for listed backends.
+    pub gossip: String,
+    /// The address of the member's admin listener.
+    pub admin: Option<String>,
+    /// Whether the member reports that it is ready.
+    pub ready: bool,
+    /// The member's version of ringway.
+    pub version: String,
+    /// Seconds since the responding process noticed the member's last change of state.
+    pub since_seconds: f64,
+}
+
+/// `/v1/partitions`: one page of claims.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PartitionsView {
+    /// Digest of the map.
+    pub digest: String,
+    /// The partitions of this page, ascending.
+    pub partitions: Vec<PartitionView>,
+    /// Limit for incoming copies at the responding node, in bytes per second, if the node's file sets one.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub import_bytes_per_second: Option<u64>,
+    /// The space for further values at the responding node, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub spare_bytes: Option<u64>,
+    /// The value of `from` that requests the next page.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub next: Option<u32>,
+}
+
+/// The claim of a partition, and the partition's state at the responding node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PartitionView {
+    /// The partition.
+    pub partition: u32,
+    /// The epoch of the partition's claim; 0 in `derived` ownership.
+    pub epoch: u64,
+    /// Owner ids, primary first.
+    pub owners: Vec<String>,
+    /// `served`, `no_majority`, `majority_lost`, `no_live_owner` or `unowned`.
+    pub state: String,
+    /// The number of copies: owners that still have their disks. Some copies may lag behind.
+    #[serde(default)]
+    pub copies: u8,
+    /// The desired owners, primary first. Only in `claimed` ownership.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub desired: Option<Vec<String>>,
+    /// The role of the responding node: `primary`, `taking_office`, `replica`, `sealed`, `joiner` or `former`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub role: Option<String>,
+    /// The number of this partition's keys in the store of the responding node.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub keys: Option<u64>,
+    /// Bytes of these keys and their values.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub bytes: Option<u64>,
+    /// The partition's log at the responding node.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub log: Option<LogView>,
+    /// The move in flight. Only the primary reports it.
+    #[serde(rename = "move", skip_serializing_if = "Option::is_none", default)]
+    pub moving: Option<MovingView>,
+    /// Why the partition does not start to move to its desired owners. Only the primary reports it.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub waiting: Vec<WaitingView>,
+}
+
+/// A partition's log at one node. A position is the epoch and the number of an entry.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LogView {
+    /// The epoch of the claim that this node follows. It may be higher than the epoch in the map.
+    pub epoch: u64,
+    /// Position of the last entry.
+    pub last: (u64, u64),
+    /// Position of the last committed entry.
+    pub commit: (u64, u64),
+    /// Position of the last applied entry.
+    pub applied: (u64, u64),
+}
+
+/// The progress of a move.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MovingView {
+    /// `preparing`, `copying`, `fenced`, `proposed`, `committed` or `aborted`.
+    pub phase: String,
+    /// The new owners, primary first.
+    pub to: Vec<String>,
+    /// Number of copied bytes of keys and values.
+    pub bytes: u64,
+    /// The share of all bytes that has been copied, 0 to 1.
+    pub progress: f64,
+    /// Number of seconds that the move has been in this phase.
+    pub seconds: f64,
+    /// Why the move was aborted.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub why: Option<String>,
+}
+
+/// `/v1/reload`: the result of a reload of the configuration file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReloadView {
+    /// Changed settings that the reload has applied.
+    pub changed: Vec<String>,
+    /// Changed settings that take effect only after a restart.
+    pub needs_restart: Vec<String>,
+    /// Warnings about the file, as `ringway check` prints them, and about changes that are not in use yet.
+    pub warnings: Vec<String>,
+}
+
+/// The body of a request to `/v1/explain/request`: the client's request that should be explained.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SampleRequest {
+    /// The method.
+    pub method: String,
+    /// Path and query.
+    pub target: String,
+    /// The header fields.
+    #[serde(default)]
+    pub headers: Vec<(String, String)>,
+    /// The client's address, for routes that use it as the key.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub client: Option<IpAddr>,
+}
+
+/// `/v1/explain/request`: the route of a request, and the node that it goes to.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct RequestExplanation {
+    /// The route's name.
+    pub route: String,
+    /// The pool that the route names.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pool: Option<String>,
+    /// The pool that gets the request if no server of its own pool can be reached.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub backup: Option<String>,
+    /// The status with which the front door answers, so that no node gets the request.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub own_status: Option<u16>,
+    /// Where in the request the key is, in words. `None`: the request has no key, and goes to any healthy node.
+    pub key_from: Option<String>,
+    /// The explanation of the key.
+    pub explanation: Option<Explanation>,
+}
+
+/// `/v1/explain`: the owners of a key, and the node that a request for it goes to.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The key, percent-encoded.
+    pub key: String,
+    /// The hashed part of the key, if the route does not hash the whole key.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub hashed: Option<String>,
+    /// The key's hash, 16 hex digits.
+    pub hash: String,
+    /// The name of the hash function. The placement determines which one is used.
+    #[serde(default = "key_hash_default")]
+    pub hashed_by: String,
+    /// The key's partition.
+    pub partition: u32,
+    /// The epoch of the partition's claim; 0 in `derived` ownership.
+    pub epoch: u64,
+    /// The owners, primary first.
+    pub owners: Vec<OwnerView>,
+    /// The node that a request would go to; `None` if no owner can be tried.
+    pub choice: Option<String>,
+    /// The reason for this choice.
+    pub why: String,
+    /// The desired owners if they are others, and why the partition does not move to them. `ringway explain` asks the
+    /// primary for it.
+    #[serde(rename = "move", skip_serializing_if = "Option::is_none", default)]
+    pub moving: Option<String>,
+    /// Digest of the map that the choice is based on.
+    pub digest: String,
+    /// The pool of the key, and the rows that say so. `None` if the pool does not depend on the key.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub place: Option<PlaceView>,
+}
+
+/// The hash function that earlier versions use. They do not send its name.
+fn key_hash_default() -> String {
+    Algorithm::Balanced.key_hash_name().to_owned()
+}
+
+/// An owner in an explanation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OwnerView {
+    /// The node's id.
+    pub id: String,
+    /// `primary` or `replica`.
+    pub role: String,
+    /// The node's failure zone.
+    pub zone: String,
+    /// The node's store id.
+    pub store: String,
+    /// The address of the node's data listener.
+    pub data: String,
+    /// The node's name on the ring, for placements that imitate another proxy.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub ring_name: Option<String>,
+    /// The node's health: `alive`, `suspect`, `dead`, `left` or `unknown`.
+    pub health: String,
+    /// `active` or `leaving`.
+    pub phase: String,
+}

@@ -1,0 +1,430 @@
+//! `/v1/explain`: the owners of a key, and the node that the routing chooses, with the reason.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
+use ringway_proxy::key::{RoutingHead, routing_key_of};
+use ringway_proxy::{KeySource, Reason, RouteOptions, StickySession};
+use ringway_route::Access;
+use ringway_route::pick::{
+    HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,
+};
+use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeIndex, Ownership, Partition};
+use serde::Deserialize;
+
+use super::AdminState;
+use super::answer::AdminRefusal;
+use super::api::{Explanation, OwnerView, RequestExplanation, SampleRequest};
+use super::browser::is_json;
+use super::{pools, tables};
+use crate::text;
+
+/// The characters to encode: all except the unreserved characters of RFC 3986.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// Percent-encodes a key for URLs and responses.
+pub fn percent_encode(key: &[u8]) -> String {
+    percent_encoding::percent_encode(key, ENCODED).to_string()
+}
+
+/// The query `?key=…&route=…`. A plus sign means a plus sign, not a space.
+pub(super) struct ExplainQuery<'q> {
+    /// The percent-encoded key.
+    pub(super) key: Option<&'q str>,
+    /// Name of the key's route. `None`: the first route.
+    pub(super) route: Option<String>,
+}
+
+impl<'q> ExplainQuery<'q> {
+    pub(super) fn parse(query: Option<&'q str>) -> Self {
+        let value = |name: &str| {
+            query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+        };
+        let route = value("route").map(|route| percent_decode_str(route).decode_utf8_lossy().into_owned());
+        ExplainQuery { key: value("key"), route }
+    }
+
+    /// The decoded key.
+    ///
+    /// # Errors
+    /// The key is missing or invalid.
+    pub(super) fn key(&self) -> Result<Vec<u8>, String> {
+        decode(self.key.ok_or("ask /v1/explain?key=KEY, percent-encoded")?)
+    }
+}
+
+/// The route of this name.
+///
+/// # Errors
+/// There is no route of this name. The message lists the routes.
+pub(super) fn find_route<'r>(name: &str, routes: &'r [RouteOptions]) -> Result<&'r RouteOptions, String> {
+    routes.iter().find(|route| route.name == name).ok_or_else(|| {
+        let names: Vec<_> = routes.iter().map(|route| route.name.as_str()).collect();
+        format!("there is no route `{name}`; there are: {}", names.join(", "))
+    })
+}
+
+/// The keys in a text body, one percent-encoded key per line.
+///
+/// # Errors
+/// A key is invalid. The message names its line.
+pub(super) fn keys_of_lines(body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    let text = std::str::from_utf8(body).map_err(|_| "the body is not percent-encoded text".to_owned())?;
+    text.lines()
+        .enumerate()
+        .map(|(number, line)| decode(line).map_err(|problem| format!("line {}: {problem}", number + 1)))
+        .collect()
+}
+
+/// The JSON body of a request about one key. Unlike a query, it appears in no log of URLs.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct KeyQuestion {
+    /// The key as plain text.
+    key: String,
+    /// Name of the key's route. `None`: the first route.
+    #[serde(default)]
+    pub(super) route: Option<String>,
+}
+
+impl KeyQuestion {
+    /// Parses a body. Returns `None` for a text body, which lists keys one per line.
+    pub(super) fn parse(headers: &HeaderMap, body: &[u8]) -> Option<Result<Self, String>> {
+        let is_question = is_json(headers) && body.trim_ascii_start().starts_with(b"{");
+        is_question.then(|| {
+            serde_json::from_slice(body).map_err(|error| {
+                format!(r#"the body is invalid: {error}; send JSON like {{"key":"user/7","route":"kv"}}"#)
+            })
+        })
+    }
+
+    /// The key.
+    ///
+    /// # Errors
+    /// The key is too short or too long.
+    pub(super) fn key(&self) -> Result<&[u8], String> {
+        check_length(self.key.as_bytes()).map(|()| self.key.as_bytes())
+    }
+}
+
+pub(super) fn decode(encoded: &str) -> Result<Vec<u8>, String> {
+    let bytes = encoded.as_bytes();
+    let has_bad_escape = bytes.iter().enumerate().any(|(at, &b)| {
+        let hex = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_hexdigit);
+        b == b'%' && !(hex(at + 1) && hex(at + 2))
+    });
+    if has_bad_escape {
+        return Err(
+            "a percent sign is not followed by two hex digits; write the sign itself as %25".to_owned()
+        );
+    }
+    let key: Vec<u8> = percent_decode_str(encoded).collect();
+    check_length(&key)?;
+    Ok(key)
+}
+
+fn check_length(key: &[u8]) -> Result<(), String> {
+    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, this one {}", key.len()));
+    }
+    Ok(())
+}
+
+/// What decides about a node besides the map.
+pub(super) struct RoutingState {
+    /// Whether dead nodes are left out.
+    pub(super) health: HealthView,
+    /// Whether the nodes are ordinary servers.
+    pub(super) are_plain: bool,
+    /// Ordinary servers that only fail, so that the next owners get their requests.
+    pub(super) spared: BTreeSet<NodeIndex>,
+}
+
+/// Requests in flight do not count, because an explanation holds for longer than they take.
+impl NodeLoads for RoutingState {
+    fn outstanding(&self, _: NodeIndex) -> u32 {
+        0
+    }
+
+    fn admits(&self, _: NodeIndex, _: Duration) -> bool {
+        true
+    }
+
+    fn is_spared(&self, node: NodeIndex, _: Duration) -> bool {
+        self.spared.contains(&node)
+    }
+}
+
+/// Explains to which node this process would send a read that must go to the key's primary.
+pub(super) fn explain(
+    map: &Map,
+    state: &RoutingState,
+    route: Option<&RouteOptions>,
+    key: &[u8],
+) -> Explanation {
+    let hashed = route.map_or(key, |route| route.hashed(key));
+    at_hash(map, state, key, hashed, map.locate(hashed).hash)
+}
+
+/// Like [`explain`], for a key that has this hash because of the text `hashed`.
+pub(super) fn at_hash(map: &Map, state: &RoutingState, key: &[u8], hashed: &[u8], hash: u64) -> Explanation {
+    let partition = map.settings().partitions.partition_of(hash);
+    let owners = map.owners(partition);
+    let (choice, why) = choose(map, partition, owners.as_slice(), state, false);
+    let owner = |(position, index): (usize, &NodeIndex)| {
+        let node = map.node(*index)?;
+        Some(OwnerView {
+            id: node.id.to_string(),
+            role: if position == 0 { "primary" } else { "replica" }.to_owned(),
+            zone: node.zone.to_string(),
+            store: node.store.to_string(),
+            data: node.data.to_string(),
+            ring_name: map.settings().algorithm.ring().map(|ring| {
+                let configured_name = map.ring_names().get(&node.id).map(ToString::to_string);
+                configured_name
+                    .or_else(|| ring.default_name(node.data))
+                    .unwrap_or_else(|| node.id.to_string())
+            }),
+            health: text::health(node.health).to_owned(),
+            phase: text::phase(node.phase).to_owned(),
+        })
+    };
+    Explanation {
+        key: percent_encode(key),
+        hashed: (hashed != key).then(|| percent_encode(hashed)),
+        hash: format!("{hash:016x}"),
+        hashed_by: map.settings().algorithm.key_hash_name().to_owned(),
+        partition: partition.0,
+        epoch: map.epoch(partition).0,
+        owners: owners.as_slice().iter().enumerate().filter_map(owner).collect(),
+        choice,
+        why,
+        moving: None,
+        digest: map.digest().to_string(),
+        place: None,
+    }
+}
+
+/// Explains the route of a request, its key and the node that it goes to.
+///
+/// # Errors
+/// The body is invalid, or the proxy would refuse the request. The detail says why.
+pub(super) async fn request(
+    state: &Arc<AdminState>,
+    body: &[u8],
+) -> Result<RequestExplanation, AdminRefusal> {
+    let bad_request = |problem: String| {
+        AdminRefusal::bad_request(
+            "bad_request",
+            problem,
+            "send `{\"method\":\"GET\",\"target\":\"/path\",\"headers\":[]}`",
+        )
+    };
+    let sample: SampleRequest =
+        serde_json::from_slice(body).map_err(|error| bad_request(error.to_string()))?;
+    let method: Method =
+        sample.method.parse().map_err(|_| bad_request(format!("`{}` is no method", sample.method)))?;
+    let uri: Uri =
+        sample.target.parse().map_err(|error| bad_request(format!("`{}`: {error}", sample.target)))?;
+    let mut headers = HeaderMap::new();
+    for (name, value) in &sample.headers {
+        let field = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
+        let (name, value) = field.ok_or_else(|| bad_request(format!("`{name}: {value}` is no header")))?;
+        headers.append(name, value);
+    }
+    let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
+    let options = (state.sources.routing)();
+    let sender = sample.client.map(|peer| options.client(&headers, peer));
+    let client = || sender.map(|sender| sender.address);
+    let routes = &options.routes;
+    let found = routing_key_of(routes, head, &client).map_err(|(reason, route)| {
+        let key_problem = route.and_then(|at| routes[at].key_problem(reason));
+        let names: Vec<_> = routes.iter().map(|route| format!("`{}`", route.name)).collect();
+        let detail =
+            key_problem.unwrap_or_else(|| format!("no route matches; the routes are {}", names.join(", ")));
+        let next = match reason {
+            Reason::KeyMissing if sample.client.is_none() => {
+                "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
+            }
+            _ => "correct the request: the proxy refuses it with the same message",
+        };
+        AdminRefusal::bad_request(reason.label(), detail, next)
+    })?;
+    let route = &routes[found.route];
+    let policy = options.policies.get(&route.name);
+    let own_door = policy.and_then(|policy| policy.front_door.as_ref());
+    let of_all = options.front_door.clone().unwrap_or_default();
+    let door = own_door.map_or_else(|| of_all.clone(), |own| own.behind(&of_all));
+    let is_refused = sender.is_some_and(|sender| !door.admits_client(&sender));
+    let answer = own_door.and_then(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
+    let of_route = RequestExplanation {
+        route: route.name.clone(),
+        own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
+        backup: policy.and_then(|policy| policy.backup_pool.clone()),
+        ..RequestExplanation::default()
+    };
+    if of_route.own_status.is_some() {
+        return Ok(of_route);
+    }
+    let has_key = |source: &&KeySource| {
+        let single_route = RouteOptions { key: (*source).clone(), ..route.clone() };
+        routing_key_of(&[single_route], head, &client).is_ok_and(|found| !found.key.is_empty())
+    };
+    let key_place = || route.key.places().iter().find(has_key).map(ToString::to_string);
+    if let Some(by_key) = tables::pool_by_key(&options, route) {
+        let mut explained =
+            tables::explain_keys(state, &options, route, by_key, vec![found.key.to_vec()]).await?;
+        let explanation = explained.pop();
+        return Ok(RequestExplanation {
+            pool: explanation.as_ref().and_then(|explanation| explanation.place.as_ref()?.pool.clone()),
+            key_from: key_place(),
+            explanation,
+            ..of_route
+        });
+    }
+    let pool = policy.and_then(|policy| policy.pool.clone());
+    let state = pools::of_route(state, &options, Some(route)).await?;
+    let map = &state.sources.snapshot.load();
+    let state = &state.routing_state(map);
+    if found.key.is_empty() {
+        if let Some(cookie) = route.key.sticky_cookie()
+            && let Some(session) = StickySession::in_pool(&headers, &cookie.name, pool.as_deref())
+        {
+            return Ok(RequestExplanation {
+                pool,
+                key_from: Some(KeySource::Sticky(cookie.clone()).to_string()),
+                explanation: Some(explain_session(map, state, route, &session)),
+                ..of_route
+            });
+        }
+        return Ok(RequestExplanation { pool, ..of_route });
+    }
+    Ok(RequestExplanation {
+        pool,
+        key_from: key_place(),
+        explanation: Some(explain(map, state, Some(route), &found.key)),
+        ..of_route
+    })
+}
+
+/// Explains to which server this process would send a request with a sticky cookie.
+fn explain_session(
+    map: &Map,
+    state: &RoutingState,
+    route: &RouteOptions,
+    session: &StickySession,
+) -> Explanation {
+    let key = session.key();
+    let mut explanation = explain(map, state, Some(route), key.as_bytes());
+    let location = map.locate(key.as_bytes());
+    if let Some(owners) = session.owners(map, location.owners.as_slice()) {
+        (explanation.choice, explanation.why) = choose(map, location.partition, &owners, state, true);
+    }
+    explanation
+}
+
+/// `is_sticky`: the first of the owners is the server that a sticky cookie names.
+fn choose(
+    map: &Map,
+    partition: Partition,
+    owners: &[NodeIndex],
+    state: &RoutingState,
+    is_sticky: bool,
+) -> (Option<String>, String) {
+    let access = Access::ReadPrimary;
+    let pick_context = PickContext {
+        map,
+        owners,
+        access,
+        health: state.health,
+        tried: TriedOwners::default(),
+        zone: None,
+        now: Duration::ZERO,
+        coin: 0,
+    };
+    let ignored_note = match state.health {
+        HealthView::Trusted => "",
+        HealthView::Ignored => {
+            "; health is ignored, because so many nodes look dead that this process is probably cut off itself"
+        }
+    };
+    let mut outcome = pick(&pick_context, state);
+    if state.are_plain && outcome == PickOutcome::NoLiveOwner {
+        outcome = pick_stand_in(&pick_context, partition, state);
+    }
+    match outcome {
+        PickOutcome::Owner { position, node, why } => {
+            let why = if is_sticky && position == 0 { PickReason::StickyCookie } else { why };
+            let node = map.node(node);
+            let id = node.map(|node| node.id.to_string());
+            let health = node.map_or(Health::Unknown, |node| node.health);
+            let spared =
+                owners.iter().take(usize::from(position)).filter(|owner| state.spared.contains(owner));
+            let spared = spared.filter_map(|owner| Some(map.node(*owner)?.id.as_str()));
+            let spared_note = match spared.collect::<Vec<_>>().as_slice() {
+                [] => String::new(),
+                ids => format!("; all recent requests failed at {}", ids.join(" and ")),
+            };
+            (id, format!("{}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
+        }
+        PickOutcome::NoOwner => (None, "the partition has no owner: no node is known yet".to_owned()),
+        PickOutcome::NoLiveOwner => {
+            let consequence = match map.settings().ownership {
+                Ownership::Derived => {
+                    "no other node replaces it in derived ownership; requests get 503 until it is back"
+                }
+                Ownership::Claimed => "requests wait until another owner is the primary",
+            };
+            (None, format!("no owner that may be tried is alive; {consequence}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_in_an_explain_request_is_percent_decoded() {
+        let key_of = |query: Option<&'static str>| ExplainQuery::parse(query).key();
+        assert_eq!(key_of(Some("key=a%2Fb+c")).unwrap(), b"a/b+c");
+        assert_eq!(key_of(Some("x=1&key=k")).unwrap(), b"k");
+        for bad in
+            [None, Some(""), Some("key="), Some("key=%"), Some("key=%4"), Some("key=%zz"), Some("keys=1")]
+        {
+            assert!(key_of(bad).is_err(), "{bad:?}");
+        }
+        assert!(decode(&"x".repeat(4_097)).is_err());
+        assert_eq!(keys_of_lines(b"a\nb%20c\n").unwrap(), [b"a".to_vec(), b"b c".to_vec()]);
+        assert!(keys_of_lines(b"a\n%\n").unwrap_err().starts_with("line 2"));
+        assert_eq!(percent_encode("a/b ä~".as_bytes()), "a%2Fb%20%C3%A4~");
+    }
+
+    #[test]
+    fn explain_endpoint_hashes_only_the_part_of_the_key_that_the_route_selects() {
+        let mut routes = vec![RouteOptions::path("/kv/{key}", "key").unwrap()];
+        routes[0].part = Some(ringway_proxy::KeyPart::Until(":".to_owned()));
+        let settings = ringway_topology::ClusterSettings {
+            name: "shop".parse().unwrap(),
+            partitions: ringway_topology::PartitionCount::new(1_024).unwrap(),
+            replicas: 1,
+            hash_seed: 0,
+            epsilon_ppm: 50_000,
+            algorithm: ringway_topology::Algorithm::Balanced,
+            ownership: Ownership::Derived,
+        };
+        let map = Map::empty(settings.into());
+        let route = routes.first();
+        let state = RoutingState { health: HealthView::of(&map), are_plain: false, spared: BTreeSet::new() };
+        let explain = |key: &[u8]| explain(&map, &state, route, key);
+        let (whole, part) = (explain(b"user7"), explain(b"user7:cart"));
+        assert_eq!((whole.hashed, part.hashed.as_deref()), (None, Some("user7")));
+        assert_eq!(whole.hash, part.hash);
+        let find = |query| find_route(&ExplainQuery::parse(Some(query)).route.unwrap(), &routes);
+        assert!(find("route=x").unwrap_err().contains("/kv/{key}"));
+        assert!(find("route=%2Fkv%2F%7Bkey%7D").is_ok());
+    }
+}

@@ -1,0 +1,567 @@
+//! The handlers of the admin pages. `answer` is the entry point: it checks path, method and origin of a request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, LOCATION};
+use hyper::{Method, Request, StatusCode};
+use prometheus::{Registry, TextEncoder};
+use ringway_member::clock::{Clock, wall_generation};
+use ringway_node::PartitionReport;
+use ringway_proxy::RoutingOptions;
+use ringway_route::HealthView;
+use ringway_topology::{Map, Ownership, Partition, Placement};
+
+use super::access::{self, AdminPeer};
+use super::answer::{
+    AdminRefusal, AdminResponse, html_page, json, json_or_refusal, json_with_etag, problem, stream, text,
+};
+use super::api::{HereView, MembersView, PoolsView, ReloadView};
+use super::explain::{self, ExplainQuery, KeyQuestion};
+use super::routes::AdminPage;
+use super::views::PartitionContext;
+use super::warnings::own_warnings;
+use super::{
+    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, force, hot, keys, moves, orders, overview,
+    plans, pools, protocols, ready, tables, views,
+};
+use crate::NodeSources;
+use crate::ui;
+
+/// The header that a request for a change must have, unless its body is JSON. Another site's web page cannot make a
+/// browser send this header or a JSON body without a CORS preflight, which this listener does not allow.
+pub(crate) const OPERATOR_HEADER: &str = "ringway-admin";
+
+/// Handles a request from `peer`.
+pub(super) async fn answer(
+    state: &Arc<AdminState>,
+    peer: &AdminPeer,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let whole_path = request.uri().path().to_owned();
+    // The page of a pool asks for paths relative to its own.
+    if let Some(name) = whole_path.strip_prefix("/pools/").filter(|name| !name.contains('/'))
+        && let Ok(location) = HeaderValue::from_str(&format!("/pools/{name}/"))
+    {
+        let mut response = text(StatusCode::PERMANENT_REDIRECT, "");
+        response.headers_mut().insert(LOCATION, location);
+        return response;
+    }
+    let (pool, path) = pools::split_path(&whole_path);
+    let Some(page) = AdminPage::of(path) else {
+        return problem(StatusCode::NOT_FOUND, "not_found", format!("no such page: {path}"));
+    };
+    if !page.methods().contains(request.method()) {
+        return method_not_allowed(path, page.methods());
+    }
+    if let Err(refusal) = browser::refuse_foreign_page(&request, &state.sources.hosts) {
+        return refusal.into_response();
+    }
+    let tokens = state.sources.tokens.as_ref();
+    if let Err(refusal) =
+        access::check(tokens, state.sources.has_tls, peer.entrance, &page, request.headers())
+    {
+        return refusal.into_response();
+    }
+    if page.changes() && !is_from_an_operator(&request) {
+        return not_from_an_operator().into_response();
+    }
+    match pools::state_for(state, pool, &page).await {
+        Ok(state)
+            if !state.sources.protocol.traits().fails_over
+                && matches!(page, AdminPage::Plans | AdminPage::Order(..) | AdminPage::Commit(_)) =>
+        {
+            protocols::no_moves(&*state.sources.protocol).into_response()
+        }
+        Ok(state) if page.changes() => change(&state, &page, peer, request).await,
+        Ok(of_page) if page == AdminPage::Explain => explain(state, of_page, pool, request).await,
+        Ok(state) => show(&state, &page, request).await,
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+/// The response while the process starts.
+pub(super) fn answer_while_starting<B>(request: &Request<B>) -> AdminResponse {
+    match AdminPage::of(request.uri().path()) {
+        Some(AdminPage::Livez) => return text(StatusCode::OK, "ok\n"),
+        // The page says that the process starts, and shows the cluster as soon as it can.
+        Some(AdminPage::Operators) => return html_page(ui::document()),
+        _ => {}
+    }
+    AdminRefusal {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        reason: "starting",
+        detail: "this process is still starting; after a crash, it checks its store first".to_owned(),
+        next: "ask again; the log shows the progress".to_owned(),
+    }
+    .into_response()
+}
+
+async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<Incoming>) -> AdminResponse {
+    let sources = &state.sources;
+    let map = sources.snapshot.load();
+    match page {
+        AdminPage::Operators => html_page(ui::document()),
+        AdminPage::Livez => text(StatusCode::OK, "ok\n"),
+        AdminPage::Readyz => ready::readyz(state).await,
+        AdminPage::Metrics => {
+            overview::ask_nodes_after_scrape(state);
+            metrics(&sources.registry)
+        }
+        AdminPage::Map => shown_map(state, &map, &request).await,
+        AdminPage::Members => {
+            let is_ignored = sources.health_view(&map) == HealthView::Ignored;
+            let view = sources.view();
+            let unusual_nodes = state.overview.unusual_nodes(&map, &view);
+            let warnings = own_warnings(state, &map, &view, &unusual_nodes);
+            let mut members = views::members(&sources.id, &map, &view);
+            state.overview.add_answer_problems(sources, &mut members);
+            json(&MembersView { health_ignored: is_ignored, warnings, ..members })
+        }
+        AdminPage::Overview => overview::overview(state).await,
+        AdminPage::Owners => overview::owners(state, request.uri().query()),
+        AdminPage::Report => json_or_refusal(own_report(sources, &map).await),
+        AdminPage::Partitions => partitions(sources, &map, &request).await,
+        AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
+        AdminPage::Events => events(sources, request.uri().query()),
+        AdminPage::Hot => json(&hot::view(&(sources.key_rates)(), &map)),
+        AdminPage::Dump => dump(sources).await,
+        AdminPage::Keys => json_or_refusal(keys::show(sources)),
+        AdminPage::Pools => pools_view(state).await,
+        AdminPage::TableRows(name) => match after(request.uri().query()) {
+            Ok(after) => json_or_refusal(tables::rows(sources, name, after).await),
+            Err(detail) => problem(StatusCode::BAD_REQUEST, "bad_query", detail),
+        },
+        AdminPage::Plans => {
+            let lists_moves =
+                !request.uri().query().unwrap_or_default().split('&').any(|pair| pair == "moves=0");
+            match body_of(request).await {
+                Ok(body) => json_or_refusal(plans::preview(sources, &map, &body, lists_moves).await),
+                Err(refusal) => refusal.into_response(),
+            }
+        }
+        AdminPage::ExplainRequest => match body_of(request).await {
+            Ok(body) => json_or_refusal(explain::request(state, &body).await),
+            Err(refusal) => refusal.into_response(),
+        },
+        // `answer` passes these to `explain` and `change`. They are named so that a new page cannot be forgotten here.
+        AdminPage::Explain
+        | AdminPage::Commit(_)
+        | AdminPage::Order(..)
+        | AdminPage::Force
+        | AdminPage::ForceOne(_)
+        | AdminPage::Reload
+        | AdminPage::Pause(_)
+        | AdminPage::InstallKey
+        | AdminPage::Key(..)
+        | AdminPage::RowOrder(..)
+        | AdminPage::Demo(..) => no_such_page(),
+    }
+}
+
+/// Handles pages that change something. Each change is logged with the operator's address.
+async fn change(
+    state: &AdminState,
+    page: &AdminPage<'_>,
+    peer: &AdminPeer,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let sources = &state.sources;
+    let query = request.uri().query().unwrap_or_default().to_owned();
+    // Read the body even though most changes have none: an unread body would end the connection.
+    let body = match body_of(request).await {
+        Ok(body) => body,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let map = sources.snapshot.load();
+    let by = format!("{peer} at {}", sources.id);
+    match page {
+        AdminPage::Commit(digest) => match tables::commit(sources, digest, &by).await {
+            Some(result) => json_or_refusal(result),
+            None => json_or_refusal(match protocols::commit(sources, digest, &by).await {
+                Some(result) => result,
+                None => plans::commit(sources, &map, digest, &by).await,
+            }),
+        },
+        AdminPage::Order(id, verb) => json_or_refusal(orders::order(sources, &map, id, *verb, &by).await),
+        AdminPage::Force => match force::parse(&body) {
+            Ok(request) => json_or_refusal(force::force_partitions(sources, &map, &request, &by).await),
+            Err(refusal) => refusal.into_response(),
+        },
+        AdminPage::ForceOne(number) => match force::parse(&body) {
+            Ok(request) => {
+                json_or_refusal(force::force_partition(sources, &map, number, &request, &by).await)
+            }
+            Err(refusal) => refusal.into_response(),
+        },
+        AdminPage::Reload => json_or_refusal(reload(sources, by).await),
+        AdminPage::Pause(paused) => json_or_refusal(orders::pause(sources, &map, *paused, &by).await),
+        AdminPage::InstallKey => json_or_refusal(keys::install(sources, &body, &by).await),
+        AdminPage::Key(id, verb) => json_or_refusal(keys::order(sources, id, *verb, &body, &by).await),
+        AdminPage::Demo(id, verb) => json_or_refusal(orders::demo(sources, id, *verb, &by).await),
+        AdminPage::RowOrder(table, verb) => {
+            json_or_refusal(moves::order(sources, table, *verb, &query, &by).await)
+        }
+        AdminPage::Operators
+        | AdminPage::Livez
+        | AdminPage::Readyz
+        | AdminPage::Metrics
+        | AdminPage::Map
+        | AdminPage::Members
+        | AdminPage::Overview
+        | AdminPage::Owners
+        | AdminPage::Report
+        | AdminPage::Partitions
+        | AdminPage::Partition(_)
+        | AdminPage::Explain
+        | AdminPage::ExplainRequest
+        | AdminPage::Events
+        | AdminPage::Hot
+        | AdminPage::Dump
+        | AdminPage::Plans
+        | AdminPage::Pools
+        | AdminPage::TableRows(_)
+        | AdminPage::Keys => no_such_page(),
+    }
+}
+
+fn no_such_page() -> AdminResponse {
+    problem(StatusCode::NOT_FOUND, "not_found", "no such page".to_owned())
+}
+
+/// The response of `/v1/pools`.
+async fn pools_view(state: &Arc<AdminState>) -> AdminResponse {
+    let sources = &state.sources;
+    let mut view =
+        PoolsView { only: sources.has_pools_only, tables: sources.tables.views(), ..PoolsView::default() };
+    let Some(pools) = sources.pools.clone() else { return json(&view) };
+    if view.only {
+        let (map, cluster) = (sources.snapshot.load(), sources.view());
+        view.failures = state.overview.answer_problems();
+        view.warnings = own_warnings(state, &map, &cluster, &[]);
+    }
+    // The overview of a pool takes time that grows with its partitions.
+    match tokio::task::spawn_blocking(move || pools.views()).await {
+        Ok(pools) => json(&PoolsView { pools, ..view }),
+        Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "pools", error.to_string()),
+    }
+}
+
+/// Reloads the configuration file.
+async fn reload(sources: &AdminSources, by: String) -> Result<ReloadView, AdminRefusal> {
+    let Some(reloader) = sources.reloader.clone() else {
+        return Err(AdminRefusal::conflict(
+            "no_file_to_reload",
+            "this process reads no configuration file again",
+            "only a proxy that was started with a file can; restart a storage node to change its settings",
+        ));
+    };
+    // Reload on a blocking thread, because reading files and certificates may take long on a slow disk.
+    let reloaded = tokio::task::spawn_blocking(move || reloader.reload(&by)).await;
+    let refuse = |problems| {
+        let next = "correct the file and reload again; the old configuration stays in use meanwhile";
+        AdminRefusal::conflict("bad_configuration", problems, next)
+    };
+    reloaded.unwrap_or_else(|error| Err(error.to_string())).map_err(refuse)
+}
+
+fn method_not_allowed(path: &str, allowed: &[Method]) -> AdminResponse {
+    let names = allowed.iter().map(Method::as_str).collect::<Vec<_>>().join(", ");
+    let mut response =
+        problem(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", format!("{path} takes {names}"));
+    if let Ok(names) = HeaderValue::from_str(&names) {
+        response.headers_mut().insert(ALLOW, names);
+    }
+    response
+}
+
+fn is_from_an_operator<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    headers.get(OPERATOR_HEADER).is_some_and(|value| value == "1") || browser::is_json(headers)
+}
+
+fn not_from_an_operator() -> AdminRefusal {
+    AdminRefusal {
+        status: StatusCode::FORBIDDEN,
+        reason: "not_an_operator",
+        detail: "a foreign web page could have made a browser send this change".to_owned(),
+        next: "send the header `Ringway-Admin: 1`, or a body of `Content-Type: application/json`".to_owned(),
+    }
+}
+
+async fn body_of(request: Request<Incoming>) -> Result<Bytes, AdminRefusal> {
+    match Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) => Err(AdminRefusal {
+            status: StatusCode::PAYLOAD_TOO_LARGE,
+            ..AdminRefusal::bad_request(
+                "bad_body",
+                error.to_string(),
+                format!("send at most {BODY_BYTES_MAX} bytes"),
+            )
+        }),
+    }
+}
+
+/// The map. In `claimed` ownership, the response has no `ETag`, because it shows orders and moves, which the digest
+/// does not cover.
+async fn shown_map(state: &AdminState, map: &Map, request: &Request<Incoming>) -> AdminResponse {
+    let sources = &state.sources;
+    let view = sources.view();
+    let Some(placement) = desired_placement(sources, map) else {
+        return json_with_etag(request, map, || views::map(map, &view, None, None));
+    };
+    let mut shown = views::map(map, &view, Some(&placement), report(sources, map).await);
+    if let Some(claims) = shown.claims.as_mut().filter(|claims| claims.to_move > 0) {
+        claims.awaited = state.overview.awaited();
+    }
+    json(&shown)
+}
+
+/// This node's report about its own partitions; `None` in a router, and in `derived` ownership.
+pub(super) async fn report(sources: &AdminSources, map: &Map) -> Option<HereView> {
+    let (store, placement) = (sources.store.as_ref()?, desired_placement(sources, map)?);
+    let unavailable_reasons = views::unavailable_reasons(map, &sources.view());
+    let report = views::here_view(&reports(sources).await, &placement, &unavailable_reasons, Clock::now());
+    Some(HereView {
+        replace_after_seconds: Some(store.replace_after.as_secs_f64()),
+        store: Some(store.id.to_string()),
+        at_ms: Some(wall_generation()),
+        ..report
+    })
+}
+
+/// The response of `/v1/report`.
+async fn own_report(sources: &AdminSources, map: &Map) -> Result<HereView, AdminRefusal> {
+    report(sources, map).await.ok_or_else(|| {
+        AdminRefusal::not_found(
+            "no_report",
+            "only a storage node in `claimed` ownership reports about its partitions",
+            "ask the admin listener of a storage node; `ringway members` names them",
+        )
+    })
+}
+
+fn metrics(registry: &Registry) -> AdminResponse {
+    match TextEncoder::new().encode_to_string(&registry.gather()) {
+        Ok(body) => {
+            let mut response = text(StatusCode::OK, body);
+            let kind = HeaderValue::from_static(prometheus::TEXT_FORMAT);
+            response.headers_mut().insert(CONTENT_TYPE, kind);
+            response
+        }
+        Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "metrics", error.to_string()),
+    }
+}
+
+/// Explains keys. `state`: that of the process, which knows the tables. `pool`: the pool that the request names, whose
+/// state is `of_page`.
+async fn explain(
+    state: &Arc<AdminState>,
+    of_page: Arc<AdminState>,
+    pool: Option<&str>,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let bad_key = |detail| problem(StatusCode::BAD_REQUEST, "bad_key", detail);
+    let bad_route = |detail| problem(StatusCode::BAD_REQUEST, "bad_route", detail);
+    let query = request.uri().query().map(str::to_owned);
+    let query = ExplainQuery::parse(query.as_deref());
+    let mut question = None;
+    let mut keys = Vec::new();
+    if request.method() == Method::POST {
+        let headers = request.headers().clone();
+        let body = match body_of(request).await {
+            Ok(body) => body,
+            Err(refusal) => return refusal.into_response(),
+        };
+        match KeyQuestion::parse(&headers, &body) {
+            Some(Ok(parsed)) => question = Some(parsed),
+            Some(Err(detail)) => return bad_key(detail),
+            None => match explain::keys_of_lines(&body) {
+                Ok(parsed) => keys = parsed,
+                Err(detail) => return bad_key(detail),
+            },
+        }
+    }
+    let mut options = (state.sources.routing)();
+    if let Some(pool) = pool {
+        let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
+        // A table may name any pool, but no pool with a listener of its own.
+        let has_routes = of_page.sources.protocol.traits().has_routes;
+        routes.retain(|route| has_routes && pools::reaches(policies.get(&route.name), pool));
+    }
+    let name = question.as_ref().and_then(|question| question.route.as_deref());
+    let route = match name.or(query.route.as_deref()) {
+        Some(name) => match explain::find_route(name, &options.routes) {
+            Ok(route) => Some(route),
+            Err(detail) => return bad_route(detail),
+        },
+        None => match pools::default_route(state, &options, pool) {
+            Ok(route) => route,
+            Err(refusal) => return refusal.into_response(),
+        },
+    };
+    if let Some((route, by_key)) =
+        route.and_then(|route| Some((route, tables::pool_by_key(&options, route)?)))
+    {
+        let explain_keys = async |keys| {
+            let mut explained = tables::explain_keys(state, &options, route, by_key, keys).await?;
+            if let Some(pool) = pool {
+                tables::note_other_pools(&mut explained, pool);
+            }
+            Ok::<_, AdminRefusal>(explained)
+        };
+        let key = match &question {
+            Some(question) => question.key().map(<[u8]>::to_vec),
+            None if keys.is_empty() => query.key(),
+            None => return json_or_refusal(explain_keys(keys).await),
+        };
+        return match key {
+            Ok(key) => json_or_refusal(explain_keys(vec![key]).await.map(|mut explained| explained.pop())),
+            Err(problem) => bad_key(problem),
+        };
+    }
+    let state = match pool {
+        Some(_) => of_page,
+        // The only pool of a proxy without routes.
+        None if route.is_none() => of_page,
+        None => match pools::of_route(state, &options, route).await {
+            Ok(state) => state,
+            Err(refusal) => return refusal.into_response(),
+        },
+    };
+    let map = state.sources.snapshot.load();
+    let routing_state = state.routing_state(&map);
+    let explain_key = |key: &[u8]| match state.sources.protocol.locate(&map, key) {
+        Some(location) => protocols::explain(&location, &map, &routing_state, key),
+        None => explain::explain(&map, &routing_state, route, key),
+    };
+    match &question {
+        Some(question) => question.key().map_or_else(bad_key, |key| json(&explain_key(key))),
+        None if keys.is_empty() => query.key().map_or_else(bad_key, |key| json(&explain_key(&key))),
+        None => json(&keys.iter().map(|key| explain_key(key)).collect::<Vec<_>>()),
+    }
+}
+
+/// One page of partitions. In `claimed` ownership, a node adds the state of its copies. That state changes with every
+/// write, so the response then has no `ETag`.
+async fn partitions(sources: &AdminSources, map: &Map, request: &Request<Incoming>) -> AdminResponse {
+    let page = match views::PartitionsQuery::parse(request.uri().query()) {
+        Ok(page) => page,
+        Err(detail) => return problem(StatusCode::BAD_REQUEST, "bad_query", detail),
+    };
+    if map.settings().ownership == Ownership::Derived {
+        return json_with_etag(request, map, || views::partitions(map, &page, &PartitionContext::default()));
+    }
+    let context = context(sources, map, reports(sources).await);
+    json(&views::partitions(map, &page, &context))
+}
+
+/// One partition.
+async fn partition(
+    sources: &AdminSources,
+    map: &Map,
+    number: &str,
+) -> Result<impl serde::Serialize, AdminRefusal> {
+    let last = map.settings().partitions.get() - 1;
+    let partition = number.parse::<u32>().ok().filter(|number| *number <= last).map(Partition);
+    let partition = partition.ok_or_else(|| force::no_such_partition(map, number))?;
+    let report = match sources.store.as_ref().and_then(|store| store.owner.as_ref()) {
+        Some(owner) => owner.partition(partition).await,
+        None => None,
+    };
+    let context = context(sources, map, report.into_iter().collect());
+    Ok(views::partition(map, partition, &context))
+}
+
+/// The reports of this node's ownership engine.
+async fn reports(sources: &AdminSources) -> Vec<PartitionReport> {
+    match sources.store.as_ref().and_then(|store| store.owner.as_ref()) {
+        Some(owner) => owner.partitions().await,
+        None => Vec::new(),
+    }
+}
+
+fn context(sources: &AdminSources, map: &Map, reports: Vec<PartitionReport>) -> PartitionContext {
+    let placement = desired_placement(sources, map);
+    let reports: BTreeMap<Partition, PartitionReport> =
+        reports.into_iter().map(|report| (report.status.partition, report)).collect();
+    let import_bytes_per_second = sources.store.as_ref().and_then(|store| store.import_bytes_per_second);
+    let spare_bytes = sources.store.as_ref().map(|store| store.store.spare_bytes());
+    let unavailable_reasons = views::unavailable_reasons(map, &sources.view());
+    PartitionContext {
+        desired: placement,
+        reports,
+        unavailable_reasons,
+        now: Clock::now(),
+        import_bytes_per_second,
+        spare_bytes,
+    }
+}
+
+/// The desired placement; `None` in `derived` ownership, and while no node is known.
+pub(super) fn desired_placement(sources: &AdminSources, map: &Map) -> Option<Arc<Placement>> {
+    if map.settings().ownership == Ownership::Derived {
+        return None;
+    }
+    let membership = desired::membership(map, &sources.view());
+    (!membership.nodes().is_empty()).then(|| sources.desired.placement(desired::params(map), &membership))
+}
+
+fn events(sources: &AdminSources, query: Option<&str>) -> AdminResponse {
+    match after(query) {
+        Ok(after) => json(&sources.events.after(after)),
+        Err(detail) => problem(StatusCode::BAD_REQUEST, "bad_query", detail),
+    }
+}
+
+/// Reads `after=NUMBER`. Default: 0.
+fn after(query: Option<&str>) -> Result<u64, String> {
+    query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).try_fold(0, |_, pair| {
+        pair.strip_prefix("after=")
+            .and_then(|number| number.parse::<u64>().ok())
+            .ok_or_else(|| format!("{pair}: this page takes after=NUMBER, and nothing else"))
+    })
+}
+
+/// This node's data as JSON lines, each partition as one consistent snapshot. The node keeps serving.
+async fn dump(sources: &AdminSources) -> AdminResponse {
+    let Some(NodeSources { store, .. }) = &sources.store else {
+        let refusal = AdminRefusal::not_found(
+            "stores_nothing",
+            "this process stores nothing",
+            "ask the admin listener of a storage node; `ringway members` names them",
+        );
+        return refusal.into_response();
+    };
+    match store.dump_live().await {
+        Ok(dump) => stream("application/jsonl", super::dump::body(dump)),
+        Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, "store", error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_request_needs_json_or_the_ringway_admin_header_to_change_state() {
+        let with = |name: &str, value: &str| {
+            let request = Request::post("/v1/pause").header(name, value).body(()).unwrap();
+            is_from_an_operator(&request)
+        };
+        assert!(with("ringway-admin", "1") && with("content-type", "application/json; charset=utf-8"));
+        for (name, value) in [
+            ("content-type", "text/plain"),
+            ("content-type", "application/x-www-form-urlencoded"),
+            ("content-type", "multipart/form-data; boundary=application/json"),
+            ("ringway-admin", "0"),
+            ("accept", "application/json"),
+        ] {
+            assert!(!with(name, value), "{name}: {value}");
+        }
+    }
+}

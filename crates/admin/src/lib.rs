@@ -1,0 +1,328 @@
+//! The admin listener: probes, metrics, and a JSON API that shows and changes the cluster.
+//!
+//! The admin listener is separate from the data listener. So it still answers when the data listener is saturated, and
+//! it can be restricted to loopback.
+//!
+//! Start with [`routes`] for the paths and [`handlers`] for their handlers. [`api`] has the JSON types, which the commands
+//! of this program share, and [`client`] the HTTP client of the commands.
+//!
+//! # Invariants
+//!
+//! - This crate names no protocol that a pool speaks. It asks [`ringway_dispatch::PoolProtocol`], and `cargo xtask tidy`
+//!   checks that.
+
+#![allow(rustdoc::private_intra_doc_links, reason = "these docs are for people who change the program")]
+
+mod access;
+mod answer;
+pub mod api;
+mod browser;
+pub mod client;
+mod connections;
+pub mod control_metrics;
+pub mod demo;
+mod desired;
+mod dump;
+pub mod events;
+mod explain;
+pub mod failure;
+mod force;
+mod handlers;
+pub mod hot;
+mod keys;
+mod listeners;
+mod moves;
+mod orders;
+mod overview;
+pub mod plan;
+mod plans;
+mod pools;
+pub mod problems;
+mod protocols;
+mod ready;
+pub mod reports;
+mod routes;
+mod sources;
+mod tables;
+pub mod text;
+mod tls;
+mod ui;
+mod views;
+pub mod warnings;
+
+pub use access::{TokenFile, read_tokens};
+pub use explain::percent_encode;
+pub use force::{ForceRequest, ForceView, ForcedRow, RefusedRow};
+pub use keys::{InstallRequest, KeyMemberView, KeyRequest, KeyVerb, KeyView, KeysOrderView, KeysView};
+pub use moves::{HOLD_MAX_DEFAULT, RowOrderView, is_of_mover_name};
+pub use orders::{OrderView, PauseView};
+pub use plans::CommitView;
+pub use pools::{PoolState, SharedTraffic, pool_routing};
+pub use routes::{DemoVerb, OrderVerb, RowVerb};
+pub use sources::{
+    AdminSources, CertificateDates, ClusterSources, ConfigReloader, NodeSources, NodeStore, PoolSet,
+    ReadCertificates, Routing, TableSet,
+};
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioTimer;
+use prometheus::IntCounter;
+use ringway_backends::ClientTls;
+use ringway_config::{AdminSettings, AdminTls};
+use ringway_topology::Map;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use self::access::{AdminPeer, Entrance};
+use self::answer::AdminResponse;
+use self::connections::{AdminConnections, AdminPlace};
+use self::explain::RoutingState;
+use self::listeners::{AcceptedConnection, AdminSocket, SocketFile};
+use self::overview::Overview;
+use self::routes::AdminPage;
+use self::tls::ListenerTls;
+
+/// This program's version. The other members and the metric `ringway_build_info` show it.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Longest wait for a TLS handshake, and for a request's head. Slower clients are disconnected.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time that a request waits for a process that is starting. Probes are answered at once.
+const START_WAIT: Duration = Duration::from_secs(3);
+/// Pause after a connection could not be accepted, for example because the process has no free file descriptor.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Largest request body, in bytes. The largest bodies are batches of keys to explain.
+pub const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// A running admin listener. Dropping this value stops it.
+pub struct Admin {
+    addresses: AdminAddresses,
+    draining: Arc<AtomicBool>,
+    _listeners: Listeners,
+    _watching: BackgroundTask,
+}
+
+/// The addresses for admin requests.
+#[derive(Debug, Clone, Copy)]
+pub struct AdminAddresses {
+    /// The listener for operators.
+    pub admin: SocketAddr,
+    /// Whether the listener for operators speaks TLS.
+    pub has_tls: bool,
+    /// The listener that has only probes and metrics.
+    pub probes: Option<SocketAddr>,
+}
+
+impl Admin {
+    /// Binds the listeners. Call this before the process joins the gossip group, because the member's record contains
+    /// the port of the admin listener.
+    ///
+    /// Until [`BoundAdmin::serve`] is called, only the probes and the page for people are served. Probes must be
+    /// answered early, because a store may take minutes to open, and an orchestrator restarts a process that does not
+    /// answer its probes.
+    ///
+    /// # Errors
+    /// An address or the Unix socket cannot be used, or the token file has no valid token. The message names them.
+    pub async fn bind(listen: SocketAddr, settings: &AdminSettings) -> anyhow::Result<BoundAdmin> {
+        let tokens = settings.token_file.as_deref().map(TokenFile::open).transpose()?;
+        // Members ask each other for reports, with the same token.
+        settings.token_file.clone().into_iter().for_each(client::use_token_file);
+        if let Some(AdminTls { ca, certificate, key }) = settings.tls.clone() {
+            client::use_certificates(ClientTls {
+                ca: Some(ca),
+                identity: Some((certificate, key)),
+                name: None,
+            });
+        }
+        let tls = settings.tls.as_ref().map(ListenerTls::open).transpose()?;
+        let has_tls = tls.is_some();
+        let (socket, admin) = AdminSocket::tcp(listen, Entrance::Network).await?;
+        let mut sockets = vec![match tls {
+            Some(tls) => socket.with_tls(tls),
+            None => socket,
+        }];
+        let mut addresses = AdminAddresses { admin, has_tls, probes: None };
+        if let Some(probes) = settings.probes {
+            let (socket, address) = AdminSocket::tcp(probes, Entrance::Probes).await?;
+            sockets.push(socket);
+            addresses.probes = Some(address);
+        }
+        let file = settings.socket.as_deref().map(SocketFile::bind).transpose()?;
+        let file = file.map(|(socket, file)| {
+            sockets.push(socket);
+            file
+        });
+        let (state_sender, state_receiver) = watch::channel(None);
+        let closed_connections = IntCounter::new(
+            "ringway_admin_connections_closed_total",
+            "Connections of the admin listeners that were closed, after a response or while idle, because of their limit.",
+        )?;
+        let begin = |socket| {
+            let connections = AdminConnections::new(closed_connections.clone());
+            BackgroundTask(tokio::spawn(accept(socket, connections, state_receiver.clone())))
+        };
+        let listeners = Listeners { _accepting: sockets.into_iter().map(begin).collect(), _file: file };
+        Ok(BoundAdmin { addresses, tokens, state_sender, listeners, closed_connections })
+    }
+
+    /// The listeners' addresses.
+    pub fn addresses(&self) -> AdminAddresses {
+        self.addresses
+    }
+
+    /// Makes `/readyz` fail from now on, so that load balancers send no more requests.
+    pub fn drain(&self) {
+        self.draining.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A task of the listener. Dropping this value aborts the task.
+struct BackgroundTask(JoinHandle<()>);
+
+impl Drop for BackgroundTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The tasks that accept connections, and the file of the Unix socket.
+struct Listeners {
+    _accepting: Vec<BackgroundTask>,
+    _file: Option<SocketFile>,
+}
+
+/// The admin listener of a process that is starting.
+pub struct BoundAdmin {
+    addresses: AdminAddresses,
+    tokens: Option<TokenFile>,
+    state_sender: watch::Sender<Option<Arc<AdminState>>>,
+    listeners: Listeners,
+    closed_connections: IntCounter,
+}
+
+impl BoundAdmin {
+    /// The address of the listener for operators.
+    pub fn addr(&self) -> SocketAddr {
+        self.addresses.admin
+    }
+
+    /// Serves all pages from now on.
+    ///
+    /// # Errors
+    /// The metrics of the listeners are already registered.
+    pub fn serve(self, mut sources: AdminSources) -> prometheus::Result<Admin> {
+        let Self { addresses, tokens, state_sender, listeners, closed_connections } = self;
+        sources.registry.register(Box::new(closed_connections))?;
+        sources.tokens = tokens;
+        sources.has_tls = addresses.has_tls;
+        let draining = Arc::new(AtomicBool::new(false));
+        let overview = Overview::new(sources.events.life());
+        let state = Arc::new(AdminState { sources, overview, draining: Arc::clone(&draining) });
+        let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
+        state_sender.send_replace(Some(state));
+        Ok(Admin { addresses, draining, _listeners: listeners, _watching: watching })
+    }
+}
+
+/// The state that the pages read.
+struct AdminState {
+    sources: AdminSources,
+    overview: Overview,
+    draining: Arc<AtomicBool>,
+}
+
+impl AdminState {
+    /// What decides about a node besides the map.
+    fn routing_state(&self, map: &Map) -> RoutingState {
+        let are_plain = self.sources.view().backends.is_some();
+        let failures_min = (self.sources.routing)().outlier.failures;
+        let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
+        RoutingState { health: self.sources.health_view(map), are_plain, spared }
+    }
+}
+
+/// Accepts and serves connections. `state_receiver` holds `None` while the process starts.
+async fn accept(
+    socket: AdminSocket,
+    connections: Arc<AdminConnections>,
+    state_receiver: watch::Receiver<Option<Arc<AdminState>>>,
+) {
+    loop {
+        match socket.accept().await {
+            Ok(connection) => {
+                let place = connections.enter().await;
+                tokio::spawn(serve_connection(connection, place, state_receiver.clone()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "an admin connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Serves a connection until it ends or must make room for a new one.
+async fn serve_connection(
+    connection: AcceptedConnection,
+    place: AdminPlace,
+    state_receiver: watch::Receiver<Option<Arc<AdminState>>>,
+) {
+    let opened = tokio::select! {
+        opened = tokio::time::timeout(HEADER_TIMEOUT, connection.open()) => opened,
+        () = place.closing() => return,
+    };
+    let (stream, peer) = match opened.unwrap_or_else(|late| Err(late.into())) {
+        Ok(opened) => opened,
+        Err(error) => {
+            tracing::debug!(%error, "the TLS handshake of an admin connection failed");
+            return;
+        }
+    };
+    let place = &place;
+    let service = service_fn(|request| {
+        let (state_receiver, peer) = (state_receiver.clone(), peer.clone());
+        async move { Ok::<_, io::Error>(place.answer(answer(state_receiver, &peer, request)).await) }
+    });
+    let mut http = hyper::server::conn::http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    let mut serving = pin!(http.serve_connection(stream, service));
+    let ended = tokio::select! {
+        ended = &mut serving => ended,
+        () = place.closing() => {
+            // A request that has just arrived still gets its response.
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "an admin connection ended early");
+    }
+}
+
+/// Handles a request. While the process starts, probes and the page for people get their response at once, and other
+/// requests wait for up to [`START_WAIT`].
+async fn answer(
+    mut state_receiver: watch::Receiver<Option<Arc<AdminState>>>,
+    peer: &AdminPeer,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let wait = match AdminPage::of(request.uri().path()) {
+        Some(AdminPage::Livez | AdminPage::Readyz | AdminPage::Operators) => Duration::ZERO,
+        _ => START_WAIT,
+    };
+    let started = async { state_receiver.wait_for(Option::is_some).await.ok()?.clone() };
+    match tokio::time::timeout(wait, started).await {
+        Ok(Some(state)) => handlers::answer(&state, peer, request).await,
+        _ => handlers::answer_while_starting(&request),
+    }
+}

@@ -1,0 +1,210 @@
+//! Orders about the rows of a table in etcd or in ringway's store: `POST /v1/tables/{name}/{verb}`.
+//!
+//! All arguments are in the query, and the body is ignored. So a program that can only call fixed URLs can move a key.
+
+use std::time::Duration;
+
+use ringway_table::{KEY_BYTES_MAX, Move, Target};
+use ringway_table_source::{HeldMove, MoveOrder, MoveRefusal, SharedTable};
+use serde::{Deserialize, Serialize};
+
+use super::AdminSources;
+use super::answer::AdminRefusal;
+use super::explain::decode;
+use super::routes::RowVerb;
+use crate::text::parse_duration;
+
+/// How long requests may wait for a move, unless the order says otherwise.
+pub const HOLD_MAX_DEFAULT: &str = "5s";
+const HOLD_MIN: Duration = Duration::from_millis(100);
+const MOVER_BYTES_MAX: usize = 64;
+
+/// The result of an order about a row.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowOrderView {
+    /// The key of the row. It differs from the key of the order if that is another name, or belongs to a range.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    pub row: String,
+    /// The old pool of the move.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    pub from: String,
+    /// The new pool of the move.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    pub to: String,
+    /// The version of the hold. Later holds of the table have higher ones.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub version: Option<u64>,
+    /// The time that is left for the copy and the switch.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub remaining_ms: Option<u64>,
+}
+
+/// Carries out an order. `by`: the operator, for the log.
+///
+/// # Errors
+/// An argument is wrong, or the table refuses the order.
+pub(super) async fn order(
+    sources: &AdminSources,
+    name: &str,
+    verb: RowVerb,
+    query: &str,
+    by: &str,
+) -> Result<RowOrderView, AdminRefusal> {
+    let (table, query) = (shared_table(sources, name)?, OrderQuery::parse(query, verb)?);
+    if verb != RowVerb::Check {
+        tracing::info!(table = name, order = verb.as_str(), arguments = ?query.0, by, "an operator's order");
+    }
+    match verb {
+        RowVerb::Check | RowVerb::Hold => {
+            let order = move_order(sources, &table, &query, verb == RowVerb::Check)?;
+            let row = order.row.clone();
+            let HeldMove { change, version, remaining } = table.hold(order).await?;
+            let remaining_ms = Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX));
+            Ok(match verb {
+                RowVerb::Hold => RowOrderView { version: Some(version), remaining_ms, ..view(row, change) },
+                _ => view(row, change),
+            })
+        }
+        RowVerb::Switch | RowVerb::Cancel => {
+            let row = row_of(&table, query.required("key")?);
+            let change = table.end_hold(row.clone(), query.mover()?, verb == RowVerb::Switch).await?;
+            Ok(view(row, change))
+        }
+        RowVerb::Set | RowVerb::Remove => {
+            let row = query.required("key")?.to_owned();
+            let target =
+                (verb == RowVerb::Set).then(|| target(sources, query.required("to")?)).transpose()?;
+            let to = target.as_ref().map(Target::to_string).unwrap_or_default();
+            table.set_row(row.clone(), target).await?;
+            Ok(RowOrderView { row, to, ..RowOrderView::default() })
+        }
+        RowVerb::Forget => {
+            table.forget_proxy(query.required("proxy")?.to_owned()).await?;
+            Ok(RowOrderView::default())
+        }
+    }
+}
+
+fn shared_table(sources: &AdminSources, name: &str) -> Result<SharedTable, AdminRefusal> {
+    sources.tables.table(name).ok_or_else(|| super::tables::unknown_table(name))?;
+    sources.tables.shared(name).ok_or_else(|| {
+        AdminRefusal::conflict(
+            "table_not_shared",
+            format!("the rows of `{name}` are in a file or at a directory, where ringway cannot change them"),
+            "keep the table in etcd or in ringway's store; docs/TABLES.md says how",
+        )
+    })
+}
+
+fn move_order(
+    sources: &AdminSources,
+    table: &SharedTable,
+    query: &OrderQuery,
+    is_check: bool,
+) -> Result<MoveOrder, AdminRefusal> {
+    let to = known_pool(sources, query.required("to")?)?;
+    let limit = parse_duration(query.get("hold_max").unwrap_or(HOLD_MAX_DEFAULT)).map_err(bad_query)?;
+    let hold_time = (sources.routing)().hold.time;
+    if !(HOLD_MIN..hold_time).contains(&limit) {
+        return Err(AdminRefusal::bad_request(
+            "bad_hold_max",
+            format!(
+                "the hold must last at least {HOLD_MIN:?}, and less than `hold.time`, which is {hold_time:?}"
+            ),
+            "choose another time, or raise `hold.time` in all proxies: requests that wait for longer get 503",
+        ));
+    }
+    let name = if is_check && query.get("mover").is_none() { "check".to_owned() } else { query.mover()? };
+    Ok(MoveOrder { row: row_of(table, query.required("key")?), to, name, limit, is_check })
+}
+
+/// The row that decides about a key. Without one, the key itself.
+fn row_of(table: &SharedTable, key: &str) -> String {
+    let table = table.source().table();
+    table
+        .find(key.as_bytes())
+        .map_or_else(|| key.to_owned(), |found| String::from_utf8_lossy(found.row).into_owned())
+}
+
+fn target(sources: &AdminSources, text: &str) -> Result<Target, AdminRefusal> {
+    match text.parse() {
+        Ok(other @ Target::SameAs(_)) => Ok(other),
+        _ => known_pool(sources, text).map(Target::Pool),
+    }
+}
+
+fn known_pool(sources: &AdminSources, name: &str) -> Result<String, AdminRefusal> {
+    let routing = (sources.routing)();
+    match routing.pools.contains_key(name) {
+        true => Ok(name.to_owned()),
+        false => Err(AdminRefusal::not_found(
+            "unknown_pool",
+            format!("there is no pool `{name}`"),
+            "`ringway status` shows the pools; add a new one to the file of each proxy, and run `ringway reload`",
+        )),
+    }
+}
+
+fn view(row: String, Move { from, to, .. }: Move) -> RowOrderView {
+    RowOrderView { row, from, to, ..RowOrderView::default() }
+}
+
+/// The decoded arguments of an order.
+struct OrderQuery(Vec<(&'static str, String)>);
+
+impl OrderQuery {
+    fn parse(query: &str, verb: RowVerb) -> Result<Self, AdminRefusal> {
+        let names: &[&'static str] = match verb {
+            // The three URLs of a move may have the same query.
+            RowVerb::Check | RowVerb::Hold | RowVerb::Switch | RowVerb::Cancel => {
+                &["key", "to", "mover", "hold_max"]
+            }
+            RowVerb::Set => &["key", "to"],
+            RowVerb::Remove => &["key"],
+            RowVerb::Forget => &["proxy"],
+        };
+        let argument = |pair: &str| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = names.iter().find(|known| **known == name);
+            let name = name.ok_or_else(|| format!("`{}` takes only {}", verb.as_str(), names.join(", ")))?;
+            let text = String::from_utf8(decode(value)?).ok();
+            let text = text.filter(|text| text.len() <= KEY_BYTES_MAX && !text.contains(char::is_control));
+            Ok((*name, text.ok_or_else(|| format!("`{name}` must be text without control characters"))?))
+        };
+        let arguments = query.split('&').filter(|pair| !pair.is_empty()).map(argument);
+        arguments.collect::<Result<_, String>>().map(Self).map_err(bad_query)
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str())
+    }
+
+    fn required(&self, name: &str) -> Result<&str, AdminRefusal> {
+        self.get(name).ok_or_else(|| bad_query(format!("the query lacks `{name}`")))
+    }
+
+    fn mover(&self) -> Result<String, AdminRefusal> {
+        let name = self.required("mover")?;
+        match name.len() <= MOVER_BYTES_MAX && name.chars().all(is_of_mover_name) {
+            true => Ok(name.to_owned()),
+            false => {
+                Err(bad_query(format!("`mover` has at most {MOVER_BYTES_MAX} letters, digits and `-_@:`")))
+            }
+        }
+    }
+}
+
+/// Whether the name of a move may have this character.
+pub fn is_of_mover_name(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "-_@:".contains(character)
+}
+
+fn bad_query(detail: String) -> AdminRefusal {
+    AdminRefusal::bad_request("bad_query", detail, "correct the query; docs/MOVING_KEYS.md has the calls")
+}
+
+impl From<MoveRefusal> for AdminRefusal {
+    fn from(MoveRefusal { reason, detail, next }: MoveRefusal) -> Self {
+        Self::conflict(reason, detail, next)
+    }
+}

@@ -1,0 +1,72 @@
+//! The pages that a pool's [`PoolProtocol`] serves: readiness, commits and the place of a key.
+
+use std::sync::Arc;
+
+use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol};
+use ringway_topology::Map;
+
+use crate::answer::AdminRefusal;
+use crate::api::Explanation;
+use crate::explain::{self, RoutingState};
+use crate::{AdminSources, CommitView};
+
+/// Why no pool of a process with nothing but pools serves a key. A rolling update must not go on then.
+pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
+    let pools = sources.pools.as_ref().filter(|_| sources.has_pools_only)?;
+    let reasons = pools.names().into_iter().map(|pool| pools.protocol(&pool)?.why_not_ready());
+    reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
+}
+
+/// The protocol of the pool that offers a change under this digest, which is `POOL-HASH`.
+pub(super) fn of_digest(sources: &AdminSources, digest: &str) -> Option<Arc<dyn PoolProtocol>> {
+    let protocol = sources.pools.as_ref()?.protocol(digest.rsplit_once('-')?.0)?;
+    protocol.commit(digest).is_some().then(|| Arc::clone(&protocol))
+}
+
+/// Makes a change that a pool offers. `None`: the digest names no such pool.
+pub(super) async fn commit(
+    sources: &AdminSources,
+    digest: &str,
+    by: &str,
+) -> Option<Result<CommitView, AdminRefusal>> {
+    let protocol = of_digest(sources, digest)?;
+    let result = protocol.commit(digest)?.await;
+    Some(match result {
+        Ok(()) => {
+            let name = protocol.traits().name;
+            tracing::info!(digest, by, "an operator has committed a change of a pool of {name} servers");
+            Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
+        }
+        Err(CommitFailure::Refused(problem)) => {
+            let next = "`ringway status` has the digest of each change that waits";
+            Err(AdminRefusal::conflict("not_committed", problem, next))
+        }
+        Err(CommitFailure::Incomplete(problem)) => {
+            let next = "the change may still come into force; see `ringway status`";
+            Err(AdminRefusal::conflict("commit_incomplete", problem, next))
+        }
+    })
+}
+
+/// The refusal of plans and orders, and of a commit with an unknown digest, where each backend has the only copy of its keys.
+pub(super) fn no_moves(protocol: &dyn PoolProtocol) -> AdminRefusal {
+    let name = protocol.traits().name;
+    AdminRefusal::conflict(
+        "keys_cannot_move",
+        format!("keys do not move between {name} servers, so this pool has no plans and takes no orders"),
+        "change the list and run `ringway reload`; `ringway status` then has the digest for `ringway commit`",
+    )
+}
+
+/// Explains which backend has a key that the protocol hashes by its own rules.
+pub(super) fn explain(location: &KeyLocation, map: &Map, state: &RoutingState, key: &[u8]) -> Explanation {
+    let mut explanation = explain::at_hash(map, state, key, &location.hashed, location.hash);
+    if let Some(name) = location.hashed_by {
+        name.clone_into(&mut explanation.hashed_by);
+    }
+    if let Some(owner) = explanation.owners.first() {
+        explanation.choice = Some(owner.id.clone());
+        explanation.why = format!("{}, {}", location.why, owner.health);
+    }
+    explanation
+}

@@ -1,0 +1,87 @@
+//! `/readyz`: whether a load balancer should send requests to this process.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::StatusCode;
+use ringway_control::Readiness;
+use ringway_topology::{Health, Map, ServiceState};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::AdminState;
+use super::answer::{AdminResponse, problem, text};
+
+/// Largest number of nodes that are probed if all look dead.
+const PROBES_MAX: usize = 8;
+/// Longest wait for a probed node to accept a connection. Health checks usually give `/readyz` one second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+
+pub(super) async fn readyz(state: &AdminState) -> AdminResponse {
+    let refuse = |reason, detail| problem(StatusCode::SERVICE_UNAVAILABLE, reason, detail);
+    if state.draining.load(Ordering::Relaxed) {
+        return refuse("draining", "this process is finishing its last requests".to_owned());
+    }
+    let view = state.sources.view();
+    if let Readiness::NotReady { reason } = &view.readiness {
+        return refuse("not_ready", reason.clone());
+    }
+    if let Some(reason) = super::protocols::why_not_ready(&state.sources) {
+        return refuse("not_ready", reason);
+    }
+    let map = state.sources.snapshot.load();
+    // Do not probe listed backends, because they have their own health checks.
+    if view.backends.is_none()
+        && let Some(detail) = no_node_reason(&map).await
+    {
+        return refuse("no_node", detail);
+    }
+    let words = if state.sources.has_pools_only { "ready\n".to_owned() } else { readiness_words(&map) };
+    text(StatusCode::OK, words)
+}
+
+/// The body of a successful response. It mentions partitions that cannot be served. They do not change the status,
+/// because this process still serves the other partitions.
+fn readiness_words(map: &Map) -> String {
+    let (counts, partitions) = (map.service_counts(), map.settings().partitions.get());
+    let unserved = u64::from(partitions) - counts.of(ServiceState::Served);
+    let mut words = "ready\n".to_owned();
+    for (count, problem) in [(unserved, "cannot be served"), (counts.short_of_copies, "are short of copies")]
+    {
+        if count > 0 {
+            words.push_str(&format!("{count} of {partitions} partitions {problem}: see `ringway status`\n"));
+        }
+    }
+    words
+}
+
+/// Why this process can serve no request; `None` if it can.
+///
+/// All nodes may look dead although only gossip fails. Requests are then still sent to the nodes. So this process first
+/// tries to connect to some nodes, and reports that it is not ready only if that fails, too.
+async fn no_node_reason(map: &Map) -> Option<String> {
+    let nodes = map.nodes();
+    let is_dead_or_left = |health| matches!(health, Health::Dead | Health::Left);
+    if nodes.is_empty() || !nodes.iter().all(|node| is_dead_or_left(node.health)) {
+        return None;
+    }
+    let dead = nodes.iter().filter(|node| node.health == Health::Dead).take(PROBES_MAX);
+    let mut probes: FuturesUnordered<_> = dead.map(|node| accepts_connections(node.data)).collect();
+    while let Some(accepts) = probes.next().await {
+        if accepts {
+            return None;
+        }
+    }
+    Some(format!(
+        "none of the {} storage nodes answers: start them; this process looks for them at gossip.seeds and at their last \
+         addresses",
+        nodes.len()
+    ))
+}
+
+async fn accepts_connections(address: SocketAddr) -> bool {
+    matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,256 @@
+//! The parts of a process that the admin listener shows and changes. The program that wires a process implements the traits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use prometheus::Registry;
+use ringway_backends::Backends;
+use ringway_control::ClusterView;
+use ringway_dispatch::PoolProtocol;
+use ringway_kv::LiveDump;
+use ringway_member::{Member, MemberHandle};
+use ringway_node::{OwnerHandle, StoreError};
+use ringway_proxy::metrics::TrafficTotals;
+use ringway_proxy::{HostPattern, HttpPool, RoutingOptions};
+use ringway_route::HealthView;
+use ringway_table::Table;
+use ringway_table_source::SharedTable;
+use ringway_topology::{Map, SnapshotCell, StoreId};
+use tokio::sync::watch;
+
+use crate::access::TokenFile;
+use crate::api::{PoolView, ReloadView, TableView};
+use crate::control_metrics::UnservedPartitions;
+use crate::demo::DemoHandle;
+use crate::desired::PlacementCache;
+use crate::events::{self, EventLog};
+use crate::hot::KeyRates;
+use crate::overview::Traffic;
+use crate::plans::RecentPlans;
+use crate::pools::PoolState;
+use crate::problems::Problem;
+
+/// Returns the routing options in use.
+pub type Routing = Arc<dyn Fn() -> Arc<RoutingOptions> + Send + Sync>;
+
+/// The parts of a process that the admin listener shows and changes.
+pub struct AdminSources {
+    /// This process's id.
+    pub id: String,
+    /// The map.
+    pub snapshot: SnapshotCell,
+    /// The members of the cluster.
+    pub views: watch::Receiver<Arc<ClusterView>>,
+    /// The metrics of this process.
+    pub registry: Registry,
+    /// What the nodes have last reported, for the metrics.
+    pub unserved: UnservedPartitions,
+    /// The routing options of the data listener, for `/v1/explain`.
+    pub routing: Routing,
+    /// Request rates by key, from a sample of the last minute.
+    pub key_rates: KeyRates,
+    /// The traffic of this process since its start.
+    pub traffic: Traffic,
+    /// The certificates that the data listener shows to clients.
+    pub certificates: ReadCertificates,
+    /// Host names that browsers may use for this listener, besides IP addresses and `localhost`.
+    pub hosts: Vec<HostPattern>,
+    /// The tokens of operators. `None`: requests need no token.
+    pub tokens: Option<TokenFile>,
+    /// Whether the listener speaks TLS. Operators then need a certificate or, if there is a token file, a token.
+    pub has_tls: bool,
+    /// Reloads the configuration file; only in a proxy that was started with one.
+    pub reloader: Option<Arc<dyn ConfigReloader>>,
+    /// Recent events.
+    pub events: EventLog,
+    /// Spreads orders to the other members; `None` with listed backends.
+    pub member: Option<MemberHandle>,
+    /// Cache of the desired placement.
+    pub desired: PlacementCache,
+    /// Recently previewed plans.
+    pub plans: RecentPlans,
+    /// The sources that only a storage node has.
+    pub store: Option<NodeSources>,
+    /// The demo that this process belongs to, if any.
+    pub demo: Option<DemoHandle>,
+    /// The pools of a proxy, if it has any.
+    pub pools: Option<Arc<dyn PoolSet>>,
+    /// The protocol of the nodes.
+    pub protocol: Arc<dyn PoolProtocol>,
+    /// The tables of a proxy.
+    pub tables: Arc<dyn TableSet>,
+    /// Whether all servers are in pools, so that this cluster is empty.
+    pub has_pools_only: bool,
+}
+
+impl AdminSources {
+    /// Creates the sources that every process has. The caller fills in the others.
+    pub fn new(id: String, cluster: ClusterSources, registry: Registry, routing: Routing) -> Self {
+        let ClusterSources { snapshot, views, member, events } = cluster;
+        Self {
+            id,
+            snapshot,
+            views,
+            registry,
+            unserved: Arc::default(),
+            routing,
+            key_rates: Arc::new(BTreeMap::new),
+            traffic: Arc::new(TrafficTotals::default),
+            certificates: Arc::new(Vec::new),
+            hosts: Vec::new(),
+            tokens: None,
+            has_tls: false,
+            reloader: None,
+            events,
+            member,
+            desired: PlacementCache::default(),
+            plans: RecentPlans::default(),
+            store: None,
+            demo: None,
+            pools: None,
+            protocol: Arc::new(HttpPool),
+            tables: Arc::new(NoTables),
+            has_pools_only: false,
+        }
+    }
+
+    /// Whether the data listener trusts the nodes' health, or ignores it because too many nodes look dead.
+    pub(super) fn health_view(&self, map: &Map) -> HealthView {
+        HealthView::judge(map, (self.routing)().outlier.dead_percent_max)
+    }
+
+    pub(super) fn view(&self) -> Arc<ClusterView> {
+        Arc::clone(&self.views.borrow())
+    }
+}
+
+/// The state of a cluster, as the admin listener reads it. The type is the same for a gossip group and for a list.
+pub struct ClusterSources {
+    /// The map.
+    pub snapshot: SnapshotCell,
+    /// The members of the cluster.
+    pub views: watch::Receiver<Arc<ClusterView>>,
+    /// Spreads operators' orders. `None` for listed backends, because operators change the list instead.
+    pub member: Option<MemberHandle>,
+    /// Recent events.
+    pub events: EventLog,
+}
+
+impl From<&Member> for ClusterSources {
+    fn from(member: &Member) -> Self {
+        let events = EventLog::default();
+        events::follow(member, events.clone());
+        Self { snapshot: member.snapshot(), views: member.views(), member: Some(member.handle()), events }
+    }
+}
+
+impl ClusterSources {
+    /// The state of a list of servers, whose events are added to `events`.
+    pub fn of_backends(backends: &Backends, events: EventLog) -> Self {
+        events::follow_backends(backends, events.clone());
+        Self { snapshot: backends.snapshot(), views: backends.views(), member: None, events }
+    }
+}
+
+/// The sources of the admin pages that only a storage node has.
+#[derive(Clone)]
+pub struct NodeSources {
+    /// The ownership engine; `None` in derived ownership.
+    pub owner: Option<OwnerHandle>,
+    /// Limit for the incoming copies of all partitions together, in bytes per second.
+    pub import_bytes_per_second: Option<u64>,
+    /// Time after which a node that is not alive is replaced.
+    pub replace_after: Duration,
+    /// The id of the node's store.
+    pub id: StoreId,
+    /// The node's store.
+    pub store: Arc<dyn NodeStore>,
+}
+
+/// The store of a storage node.
+pub trait NodeStore: Send + Sync {
+    /// The space for further values, in bytes.
+    fn spare_bytes(&self) -> u64;
+
+    /// Starts a dump of a consistent snapshot, as JSON lines. Fails if the store is closed or has failed.
+    fn dump_live(&self) -> BoxFuture<'_, Result<LiveDump, StoreError>>;
+}
+
+/// Returns the certificates that the data listener shows to clients.
+pub type ReadCertificates = Arc<dyn Fn() -> Vec<CertificateDates> + Send + Sync>;
+
+/// The time during which a certificate is valid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateDates {
+    /// The file that has the certificate.
+    pub file: PathBuf,
+    /// The beginning of the time.
+    pub not_before: SystemTime,
+    /// The end of the time.
+    pub not_after: SystemTime,
+}
+
+/// The configuration file of a proxy.
+pub trait ConfigReloader: Send + Sync {
+    /// Reads the file and applies it. An invalid file changes nothing. Blocks the thread, for seconds if a new source of
+    /// backends does not answer.
+    ///
+    /// # Errors
+    /// The problems of the file, as `ringway check` prints them.
+    fn reload(&self, by: &str) -> Result<ReloadView, String>;
+
+    /// What the next start would do otherwise than this process, according to the last reloads of the file and of the
+    /// certificates.
+    fn restart_warnings(&self) -> Vec<Problem>;
+}
+
+/// The pools of a proxy.
+pub trait PoolSet: Send + Sync {
+    /// The names of all pools, ascending.
+    fn names(&self) -> Vec<String>;
+
+    /// The protocol of a pool. `None`: there is no such pool.
+    fn protocol(&self, name: &str) -> Option<Arc<dyn PoolProtocol>>;
+
+    /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
+    fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>>;
+
+    /// All pools for status pages.
+    fn views(&self) -> Vec<PoolView>;
+}
+
+/// The tables of a proxy. The default methods are those of a process without tables.
+pub trait TableSet: Send + Sync {
+    /// The rows that a table has in use. `None`: there is no such table.
+    fn table(&self, _name: &str) -> Option<Arc<Table>> {
+        None
+    }
+
+    /// The table with this name, if it is in etcd or in ringway's store.
+    fn shared(&self, _name: &str) -> Option<SharedTable> {
+        None
+    }
+
+    /// All tables for status pages.
+    fn views(&self) -> Vec<TableView> {
+        Vec::new()
+    }
+
+    /// Uses a source that has less than half of the rows. `None`: the digest names no table. The error: the source has
+    /// changed since then, or is wrong.
+    fn commit<'c>(&'c self, _digest: &'c str) -> BoxFuture<'c, Option<Result<(), String>>> {
+        Box::pin(async { None })
+    }
+
+    /// The line of each of these rows in the table's file. `None`: it has no file. Blocks the thread.
+    fn lines(&self, _table: &str, _rows: &BTreeSet<Vec<u8>>) -> Option<BTreeMap<Vec<u8>, usize>> {
+        None
+    }
+}
+
+struct NoTables;
+
+impl TableSet for NoTables {}

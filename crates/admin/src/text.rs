@@ -1,0 +1,230 @@
+//! Texts and small tables for people.
+
+use std::time::Duration;
+
+use ringway_control::MemberKind;
+use ringway_control::ownership::{MovePhase, Role};
+use ringway_gossip::State;
+use ringway_topology::{Health, Phase};
+
+/// A node's health.
+pub fn health(health: Health) -> &'static str {
+    match health {
+        Health::Alive => "alive",
+        Health::Suspect => "suspect",
+        Health::Dead => "dead",
+        Health::Left => "left",
+        Health::Unknown => "unknown",
+    }
+}
+
+/// A node's health, as it is in JSON, as the end of a sentence about the node.
+pub fn state_of(health: &str) -> String {
+    match health {
+        "left" => "has stopped".to_owned(),
+        "unknown" => "has not been seen yet".to_owned(),
+        health => format!("is {health}"),
+    }
+}
+
+/// A node's phase.
+pub fn phase(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Active => "active",
+        Phase::Leaving => "leaving",
+    }
+}
+
+/// The phase of a move.
+pub fn move_phase(phase: MovePhase) -> &'static str {
+    match phase {
+        MovePhase::Preparing => "preparing",
+        MovePhase::Copying => "copying",
+        MovePhase::Fenced => "fenced",
+        MovePhase::Proposed => "proposed",
+        MovePhase::Committed => "committed",
+        MovePhase::Aborted => "aborted",
+    }
+}
+
+/// A node's role in a partition. The words are part of the JSON API.
+pub fn role(role: Role) -> &'static str {
+    match role {
+        Role::Primary => "primary",
+        Role::TakingOffice => "taking_office",
+        Role::Replica => "replica",
+        Role::Sealed => "sealed",
+        Role::Joiner => "joiner",
+        Role::Former => "former",
+    }
+}
+
+/// A member's state in the gossip group.
+pub fn state(state: State) -> &'static str {
+    match state {
+        State::Alive => "alive",
+        State::Suspect => "suspect",
+        State::Dead => "dead",
+        State::Left => "left",
+    }
+}
+
+/// A member's kind; `unknown` until its record has arrived.
+pub fn kind(kind: Option<MemberKind>) -> &'static str {
+    match kind {
+        Some(MemberKind::Node) => "node",
+        Some(MemberKind::Router) => "router",
+        None => "unknown",
+    }
+}
+
+/// `1 copy`, `3 copies`.
+pub fn copies(count: u8) -> String {
+    if count == 1 { "1 copy".to_owned() } else { format!("{count} copies") }
+}
+
+/// A number of bytes for people: `1.5 MiB`.
+pub fn bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    let mut value = count as f64 / 1024.0;
+    if count < 1024 {
+        return format!("{count} B");
+    }
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
+}
+
+/// A rough duration for people: `42 s`, `4 min`, `2.5 h`, `3 days`.
+pub fn seconds(seconds: f64) -> String {
+    match seconds {
+        ..90.0 => format!("{:.0} s", seconds.max(1.0)),
+        90.0..5_400.0 => format!("{:.0} min", seconds / 60.0),
+        5_400.0..172_800.0 => format!("{:.1} h", seconds / 3_600.0),
+        _ => format!("{:.0} days", seconds / 86_400.0),
+    }
+}
+
+/// Parses `500ms`, `30s`, `5m` or `1h`. A number without a unit is seconds.
+///
+/// # Errors
+/// The text is no duration. The message shows valid ones.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let seconds = match unit {
+        "ms" => 0.001,
+        "" | "s" => 1.0,
+        "m" => 60.0,
+        "h" => 3_600.0,
+        _ => return Err(format!("`{unit}` is no unit of time; use ms, s, m or h")),
+    };
+    let number: f64 =
+        number.parse().map_err(|_| format!("`{text}` is no time; write it like 500ms, 30s or 5m"))?;
+    Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
+}
+
+/// The text with its control characters escaped, so that text from elsewhere cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() { out.extend(c.escape_default()) } else { out.push(c) }
+    }
+    out
+}
+
+/// Ascending numbers with consecutive ones as a range: `0-5,9`.
+pub fn ranges(numbers: impl IntoIterator<Item = u32>) -> String {
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
+    for number in numbers {
+        match ranges.last_mut() {
+            Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
+            _ => ranges.push((number, number)),
+        }
+    }
+    let words = ranges.into_iter().map(|(first, last)| match first == last {
+        true => first.to_string(),
+        false => format!("{first}-{last}"),
+    });
+    words.collect::<Vec<_>>().join(",")
+}
+
+/// Parses the output of [`ranges()`]. Parts that are not a valid range are skipped.
+pub fn parse_ranges(ranges: &str) -> impl Iterator<Item = u32> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    ranges.split(',').filter_map(range).flatten()
+}
+
+/// Left-aligned columns, two spaces apart, no trailing space.
+pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+    let mut widths = header.map(|cell| cell.chars().count());
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = (*width).max(cell.chars().count());
+        }
+    }
+    let line = |cells: [&str; N]| {
+        let padded: Vec<String> =
+            cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        format!("{}\n", padded.join("  ").trim_end())
+    };
+    let mut out = line(header);
+    for row in rows {
+        out.push_str(&line(std::array::from_fn(|i| row[i].as_str())));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_counts_are_shown_in_units_from_bytes_to_pebibytes() {
+        for (count, expected) in [(0, "0 B"), (1_023, "1023 B"), (1_536, "1.5 KiB"), (3 << 30, "3.0 GiB")] {
+            assert_eq!(bytes(count), expected);
+        }
+        assert!(bytes(u64::MAX).ends_with("PiB"));
+    }
+
+    #[test]
+    fn durations_are_shown_in_units_from_seconds_to_days() {
+        for (time, expected) in
+            [(0.2, "1 s"), (42.4, "42 s"), (240.0, "4 min"), (9_000.0, "2.5 h"), (180_000.0, "2 days")]
+        {
+            assert_eq!(seconds(time), expected);
+        }
+    }
+
+    #[test]
+    fn formatted_partition_ranges_can_be_parsed_back() {
+        for (written, expected) in [(&[][..], ""), (&[7], "7"), (&[0, 1, 2, 3, 9, 11, 12], "0-3,9,11-12")] {
+            assert_eq!(ranges(written.iter().copied()), expected);
+            assert_eq!(parse_ranges(expected).collect::<Vec<_>>(), written);
+        }
+        assert_eq!(parse_ranges("x,3-,5").collect::<Vec<_>>(), [5]);
+    }
+
+    #[test]
+    fn columns_of_a_printed_table_are_aligned() {
+        let rows = [["a".to_owned(), "1".to_owned()], ["long".to_owned(), String::new()]];
+        assert_eq!(table(["id", "n"], &rows), "id    n\na     1\nlong\n");
+    }
+
+    #[test]
+    fn durations_with_units_from_milliseconds_to_hours_are_parsed() {
+        for (text, ms) in [("500ms", 500), ("30s", 30_000), ("2", 2_000), ("1.5m", 90_000), ("1h", 3_600_000)]
+        {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for wrong in ["", "s", "5d", "-1s", "1.2.3s", "99999999999999999999h"] {
+            assert!(parse_duration(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! What operators' views ask of the protocol that a pool speaks. The views name no protocol, so a new one needs no change
+//! in them.
+
+use std::pin::Pin;
+
+use ringway_reason::finding::Finding;
+use ringway_topology::Map;
+
+/// The protocol of a pool. Requests never call it, so dynamic dispatch costs them nothing.
+pub trait PoolProtocol: Send + Sync {
+    /// The fixed properties of the protocol.
+    fn traits(&self) -> PoolTraits;
+
+    /// The faults and risks that only the protocol can see.
+    fn findings(&self) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    /// Why the pool serves no key. `None` if it serves some.
+    fn why_not_ready(&self) -> Option<String> {
+        None
+    }
+
+    /// How the protocol hashes a key. `None`: the route and the map decide.
+    fn locate(&self, _map: &Map, _key: &[u8]) -> Option<KeyLocation> {
+        None
+    }
+
+    /// Makes the change that a finding offers under this digest. `None`: the protocol offers no changes.
+    fn commit<'c>(&'c self, _digest: &'c str) -> Option<Commit<'c>> {
+        None
+    }
+}
+
+/// The fixed properties of a protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolTraits {
+    /// The name for people.
+    pub name: &'static str,
+    /// What clients send, in the plural: `requests` or `commands`.
+    pub unit: &'static str,
+    /// Whether other backends get the keys of a backend that is down. If not, a backend has the only copy of its keys:
+    /// it must not be restarted or removed without thought, and [`PoolProtocol::findings`] says why it is down.
+    pub fails_over: bool,
+    /// Whether routes lead to the pool. If not, it has a listener of its own.
+    pub has_routes: bool,
+}
+
+/// The hash of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyLocation {
+    /// The part of the key that is hashed.
+    pub hashed: Vec<u8>,
+    /// The hash.
+    pub hash: u64,
+    /// The name of the hash function, if it is not that of the placement.
+    pub hashed_by: Option<&'static str>,
+    /// Why the first owner gets the key.
+    pub why: &'static str,
+}
+
+/// A commit in progress.
+pub type Commit<'c> = Pin<Box<dyn Future<Output = Result<(), CommitFailure>> + Send + 'c>>;
+
+/// Why a commit is not in force.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CommitFailure {
+    /// Nothing has changed.
+    Refused(String),
+    /// The change may still come into force.
+    Incomplete(String),
+}

@@ -1,0 +1,43 @@
+//! Redis as the protocol of a pool, for operators' views.
+
+use ringway_dispatch::protocol::Commit;
+use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
+use ringway_reason::finding::Finding;
+use ringway_redis_core::CommitError;
+use ringway_resp::keys::KeyHash;
+use ringway_topology::{KeyHasher, Map};
+
+use crate::Service;
+
+impl PoolProtocol for Service {
+    fn traits(&self) -> PoolTraits {
+        PoolTraits { name: "Redis", unit: "commands", fails_over: false, has_routes: false }
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        self.findings()
+    }
+
+    fn why_not_ready(&self) -> Option<String> {
+        self.why_not_ready()
+    }
+
+    fn locate(&self, map: &Map, key: &[u8]) -> Option<KeyLocation> {
+        let rules = self.key_rules();
+        Some(KeyLocation {
+            hashed: rules.hashed(0, key).to_vec(),
+            hash: rules.hash(&KeyHasher::new(map.settings()), 0, key),
+            hashed_by: (rules.hash == KeyHash::Redis).then_some("crc16 of Redis"),
+            why: "the only server that has this key of database 0",
+        })
+    }
+
+    fn commit<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
+        Some(Box::pin(async move {
+            self.commit(digest).await.map_err(|error| match error {
+                CommitError::Refused(problem) => CommitFailure::Refused(problem),
+                CommitError::Incomplete(problem) => CommitFailure::Incomplete(problem),
+            })
+        }))
+    }
+}
