@@ -88,7 +88,7 @@ pub(crate) fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
     let is_plural = |known: &str| known.strip_suffix('s') == Some(&name);
     let by_distance = known
         .iter()
-        .map(|known| (distance(&name, &normalized(known)), *known))
+        .map(|known| (strsim::levenshtein(&name, &normalized(known)), *known))
         .min_by_key(|(distance, known)| (*distance, !is_plural(known)));
     let is_near =
         |(distance, known): &(usize, &str)| *distance <= known.chars().count().max(name.len()).div_ceil(3);
@@ -104,22 +104,6 @@ pub(crate) fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
 
 fn normalized(name: &str) -> String {
     name.to_ascii_lowercase().replace('-', "_")
-}
-
-/// The Levenshtein distance in characters. Only one row of the table is in memory.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let substitute = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = substitute.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -140,13 +124,5 @@ mod tests {
         assert_eq!(nearest("compression", &known), None);
         assert_eq!(nearest(&"x".repeat(100_000), &known), None);
         assert_eq!(nearest("x", &[]), None);
-    }
-
-    #[test]
-    fn edit_distance_is_the_number_of_changed_characters() {
-        for (a, b, expected) in [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("retry", "retries", 3)]
-        {
-            assert_eq!(distance(a, b), expected, "{a} {b}");
-        }
     }
 }

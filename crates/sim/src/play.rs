@@ -176,7 +176,7 @@ pub fn named(name: &str) -> Result<Scenario, Vec<String>> {
         return Ok(all.swap_remove(at));
     }
     let mut near: Vec<(usize, String)> =
-        all.into_iter().map(|scenario| (distance(name, &scenario.name), scenario.name)).collect();
+        all.into_iter().map(|scenario| (strsim::levenshtein(name, &scenario.name), scenario.name)).collect();
     near.sort();
     near.truncate(NEAREST_MAX);
     Err(near.into_iter().map(|(_, name)| name).collect())
@@ -416,21 +416,6 @@ impl Report {
     }
 }
 
-/// The number of letters to insert, remove or replace to turn one name into the other (Levenshtein 1966).
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (at, letter) in one.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], at + 1);
-        for (column, wanted) in other.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != *wanted);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -453,12 +438,6 @@ mod tests {
         assert_eq!(near.first().map(String::as_str), Some("cluster-split"));
         assert_eq!(near.len(), NEAREST_MAX);
         assert_eq!(named("rollin-restart").unwrap_err()[0], "rolling-restart");
-    }
-
-    #[test]
-    fn edit_distance_of_known_examples_is_correct() {
-        assert_eq!(["", "a", "kitten", "abc"].map(|one| distance(one, "sitting")), [7, 7, 3, 7]);
-        assert_eq!(distance("same", "same"), 0);
     }
 
     #[test]
