@@ -131,10 +131,7 @@ pub fn pool_routing(
 
 /// Whether requests of a route with this policy can reach a pool.
 pub(super) fn reaches(policy: Option<&RoutePolicy>, pool: &str) -> bool {
-    policy.is_some_and(|policy| match &policy.pool_by_key {
-        Some(by_key) => by_key.may_choose(pool),
-        None => policy.pool.as_deref() == Some(pool),
-    })
+    policy.is_some_and(|policy| policy.reaches(pool))
 }
 
 /// The traffic of a pool with these options.

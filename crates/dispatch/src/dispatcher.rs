@@ -172,6 +172,12 @@ impl Dispatcher {
     #[cold]
     pub fn report_error(&self, failed: &FailedRequest<'_>) {
         self.metrics.error(failed.reason.label());
+        self.log_error(failed);
+    }
+
+    /// Logs an error of the router's own making that is counted with its route.
+    #[cold]
+    pub fn log_error(&self, failed: &FailedRequest<'_>) {
         self.log.error(failed, self.now());
     }
 

@@ -256,6 +256,11 @@ impl Node {
         self.metrics.failure(elapsed);
     }
 
+    /// Counts a request whose client has left while the node had not responded.
+    pub fn count_abandoned(&self) {
+        self.metrics.abandoned();
+    }
+
     /// Counts a request to the node as outstanding. Reads the clock only for a node that is ejected or being probed.
     #[inline]
     pub fn begin_attempt(&self, now: impl FnOnce() -> Duration) -> OutstandingGuard {

@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 
+use ringway_reason::advice::Advice;
 use ringway_reason::finding::Finding;
 use ringway_topology::Map;
 
@@ -18,6 +19,12 @@ pub trait PoolProtocol: Send + Sync {
 
     /// Why the pool serves no key. `None` if it serves some.
     fn why_not_ready(&self) -> Option<String> {
+        None
+    }
+
+    /// The explanation of a cause of errors that the protocol [counts](crate::metrics::worker::RouteCells::cause). `None`:
+    /// [`Advice::of_cause`] has it.
+    fn advice(&self, _cause: &str) -> Option<Advice> {
         None
     }
 

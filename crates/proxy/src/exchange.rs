@@ -56,6 +56,8 @@ pub(crate) struct Exchange<'r> {
     write_id: Option<WriteId>,
     /// The former owner's response to a `DELETE` that it carried out ([`crate::former_owner`]).
     pub(crate) former_owner_response: Option<Box<Response<UpstreamBody>>>,
+    /// Counts the request if it is dropped. `None` once it has a response.
+    pub(crate) unanswered: Option<&'r RouterCore>,
 }
 
 /// The fields that each attempt writes behind the client's fields ([`AttemptHeaders`]). Inserting a field into the
@@ -80,6 +82,8 @@ pub(crate) struct RequestFacts {
     pub(crate) pool: Option<usize>,
     /// Why the key has no pool.
     pub(crate) pool_problem: Option<Box<str>>,
+    /// The key has no pool because its row was removed.
+    pub(crate) has_removed_row: bool,
     /// The key, if its table must be asked again.
     pub(crate) table_key: Option<Box<TableKey>>,
     /// Counts the request as open, if the row of its key can be moved.
@@ -148,6 +152,7 @@ impl RequestFacts {
             route: None,
             pool: None,
             pool_problem: None,
+            has_removed_row: false,
             table_key: None,
             open_request: None,
             screened: ScreeningResult::default(),
@@ -179,9 +184,16 @@ impl RequestFacts {
             self.table_key = Some(Box::new(TableKey { key: key.into(), is_waiting: true }));
             return Ok(());
         }
+        Err(self.refuse(problem, route, key))
+    }
+
+    /// Notes why the key has no pool, and returns the reason for the client.
+    #[cold]
+    pub(crate) fn refuse(&mut self, problem: &NoPool, route: &RouteOptions, key: &[u8]) -> Reason {
         let reason;
         (reason, self.pool_problem) = problem.describe(route, key);
-        Err(reason)
+        self.has_removed_row = matches!(problem, NoPool::Removed);
+        reason
     }
 
     /// Hands the access log's line, if there is one, to the response: the line ends with the response's body. `reason`:
@@ -215,8 +227,11 @@ pub(crate) struct RejectedRequest {
 }
 
 impl Drop for Exchange<'_> {
-    /// Completes the log line of a request that was dropped before it had a response.
+    /// Counts a request that was dropped before it had a response, and completes its log line.
     fn drop(&mut self) {
+        if let Some(core) = self.unanswered {
+            core.count_abandoned(self);
+        }
         if let Some(mut line) = self.facts.log_line.take() {
             line.record_progress(&self.routed.progress, self.facts.request_id.as_ref());
         }
@@ -299,6 +314,7 @@ impl<'r> Exchange<'r> {
                 None => core.ids.write_id(started),
             }),
             former_owner_response: None,
+            unanswered: Some(core),
             parts,
             lines,
             appended_fields,

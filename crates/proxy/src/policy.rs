@@ -53,6 +53,13 @@ impl RoutePolicy {
         self.pool.is_some() || self.pool_by_key.is_some()
     }
 
+    /// Whether requests of the route can get to this pool, also as their backup.
+    #[must_use]
+    pub fn reaches(&self, pool: &str) -> bool {
+        self.pool_by_key.as_ref().is_some_and(|by_key| by_key.may_choose(pool))
+            || [&self.pool, &self.backup_pool].iter().any(|named| named.as_deref() == Some(pool))
+    }
+
     /// Whether the proxy answers all requests itself.
     #[must_use]
     pub fn has_answer(&self) -> bool {

@@ -191,7 +191,21 @@ impl Proxy {
 }
 
 fn show_routes(metrics: &Metrics, routers: &Routers) {
-    metrics.show_routes(routers.options().routes.iter().map(|route| route.name.as_str()));
+    let options = routers.options();
+    let (mut outside_pools, mut in_pools) = (Vec::new(), Vec::new());
+    let (with_listener, with_routes): (Vec<_>, Vec<_>) =
+        options.pools.iter().partition(|(_, pool)| pool.source.has_own_listener());
+    in_pools.extend(with_listener.into_iter().map(|(pool, _)| (pool.as_str(), None)));
+    for route in options.routes.iter().map(|route| route.name.as_str()) {
+        let policy = options.policies.get(route);
+        if policy.is_none_or(|policy| policy.pool.is_none()) {
+            outside_pools.push(route);
+        }
+        let pools = with_routes.iter().map(|(pool, _)| pool.as_str());
+        let reached = pools.filter(|pool| policy.is_some_and(|policy| policy.reaches(pool)));
+        in_pools.extend(reached.map(|pool| (pool, Some(route))));
+    }
+    metrics.show_pools_and_routes(outside_pools, in_pools);
 }
 
 #[cfg(test)]

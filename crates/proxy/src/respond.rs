@@ -11,6 +11,7 @@ use ringway_http::body::{Body, UnparsedHead};
 use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
+use ringway_route::reason::advice::REMOVED_ROW;
 use ringway_topology::Partition;
 
 use crate::error::{Problem, put_request_id};
@@ -81,6 +82,7 @@ impl RouterCore {
         exchange: &mut Exchange<'_>,
         mut node_response: Response<UpstreamBody>,
     ) -> Response<Body> {
+        exchange.unanswered = None;
         let open_body = match exchange.facts.open_request {
             Some(_) => open_body(exchange, node_response.body()),
             None => None,
@@ -144,7 +146,7 @@ impl RouterCore {
         }
         self.finish(&mut response, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
-            self.route_metrics(facts.route).expected_error();
+            self.route_metrics(facts).expected_error();
         }
         if facts.sticky_session.is_some() {
             put_sticky_cookie(&mut response, exchange, keeps_session);
@@ -211,6 +213,7 @@ impl RouterCore {
     /// the client's own body failed.
     #[cold]
     pub(crate) fn respond_with_failure(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Response<Body> {
+        exchange.unanswered = None;
         exchange.recycle_headers();
         let (facts, progress) = (&mut exchange.facts, &exchange.routed.progress);
         let is_client_fault =
@@ -279,7 +282,8 @@ impl RouterCore {
             // The end of the message is uncertain, so no later byte may be read as a request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        self.report_error(&problem, progress.attempts, facts.request_id.as_ref());
+        self.count_cause(facts, &problem);
+        self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
         self.finish(&mut response, facts, progress);
         facts.attach_log_line(progress, &mut response, Some(reason));
         response
@@ -289,13 +293,45 @@ impl RouterCore {
     #[cold]
     pub(crate) fn respond_to_unparsed(&self, reason: Reason, detail: &str) -> Response<Body> {
         let problem = Problem { detail: Some(detail), ..Problem::new(reason) };
-        self.report_error(&problem, 0, None);
+        self.count_unread(reason, detail);
+        self.log_error(&problem, 0, None);
         let mut response = problem.response(&self.identity.pseudonym);
         front_door::finish(self.front_door(None), None, &mut response);
         response
     }
 
-    fn report_error(&self, problem: &Problem<'_>, attempts: u32, request_id: Option<&TraceId>) {
+    /// Counts the error response to a request that was not read.
+    #[cold]
+    pub(crate) fn count_unread(&self, reason: Reason, detail: &str) {
+        let (metrics, status) = (&self.dispatcher.metrics, reason.status().into());
+        metrics.no_route().response_to_unread(status);
+        metrics.route_error(metrics.no_route(), reason.label(), status, detail.as_bytes());
+    }
+
+    fn count_cause(&self, facts: &RequestFacts, problem: &Problem<'_>) {
+        let (metrics, route) = (&self.dispatcher.metrics, self.route_metrics(facts));
+        let (reason, status) = (problem.reason.label(), problem.reason.status().into());
+        let example = problem.detail.unwrap_or_default().as_bytes();
+        if facts.has_removed_row {
+            // Only the operator learns that the key had a row.
+            metrics.error(reason);
+            route.cause(REMOVED_ROW, status, example);
+        } else {
+            metrics.route_error(route, reason, status, example);
+        }
+    }
+
+    /// Counts a request whose client has left before the response began.
+    #[cold]
+    pub(crate) fn count_abandoned(&self, exchange: &Exchange<'_>) {
+        // On such a route, clients may end long polls themselves.
+        if !exchange.limits.errors_expected {
+            self.route_metrics(&exchange.facts).abandoned(1);
+            exchange.routed.progress.node.iter().for_each(|node| node.count_abandoned());
+        }
+    }
+
+    fn log_error(&self, problem: &Problem<'_>, attempts: u32, request_id: Option<&TraceId>) {
         let Problem { reason, detail, route, partition, node } = *problem;
         let request_id = request_id.map(TraceId::as_bytes);
         let status = reason.status();
@@ -310,14 +346,14 @@ impl RouterCore {
             attempts,
             request_id,
         };
-        self.dispatcher.report_error(&failed);
+        self.dispatcher.log_error(&failed);
     }
 
     /// Counts a response and adds `Ringway-Explain` and `Server-Timing` where they are wanted.
     fn finish(&self, response: &mut Response<Body>, facts: &RequestFacts, progress: &RequestProgress) {
         let now = clock::now();
         let elapsed = now.saturating_duration_since(progress.started);
-        self.route_metrics(facts.route).response(facts.method.into(), response.status().into(), elapsed);
+        self.route_metrics(facts).response(facts.method.into(), response.status().into(), elapsed);
         if self.has_front_doors() {
             front_door::finish(self.front_door(facts.route), facts.visit.as_deref(), response);
         }

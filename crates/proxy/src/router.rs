@@ -390,7 +390,7 @@ impl WorkerService for Router {
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {
         let core = self.worker.current_core();
-        core.dispatcher.metrics.error(Reason::Overloaded.label());
+        core.count_unread(Reason::Overloaded, "");
         let mut response = Problem::new(Reason::Overloaded).response(&core.identity.pseudonym);
         if let Some(worker_log) = &core.access_log {
             let line = AccessLogLine::open_unread(worker_log, connection.peer, clock::now());

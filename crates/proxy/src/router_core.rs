@@ -16,6 +16,7 @@ use ringway_http::upstream::{PoolLimits, TunnelCapacity};
 use ringway_route::hold;
 
 use crate::access_log::HttpAccessLog;
+use crate::exchange::RequestFacts;
 use crate::front_door::FrontDoor;
 use crate::headers::{self, Identity};
 use crate::ids::RequestIds;
@@ -123,8 +124,13 @@ pub(crate) struct RouterCore {
 /// The name of a route and its counters.
 struct RouteInUse {
     name: Rc<str>,
-    /// `None` until the first request. So a worker without requests does not keep the metrics of a former route.
+    /// The position of the pool that the route names; 0 if it names none.
+    pool: usize,
+    /// The requests of that pool. `None` until the first request. So a worker without requests does not keep the metrics of
+    /// a former route.
     metrics: OnceCell<RouteMetrics>,
+    /// The requests that a key or a failure has led to other pools, by the position of the pool.
+    other_metrics: OnceCell<Box<[OnceCell<RouteMetrics>]>>,
 }
 
 /// What a worker starts with. Each later core of the worker inherits it.
@@ -146,8 +152,13 @@ impl RouterCore {
     ) -> Rc<Self> {
         let options = &published.options;
         let is_added = |name: &HeaderName| *name == header::VIA || *name == headers::X_REQUEST_ID;
-        let in_use =
-            |route: &RouteOptions| RouteInUse { name: route.name.as_str().into(), metrics: OnceCell::new() };
+        let limits = RouteLimits::of_all(options, &published.dispatch.pools);
+        let in_use = |(route, limits): (&RouteOptions, &RouteLimits)| RouteInUse {
+            name: route.name.as_str().into(),
+            pool: limits.pool,
+            metrics: OnceCell::new(),
+            other_metrics: OnceCell::new(),
+        };
         Rc::new(Self {
             worker: resources.worker,
             options: Arc::clone(options),
@@ -162,9 +173,9 @@ impl RouterCore {
                 .iter()
                 .any(|route| route.key.fields().iter().any(is_added)),
             needs_named_client: headers::needs_named_client(options),
-            routes: options.routes.iter().map(in_use).collect(),
+            routes: options.routes.iter().zip(&limits).map(in_use).collect(),
             inspected_headers: headers::inspected_headers(options),
-            limits: RouteLimits::of_all(options, &published.dispatch.pools),
+            limits,
             front_doors: front_doors(options),
             is_sweeping: Cell::new(resources.is_sweeping),
             access_log: resources.access_log,
@@ -194,11 +205,28 @@ impl RouterCore {
         &self.dispatcher.pools[0]
     }
 
-    /// The counters of a route, or of requests without a route.
-    pub(crate) fn route_metrics(&self, route: Option<usize>) -> &RouteCells {
-        let metrics = &self.dispatcher.metrics;
-        let Some(route) = route.and_then(|at| self.routes.get(at)) else { return metrics.no_route() };
-        route.metrics.get_or_init(|| metrics.route_metrics(&route.name))
+    /// The counters of a request: those of its route in its pool. A request that has not reached a pool belongs to the pool
+    /// that its route names.
+    #[inline]
+    pub(crate) fn route_metrics(&self, facts: &RequestFacts) -> &RouteCells {
+        let Some(route) = facts.route.and_then(|at| self.routes.get(at)) else {
+            return self.dispatcher.metrics.no_route();
+        };
+        let (pool, cell) = match facts.pool {
+            Some(pool) if pool != route.pool => (pool, &self.other_metrics(route)[pool]),
+            _ => (route.pool, &route.metrics),
+        };
+        cell.get_or_init(|| {
+            let metrics = &self.dispatcher.metrics;
+            match &self.dispatcher.pools[pool].name {
+                Some(pool) => metrics.pool_metrics(pool, Some(&route.name)),
+                None => metrics.route_metrics(&route.name),
+            }
+        })
+    }
+
+    fn other_metrics<'r>(&self, route: &'r RouteInUse) -> &'r [OnceCell<RouteMetrics>] {
+        route.other_metrics.get_or_init(|| self.dispatcher.pools.iter().map(|_| OnceCell::new()).collect())
     }
 
     #[inline]

@@ -5,7 +5,7 @@
 pub struct Finding {
     /// The kind of fault. With the subject, it identifies the finding while its sentences change.
     pub code: Code,
-    /// Whether requests fail.
+    /// Problem or warning.
     pub severity: Severity,
     /// What the finding is about.
     pub subject: Subject,
@@ -17,82 +17,214 @@ pub struct Finding {
     pub digest: Option<String>,
 }
 
-/// Whether requests fail because of a finding.
+/// Whether a finding makes `ringway status` fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// No request fails.
+    /// The finding needs attention before it becomes a problem, or concerns few requests.
     Warning,
-    /// Requests fail.
+    /// Requests fail, or one more fault would make them fail.
     Problem,
 }
 
 /// What a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// The whole pool.
+    /// The whole pool, or the whole storage cluster.
     Pool,
-    /// The backend with this name.
+    /// The backend or storage node with this name.
     Backend(String),
+    /// The route with this name.
+    Route(String),
+    /// The table with this name.
+    Table(String),
+    /// The errors that have the cause with this label.
+    Cause(String),
+    /// The process, whatever pools it has.
+    Process,
 }
 
-/// The kinds of findings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Code {
+impl Subject {
+    /// The name of the backend, if the subject is one.
+    #[must_use]
+    pub fn backend(&self) -> Option<&str> {
+        if let Self::Backend(name) = self { Some(name) } else { None }
+    }
+}
+
+/// Declares [`Code`] with the label and the headline of each code. `{}` stands for the subject.
+macro_rules! codes {
+    ($($(#[$doc:meta])* $name:ident: $label:literal, $headline:literal;)+) => {
+        /// The kinds of findings.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Code {
+            $($(#[$doc])* $name,)+
+        }
+
+        impl Code {
+            /// The stable name in JSON and in metrics.
+            #[must_use]
+            pub const fn label(self) -> &'static str {
+                match self { $(Self::$name => $label,)+ }
+            }
+
+            /// The code with this label; [`Self::Other`] for that of a later version.
+            #[must_use]
+            pub fn of_label(label: &str) -> Self {
+                match label { $($label => Self::$name,)+ _ => Self::Other }
+            }
+
+            const fn headline(self) -> &'static str {
+                match self { $(Self::$name => $headline,)+ }
+            }
+        }
+    };
+}
+
+codes! {
     /// The list of backends cannot be used.
-    ListUnusable,
+    ListUnusable: "list_unusable", "The list of servers cannot be used";
     /// The listed backends belong to different pools.
-    MixedPools,
+    MixedPools: "mixed_pools", "The servers belong to different pools";
     /// The first placement waits for a backend, or has failed.
-    NotPlaced,
+    NotPlaced: "not_placed", "The pool is not in use yet";
     /// Stored keys are not where the settings place them.
-    MisplacedKeys,
+    MisplacedKeys: "misplaced_keys", "Keys are on the wrong servers";
     /// The settings differ from the placement in force.
-    ChangePending,
+    ChangePending: "change_pending", "A change waits for a commit";
     /// A commit is accepted, and waits for a backend.
-    CommitIncomplete,
+    CommitIncomplete: "commit_incomplete", "A commit is incomplete";
     /// A commit was begun, and its outcome is unknown.
-    CommitUndecided,
+    CommitUndecided: "commit_undecided", "A commit is undecided";
     /// A commit could not end the connections of other proxies.
-    CommitUnfenced,
+    CommitUnfenced: "commit_unfenced", "Other proxies may use the old layout";
     /// A backend cannot be reached, or refuses the proxy.
-    BackendUnusable,
+    BackendUnusable: "backend_unusable", "{} cannot be used";
     /// A backend has the data of another backend or pool.
-    WrongBackend,
+    WrongBackend: "wrong_backend", "{} has the wrong data";
     /// A backend has lost its data.
-    DataLost,
+    DataLost: "data_lost", "{} has lost its data";
     /// A backend does not take the record of the placement.
-    RecordNotWritten,
+    RecordNotWritten: "record_not_written", "{} does not store the layout";
     /// A backend refuses writes, because its memory is full.
-    BackendFull,
+    BackendFull: "backend_full", "{} is full";
     /// A backend refuses writes for another reason.
-    WritesRefused,
+    WritesRefused: "writes_refused", "{} refuses writes";
     /// A backend cannot save its data.
-    SaveFailed,
+    SaveFailed: "save_failed", "{} cannot save its data";
     /// A backend takes no further connection.
-    ConnectionsRefused,
+    ConnectionsRefused: "connections_refused", "{} refuses connections";
     /// A backend deletes keys when its memory is full.
-    Evicts,
+    Evicts: "evicts", "{} deletes keys when it is full";
     /// Two addresses of a backend call themselves its primary.
-    TwoPrimaries,
+    TwoPrimaries: "two_primaries", "{} has two primaries";
     /// A primary would take writes after it has become a replica.
-    WritableReplica,
+    WritableReplica: "writable_replica", "{} would take writes as a replica";
     /// The coordinators do not confirm the primary in use.
-    PrimaryUnconfirmed,
+    PrimaryUnconfirmed: "primary_unconfirmed", "The primary of {} is not confirmed";
     /// The backends differ in a setting or in stored code.
-    BackendsDiffer,
+    BackendsDiffer: "backends_differ", "The servers differ";
     /// A backend has an extension whose commands the proxy does not know.
-    UnknownExtension,
+    UnknownExtension: "unknown_extension", "{} has an unknown extension";
     /// The backends form a cluster of their own, which has a fault.
-    ClusterFault,
+    ClusterFault: "cluster_fault", "The cluster of the servers has a fault";
     /// A client has paused the pool.
-    Paused,
+    Paused: "paused", "A client has paused the pool";
     /// A client's requests use keys that they do not declare.
-    UndeclaredKeys,
+    UndeclaredKeys: "undeclared_keys", "A client uses keys that it does not declare";
+    /// The process cannot serve yet.
+    NotReady: "not_ready", "The process is not ready";
+    /// The backends have not had their first health check.
+    NotChecked: "not_checked", "The servers have not been checked yet";
+    /// A backend or a storage node is not alive.
+    BackendDown: "backend_down", "{} is down";
+    /// So many nodes look dead that all are tried.
+    HealthIgnored: "health_ignored", "Most servers look dead";
+    /// The host names of backends do not resolve.
+    HostUnresolved: "host_unresolved", "Host names do not resolve";
+    /// A backend or node is drained.
+    Drained: "drained", "{} is drained";
+    /// Many of all requests fail.
+    RequestsFail: "requests_fail", "Requests fail";
+    /// Many requests of a route fail.
+    RouteFails: "route_fails", "Requests on {} fail";
+    /// Many requests to a backend fail.
+    BackendFails: "backend_fails", "{} fails requests";
+    /// Many clients leave before their response begins.
+    ClientsGiveUp: "clients_give_up", "Clients give up waiting";
+    /// Requests are refused for a cause that an operator can mend.
+    Refusals: "refusals", "Requests are refused";
+    /// New connections of clients are closed at once.
+    ClientsRefused: "clients_refused", "Connections are refused";
+    /// A pool is much slower than it was, or a backend than the others.
+    Slow: "slow", "{} is slow";
+    /// A backend gets many more requests than the others.
+    HotBackend: "hot_backend", "{} is busier than the others";
+    /// One key gets a large share of the requests.
+    HotKey: "hot_key", "One key is hot";
+    /// The source of a table cannot be used.
+    TableUnusable: "table_unusable", "The source of {} cannot be used";
+    /// Rows of a table are on hold.
+    RowsOnHold: "rows_on_hold", "Rows of {} are on hold";
+    /// The last reload was refused.
+    ReloadRefused: "reload_refused", "The last reload was refused";
+    /// The file has changes that need a restart.
+    RestartNeeded: "restart_needed", "Changes need a restart";
+    /// A certificate expires soon, has expired, or cannot be read.
+    Certificate: "certificate", "A certificate needs attention";
+    /// A member can be reached only in part.
+    BrokenPath: "broken_path", "{} can be reached only in part";
+    /// A process sends gossip that cannot be decrypted.
+    WrongKeyring: "wrong_keyring", "Gossip cannot be decrypted";
+    /// Clocks differ.
+    WrongClock: "wrong_clock", "A clock is wrong";
+    /// The admin listener of a node does not respond.
+    AdminUnreachable: "admin_unreachable", "{} sends no report";
+    /// Partitions have lost the disks of a quorum.
+    QuorumLost: "quorum_lost", "Partitions have lost their quorum for good";
+    /// Partitions have too few owners alive for a quorum.
+    NoQuorum: "no_quorum", "Partitions have no quorum";
+    /// Partitions have no owner that serves them.
+    Unserved: "unserved", "Partitions are not served";
+    /// The primary of the latest claim is unknown.
+    HeldBack: "held_back", "Partitions are held back";
+    /// Partitions have fewer copies than they should.
+    CopiesMissing: "copies_missing", "Copies are missing";
+    /// The copies of a node lack committed writes.
+    CopiesLag: "copies_lag", "{} lacks the latest writes";
+    /// A node cannot read the log of a partition.
+    LogUnreadable: "log_unreadable", "{} cannot read a log";
+    /// The disk of a node that has just started is not known yet.
+    DiskUnknown: "disk_unknown", "{} has just started";
+    /// Disks are full.
+    DiskFull: "disk_full", "Disk space has run out";
+    /// The disk of a node fails.
+    DiskFails: "disk_fails", "The disk of {} fails";
+    /// A node is too slow or too unsteady to lead partitions.
+    NodeImpaired: "node_impaired", "{} leads no partitions";
+    /// An operator has paused the moves.
+    MovesPaused: "moves_paused", "Moves are paused";
+    /// A finding of another version of ringway.
+    Other: "other", "Something needs attention";
+}
+
+impl Code {
+    /// Whether the finding comes from the requests of the last minutes, so that it outlasts its cause.
+    #[must_use]
+    pub const fn is_of_past_requests(self) -> bool {
+        matches!(
+            self,
+            Self::RequestsFail
+                | Self::RouteFails
+                | Self::BackendFails
+                | Self::ClientsGiveUp
+                | Self::ClientsRefused
+        )
+    }
 }
 
 impl Finding {
-    /// A finding because of which requests fail.
+    /// A problem.
     #[must_use]
     pub fn problem(
         code: Code,
@@ -104,7 +236,7 @@ impl Finding {
         Self { code, severity: Severity::Problem, subject, fault, remedy, digest: None }
     }
 
-    /// A finding because of which no request fails.
+    /// A warning.
     #[must_use]
     pub fn warning(
         code: Code,
@@ -121,7 +253,27 @@ impl Finding {
         Self { digest: Some(digest), ..self }
     }
 
-    /// Whether no request fails because of this finding.
+    /// The same finding, without a next step.
+    #[must_use]
+    pub fn without_remedy(self) -> Self {
+        Self { remedy: None, ..self }
+    }
+
+    /// A few words that say what is wrong, without figures.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        let (headline, subject) = (self.code.headline(), &self.subject);
+        let name = match subject {
+            Subject::Backend(name) => name.clone(),
+            Subject::Route(name) => format!("route {name}"),
+            Subject::Table(name) => format!("table {name}"),
+            _ if headline.starts_with('{') => "The service".to_owned(),
+            _ => "the service".to_owned(),
+        };
+        headline.replace("{}", &name)
+    }
+
+    /// Whether the finding is only a warning.
     #[must_use]
     pub fn is_warning(&self) -> bool {
         self.severity == Severity::Warning

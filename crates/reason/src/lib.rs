@@ -9,6 +9,7 @@
 //! - This crate uses no other one. The crate that speaks HTTP and the crates that route requests share it, and know
 //!   nothing of each other's types.
 
+pub mod advice;
 pub mod finding;
 
 use std::fmt;

@@ -19,7 +19,9 @@
 //! - A view's map and facts belong to the same edition of the record. When that changes, unsent commands are routed again.
 
 mod client;
+mod counters;
 mod log_line;
+mod metrics;
 mod options;
 mod plan;
 mod protocol;
@@ -30,6 +32,7 @@ mod supervisor;
 mod view;
 mod worker;
 
+pub use metrics::observe;
 pub use options::RedisOptions;
 pub use ringway_reason::finding::Finding;
 pub use ringway_redis_core::{CommitError, Login, Password};

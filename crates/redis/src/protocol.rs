@@ -2,6 +2,7 @@
 
 use ringway_dispatch::protocol::Commit;
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
+use ringway_reason::advice::Advice;
 use ringway_reason::finding::Finding;
 use ringway_redis_core::CommitError;
 use ringway_resp::keys::KeyHash;
@@ -20,6 +21,10 @@ impl PoolProtocol for Service {
 
     fn why_not_ready(&self) -> Option<String> {
         self.why_not_ready()
+    }
+
+    fn advice(&self, cause: &str) -> Option<Advice> {
+        crate::counters::advice(cause)
     }
 
     fn locate(&self, map: &Map, key: &[u8]) -> Option<KeyLocation> {

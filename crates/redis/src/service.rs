@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::client::registry::Clients;
+use crate::counters::PoolCommands;
 use crate::options::RedisOptions;
 use crate::supervisor::{Driver, Order};
 use crate::worker::{Worker, WorkerParts};
@@ -27,7 +28,7 @@ use crate::worker::{Worker, WorkerParts};
 /// A pool of Redis servers. Clones are handles of the same pool.
 #[derive(Debug, Clone)]
 pub struct Service {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     orders: mpsc::UnboundedSender<Order>,
 }
 
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     /// When a client has first sent `FUNCTION` while a record was a function library.
     pub(crate) functions_needed_since: OnceLock<Duration>,
     pub(crate) clients: Clients,
+    pub(crate) commands: PoolCommands,
     pub(crate) abandoned: AbandonedConnections,
     scripts: RwLock<Scripts>,
     /// The number of commands that a second server would break, and the name of the first.
@@ -67,6 +69,7 @@ impl Shared {
             doubt: Notify::new(),
             functions_needed_since: OnceLock::new(),
             clients: Clients::default(),
+            commands: PoolCommands::default(),
             abandoned: AbandonedConnections::default(),
             scripts: RwLock::default(),
             single_server_commands: Default::default(),

@@ -14,6 +14,7 @@ use ringway_route::Reason;
 use ringway_topology::{KeyHasher, Map, NodeIndex, Partition};
 use tokio::time::Instant;
 
+use crate::counters::Failure;
 use crate::options::RedisOptions;
 use crate::server::Server;
 use crate::server::long_replies::LongReplies;
@@ -21,7 +22,7 @@ use crate::service::Shared;
 use crate::worker::{SharedDispatcher, Worker};
 
 /// How every error begins that the proxy or a server has caused, and not the command.
-pub(crate) const FAILURE_PREFIX: &str = "ERR ringway: ";
+const FAILURE_PREFIX: &str = "ERR ringway: ";
 const MAP_INCOMPLETE: &str = "the map is not complete yet";
 
 /// The state of a pool at one moment. Each command is routed by one view.
@@ -166,10 +167,10 @@ impl View {
         if up.is_empty() { (0..self.servers.len()).collect() } else { up }
     }
 
-    /// Counts and logs an error of the proxy's own making, and returns the reply.
+    /// Logs an error of the proxy's own making. It is counted when the client gets it.
     #[cold]
-    pub(crate) fn failure(&self, reason: Reason, node: Option<&str>, text: &str) -> Vec<u8> {
-        self.dispatcher.report_error(&FailedRequest {
+    pub(crate) fn failure(&self, reason: Reason, node: Option<&str>, text: &str) -> Failure {
+        self.dispatcher.log_error(&FailedRequest {
             reason,
             class: StatusClass::ServerError,
             status: None,
@@ -180,7 +181,7 @@ impl View {
             attempts: u32::from(node.is_some()),
             request_id: None,
         });
-        write::error(&format!("{FAILURE_PREFIX}{text}"))
+        Failure { reason, reply: write::error(&format!("{FAILURE_PREFIX}{text}")) }
     }
 
     /// Lets all links obey their verdicts and timers, and closes spare ones that are old.
@@ -210,7 +211,7 @@ impl View {
                     }
                     _ => {
                         let text = "a commit has given the keys other servers, and the command was not sent";
-                        ticket.deliver(&self.failure(Reason::Superseded, None, text));
+                        ticket.fail(&self.failure(Reason::Superseded, None, text));
                     }
                 }
             }

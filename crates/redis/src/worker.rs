@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ringway_dispatch::Dispatcher;
 use ringway_dispatch::access_log::{AccessLog, WorkerAccessLog};
-use ringway_dispatch::metrics::WorkerMetrics;
 use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{Accepted, Protocol};
@@ -17,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::connection;
 use crate::client::pipelines::HeldPipelines;
-use crate::log_line::LogLine;
+use crate::counters::Counters;
 use crate::service::Shared;
 use crate::view::View;
 
@@ -52,12 +51,6 @@ pub(crate) struct Worker {
 struct Running {
     view: RefCell<Rc<View>>,
     counters: Rc<Counters>,
-}
-
-/// Where answered commands are counted and logged.
-pub(crate) struct Counters {
-    pub(crate) metrics: WorkerMetrics,
-    pub(crate) access_log: Option<Rc<WorkerAccessLog<LogLine>>>,
 }
 
 impl Protocol for Worker {
@@ -95,9 +88,10 @@ impl Worker {
             let metrics = view.dispatcher().metrics.clone();
             let access_log =
                 self.parts.access_log.as_ref().map(|log| Rc::new(WorkerAccessLog::new(log, &metrics)));
+            let counters = Counters::new((&self.shared.pool, &self.shared.commands), metrics, access_log);
             self.tasks.spawn(Rc::clone(self).follow());
             self.tasks.spawn(Rc::clone(&self.held_pipelines).release_late());
-            Running { view: RefCell::new(view), counters: Rc::new(Counters { metrics, access_log }) }
+            Running { view: RefCell::new(view), counters: Rc::new(counters) }
         })
     }
 

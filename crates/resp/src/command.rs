@@ -2,6 +2,7 @@
 //! change here.
 
 use crate::action::{Action, ServerCommand, SessionCommand};
+use crate::label::CommandLabel;
 use crate::modules::{self, Keys};
 use crate::parse_integer;
 use crate::reply::Reply;
@@ -19,6 +20,8 @@ pub struct CommandTable {
 pub struct Command {
     /// In lower case. A subcommand has a name like `object|encoding`.
     pub name: String,
+    /// The name in metrics.
+    pub label: CommandLabel,
     /// What the proxy does with the command.
     pub action: Action,
     /// The command changes nothing, so it may be sent twice.
@@ -90,6 +93,7 @@ impl CommandTable {
         // Redis 6 knows this command and does not list it.
         commands.push(Command {
             name: "quit".to_owned(),
+            label: CommandLabel::OTHER,
             action: Action::Session(SessionCommand::Quit),
             is_read: false,
             effect: Effect::Other,
@@ -185,6 +189,7 @@ impl Command {
         let first_word = KeySpec { start: KeyStart::At(1), count: KeyCount::Span(0), step: 1 };
         let is_simple = action == Action::ByKey && !has_hidden_keys && keys == [first_word];
         Some(Self {
+            label: CommandLabel::of(&name),
             name,
             action,
             is_read,

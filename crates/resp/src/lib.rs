@@ -23,6 +23,7 @@ pub mod cluster;
 pub mod command;
 mod inline;
 pub mod keys;
+pub mod label;
 pub mod merge;
 pub mod modules;
 mod number;

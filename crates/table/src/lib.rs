@@ -8,6 +8,7 @@
 //! | [`file`](mod@file) | the text of a file: one row a line |
 //! | [`load`] | a table from a file's text, compared with the table in use |
 //! | [`changes`] | a table from the changed rows of a source such as etcd |
+//! | [`history`] | rows that were removed or left on hold |
 //! | [`answers`] | the answers of a directory, in bounded memory |
 //! | [`numbers`] | keys as numbers: the remainder of a division is the shard |
 //! | [`pool_hash`] | a pool for each key by its hash, for keys that no table lists |
@@ -24,6 +25,7 @@
 pub mod answers;
 pub mod changes;
 pub mod file;
+pub mod history;
 pub mod load;
 pub mod moves;
 pub mod numbers;
@@ -36,6 +38,7 @@ pub mod target;
 
 pub use answers::{AnswerCache, AnswerLimits, DirectoryAnswer};
 pub use changes::{SourceRows, TableChanges};
+pub use history::{RowSummary, TableHistory};
 pub use load::{Load, LoadCounts};
 pub use moves::Moves;
 pub use numbers::{KeyNumber, Sharding};

@@ -30,42 +30,91 @@ pub(crate) const BUCKET_BOUNDS_NANOS: [u64; BUCKETS - 1] = [
 /// Number of buckets in a histogram, including `+Inf`.
 pub(crate) const BUCKETS: usize = 18;
 
-/// A histogram of durations.
+/// One worker's histogram of durations.
 #[derive(Debug, Default)]
-pub(crate) struct Histogram {
-    buckets: [Counter; BUCKETS],
-    sum_nanos: Counter,
+pub struct Histogram {
+    buckets: [Bucket; BUCKETS],
+}
+
+#[derive(Debug, Default)]
+struct Bucket {
+    count: Counter,
+    /// The sum of the bucket's durations.
+    nanos: Counter,
 }
 
 impl Histogram {
+    /// Counts a duration.
     #[inline]
-    pub(crate) fn observe(&self, elapsed: Duration) {
+    pub fn observe(&self, elapsed: Duration) {
         let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        let bucket = BUCKET_BOUNDS_NANOS.partition_point(|bound| *bound < nanos);
-        self.buckets[bucket].increment();
-        self.sum_nanos.add(nanos);
+        let bucket = &self.buckets[BUCKET_BOUNDS_NANOS.partition_point(|bound| *bound < nanos)];
+        bucket.count.increment();
+        bucket.nanos.add(nanos);
     }
 
     /// Adds another histogram to this one.
     pub(crate) fn add(&self, other: &Self) {
-        self.buckets.iter().zip(&other.buckets).for_each(|(sum, cell)| sum.add(cell.value()));
-        self.sum_nanos.add(other.sum_nanos.value());
-    }
-
-    /// Adds this histogram to `total`.
-    pub(crate) fn merge_into(&self, total: &mut HistogramTotal) {
-        for (cell, sum) in self.buckets.iter().zip(&mut total.buckets) {
-            *sum += cell.value();
+        for (sum, bucket) in self.buckets.iter().zip(&other.buckets) {
+            sum.count.add(bucket.count.value());
+            sum.nanos.add(bucket.nanos.value());
         }
-        total.sum_nanos = total.sum_nanos.wrapping_add(self.sum_nanos.value());
     }
 }
 
-/// The sum of several workers' histograms.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct HistogramTotal {
-    pub(crate) buckets: [u64; BUCKETS],
-    pub(crate) sum_nanos: u64,
+/// How many requests took how long.
+#[derive(Debug, Clone, Default)]
+pub struct Durations {
+    /// The number of durations in each bucket.
+    pub(crate) counts: [u64; BUCKETS],
+    /// Their sum.
+    pub(crate) nanos: [u64; BUCKETS],
+}
+
+impl Durations {
+    /// The sum of several workers' histograms.
+    pub fn sum_of<'h>(histograms: impl IntoIterator<Item = &'h Histogram>) -> Self {
+        let mut sum = Self::default();
+        histograms.into_iter().for_each(|histogram| sum.add(histogram));
+        sum
+    }
+
+    pub(crate) fn add(&mut self, histogram: &Histogram) {
+        for (at, bucket) in histogram.buckets.iter().enumerate() {
+            self.counts[at] += bucket.count.value();
+            self.nanos[at] = self.nanos[at].wrapping_add(bucket.nanos.value());
+        }
+    }
+
+    /// The number of durations.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// The durations that were added after `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        Self {
+            counts: std::array::from_fn(|at| self.counts[at].saturating_sub(earlier.counts[at])),
+            nanos: std::array::from_fn(|at| self.nanos[at].wrapping_sub(earlier.nanos[at])),
+        }
+    }
+
+    /// The duration that this share of the requests did not exceed; `None` without requests. The value is the mean of the
+    /// bucket that has the quantile, so requests that all take the same time yield that time.
+    #[must_use]
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
+        let (wanted, mut below) = (share * self.count() as f64, 0);
+        let at = self.counts.iter().position(|count| {
+            below += count;
+            *count > 0 && below as f64 >= wanted
+        })?;
+        // A worker may have written the count and not yet the sum.
+        let lower = at.checked_sub(1).map_or(0, |before| BUCKET_BOUNDS_NANOS[before]);
+        let upper = BUCKET_BOUNDS_NANOS.get(at).copied().unwrap_or(u64::MAX);
+        Some(Duration::from_nanos((self.nanos[at] / self.counts[at]).clamp(lower, upper)))
+    }
 }
 
 /// One worker's metrics by a label with few values that are not known in one place, such as reasons.
@@ -113,11 +162,10 @@ mod tests {
         for elapsed in [Duration::ZERO, Duration::from_micros(100), Duration::from_secs(15), Duration::MAX] {
             histogram.observe(elapsed);
         }
-        let mut total = HistogramTotal::default();
-        histogram.merge_into(&mut total);
-        assert_eq!(total.buckets[0], 2, "a value on a bound belongs below it");
-        assert_eq!(total.buckets[BUCKETS - 2], 1);
-        assert_eq!(total.buckets[BUCKETS - 1], 1);
+        let total = Durations::sum_of([&histogram]);
+        assert_eq!(total.counts[0], 2, "a value on a bound belongs below it");
+        assert_eq!(total.counts[BUCKETS - 2], 1);
+        assert_eq!(total.counts[BUCKETS - 1], 1);
     }
 
     #[test]

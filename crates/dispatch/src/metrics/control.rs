@@ -1,17 +1,13 @@
-//! Metrics whose values come from other parts of the process: the map, the members, gossip, a store.
-//!
-//! At every scrape a closure returns the values. So this crate does not depend on those parts, and they do not depend
-//! on the metrics library.
+//! The metrics of the control plane, and [`Metrics::observe`], with which programs that embed ringway add metrics that
+//! have at most one label.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
+use prometheus::proto::MetricType;
 
-use super::collect::{self, PREFIX};
-use super::{Metrics, RegisterError};
+use super::declare::Head;
+use super::{Metric, Metrics, RegisterError, Series};
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,32 +57,25 @@ pub struct ControlSample {
     pub gossip_packets: BTreeMap<&'static str, u64>,
 }
 
-const MAP_EPOCHS: Family = Family {
-    name: "map_epochs",
-    help: "Sum of the epochs of all partitions' claims.",
-    kind: Kind::Gauge,
-    label: None,
-};
-const MAP_AGE: Family = Family {
-    name: "map_age_seconds",
-    help: "Time since the map was last confirmed with a peer.",
-    kind: Kind::Gauge,
-    label: None,
-};
-const PARTITIONS: Family =
-    Family { name: "partitions", help: "Partitions by state.", kind: Kind::Gauge, label: Some("state") };
-const MEMBERS: Family = Family {
-    name: "members",
-    help: "Members of the gossip group by state.",
-    kind: Kind::Gauge,
-    label: Some("state"),
-};
-const GOSSIP_PACKETS: Family = Family {
-    name: "gossip_packets_total",
-    help: "Gossip packets by what happened to them.",
-    kind: Kind::Counter,
-    label: Some("event"),
-};
+const CONTROL_METRICS: &[Metric<ControlSample>] = &[
+    Metric::gauge("map_epochs", "Sum of the epochs of all partitions' claims.", |sample| {
+        vec![Series::of_count(sample.map_epochs)]
+    }),
+    Metric::gauge("map_age_seconds", "Time since the map was last confirmed with a peer.", |sample| {
+        sample.map_age.iter().map(|age| Series::new(age.as_secs_f64())).collect()
+    }),
+    Metric::gauge("partitions", "Partitions by state.", |sample| by_label("state", &sample.partitions)),
+    Metric::gauge("members", "Members of the gossip group by state.", |sample| {
+        by_label("state", &sample.members)
+    }),
+    Metric::counter("gossip_packets_total", "Gossip packets by what happened to them.", |sample| {
+        by_label("event", &sample.gossip_packets)
+    }),
+];
+
+fn by_label(name: &'static str, counts: &BTreeMap<&'static str, u64>) -> Vec<Series> {
+    counts.iter().map(|(label, count)| Series::of_count(*count).label(name, *label)).collect()
+}
 
 impl Metrics {
     /// Adds the metrics of the control plane. `sample` is called once per scrape.
@@ -97,8 +86,7 @@ impl Metrics {
         &self,
         sample: impl Fn() -> ControlSample + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        let families = vec![MAP_EPOCHS, MAP_AGE, PARTITIONS, MEMBERS, GOSSIP_PACKETS];
-        self.observe(families, move || sample().into_points())
+        self.declare(CONTROL_METRICS, sample)
     }
 
     /// Adds metrics. `sample` is called once per scrape and returns the points of each family, in the order of
@@ -111,88 +99,29 @@ impl Metrics {
         families: Vec<Family>,
         sample: impl Fn() -> Vec<Vec<Point>> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        let descs = families.iter().map(describe).collect::<Result<_, _>>()?;
-        let name = families.first().map_or(PREFIX, |family| family.name).to_owned();
-        let collector = SampledMetrics { families, descs, sample };
-        self.registry().register(Box::new(collector)).map_err(|source| RegisterError { name, source })
+        self.register(families.iter().map(Family::head).collect(), move || {
+            let series = |(family, points): (&Family, Vec<Point>)| {
+                points.into_iter().map(|point| family.series(point)).collect()
+            };
+            families.iter().zip(sample()).map(series).collect()
+        })
     }
 }
 
-fn describe(family: &Family) -> Result<Desc, RegisterError> {
-    let labels: Vec<_> = family.label.iter().copied().collect();
-    collect::describe(family.name, family.help, &labels)
-}
-
-impl ControlSample {
-    fn into_points(self) -> Vec<Vec<Point>> {
-        let single = |value: f64| vec![Point { label: String::new(), value }];
-        let by_label = |values: BTreeMap<&'static str, u64>| {
-            values
-                .into_iter()
-                .map(|(label, value)| Point { label: label.to_owned(), value: number(value) })
-                .collect()
+impl Family {
+    fn head(&self) -> Head {
+        let kind = match self.kind {
+            Kind::Counter => MetricType::COUNTER,
+            Kind::Gauge => MetricType::GAUGE,
         };
-        vec![
-            single(number(self.map_epochs)),
-            self.map_age.map_or_else(Vec::new, |age| single(age.as_secs_f64())),
-            by_label(self.partitions),
-            by_label(self.members),
-            by_label(self.gossip_packets),
-        ]
-    }
-}
-
-/// Converts a count to a Prometheus number, which is exact up to 2^53.
-#[expect(clippy::cast_precision_loss, reason = "Prometheus numbers are f64")]
-pub(crate) fn number(count: u64) -> f64 {
-    count as f64
-}
-
-struct SampledMetrics<F> {
-    families: Vec<Family>,
-    descs: Vec<Desc>,
-    sample: F,
-}
-
-impl<F: Fn() -> Vec<Vec<Point>> + Send + Sync> Collector for SampledMetrics<F> {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
+        Head { name: self.name, help: self.help, kind }
     }
 
-    fn collect(&self) -> Vec<MetricFamily> {
-        let values = (self.sample)();
-        debug_assert_eq!(values.len(), self.families.len(), "one list of points per family");
-        self.families
-            .iter()
-            .zip(values)
-            .filter(|(_, points)| !points.is_empty())
-            .map(|(family, points)| sampled(family, points))
-            .collect()
-    }
-}
-
-impl<F> fmt::Debug for SampledMetrics<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sampled").field("families", &self.families).finish_non_exhaustive()
-    }
-}
-
-fn sampled(family: &Family, points: Vec<Point>) -> MetricFamily {
-    let metrics = points.into_iter().map(|point| {
-        let labels = match family.label {
-            Some("node") => collect::node_labels(&point.label),
-            Some(_) if point.label.is_empty() => Vec::new(),
-            Some(name) => vec![(name, point.label)],
-            None => Vec::new(),
-        };
-        match family.kind {
-            Kind::Counter => collect::counter(&labels, point.value),
-            Kind::Gauge => collect::gauge(&labels, point.value),
+    fn series(&self, Point { label, value }: Point) -> Series {
+        match self.label {
+            Some("node") => Series::new(value).node(&label),
+            Some(name) => Series::new(value).label(name, label),
+            None => Series::new(value),
         }
-    });
-    let kind = match family.kind {
-        Kind::Counter => prometheus::proto::MetricType::COUNTER,
-        Kind::Gauge => prometheus::proto::MetricType::GAUGE,
-    };
-    collect::family(family.name, family.help, kind, metrics.collect())
+    }
 }

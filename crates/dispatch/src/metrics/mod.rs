@@ -1,26 +1,32 @@
 //! Metrics of the data plane in Prometheus text format (prefix `ringway_`, base units).
 //!
 //! [`worker`] has the counters of a worker and the handles through which it counts. `cells` has the histograms and
-//! tables that the counters are made of, and `named` the counters of nodes and routes, which may come and go. `collect`
-//! adds up the counters of all workers for a scrape. Other parts of the process (map, members, gossip) add their metrics
-//! with [`control`].
+//! tables that the counters are made of, and `named` the counters of nodes and routes, which may come and go. `routes`
+//! counts each request where it ends. `collect` adds up the counters of all workers for a scrape, and `traffic` for the
+//! diagnosis. Other parts of the process add their metrics with [`Metrics::declare`].
 
 pub(crate) mod cells;
 mod collect;
 pub mod control;
+mod declare;
 pub(crate) mod named;
+mod routes;
 pub mod sampler;
 mod traffic;
 pub mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prometheus::{Registry, TextEncoder};
 
+pub use cells::{Durations, Histogram};
 pub use control::{ControlSample, Family, Kind, Point};
+pub use declare::{Metric, Series};
+pub use routes::{NO_ROUTE, POOL_ROUTES_LABELLED_MAX};
 pub use sampler::KeyRate;
-pub use traffic::{Durations, NodeTraffic, TrafficTotals};
+pub use traffic::{CauseTraffic, NodeTraffic, RouteTraffic, TrafficTotals};
 pub use worker::{
     ClaimHint, FormerOwner, HoldGuard, Misdirected, NodeMetrics, RequestClass, RouteLabel, RouteMetrics,
     StatusClass, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
@@ -49,6 +55,16 @@ pub(crate) struct MetricsState {
     workers: Mutex<Vec<Arc<WorkerCells>>>,
     /// Keeps the counters of all routes in use, also of those without requests.
     shown_routes: Mutex<Vec<RouteMetrics>>,
+    shown_nodes: OnceLock<ShownNodes>,
+}
+
+/// Returns the names of all nodes.
+struct ShownNodes(Box<dyn Fn() -> Vec<String> + Send + Sync>);
+
+impl fmt::Debug for ShownNodes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ShownNodes")
+    }
 }
 
 /// The registry refused a collector: two families have the same name, or a name is invalid.
@@ -73,8 +89,8 @@ impl Metrics {
         let mut routes = routes;
         routes.truncate(ROUTES_LABELLED_MAX);
         let (version, named, workers) = (version.to_owned(), Arc::default(), Mutex::default());
-        let shown_routes = Mutex::default();
-        let shared = Arc::new(MetricsState { routes, version, named, workers, shown_routes });
+        let (shown_routes, shown_nodes) = Default::default();
+        let shared = Arc::new(MetricsState { routes, version, named, workers, shown_routes, shown_nodes });
         let metrics = Self { registry: Registry::new(), shared };
         collect::register(&metrics)?;
         Ok(metrics)
@@ -83,8 +99,29 @@ impl Metrics {
     /// Sets the routes whose counters exist before their first request. Otherwise Prometheus would not notice failures
     /// of the first requests, because it sees an increase only from one scrape to the next.
     pub fn show_routes<'r>(&self, names: impl IntoIterator<Item = &'r str>) {
-        let shown = names.into_iter().filter_map(|name| self.shared.named.routes.handle(name, 0)).collect();
+        self.show_pools_and_routes(names, []);
+    }
+
+    /// [`Self::show_routes`] for a process with pools. `in_pools` has each pool with each route that leads to it, or with
+    /// `None` if it has a listener of its own. *Bound*: half of [`POOL_ROUTES_LABELLED_MAX`], so that routes with requests
+    /// find room.
+    pub fn show_pools_and_routes<'r>(
+        &self,
+        outside_pools: impl IntoIterator<Item = &'r str>,
+        in_pools: impl IntoIterator<Item = (&'r str, Option<&'r str>)>,
+    ) {
+        let named = &self.shared.named;
+        let outside = outside_pools.into_iter().filter_map(|route| named.routes.handle(route, 0));
+        let inside = in_pools.into_iter().take(POOL_ROUTES_LABELLED_MAX / 2);
+        let shown =
+            outside.chain(inside.filter_map(|(pool, route)| named.pool_route(pool, route, 0))).collect();
         *self.shared.shown_routes.lock().unwrap_or_else(PoisonError::into_inner) = shown;
+    }
+
+    /// Lets the counters of nodes exist before their first attempt. Each scrape calls `names`. A node of a named pool is
+    /// called `POOL/NODE`. Only the first call has an effect.
+    pub fn show_nodes(&self, names: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+        self.shared.shown_nodes.get_or_init(|| ShownNodes(Box::new(names)));
     }
 
     /// The counters of worker `index`, created on first use. Call this in that worker's thread and use the result only
@@ -131,6 +168,14 @@ impl Metrics {
 }
 
 impl MetricsState {
+    pub(crate) fn shown_nodes(&self) -> impl Iterator<Item = String> {
+        self.shown_nodes
+            .get()
+            .into_iter()
+            .flat_map(|ShownNodes(names)| names())
+            .take(worker::NODES_LABELLED_MAX)
+    }
+
     /// The cells of all workers, for one scrape.
     pub(crate) fn workers(&self) -> Vec<Arc<WorkerCells>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -77,9 +77,12 @@ impl<T: NamedCells> NamedMetrics<T> {
 
     /// The counters of `name` at one worker. `None` if as many other names as allowed are in use.
     ///
-    /// *Cost*: a lock, and for a new name a pass over all names. Keep the result in hot code.
+    /// *Cost*: a lock, and at the limit a pass over all names. Keep the result in hot code.
     pub(crate) fn handle(&self, name: &str, worker: usize) -> Option<NamedHandle<T>> {
-        let mut all = self.current();
+        let mut all = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        if !all.contains_key(name) && all.len() >= self.names_max {
+            self.forget_unused(&mut all);
+        }
         if !all.contains_key(name) && all.len() >= self.names_max {
             let unused = all.iter().filter_map(|(name, series)| Some((series.unused_since?, name.clone())));
             let (_, longest_unused) = unused.min()?;
@@ -97,7 +100,8 @@ impl<T: NamedCells> NamedMetrics<T> {
 
     /// The counters of all workers, by name.
     pub(crate) fn all(&self) -> BTreeMap<String, Vec<Arc<T>>> {
-        let all = self.current();
+        let mut all = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        self.forget_unused(&mut all);
         all.iter().map(|(name, series)| (name.clone(), series.workers.values().cloned().collect())).collect()
     }
 
@@ -106,9 +110,8 @@ impl<T: NamedCells> NamedMetrics<T> {
         &self.dropped
     }
 
-    /// The names without those that have been unused for too long.
-    fn current(&self) -> MutexGuard<'_, BTreeMap<String, Series<T>>> {
-        let mut all = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Drops the names that have been unused for too long.
+    fn forget_unused(&self, all: &mut BTreeMap<String, Series<T>>) {
         let now = Instant::now();
         all.retain(|_, series| {
             if Arc::strong_count(&series.users) > 1 {
@@ -121,7 +124,6 @@ impl<T: NamedCells> NamedMetrics<T> {
             }
             is_retained
         });
-        all
     }
 
     fn retire(&self, series: &Series<T>) {

@@ -1,14 +1,14 @@
 //! Totals of all requests and of each node, for status pages. They cost less than a scrape, and need no text format.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ringway_net::counters::Label as _;
 
-use super::Metrics;
-use super::cells::{BUCKET_BOUNDS_NANOS, HistogramTotal};
-use super::worker::{RequestClass, RouteCells, StatusClass};
+use super::routes::NO_ROUTE;
+use super::worker::{NodeCells, RequestClass, RouteCells, StatusClass};
+use super::{Durations, Metrics};
 
 /// The traffic of a process since its start.
 #[derive(Debug, Clone, Default)]
@@ -30,42 +30,82 @@ pub struct TrafficTotals {
     pub routes: BTreeMap<String, RouteTraffic>,
     /// The attempts at each node, by node id.
     pub nodes: BTreeMap<String, NodeTraffic>,
+    /// Number of requests whose client left before the response began. They are no part of `requests`.
+    pub abandoned: u64,
+    /// The errors whose cause is known, by route and cause.
+    pub causes: BTreeMap<(String, &'static str), CauseTraffic>,
+    /// The part of each pool. The empty name has the requests that belong to no pool.
+    pub pools: BTreeMap<String, Self>,
 }
 
 impl TrafficTotals {
-    /// The traffic of the pool to which these routes lead. Durations are those of the attempts.
+    /// The traffic of a pool, with the figures of these routes.
     ///
     /// *Cost*: grows with the pool, not with the process.
     #[must_use]
     pub fn of_pool<'r>(&self, pool: &str, routes: impl Iterator<Item = &'r str>) -> Self {
-        let prefix = format!("{pool}/");
-        let nodes = self.nodes.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        let nodes =
-            nodes.map_while(|(name, node)| Some((name.strip_prefix(&prefix)?.to_owned(), node.clone())));
-        let routes = routes.filter_map(|name| Some((name.to_owned(), *self.routes.get(name)?)));
-        Self::of_part(nodes.collect(), routes.collect())
+        let part = self.pools.get(pool).cloned().unwrap_or_default();
+        let routes = routes.filter_map(|name| Some((name.to_owned(), *part.routes.get(name)?)));
+        Self { routes: routes.collect(), ..part }
     }
 
-    /// The traffic of the nodes that are in no pool, and requests that were refused before they had a route. `has_pool`:
-    /// whether the route of this name leads to a pool. Durations are those of the attempts.
+    /// The requests that belong to no pool, and the nodes that are in none. `has_pool`: whether all requests of the route
+    /// with this name belong to a pool.
     #[must_use]
     pub fn outside_pools(&self, has_pool: impl Fn(&str) -> bool) -> Self {
-        let nodes = self.nodes.iter().filter(|(name, _)| !name.contains('/'));
-        let nodes = nodes.map(|(name, node)| (name.clone(), node.clone()));
-        let routes = self.routes.iter().filter(|(name, _)| !has_pool(name));
-        let part =
-            Self::of_part(nodes.collect(), routes.map(|(name, route)| (name.clone(), *route)).collect());
+        let mut part = self.pools.get("").cloned().unwrap_or_default();
+        part.routes.retain(|name, _| !has_pool(name));
         let Self { refused, refused_connections, held, .. } = *self;
-        let (requests, failed) = (part.requests + refused, part.failed + refused);
-        Self { requests, failed, refused, refused_connections, held, ..part }
+        Self { refused, refused_connections, held, ..part }
     }
 
-    fn of_part(nodes: BTreeMap<String, NodeTraffic>, routes: BTreeMap<String, RouteTraffic>) -> Self {
-        let mut part = Self { nodes, routes, ..Self::default() };
-        part.requests = part.routes.values().map(|route| route.requests).sum();
-        part.failed = part.routes.values().map(|route| route.failed).sum();
-        part.nodes.values().for_each(|node| part.durations.add(&node.durations));
-        part
+    /// Number of requests that were refused for a fault of their own, of which the cause is known.
+    #[must_use]
+    pub fn refusals(&self) -> u64 {
+        self.causes.values().filter(|cause| cause.is_refusal).map(|cause| cause.count).sum()
+    }
+
+    /// `route` is `None` for requests without a route, and for those of routes that have gone.
+    fn add_requests(&mut self, route: Option<&str>, cells: &RouteCells) {
+        let mut sum = RouteTraffic { abandoned: cells.abandoned.value(), ..RouteTraffic::default() };
+        for method in RequestClass::ALL {
+            let answered = &cells.requests[method.index()];
+            sum.requests += answered.iter().map(|count| count.value()).sum::<u64>();
+            sum.failed += answered[StatusClass::ServerError.index()].value();
+            self.durations.add(&cells.duration[method.index()]);
+        }
+        sum.failed = sum.failed.saturating_sub(cells.expected_errors.value());
+        self.requests += sum.requests;
+        self.failed += sum.failed;
+        self.abandoned += sum.abandoned;
+        if let Some(route) = route {
+            let total = self.routes.entry(route.to_owned()).or_default();
+            total.requests += sum.requests;
+            total.failed += sum.failed;
+            total.abandoned += sum.abandoned;
+        }
+        for (name, cause) in cells.causes() {
+            let total = self.causes.entry((route.unwrap_or(NO_ROUTE).to_owned(), name)).or_default();
+            total.count += cause.count.value();
+            (total.is_refusal, total.example) = (cause.is_refusal.load(Ordering::Relaxed), cause.example());
+        }
+    }
+
+    fn add_attempts(&mut self, id: &str, node: &NodeCells) {
+        let total = self.nodes.entry(id.to_owned()).or_default();
+        total.answers += node.answers.iter().map(|count| count.value()).sum::<u64>();
+        let errors = node.answers[StatusClass::ServerError.index()].value();
+        let broken = node.connections.broken_responses.value();
+        total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
+        total.failures += node.failures.value();
+        total.abandoned += node.abandoned.value();
+        total.connections += u64::try_from(node.connections.open.value()).unwrap_or(0);
+        total.durations.add(&node.duration);
+        self.failed += broken;
+    }
+
+    fn part(&mut self, pool: &str) -> &mut Self {
+        self.pools.entry(pool.to_owned()).or_default()
     }
 }
 
@@ -76,6 +116,19 @@ pub struct RouteTraffic {
     pub requests: u64,
     /// The part of `requests` that was answered with an unexpected 5xx.
     pub failed: u64,
+    /// Number of requests whose client left before the response began.
+    pub abandoned: u64,
+}
+
+/// The errors of one route that have one cause.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CauseTraffic {
+    /// Number of errors.
+    pub count: u64,
+    /// The requests were at fault, so they are no part of `failed`.
+    pub is_refusal: bool,
+    /// One of the last errors, for people. It may contain text of a client.
+    pub example: String,
 }
 
 /// The attempts of a process at one node.
@@ -87,98 +140,46 @@ pub struct NodeTraffic {
     pub errors: u64,
     /// Number of attempts without a response.
     pub failures: u64,
+    /// Number of attempts whose client left before the response began.
+    pub abandoned: u64,
     /// Number of open connections.
     pub connections: u64,
     /// Times from the choice of the node to the head of its response, or to the failure.
     pub durations: Durations,
 }
 
-/// How many requests took how long.
-#[derive(Debug, Clone, Default)]
-pub struct Durations(HistogramTotal);
-
-impl Durations {
-    fn add(&mut self, other: &Self) {
-        self.0.buckets.iter_mut().zip(other.0.buckets).for_each(|(sum, count)| *sum += count);
-        self.0.sum_nanos = self.0.sum_nanos.wrapping_add(other.0.sum_nanos);
-    }
-
-    /// The durations that were added after `earlier`.
-    #[must_use]
-    pub fn since(&self, earlier: &Self) -> Self {
-        let mut later = self.0.clone();
-        for (count, before) in later.buckets.iter_mut().zip(earlier.0.buckets) {
-            *count = count.saturating_sub(before);
-        }
-        later.sum_nanos = later.sum_nanos.wrapping_sub(earlier.0.sum_nanos);
-        Self(later)
-    }
-
-    /// The duration that this share of the requests did not exceed; `None` without requests. The value is interpolated
-    /// between the bounds of a bucket. *Bound*: 15 s, the highest bound.
-    #[must_use]
-    pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let all: u64 = self.0.buckets.iter().sum();
-        let wanted = share * all as f64;
-        let (mut below, mut lower) = (0.0, 0);
-        for (count, upper) in self.0.buckets.iter().zip(BUCKET_BOUNDS_NANOS) {
-            let count = *count as f64;
-            if count > 0.0 && below + count >= wanted {
-                let part = ((wanted - below) / count).clamp(0.0, 1.0);
-                return Some(Duration::from_nanos(lower + ((upper - lower) as f64 * part) as u64));
-            }
-            (below, lower) = (below + count, upper);
-        }
-        (all > 0).then(|| Duration::from_nanos(lower))
-    }
-}
-
 impl Metrics {
     /// Returns a function that adds up the traffic of all workers.
     ///
-    /// *Cost*: some dozen loads for each route and each node.
+    /// *Cost*: some hundred loads for each route in each pool, and for each node.
     pub fn traffic(&self) -> impl Fn() -> TrafficTotals + Send + Sync + use<> {
-        let shared = std::sync::Arc::clone(&self.shared);
+        let shared = Arc::clone(&self.shared);
         move || {
             let mut totals = TrafficTotals::default();
             let (workers, named) = (shared.workers(), &shared.named);
-            let held: i64 = workers.iter().map(|cells| cells.held_requests.value()).sum();
-            let mut add = |route: &RouteCells| {
-                let mut sum = RouteTraffic::default();
-                for method in RequestClass::ALL {
-                    let answered = &route.requests[method.index()];
-                    sum.requests += answered.iter().map(|count| count.value()).sum::<u64>();
-                    sum.failed += answered[StatusClass::ServerError.index()].value();
-                    route.duration[method.index()].merge_into(&mut totals.durations.0);
-                }
-                sum.failed = sum.failed.saturating_sub(route.expected_errors.value());
-                (totals.requests, totals.failed) =
-                    (totals.requests + sum.requests, totals.failed + sum.failed);
-                sum
+            let mut add = |pool: &str, route: Option<&str>, cells: &RouteCells| {
+                totals.add_requests(route, cells);
+                totals.part(pool).add_requests(route, cells);
             };
-            for (name, workers) in named.routes.all() {
-                let sums = workers.iter().map(|route| add(route));
-                let total = sums.fold(RouteTraffic::default(), |total, sum| RouteTraffic {
-                    requests: total.requests + sum.requests,
-                    failed: total.failed + sum.failed,
-                });
-                totals.routes.insert(name, total);
+            for ((pool, route), workers) in named.routes_by_pool() {
+                workers
+                    .iter()
+                    .for_each(|cells| add(&pool, Some(&*route).filter(|route| *route != NO_ROUTE), cells));
             }
-            workers.iter().for_each(|cells| _ = add(&cells.no_route));
-            add(named.routes.dropped());
-            for (id, workers) in named.nodes.all() {
-                let total = totals.nodes.entry(id).or_default();
+            workers.iter().for_each(|cells| add("", None, &cells.no_route));
+            add("", None, named.routes.dropped());
+            totals.add_requests(None, named.pool_routes.dropped());
+            for (pool, workers) in named.pools.all() {
+                workers.iter().for_each(|cells| totals.part(&pool).add_requests(None, &cells.former_routes));
+            }
+            for (name, workers) in named.nodes.all() {
+                let (pool, id) = name.split_once('/').unwrap_or(("", &name));
                 for node in workers {
-                    total.answers += node.answers.iter().map(|count| count.value()).sum::<u64>();
-                    let errors = node.answers[StatusClass::ServerError.index()].value();
-                    let broken = node.connections.broken_responses.value();
-                    total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
-                    totals.failed += broken;
-                    total.failures += node.failures.value();
-                    total.connections += u64::try_from(node.connections.open.value()).unwrap_or(0);
-                    node.duration.merge_into(&mut total.durations.0);
+                    totals.add_attempts(&name, &node);
+                    totals.part(pool).add_attempts(id, &node);
                 }
             }
+            let held: i64 = workers.iter().map(|cells| cells.held_requests.value()).sum();
             totals.held = u64::try_from(held).unwrap_or(0);
             totals
         }
@@ -187,6 +188,8 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::metrics::RouteLabel;
 
@@ -207,13 +210,44 @@ mod tests {
         let node = &first.nodes["n1"];
         assert_eq!((node.answers, node.failures), (2, 2));
         assert_eq!(node.durations.quantile(0.5), Some(ms(1)));
-        assert_eq!(first.durations.quantile(0.99).map(|p99| p99 > ms(25) && p99 <= ms(50)), Some(true));
+        assert_eq!(first.durations.quantile(0.99), Some(ms(40)));
 
         let second = traffic();
         assert_eq!(second.durations.since(&first.durations).quantile(0.99), None, "nothing was added");
         let hour = Duration::from_secs(3_600);
         metrics.worker(0).request(RouteLabel(0), RequestClass::Read, StatusClass::Success, hour);
         let added = traffic().durations.since(&first.durations);
-        assert_eq!(added.quantile(0.5), Some(Duration::from_secs(15)), "the highest bound");
+        assert_eq!(added.quantile(0.5), Some(hour), "beyond the highest bound");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_request_counts_in_one_pool_and_stays_there_after_its_route_is_removed() {
+        let metrics = Metrics::new("1.0.0", Vec::new()).unwrap();
+        let (traffic, worker) = (metrics.traffic(), metrics.worker(0));
+        let (gone, kept) = (worker.pool_metrics("north", Some("old")), worker.pool_metrics("north", None));
+        let (south, outside) = (worker.pool_metrics("south", Some("old")), worker.route_metrics("old"));
+        for (route, count) in [(&gone, 1), (&kept, 2), (&south, 4), (&outside, 8)] {
+            for _ in 0..count {
+                route.response(RequestClass::Read, StatusClass::ServerError, Duration::ZERO);
+                worker.route_error(route, "deadline", StatusClass::ServerError, b"an example");
+            }
+        }
+        let failed = |totals: &TrafficTotals| {
+            let of_pool = |pool| totals.of_pool(pool, std::iter::empty()).failed;
+            [of_pool("north"), of_pool("south"), totals.outside_pools(|_| false).failed, totals.failed]
+        };
+        let before = traffic();
+        assert_eq!((failed(&before), before.routes["old"].failed), ([3, 4, 8, 15], 13));
+        let cause = &before.pools["south"].causes[&("old".to_owned(), "deadline")];
+        assert_eq!((cause.count, cause.example.as_str()), (4, "an example"));
+
+        drop(gone);
+        traffic();
+        tokio::time::advance(crate::metrics::named::UNUSED_TIME).await;
+        let after = traffic();
+        assert_eq!((failed(&after), after.pools["north"].routes.len()), ([3, 4, 8, 15], 0));
+        let text = metrics.encode().unwrap();
+        assert!(text.contains("ringway_errors_total{reason=\"deadline\",pool=\"north\"} 3\n"), "{text}");
+        assert!(text.contains("ringway_errors_total{reason=\"deadline\"} 8\n"), "{text}");
     }
 }

@@ -10,12 +10,14 @@ use ringway_net::label;
 use super::ROUTES_LABELLED_MAX;
 use super::cells::{Histogram, MetricsTable};
 use super::named::{NamedCells, NamedHandle, NamedMetrics};
+use super::routes::{POOL_ROUTES_LABELLED_MAX, PoolCells};
 use super::sampler::KeySampler;
 
+pub use super::routes::{RouteCells, RouteMetrics};
 pub use ringway_net::counters::UpstreamConnectionGuard;
 
 /// Maximum number of nodes in use with their own series. Further ones count under `other`.
-pub const NODES_LABELLED_MAX: usize = 1_024;
+pub const NODES_LABELLED_MAX: usize = 4_096;
 /// Maximum number of distinct reasons per counter. There are far fewer.
 pub const REASONS_LABELLED_MAX: usize = 64;
 
@@ -155,21 +157,27 @@ pub(crate) struct WorkerCells {
     pub(crate) access_log: AccessLogCells,
 }
 
-/// The counters of all workers for routes and nodes, which may come and go.
+/// The counters of all workers for routes, pools and nodes, which may come and go.
 #[derive(Debug)]
 pub(crate) struct NamedCounters {
+    /// The requests of each route that belong to no pool.
     pub(crate) routes: NamedMetrics<RouteCells>,
+    /// The requests of each route in each pool, as `POOL/ROUTE`.
+    pub(crate) pool_routes: NamedMetrics<RouteCells>,
+    pub(crate) pools: NamedMetrics<PoolCells>,
     pub(crate) nodes: NamedMetrics<NodeCells>,
 }
 
 impl Default for NamedCounters {
     fn default() -> Self {
-        Self { routes: NamedMetrics::new(ROUTES_LABELLED_MAX), nodes: NamedMetrics::new(NODES_LABELLED_MAX) }
+        Self {
+            routes: NamedMetrics::new(ROUTES_LABELLED_MAX),
+            pool_routes: NamedMetrics::new(POOL_ROUTES_LABELLED_MAX),
+            pools: NamedMetrics::new(POOL_ROUTES_LABELLED_MAX),
+            nodes: NamedMetrics::new(NODES_LABELLED_MAX),
+        }
     }
 }
-
-/// One worker's counters for one route.
-pub type RouteMetrics = NamedHandle<RouteCells>;
 
 /// Counters of the access log. The worker writes `refused`, and the access log's thread writes the others.
 #[derive(Debug, Default)]
@@ -183,40 +191,6 @@ pub(crate) struct AccessLogCells {
     pub(crate) write_errors: Counter,
 }
 
-/// Requests of one route.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-pub struct RouteCells {
-    pub(crate) requests: [[Counter; StatusClass::COUNT]; RequestClass::COUNT],
-    pub(crate) duration: [Histogram; RequestClass::COUNT],
-    /// Responses with 5xx that are a usual result on this route.
-    pub(crate) expected_errors: Counter,
-}
-
-impl RouteCells {
-    /// Counts a response. `elapsed`: from the head of the request to the head of the response.
-    #[inline]
-    pub fn response(&self, class: RequestClass, status: StatusClass, elapsed: Duration) {
-        self.requests[class.index()][status.index()].increment();
-        self.duration[class.index()].observe(elapsed);
-    }
-
-    /// Marks a response that was counted as an expected error.
-    pub fn expected_error(&self) {
-        self.expected_errors.increment();
-    }
-}
-
-impl NamedCells for RouteCells {
-    fn add_to(&self, dropped: &Self) {
-        for (sums, counts) in dropped.requests.iter().zip(&self.requests) {
-            sums.iter().zip(counts).for_each(|(sum, count)| sum.add(count.value()));
-        }
-        dropped.duration.iter().zip(&self.duration).for_each(|(sum, times)| sum.add(times));
-        dropped.expected_errors.add(self.expected_errors.value());
-    }
-}
-
 impl NamedCells for NodeCells {}
 
 /// Counters of the attempts at one node.
@@ -227,6 +201,8 @@ pub(crate) struct NodeCells {
     /// The part of the 5xx in `answers` that was expected on its route.
     pub(crate) expected_errors: Counter,
     pub(crate) failures: Counter,
+    /// Attempts whose client left before the response began.
+    pub(crate) abandoned: Counter,
     pub(crate) duration: Histogram,
     pub(crate) connections: Arc<NodeConnectionCounters>,
 }
@@ -293,6 +269,16 @@ impl WorkerMetrics {
         named.unwrap_or_else(|| NamedHandle::unnamed(Arc::clone(&cells.no_route)))
     }
 
+    /// The counters of a route's requests in a pool. `route` is `None` for a pool with a listener of its own. *Bound*: those
+    /// of no route if [`POOL_ROUTES_LABELLED_MAX`] other pairs are in use.
+    #[cold]
+    #[must_use]
+    pub fn pool_metrics(&self, pool: &str, route: Option<&str>) -> RouteMetrics {
+        let cells = &self.cells;
+        let named = cells.named.pool_route(pool, route, cells.index);
+        named.unwrap_or_else(|| NamedHandle::unnamed(Arc::clone(&cells.no_route)))
+    }
+
     /// The counters of requests that matched no route.
     #[must_use]
     pub fn no_route(&self) -> &RouteCells {
@@ -322,6 +308,17 @@ impl WorkerMetrics {
     /// Counts an error response that this process created itself.
     pub fn error(&self, reason: &'static str) {
         self.cells.errors.cells(reason).increment();
+    }
+
+    /// Counts why a request of this route got an error of the process's own making. `example` describes the request for
+    /// operators.
+    #[cold]
+    pub fn route_error(&self, route: &RouteCells, reason: &'static str, status: StatusClass, example: &[u8]) {
+        match route.pool() {
+            Some(pool) => pool.error(reason),
+            None => self.error(reason),
+        }
+        route.cause(reason, status, example);
     }
 
     /// Counts a retry.
@@ -375,7 +372,7 @@ impl WorkerMetrics {
 
     /// The counters of a node, which counts as used while the result exists. Look them up once per connection pool.
     ///
-    /// *Cost*: a lock, and for a new node a pass over all nodes. *Bound*: while [`NODES_LABELLED_MAX`] nodes are in use,
+    /// *Cost*: a lock. *Bound*: while [`NODES_LABELLED_MAX`] nodes are in use,
     /// the label of further ones is `other`.
     #[must_use]
     pub fn node(&self, id: &str) -> NodeMetrics {
@@ -434,6 +431,11 @@ impl NodeMetrics {
     pub fn failure(&self, elapsed: Duration) {
         self.0.failures.increment();
         self.0.duration.observe(elapsed);
+    }
+
+    /// Counts an attempt whose client has left.
+    pub(crate) fn abandoned(&self) {
+        self.0.abandoned.increment();
     }
 
     /// Counts a new connection to the node. It counts as open until the guard is dropped.

@@ -70,12 +70,9 @@ impl Metrics {
             let (mut totals, workers) = (routed(), edge.all());
             let rejected =
                 |reason: EdgeRejection| workers.count(|cells| &cells.worker.rejections[reason.index()]);
-            // These requests had no route yet.
             totals.refused = rejected(EdgeRejection::Concurrency);
             totals.refused_connections =
                 rejected(EdgeRejection::Connections) + rejected(EdgeRejection::OpenFiles);
-            totals.requests += totals.refused;
-            totals.failed += totals.refused;
             totals
         }
     }

@@ -214,7 +214,7 @@ impl LongConnection {
         match by_key.of_key(&self.key, (&core.tables, pools), &mut None, &mut details) {
             Ok(limits) => is_other(&pools[limits.pool], details.main_name.as_deref().unwrap_or(&self.key)),
             Err(NoPool::Refused(reason)) => reason == Reason::UnlistedKey,
-            Err(NoPool::Missing(_) | NoPool::Pending(PendingPool::Row(..))) => true,
+            Err(NoPool::Removed | NoPool::Missing(_) | NoPool::Pending(PendingPool::Row(..))) => true,
             Err(NoPool::Pending(_)) => false,
         }
     }

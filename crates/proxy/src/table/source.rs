@@ -1,9 +1,9 @@
 //! Where the workers find the rows of a table.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
-use ringway_table::{Lookup, Table, TableCell, Version};
+use ringway_table::{Lookup, RowSummary, Table, TableCell, TableHistory, Version};
 use tokio::sync::watch;
 
 use super::directory::Directory;
@@ -21,6 +21,8 @@ pub(super) struct SourceState {
     pub(super) open_requests: Option<WorkerLists>,
     /// Is asked for keys that have no row.
     pub(super) directory: Option<Directory>,
+    /// Only requests that are refused read it.
+    history: RwLock<TableHistory>,
 }
 
 impl TableSource {
@@ -45,7 +47,7 @@ impl TableSource {
 
     fn of(lookup: Lookup, open_requests: Option<WorkerLists>, directory: Option<Directory>) -> Self {
         let (cell, version) = (TableCell::new(Table::new(lookup)), watch::Sender::default());
-        Self(Arc::new(SourceState { cell, version, open_requests, directory }))
+        Self(Arc::new(SourceState { cell, version, open_requests, directory, history: RwLock::default() }))
     }
 
     /// The current table.
@@ -63,10 +65,23 @@ impl TableSource {
     /// Replaces the table for all workers, and returns the previous one. See [`TableCell::publish`].
     #[must_use = "a worker would free the previous table"]
     pub fn publish(&self, table: Table) -> Arc<Table> {
-        let version = table.version();
+        let (version, difference) = (table.version(), table.difference_from(&self.table()));
+        self.0.history.write().unwrap_or_else(PoisonError::into_inner).add(difference);
         let previous = self.0.cell.publish(table);
         self.0.version.send_replace(version);
         previous
+    }
+
+    /// The rows that were removed, and those that say `hold`.
+    #[must_use]
+    pub fn summary(&self) -> RowSummary {
+        self.0.history.read().unwrap_or_else(PoisonError::into_inner).summary().clone()
+    }
+
+    /// Whether an earlier table had a row for this key.
+    #[cold]
+    pub(super) fn was_removed(&self, key: &[u8]) -> bool {
+        self.0.history.try_read().is_ok_and(|history| history.was_removed(key))
     }
 
     /// Counts the open requests whose keys are chosen, and ends their WebSockets and event streams. Call this after the

@@ -59,9 +59,7 @@ pub(crate) async fn wait_for_pool<'r>(
                 continue;
             }
         }
-        let reason;
-        (reason, exchange.facts.pool_problem) = problem.describe(&core.options.routes[route], &key);
-        return Err(reason);
+        return Err(exchange.facts.refuse(&problem, &core.options.routes[route], &key));
     }
 }
 

@@ -179,6 +179,8 @@ pub(crate) struct KeyDetails {
 pub(crate) enum NoPool {
     /// The client gets this error.
     Refused(Reason),
+    /// The key had a row. The client gets the error of any key without one.
+    Removed,
     /// The table names this pool, which the process does not have.
     Missing(Box<str>),
     /// The request can wait.
@@ -196,10 +198,10 @@ pub(crate) enum PendingPool {
 impl NoPool {
     /// The error for the client, and a text for people. The text says how the key begins.
     #[cold]
-    pub(crate) fn describe(&self, route: &RouteOptions, key: &[u8]) -> (Reason, Option<Box<str>>) {
+    pub(crate) fn describe(&self, route: &RouteOptions, whole_key: &[u8]) -> (Reason, Option<Box<str>>) {
         const SHOWN_BYTES_MAX: usize = 64;
 
-        let key = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
+        let key = whole_key[..whole_key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
         let (reason, text) = match self {
             Self::Missing(pool) => {
                 (Reason::PoolMissing, Some(format!("there is no pool `{pool}` for `{key}`")))
@@ -207,6 +209,7 @@ impl NoPool {
             Self::Refused(reason) => {
                 (*reason, route.key_problem(*reason).map(|problem| format!("{problem}: `{key}`")))
             }
+            Self::Removed => return Self::Refused(Reason::UnlistedKey).describe(route, whole_key),
             Self::Pending(PendingPool::Row(..)) => {
                 (Reason::HoldExpired, Some(format!("the row of `{key}` is on hold")))
             }
@@ -295,12 +298,16 @@ impl LimitsByKey {
             }
             WorkerPoolByKey::Table(table) => &tables[*table],
         };
+        let first = table;
         // `RoutingOptions::check` refuses circles.
         let position = loop {
             let found = if known == KnownPool::Unlisted { None } else { table.find(key, pools, details)? };
             match (found, &table.unlisted) {
                 (Some(position), _) | (None, &WorkerUnlisted::Pool(position)) => break position,
-                (None, WorkerUnlisted::Refuse) => return Err(unlisted()),
+                (None, WorkerUnlisted::Refuse) => {
+                    let was_removed = [first, table].iter().any(|table| table.source.was_removed(key));
+                    return Err(if was_removed { NoPool::Removed } else { unlisted() });
+                }
                 (None, WorkerUnlisted::Hash(choices)) => {
                     break choose_by_hash(choices, key).ok_or_else(unlisted)?;
                 }

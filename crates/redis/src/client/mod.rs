@@ -16,17 +16,20 @@ use std::time::Duration;
 use ringway_dispatch::metrics::{RequestClass, StatusClass};
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::counters::ConnectionEnd;
+use ringway_reason::Reason;
 use ringway_redis_core::durability::Writes;
+use ringway_resp::command::Command;
+use ringway_resp::label::CommandLabel;
 use ringway_resp::reply::Reply;
 use tokio::time::Instant;
 
 use self::pipelines::{HeldPipelines, Pipeline};
 use self::registry::{ClientEntry, MEMORY_STEP};
+use crate::counters::{Counters, Origin};
 use crate::log_line::{LogLine, push_text};
 use crate::service::Shared;
 use crate::session::Redirected;
-use crate::view::FAILURE_PREFIX;
-use crate::worker::{Counters, Worker};
+use crate::worker::Worker;
 
 /// A client's next command waits while this many have no reply.
 const OPEN_COMMANDS_MAX: usize = 1_024;
@@ -34,8 +37,6 @@ const OPEN_COMMANDS_MAX: usize = 1_024;
 const OPEN_BYTES_MAX: usize = 1 << 20;
 /// Early replies share one buffer up to this length.
 const EARLY_BUFFER_BYTES_MAX: usize = 4 << 10;
-/// The label in `ringway_errors_total` of a client that is closed because of its memory.
-const CLIENT_MEMORY: &str = "client_memory";
 
 /// The part of a client's connection that the connections to servers share with it.
 pub(crate) struct Client {
@@ -96,6 +97,8 @@ enum Place {
 /// A command without a reply.
 pub(crate) struct OpenCommand {
     class: RequestClass,
+    label: CommandLabel,
+    origin: Origin,
     /// The reply is dropped.
     is_silent: bool,
     bytes: u32,
@@ -116,9 +119,24 @@ pub(crate) struct ArrivingReply {
 }
 
 impl OpenCommand {
+    /// A command that servers get.
     #[inline]
-    pub(crate) fn new(class: RequestClass, bytes: usize, logged: Option<Box<LoggedCommand>>) -> Self {
-        Self { class, is_silent: false, bytes: bytes as u32, logged }
+    pub(crate) fn new(command: &Command, bytes: usize, logged: Option<Box<LoggedCommand>>) -> Self {
+        let class = if command.is_read { RequestClass::Read } else { RequestClass::Write };
+        Self {
+            class,
+            label: command.label,
+            origin: Origin::Server,
+            is_silent: false,
+            bytes: bytes as u32,
+            logged,
+        }
+    }
+
+    /// A command that the proxy answers.
+    pub(crate) fn own(command: Option<&Command>, origin: Origin, logged: Option<Box<LoggedCommand>>) -> Self {
+        let label = command.map_or(CommandLabel::OTHER, |command| command.label);
+        Self { class: RequestClass::Other, label, origin, is_silent: false, bytes: 0, logged }
     }
 }
 
@@ -139,18 +157,6 @@ impl ArrivingReply {
 impl Drop for ArrivingReply {
     fn drop(&mut self) {
         self.grow_to(0);
-    }
-}
-
-/// The class under which a reply is counted.
-#[inline]
-pub(crate) fn status_of(reply: Reply<'_>) -> StatusClass {
-    match reply.is_error() {
-        false => StatusClass::Success,
-        true if reply.is_server_error() || reply.0[1..].starts_with(FAILURE_PREFIX.as_bytes()) => {
-            StatusClass::ServerError
-        }
-        true => StatusClass::ClientError,
     }
 }
 
@@ -216,6 +222,15 @@ impl Client {
         }
     }
 
+    /// Notes that the command at a place, or one of its parts, has failed.
+    #[cold]
+    pub(crate) fn note_failure(&self, place: u64, reason: Reason) {
+        let replies = &mut *self.replies.borrow_mut();
+        if let Some(Place::Open(command)) = replies.places.get_mut((place - replies.first) as usize) {
+            command.origin = Origin::Failure(reason);
+        }
+    }
+
     /// Takes the reply for a place. `elapsed` is the duration of its command.
     #[inline]
     pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Duration) {
@@ -224,12 +239,12 @@ impl Client {
         // The places of a closed connection are gone.
         let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
         replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
-        let status = status_of(Reply(reply));
+        let status =
+            self.counters.reply((command.class, command.label, command.origin), Reply(reply), elapsed);
         if status != StatusClass::Success && self.is_interrupted.get() && reply.starts_with(b"-UNBLOCKED") {
             command.is_silent = true;
             self.must_close.set(true);
         }
-        self.counters.metrics.no_route().response(command.class, status, elapsed);
         if let Some(logged) = command.logged.take() {
             self.log(*logged, status, Reply(reply));
         }
@@ -350,7 +365,7 @@ impl Client {
             return;
         };
         if entry.close(ConnectionEnd::WriteTimeout) {
-            self.counters.metrics.error(CLIENT_MEMORY);
+            self.counters.client_memory(setting);
             tracing::warn!(
                 pool = self.shared.pool,
                 client = %entry.peer,
@@ -388,6 +403,11 @@ impl Client {
         self.redirected.take();
         self.parts.take();
         let mut replies = self.replies.borrow_mut();
+        // Clients end blocking commands by leaving.
+        if !self.entry.is_blocked() {
+            let is_awaited = |place: &&Place| matches!(place, Place::Open(command) if !command.is_silent);
+            self.counters.abandoned(replies.places.iter().filter(is_awaited).count());
+        }
         (replies.output, replies.early, replies.places) = Default::default();
         self.shared.clients.remove(&self.entry);
     }

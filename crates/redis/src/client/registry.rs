@@ -203,6 +203,10 @@ impl ClientEntry {
         self.waker.get().inspect(|waker| waker.wake_by_ref());
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.details().is_blocked
+    }
+
     pub(crate) fn set_blocked(&self, is_blocked: bool) {
         let mut details = self.details();
         (details.is_blocked, details.unblock) = (is_blocked, None);

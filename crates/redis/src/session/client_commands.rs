@@ -93,7 +93,6 @@ impl Session {
         let user = str::from_utf8(user).unwrap_or_default();
         let is_open = options.users.is_empty() && user == DEFAULT_USER;
         if !is_open && !options.has_user(user, password) {
-            self.client.counters.metrics.error("wrong_password");
             return Err("WRONGPASS invalid username-password pair or user is disabled.");
         }
         self.is_logged_in = true;

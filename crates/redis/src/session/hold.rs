@@ -44,7 +44,7 @@ impl Session {
         }
         let failure =
             planner.view.failure(Reason::NotReady, None, "a commit is under way; see `ringway status`");
-        Some(self.answer(Some(call), &failure))
+        Some(self.fail(Some(call), &failure))
     }
 
     fn needs_library(&self, Call { planner, .. }: Call<'_>) -> bool {

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use std::task::Context;
 use std::time::Duration;
 
-use ringway_dispatch::metrics::RequestClass;
 use ringway_net::clock;
 use ringway_redis_core::{DEFAULT_USER, record};
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
@@ -33,6 +32,7 @@ use self::subscriptions::Subscriptions;
 use self::transaction::{Transaction, Watch};
 use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
+use crate::counters::{Failure, Origin};
 use crate::log_line::push_text;
 use crate::plan::{ClusterPort, Part, Plan, Planner};
 use crate::server::link::{Dialect, Link, Purpose, Sending, Ticket};
@@ -212,8 +212,8 @@ impl Session {
 
     /// Answers input that is no command.
     pub(crate) fn refuse_input(&mut self, problem: &str) {
-        self.client.counters.metrics.error(Reason::MalformedRequest.label());
-        self.answer(None, &write::error(&format!("ERR Protocol error: {problem}")));
+        let reply = write::error(&format!("ERR Protocol error: {problem}"));
+        self.fail(None, &Failure { reason: Reason::MalformedRequest, reply });
     }
 
     /// Answers a command, or sends it to its servers.
@@ -238,7 +238,8 @@ impl Session {
             Ok(keys) => keys,
             Err(problem) => {
                 let problem = if self.is_logged_in { problem } else { "see `ringway status`" };
-                self.refuse(None, &view.failure(Reason::NotReady, None, &format!("not ready: {problem}")));
+                self.transaction.iter_mut().for_each(|transaction| transaction.abort());
+                self.fail(None, &view.failure(Reason::NotReady, None, &format!("not ready: {problem}")));
                 // Libraries go on after a refused `SELECT`, and would write to database 0 when the pool is ready.
                 return if sets_state(request.word(0)) { Progress::Quit } else { Progress::Done };
             }
@@ -273,7 +274,7 @@ impl Session {
         if !command.is_read {
             self.note_write(keys, server);
         }
-        let place = self.client.open(OpenCommand::new(class_of(command), request.bytes().len(), None));
+        let place = self.client.open(OpenCommand::new(command, request.bytes().len(), None));
         let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
         view.servers[server].shared_link(&self.worker, self.dialect).send(
             request.bytes(),
@@ -474,8 +475,7 @@ impl Session {
             self.client.entry.set_blocked(true);
             self.is_waiting_for_copies = call.command.effect == Effect::Wait;
         }
-        let class = class_of(call.command);
-        let place = self.client.open(OpenCommand::new(class, bytes, self.logged(Some(call), server)));
+        let place = self.client.open(OpenCommand::new(call.command, bytes, self.logged(Some(call), server)));
         // A blocking command is not repeated after a broken connection.
         let effect = if is_blocking { call.command.effect.max(Effect::Other) } else { call.command.effect };
         let reads_from_end =
@@ -485,10 +485,18 @@ impl Session {
 
     /// Answers a command in the proxy.
     fn answer(&mut self, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
-        let place = self.client.open(OpenCommand::new(RequestClass::Other, 0, self.logged(call, None)));
-        if reply == write::CROSSSLOT {
-            self.client.counters.metrics.error("crossslot");
-        }
+        self.answer_as(Origin::Proxy, call, reply)
+    }
+
+    /// Answers a command that the proxy cannot read or send.
+    #[cold]
+    fn fail(&mut self, call: Option<Call<'_>>, failure: &Failure) -> Progress {
+        self.answer_as(Origin::Failure(failure.reason), call, &failure.reply)
+    }
+
+    fn answer_as(&mut self, origin: Origin, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
+        let command = call.map(|call| call.command);
+        let place = self.client.open(OpenCommand::own(command, origin, self.logged(call, None)));
         self.client.deliver(place, reply, Duration::ZERO);
         Progress::Done
     }
@@ -515,11 +523,6 @@ impl Session {
         push_text(&mut texts, node.as_ref().map_or("", |node| node.id.as_str()).as_bytes());
         Some(Box::new(LoggedCommand { started: clock::now(), database: self.dialect.database, texts }))
     }
-}
-
-#[inline]
-fn class_of(command: &Command) -> RequestClass {
-    if command.is_read { RequestClass::Read } else { RequestClass::Write }
 }
 
 /// Whether earlier writes may go to another server, or be repeated at the next primary while the former one publishes.

@@ -64,8 +64,8 @@ impl Session {
             } else if is_over {
                 let text =
                     format!("{} sends the command to a node that does not take it", redirected.from.id);
-                let reply = view.failure(Reason::Misdirected, Some(redirected.from.pool.name()), &text);
-                redirected.ticket.deliver(&reply);
+                let failure = view.failure(Reason::Misdirected, Some(redirected.from.pool.name()), &text);
+                redirected.ticket.fail(&failure);
             } else if let Some(server) = target(&view, &redirected, now) {
                 self.send_again(&view, server, redirected);
             } else {

@@ -11,6 +11,7 @@ use ringway_topology::NodeId;
 
 use super::{Call, Lane, Progress, Session};
 use crate::client::gather::{Recipient, unless_error};
+use crate::counters::Failure;
 use crate::server::link::{Sending, Ticket};
 use crate::view::{Keyspace, View};
 
@@ -35,7 +36,7 @@ impl Session {
         let (view, keys, wait) = (call.planner.view, call.planner.keys, Wait::new(call.request));
         let doubtful = self.client.writes.borrow().find_doubtful(&wait, keys.facts).cloned();
         if let Some(server) = doubtful {
-            self.answer(Some(call), &doubt(view, Some(&server)));
+            self.fail(Some(call), &doubt(view, Some(&server)));
             return Progress::Quit;
         }
         let is_written =
@@ -53,7 +54,9 @@ impl Session {
                 return reply;
             };
             client.close_after_replies();
-            doubt(&view, server.as_ref())
+            let Failure { reason, reply } = doubt(&view, server.as_ref());
+            client.note_failure(place, reason);
+            reply
         });
         for (server, recipient) in
             servers.iter().zip(Recipient::parts(&self.client, place, servers.len(), merge))
@@ -71,7 +74,7 @@ impl Session {
     }
 }
 
-fn doubt(view: &View, server: Option<&NodeId>) -> Vec<u8> {
+fn doubt(view: &View, server: Option<&NodeId>) -> Failure {
     let server = server.map_or("a server", NodeId::as_str);
     let text = format!(
         "{server} has another process, primary or other keys since an earlier write, which may be lost"

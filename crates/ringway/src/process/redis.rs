@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListFilter, Observation};
 use ringway_config::PoolSettings;
 use ringway_proxy::edge::{EdgeOptions, EdgeWorker, Listener, ListenerOptions};
-use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{Proxy, Router};
 use ringway_redis::{RedisOptions, Service, Survey, WorkerParts};
 use tokio::sync::mpsc;
@@ -16,40 +16,6 @@ use tokio::time::timeout;
 
 use super::VERSION;
 use super::check_tls::{self, DataPlane};
-
-/// The value of a metric.
-type Value = fn(&Service) -> usize;
-
-const fn gauge(name: &'static str, help: &'static str) -> Family {
-    Family { name, help, kind: Kind::Gauge, label: Some("pool") }
-}
-
-const METRICS: [(Family, Value); 4] = [
-    (gauge("redis_clients", "Connected clients of each pool of Redis servers."), |service| {
-        service.clients().0
-    }),
-    (
-        gauge(
-            "redis_clients_bytes",
-            "Bytes of the clients' commands and unread replies, in steps of 64 KiB per client.",
-        ),
-        |service| service.clients().1,
-    ),
-    (
-        gauge(
-            "redis_problems",
-            "Problems of each pool of Redis servers that make commands fail. `ringway status` names them.",
-        ),
-        |service| service.findings().iter().filter(|finding| !finding.is_warning()).count(),
-    ),
-    (
-        gauge(
-            "redis_warnings",
-            "Warnings about each pool of Redis servers, such as a changed list that is not in force.",
-        ),
-        |service| service.findings().iter().filter(|finding| finding.is_warning()).count(),
-    ),
-];
 
 /// The pools of Redis servers, by name, each with its settings at the start.
 #[derive(Clone, Default)]
@@ -184,24 +150,11 @@ impl RedisPools {
         !running.filter_map(fixed).eq(pools.iter().filter_map(fixed))
     }
 
-    /// Registers the metrics, if there is a pool of Redis servers.
+    /// Registers the metrics.
     ///
     /// # Errors
     /// They are already registered.
     pub(super) fn observe(&self, metrics: &Metrics) -> Result<(), RegisterError> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        let pools = self.clone();
-        metrics.observe(METRICS.map(|(family, _)| family).into(), move || {
-            let points = |(_, value): (Family, Value)| {
-                let point = |(name, service, _): (&String, &Service, _)| Point {
-                    label: name.clone(),
-                    value: value(service) as f64,
-                };
-                pools.with_options().map(point).collect()
-            };
-            METRICS.map(points).into()
-        })
+        ringway_redis::observe(metrics, self.0.values().map(|(service, _)| service.clone()).collect())
     }
 }

@@ -21,8 +21,9 @@ use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 
 use super::{Link, Purpose, Sending, Subscriber, Ticket};
+use crate::client::ArrivingReply;
 use crate::client::gather::Recipient;
-use crate::client::{ArrivingReply, status_of};
+use crate::counters::status_of;
 use crate::server::SHARED_BYTES_MAX;
 use crate::session::Redirected;
 use crate::worker::Worker;

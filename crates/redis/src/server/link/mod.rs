@@ -26,8 +26,9 @@ use tokio::time::{Instant, sleep};
 
 use self::connection::Connection;
 use super::{Target, greeting};
+use crate::client::Client;
 use crate::client::gather::Recipient;
-use crate::client::{Client, status_of};
+use crate::counters::{self, status_of};
 use crate::view::View;
 use crate::worker::Worker;
 
@@ -70,6 +71,11 @@ impl Ticket {
     #[inline]
     pub(crate) fn elapsed(&self, now: Instant) -> Duration {
         self.started.map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
+    }
+
+    pub(crate) fn fail(self, failure: &counters::Failure) {
+        self.recipient.client().note_failure(self.recipient.place(), failure.reason);
+        self.deliver(&failure.reply);
     }
 
     pub(crate) fn deliver(self, reply: &[u8]) {
@@ -203,7 +209,7 @@ impl Link {
             Output::Fail(ticket, failure) => {
                 let (reason, text) = describe(node, failure);
                 node.count_failure(ticket.elapsed(Instant::now()));
-                ticket.deliver(&view.failure(reason, Some(node.pool.name()), &text));
+                ticket.fail(&view.failure(reason, Some(node.pool.name()), &text));
             }
             Output::Suspect(read) => view.long_replies.suspect(&read),
             Output::LoseState => {

@@ -1,0 +1,146 @@
+//! Where requests are counted when they end: once, by pool, route and reason.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use ringway_net::counters::{Counter, Label as _};
+
+use super::cells::{Histogram, MetricsTable};
+use super::named::{NamedCells, NamedHandle};
+use super::worker::{NamedCounters, REASONS_LABELLED_MAX, RequestClass, StatusClass};
+
+/// The route label of requests that matched no route.
+pub const NO_ROUTE: &str = "none";
+/// Maximum number of pairs of a pool and a route in use with their own series. Further ones count under `none`.
+pub const POOL_ROUTES_LABELLED_MAX: usize = 16_384;
+/// Longest example of a cause, in bytes.
+const EXAMPLE_BYTES_MAX: usize = 200;
+
+/// One worker's counters for one route, in one pool or outside all pools.
+pub type RouteMetrics = NamedHandle<RouteCells>;
+
+/// Requests of one route, in one pool or outside all pools.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct RouteCells {
+    pub(crate) requests: [[Counter; StatusClass::COUNT]; RequestClass::COUNT],
+    pub(crate) duration: [Histogram; RequestClass::COUNT],
+    /// Responses with 5xx that are a usual result on this route.
+    pub(crate) expected_errors: Counter,
+    pub(crate) abandoned: Counter,
+    /// Empty until the first error.
+    causes: OnceLock<MetricsTable<CauseCells>>,
+    pool: OnceLock<NamedHandle<PoolCells>>,
+}
+
+/// The errors of one route that have one cause.
+#[derive(Debug, Default)]
+pub(crate) struct CauseCells {
+    pub(crate) count: Counter,
+    /// The request was at fault, and not a node or this process.
+    pub(crate) is_refusal: AtomicBool,
+    example: Mutex<Vec<u8>>,
+}
+
+/// What one worker counts for a pool. These counts do not shrink when a reload removes a route.
+#[derive(Debug, Default)]
+pub(crate) struct PoolCells {
+    /// Empty until the first error.
+    pub(crate) errors: OnceLock<MetricsTable<Counter>>,
+    /// The requests of routes that have gone.
+    pub(crate) former_routes: RouteCells,
+}
+
+impl RouteCells {
+    /// Counts a response. `elapsed`: from the head of the request to the head of the response.
+    #[inline]
+    pub fn response(&self, class: RequestClass, status: StatusClass, elapsed: Duration) {
+        self.requests[class.index()][status.index()].increment();
+        self.duration[class.index()].observe(elapsed);
+    }
+
+    /// Counts the response to a request that was not read. Its duration would make a process under overload look fast.
+    pub fn response_to_unread(&self, status: StatusClass) {
+        self.requests[RequestClass::Other.index()][status.index()].increment();
+    }
+
+    /// Marks a response that was counted as an expected error.
+    pub fn expected_error(&self) {
+        self.expected_errors.increment();
+    }
+
+    /// Counts requests whose client has left before their responses began.
+    pub fn abandoned(&self, count: u64) {
+        self.abandoned.add(count);
+    }
+
+    /// Notes the cause of an error for the diagnosis, but for no metric. `example` describes the request for operators.
+    #[cold]
+    pub fn cause(&self, cause: &'static str, status: StatusClass, example: &[u8]) {
+        let cells = self.causes.get_or_init(|| MetricsTable::new(REASONS_LABELLED_MAX)).cells(cause);
+        cells.is_refusal.store(status != StatusClass::ServerError, Ordering::Relaxed);
+        // A request does not wait for the reader of the example.
+        if let Ok(mut last) = cells.example.try_lock() {
+            last.clear();
+            last.extend_from_slice(&example[..example.len().min(EXAMPLE_BYTES_MAX)]);
+        }
+        cells.count.increment();
+    }
+
+    pub(crate) fn causes(&self) -> impl Iterator<Item = (&'static str, &CauseCells)> {
+        self.causes.get().into_iter().flat_map(MetricsTable::in_use)
+    }
+
+    pub(crate) fn pool(&self) -> Option<&PoolCells> {
+        self.pool.get().map(|pool| &**pool)
+    }
+}
+
+impl CauseCells {
+    pub(crate) fn example(&self) -> String {
+        String::from_utf8_lossy(&self.example.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+    }
+}
+
+impl PoolCells {
+    pub(crate) fn error(&self, reason: &'static str) {
+        self.errors.get_or_init(|| MetricsTable::new(REASONS_LABELLED_MAX)).cells(reason).increment();
+    }
+}
+
+impl NamedCells for RouteCells {
+    fn add_to(&self, dropped: &Self) {
+        for total in std::iter::once(dropped).chain(self.pool().map(|pool| &pool.former_routes)) {
+            for (sums, counts) in total.requests.iter().zip(&self.requests) {
+                sums.iter().zip(counts).for_each(|(sum, count)| sum.add(count.value()));
+            }
+            total.duration.iter().zip(&self.duration).for_each(|(sum, times)| sum.add(times));
+            total.expected_errors.add(self.expected_errors.value());
+            total.abandoned.add(self.abandoned.value());
+        }
+    }
+}
+
+impl NamedCells for PoolCells {}
+
+impl NamedCounters {
+    /// A worker's counters for a route in a pool. `None` if too many are in use.
+    pub(crate) fn pool_route(&self, pool: &str, route: Option<&str>, worker: usize) -> Option<RouteMetrics> {
+        let of_pool = self.pools.handle(pool, worker)?;
+        let cells = self.pool_routes.handle(&format!("{pool}/{}", route.unwrap_or(NO_ROUTE)), worker)?;
+        cells.pool.get_or_init(|| of_pool);
+        Some(cells)
+    }
+
+    /// The counters of all workers by pool and route. The pool is empty for requests outside pools.
+    pub(crate) fn routes_by_pool(&self) -> BTreeMap<(String, String), Vec<Arc<RouteCells>>> {
+        let outside = self.routes.all().into_iter().map(|(route, cells)| ((String::new(), route), cells));
+        let inside = self.pool_routes.all().into_iter().filter_map(|(name, cells)| {
+            let (pool, route) = name.split_once('/')?;
+            Some(((pool.to_owned(), route.to_owned()), cells))
+        });
+        outside.chain(inside).collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! What operators can do when many requests get the same error.
+
+use crate::Reason;
+
+/// The cause of requests whose key had a row in a table. Clients get [`Reason::UnlistedKey`].
+pub const REMOVED_ROW: &str = "removed_row";
+
+/// The explanation of a cause of errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Advice {
+    /// The cause, as a clause after "because".
+    pub cause: &'static str,
+    /// The next step.
+    pub remedy: &'static str,
+    /// A few such errors deserve a warning, however many other requests succeed: they come from a misconfigured
+    /// application, and not from the stray requests that every public address gets.
+    pub is_never_noise: bool,
+}
+
+impl Advice {
+    /// Advice for errors that count only as a share of all requests.
+    #[must_use]
+    pub const fn new(cause: &'static str, remedy: &'static str) -> Self {
+        Self { cause, remedy, is_never_noise: false }
+    }
+
+    /// See [`Self::is_never_noise`].
+    #[must_use]
+    pub const fn never_noise(self) -> Self {
+        Self { is_never_noise: true, ..self }
+    }
+
+    /// The advice for the label of a [`Reason`], or for [`REMOVED_ROW`].
+    #[must_use]
+    pub fn of_cause(label: &str) -> Option<Self> {
+        if label == REMOVED_ROW {
+            let remedy = "if the table has lost these rows by mistake, add them again; `ringway events` says when it changed";
+            return Some(
+                Self::new("the rows of their keys were removed from the table", remedy).never_noise(),
+            );
+        }
+        Reason::ALL.into_iter().find(|reason| reason.label() == label).map(Reason::advice)
+    }
+}
+
+impl Reason {
+    /// What to do about many errors with this reason.
+    #[must_use]
+    pub const fn advice(self) -> Advice {
+        let (cause, remedy) = match self {
+            Self::NoRoute => {
+                ("no route matches them", "add a route; `ringway explain --request URL` shows what matches")
+            }
+            Self::UnlistedKey => (
+                "no pool is known for their keys",
+                "add rows for the keys, or set `unlisted` in the table; `ringway explain KEY` shows the lookup",
+            ),
+            Self::KeyMissing => {
+                ("they have no key", "make the clients send the key, or correct the `key` of the route")
+            }
+            Self::KeyTooLong | Self::KeyMalformed => {
+                ("their keys are too long or malformed", "correct the client; the access log names it")
+            }
+            Self::MalformedRequest
+            | Self::VersionUnsupported
+            | Self::ConnectUnsupported
+            | Self::HopsSpent => (
+                "the proxy cannot read or forward them",
+                "check that the clients use the right port and protocol",
+            ),
+            Self::TlsRequired => ("they came without TLS", "make the clients use TLS"),
+            Self::RequestBody | Self::RequestTimeout => {
+                ("their clients broke off or sent too slowly", "look at the clients and their network")
+            }
+            Self::BodyTooLarge | Self::HeaderTooLarge | Self::TargetTooLong => {
+                ("they are larger than a limit allows", "make the clients send less, or raise the limit")
+            }
+            Self::AddressDenied => (
+                "the addresses of their clients are not allowed",
+                "if these clients are meant to be served, correct `allow` and `deny`, or `trusted` behind a load balancer",
+            ),
+            Self::RateLimited => (
+                "they exceed a rate limit",
+                "slow down the client or raise the limit; behind a load balancer, check `trusted`",
+            ),
+            Self::UpgradeUnsupported => {
+                ("they ask for an upgrade that is not offered", "check `upstream.upgrades` and the servers")
+            }
+            Self::Loop => {
+                ("they return to this proxy", "take the proxy's own address out of its list of servers")
+            }
+            Self::NotReady => {
+                ("the map or a table is not complete yet", "see the other findings, and the log of the proxy")
+            }
+            Self::NoOwner => {
+                ("no server is known for their keys", "correct the list of servers, or start the nodes")
+            }
+            Self::PoolMissing => (
+                "a table names a pool that the file lacks",
+                "add the pool and run `ringway reload`, or correct the row",
+            ),
+            Self::DirectoryFailed => ("the directory gives no valid answer", "repair the directory"),
+            Self::NoLiveOwner => ("all servers of their keys are down", "start the servers"),
+            Self::HoldExpired | Self::HoldFull => (
+                "their keys stayed unavailable for longer than requests can wait",
+                "end the hold of the row, or start the servers that are down",
+            ),
+            Self::Misdirected | Self::Behind | Self::Superseded => (
+                "their keys were changing their server",
+                "wait for the change to end; if it lasts, check that the servers reach each other",
+            ),
+            Self::Overloaded => (
+                "as many requests are in progress as edge.concurrency_max allows",
+                "add servers, find out why they are slow, or raise the limit",
+            ),
+            Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
+            Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
+                "no connection to their servers can be made",
+                "start the servers, or correct their addresses",
+            ),
+            Self::UpstreamCertificate | Self::UpstreamTls => {
+                ("TLS to the servers fails", "renew the servers' certificates, or correct `upstream.tls`")
+            }
+            Self::UpstreamReset => {
+                ("their servers close the connection without a response", "see the logs of the servers")
+            }
+            Self::UpstreamProtocol => (
+                "the responses of their servers are invalid",
+                "check the ports in the list, and `upstream.tls`",
+            ),
+            Self::UpstreamStatus => ("their servers respond with errors", "see the logs of the servers"),
+            Self::UpstreamTimeout | Self::Deadline | Self::OutcomeUnknown => (
+                "their servers do not respond in time",
+                "find out what the servers wait for, or raise the timeouts in `upstream`",
+            ),
+            Self::Internal => ("the proxy has a fault", "report the lines of its log"),
+        };
+        Advice::new(cause, remedy)
+    }
+}

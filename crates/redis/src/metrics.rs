@@ -1,0 +1,84 @@
+//! The metrics of the pools of Redis servers.
+
+use ringway_dispatch::metrics::{Metric, Metrics, RegisterError, Series};
+
+use crate::Service;
+use crate::counters::CommandTotals;
+
+/// A pool during one scrape.
+struct PoolScrape {
+    service: Service,
+    commands: Vec<CommandTotals>,
+}
+
+type Scrape = Vec<PoolScrape>;
+
+const METRICS: &[Metric<Scrape>] = &[
+    Metric::gauge("redis_clients", "Connected clients of each pool of Redis servers.", |pools| {
+        by_pool(pools, |service| service.clients().0)
+    }),
+    Metric::gauge(
+        "redis_clients_bytes",
+        "Bytes of the clients' commands and unread replies, in steps of 64 KiB per client.",
+        |pools| by_pool(pools, |service| service.clients().1),
+    ),
+    Metric::gauge(
+        "redis_problems",
+        "Problems of each pool of Redis servers that make commands fail. `ringway status` names them.",
+        |pools| by_pool(pools, |service| service.findings().iter().filter(|it| !it.is_warning()).count()),
+    ),
+    Metric::gauge(
+        "redis_warnings",
+        "Warnings about each pool of Redis servers, such as a changed list that is not in force.",
+        |pools| by_pool(pools, |service| service.findings().iter().filter(|it| it.is_warning()).count()),
+    ),
+    Metric::counter(
+        "redis_commands_total",
+        "Commands answered, by pool, command and status class. Commands outside a fixed set count as `other`.",
+        |pools| {
+            by_command(pools, |totals| {
+                let CommandTotals { durations, client_errors, server_errors, .. } = totals;
+                let successes = durations.count().saturating_sub(client_errors + server_errors);
+                let counts = [("2xx", successes), ("4xx", *client_errors), ("5xx", *server_errors)];
+                counts.map(|(status, count)| Series::of_count(count).label("status", status)).into()
+            })
+        },
+    ),
+    Metric::histogram(
+        "redis_command_duration_seconds",
+        "From a command to its reply, by pool and command. Blocking commands count as 0.",
+        |pools| by_command(pools, |totals| vec![Series::of_durations(totals.durations.clone())]),
+    ),
+];
+
+/// Registers the metrics of these pools.
+///
+/// # Errors
+/// They are already registered.
+pub fn observe(metrics: &Metrics, pools: Vec<Service>) -> Result<(), RegisterError> {
+    let scrape = |service: &Service| PoolScrape {
+        service: service.clone(),
+        commands: service.shared.commands.totals(),
+    };
+    metrics.declare(METRICS, move || pools.iter().map(scrape).collect())
+}
+
+fn by_pool(pools: &[PoolScrape], value: fn(&Service) -> usize) -> Vec<Series> {
+    let series = pools.iter().map(|PoolScrape { service, .. }| {
+        Series::of_count(value(service) as u64).label("pool", &service.shared.pool)
+    });
+    series.collect()
+}
+
+fn by_command(pools: &[PoolScrape], series_of: fn(&CommandTotals) -> Vec<Series>) -> Vec<Series> {
+    let mut all = Vec::new();
+    for PoolScrape { service, commands } in pools {
+        for totals in commands {
+            let label = |series: Series| {
+                series.label("pool", &service.shared.pool).label("command", totals.label.text())
+            };
+            all.extend(series_of(totals).into_iter().map(label));
+        }
+    }
+    all
+}
