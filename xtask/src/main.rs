@@ -8,7 +8,6 @@
 
 mod browser;
 mod ci;
-mod configuration_page;
 mod first_release;
 mod half_broken;
 mod instructions;
@@ -37,7 +36,7 @@ const USAGE: &str = "\
 cargo xtask COMMAND
   test              install the tests' tools, and run all tests
   ci                run every check of CI: test, sweep, instructions, clippy, rustdoc, tidy
-  docs              write docs/CONFIGURATION.md from the files in config/, and docs/METRICS.md from running processes
+  docs              write config/reference-*.yaml, docs/CONFIGURATION.md and docs/METRICS.md
   dist              build the program that ships: target/dist/ringway
   deb               build the Debian package
   tidy              check formatting, dependency direction, file sizes, links and leftovers
@@ -54,9 +53,9 @@ fn main() -> ExitCode {
     let outcome = match args.as_slice() {
         ["test"] => test::run(),
         ["ci"] => ci::run(),
-        ["docs"] => {
-            configuration_page::write().and_then(|()| test::write_metrics_page()).map(|()| ExitCode::SUCCESS)
-        }
+        ["docs"] => test::write_configuration_reference()
+            .and_then(|()| test::write_metrics_page())
+            .map(|()| ExitCode::SUCCESS),
         ["dist"] => shipped::run().map(|()| ExitCode::SUCCESS),
         ["deb"] => package::deb().map(|()| ExitCode::SUCCESS),
         ["tidy"] => tidy::run().map(|()| ExitCode::SUCCESS),

@@ -69,6 +69,15 @@ pub(crate) fn write_metrics_page() -> Result<()> {
     run::watch_command(command, |_| ())
 }
 
+/// Writes config/reference-*.yaml and docs/CONFIGURATION.md, by the test that otherwise compares them.
+pub(crate) fn write_configuration_reference() -> Result<()> {
+    const TEST: &str = "generated_reference_is_up_to_date";
+    let mut command =
+        run::command("cargo", &["test", "--locked", "--package", "ringway-config", "--lib", TEST]);
+    command.env("RINGWAY_REGENERATE", "1");
+    run::check_command(command)
+}
+
 /// The result lines of the test binaries, and their totals.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {

@@ -6,8 +6,10 @@
 //! 2. `variables` replaces `${NAME}` in values by environment variables.
 //! 3. `section` walks the tree, and refuses settings that are unknown in their section.
 //! 4. `read` converts each section into the option types of the crates that use them. `read/mod.rs` lists the sections.
+//!    A regular section is a list of rows (`row`), one for each setting.
 //!
 //! [`json_schema`] describes the same files for editors. `schema` makes it from the settings that `read` looks up.
+//! `reference` makes the reference files and docs/CONFIGURATION.md from the rows.
 //!
 //! # Invariants
 //! - A file with an error gives no configuration. All its problems are reported together.
@@ -20,6 +22,8 @@ mod colon;
 mod former_names;
 mod problem;
 mod read;
+mod reference;
+mod row;
 mod schema;
 mod section;
 mod settings;

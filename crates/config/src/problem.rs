@@ -161,13 +161,6 @@ pub(crate) struct Report {
     pub(crate) recording: Option<Recording>,
     /// Whether the files of tables are read and checked, too.
     pub(crate) reads_tables: bool,
-    /// All settings that the sections read so far accept, as `section.key` without indexes. Used by the test of the
-    /// reference files.
-    #[cfg(test)]
-    pub(crate) accepted_settings: RefCell<BTreeSet<String>>,
-    /// All settings in the file.
-    #[cfg(test)]
-    pub(crate) present_settings: RefCell<BTreeSet<String>>,
 }
 
 impl Report {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::colon::MissingColon;
 use crate::problem::{Mark, Problem, Report, echo};
+use crate::row::Role;
 use crate::schema::{Recording, Shape};
 use crate::suggest::{self, nearest};
 use crate::tree::{Entry, Kind, Node};
@@ -100,6 +101,12 @@ impl<'t> Section<'t> {
             (_, Some(Node { kind: Kind::Mapping(entries), .. })) => value(entries, key).is_some(),
             _ => false,
         }
+    }
+
+    /// The role whose settings the sections in this one have. Only a proxy has sections below the top of the file.
+    pub(crate) fn role(&self) -> Role {
+        let has_node = self.path.is_empty() && self.entries.iter().any(|entry| entry.key == "node");
+        if has_node { Role::Node } else { Role::Proxy }
     }
 
     /// Whether the file has `key` under a wrong name.
@@ -444,8 +451,6 @@ struct SettingDescription<'s> {
 impl Section<'_> {
     /// Refuses unknown settings, and notes what they were meant to be.
     fn check_keys(&mut self, keys: &[&str], foreign_remedy: fn(&str) -> Option<&'static str>) {
-        #[cfg(test)]
-        self.record_keys(keys);
         for entry in self.entries {
             // `tree` has already refused keys that are not text, and has replaced them by an empty key.
             if keys.contains(&entry.key.as_str()) || entry.key.is_empty() {
@@ -473,18 +478,6 @@ impl Section<'_> {
                     .remedy(remedy),
             );
         }
-    }
-
-    #[cfg(test)]
-    fn record_keys(&self, keys: &[&str]) {
-        // Drop the index, because all items of a list have the same settings.
-        let without_index =
-            |key: &str| self.path_of(key).chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
-        self.report.accepted_settings.borrow_mut().extend(keys.iter().map(|key| without_index(key)));
-        self.report
-            .present_settings
-            .borrow_mut()
-            .extend(self.entries.iter().map(|entry| without_index(&entry.key)));
     }
 }
 

@@ -2,6 +2,15 @@
 
 use std::time::Duration;
 
+pub(crate) const MS: Duration = Duration::from_millis(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+pub(crate) const KIB: u64 = 1 << 10;
+pub(crate) const MIB: u64 = 1 << 20;
+pub(crate) const GIB: u64 = 1 << 30;
+
 /// Units of time, in nanoseconds. The largest unit comes first, so that printing finds the shortest form.
 const TIME_UNITS: [(&str, u128); 6] = [
     ("h", 3_600_000_000_000),

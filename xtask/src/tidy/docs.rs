@@ -6,7 +6,6 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::Result;
 
 use super::ProjectFile;
-use crate::configuration_page;
 use crate::run::root;
 
 /// If a page names a path in one of these folders, the path must exist.
@@ -24,10 +23,6 @@ pub(super) fn problems(files: &[ProjectFile]) -> Result<Vec<String>> {
     let crates = crate_names(files);
     let pages = files.iter().filter(|file| file.path.ends_with(".md") && file.path != HISTORY);
     let mut problems: Vec<String> = pages.flat_map(|page| page_problems(page, files, &crates)).collect();
-    let configuration = files.iter().find(|file| file.path == configuration_page::PAGE);
-    if configuration.is_none_or(|page| Some(&page.text) != configuration_page::page().ok().as_ref()) {
-        problems.push(format!("{}: run `cargo xtask docs`", configuration_page::PAGE));
-    }
     problems.extend(metrics_without_source(files));
     Ok(problems)
 }

@@ -3,6 +3,7 @@
 use ringway_proxy::{AccessLogFormat, AccessLogOptions, AccessLogOutput};
 
 use crate::problem::echo;
+use crate::row::Row;
 use crate::section::{Field, Section};
 
 /// The value of `to` for standard output.
@@ -10,9 +11,34 @@ const STDOUT: &str = "stdout";
 const TO_ACCEPTED: &str = "`stdout`, or a path with a `/` to a file in an existing directory";
 const TO_BECAUSE: &str = "the log of all requests is written there";
 
+pub(super) fn rows() -> Row<()> {
+    type R = Row<()>;
+    let rows = [
+        R::read_by_caller("format")
+            .doc("`json`, one object a line; `common`, the Common Log Format; or `combined`, which adds the referrer \
+                  and the user agent. Default json.")
+            .example("json"),
+        R::read_by_caller("to")
+            .doc("`stdout`, or the path of a file, with a `/` in it. Required.")
+            .example("/var/log/ringway/access.log"),
+    ];
+    R::section("access_log", rows)
+        .doc("One line for each request, written when the answer has ended or the client has gone. Requests never \
+              wait for the log: when its disk is slow or full, lines are dropped and counted. SIGHUP opens the file \
+              anew, for rotation by renaming. The log contains request targets, and so keys; a new file has mode \
+              640. The fields: docs/LIFE_OF_A_REQUEST.md, section 5. Default none: off.")
+        .node_doc("One line for each request that this node forwarded to the owner of its key, written when the \
+                   answer has ended or the client has gone. Requests that the node answers from its own store are \
+                   not logged. Requests never wait for the log: when its disk is slow or full, lines are dropped and \
+                   counted. SIGHUP opens the file anew, for rotation by renaming. The log contains request targets, \
+                   and so keys; a new file has mode 640. The fields: docs/LIFE_OF_A_REQUEST.md, section 5. Default \
+                   none: off.")
+        .commented_out()
+}
+
 /// Reads the section. Returns `None` if the file does not have it.
 pub(super) fn read(root: &Section<'_>) -> Option<AccessLogOptions> {
-    let section = root.section("access_log", &["format", "to"])?;
+    let section = rows().read(root, &mut ())?;
     let because = "programs that read the log expect one format";
     let formats = [
         ("json", AccessLogFormat::Json),

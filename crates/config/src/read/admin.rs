@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use ringway_proxy::edge::CertificateFiles;
 use ringway_proxy::tls;
 
-use super::network::{address, certificate_pair, pem_file, secret_file};
+use super::network::address;
+use super::secrets::{certificate_pair, pem_file, secret_file};
 use crate::problem::echo;
+use crate::row::{Role, Row};
 use crate::section::{Field, Section};
 use crate::settings::{AdminSettings, AdminTls};
 
@@ -17,16 +19,54 @@ const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 16..=1_024;
 /// Longest path of a Unix socket. Linux allows 107 bytes, and the socket has a longer temporary name at first.
 const SOCKET_PATH_BYTES_MAX: usize = 96;
 
+pub(super) fn rows() -> Row<AdminSettings> {
+    type R = Row<AdminSettings>;
+    let rows = [
+        R::value("token_file", |field, o| o.token_file = token_file(field))
+            .doc("File with the tokens of operators, one per line, 16 to 1024 characters each. Requests need \
+                  `Authorization: Bearer TOKEN`, except to /livez and /readyz. All members need the same file. \
+                  `openssl rand -hex 32` makes a token. A changed file takes effect at once. Default none.")
+            .example("./admin.token"),
+        tls_rows(),
+        R::value("socket", |field, o| o.socket = socket(field))
+            .doc("A Unix socket for operators on this machine. It asks for no token: its owner and its group may \
+                  connect. Default none.")
+            .example("/run/ringway/admin.sock"),
+        R::value("probes", |field, o| o.probes = address(field))
+            .doc("An address that has only /livez, /readyz and /metrics, and asks for no token. Default none.")
+            .example("0.0.0.0:8083"),
+    ];
+    R::section("admin", rows)
+        .doc("Tokens and certificates for the admin listener, and further addresses for it. Default none: no client \
+              needs a token.")
+        .commented_out()
+}
+
+fn tls_rows() -> Row<AdminSettings> {
+    type R = Row<AdminSettings>;
+    let rows = [
+        R::read_by_caller("ca")
+            .doc("The certificate of an authority of your own. Required.")
+            .example("./admin-ca.pem"),
+        R::read_by_caller("certificate")
+            .doc("The certificate of this member, with its chain. The certificate must name the member's IP address. \
+                  Required.")
+            .example("./admin.pem"),
+        R::read_by_caller("key")
+            .doc("The private key of the certificate. Required.")
+            .example("./admin.key"),
+    ];
+    R::section("tls", rows)
+        .doc("TLS for the admin listener. If one member has it, all members need it. Clients with a certificate of \
+              the authority in `ca` need no token. Changed files count at once. Default none: plain HTTP.")
+}
+
 pub(super) fn read(root: &Section<'_>) -> AdminSettings {
-    let Some(section) = root.section("admin", &["token_file", "tls", "socket", "probes"]) else {
-        return AdminSettings::default();
-    };
-    AdminSettings {
-        token_file: section.field("token_file").and_then(|field| token_file(&field)),
-        tls: section.field("tls").and_then(|field| certificates(&field)),
-        socket: section.field("socket").and_then(|field| socket(&field)),
-        probes: section.field("probes").and_then(|field| address(&field)),
+    let mut settings = AdminSettings::default();
+    if let Some(section) = rows().read(root, &mut settings) {
+        settings.tls = section.field("tls").and_then(|field| certificates(&field));
     }
+    settings
 }
 
 /// Reads and checks a file with tokens. No message may contain a token.
@@ -48,7 +88,7 @@ fn token_file(field: &Field<'_>) -> Option<PathBuf> {
 }
 
 fn certificates(field: &Field<'_>) -> Option<AdminTls> {
-    let section = field.section(&["ca", "certificate", "key"])?;
+    let section = field.section(&tls_rows().keys(Role::Proxy))?;
     let (accepted, because) = (
         "a PEM file with the certificate of the authority for operators and members",
         "whoever has a certificate of this authority may use the admin listener",

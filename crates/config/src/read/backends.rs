@@ -18,15 +18,12 @@ use super::{cluster, sources};
 use crate::problem::echo;
 use crate::section::{Field, NamedEntry, Section};
 use crate::settings::BackendSettings;
+use crate::units::{HOUR, MS, SECOND};
 
 /// Largest number of labels of one backend.
 const METADATA_MAX: usize = 64;
 /// Largest number of statuses and ranges of statuses that a health check may accept.
 const STATUSES_MAX: usize = 64;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Reads the settings of one source.
 type ReadSource = fn(&Field<'_>) -> Option<Source>;

@@ -13,8 +13,10 @@ use ringway_topology::{
 
 use super::key;
 use crate::problem::echo;
+use crate::row::{Role, Row};
 use crate::section::{Field, Section};
 use crate::settings::{NodeSettings, RouterSettings};
+use crate::units::{DAY, HOUR, MINUTE, SECOND};
 
 /// Default number of partitions, which is enough for up to 64 nodes.
 pub(super) const PARTITIONS_DEFAULT: u32 = 16_384;
@@ -28,8 +30,6 @@ const EPSILON_PPM_MIN: u64 = 1_000;
 const EPSILON_PPM_MAX: u64 = 1_000_000;
 /// Largest number of tokens per unit of weight. A node of weight 1,000 then has 4 million tokens.
 const TOKENS_PER_WEIGHT_MAX: u64 = 4_096;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// [`NAME`] as a pattern for the JSON Schema.
 const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$";
@@ -45,6 +45,54 @@ const BACKENDS_REPLICAS_DEFAULT: u8 = 3;
 pub(super) const PLACEMENT_KEYS: [&str; 6] =
     ["partitions", "replicas", "hash_seed", "epsilon_ppm", "placement", "tokens"];
 
+/// [`of_section`] reads these settings, because their defaults depend on `backends` and on the placement.
+pub(super) fn rows() -> Row<()> {
+    type R = Row<()>;
+    let rows = [
+        R::read_by_caller("name")
+            .doc("1 to 63 of a-z, 0-9, `.` and `-`. Required.")
+            .example("shop"),
+        R::read_by_caller("partitions")
+            .doc("Number of partitions (equal arcs of the hash ring), fixed for the life of the cluster. A power of \
+                  two from 1 to 1048576. Choose at least 256 for each node that the cluster will ever have. Default \
+                  16384, which suits up to 64 nodes.")
+            .example("16384"),
+        R::read_by_caller("replicas")
+            .doc("Owners per partition, 1 to 7. In `claimed` ownership every key has that many copies, and writes \
+                  need a majority of the copies. With 3 copies one node may be down, with 5 copies two. The kv store \
+                  in `derived` ownership needs 1. Required. In `claimed` ownership the number in the file counts \
+                  only when the cluster is founded. Later, `ringway plan --replicas 5 --commit` changes it.")
+            .example("3"),
+        R::read_by_caller("hash_seed")
+            .doc("Seed of the key hash, 0 to 2^64 - 1. Keep it secret if clients choose keys: a client that knows \
+                  the seed can choose keys that all belong to one partition. Default 0.")
+            .example("0"),
+        R::read_by_caller("epsilon_ppm")
+            .doc("How much more than its share a node may own, in millionths, 1000 to 1000000. Default 50000: 5 %.")
+            .example("50000"),
+        R::read_by_caller("placement")
+            .doc("Algorithm that chooses the owners: `balanced` (weighted rendezvous hashing) or `tokens` (a ring of \
+                  tokens). Default balanced. If ringway replaces another proxy, the ring of that proxy keeps the \
+                  keys on their servers: `nginx`, `haproxy`, `ketama` (twemproxy) or `envoy-ring`. These rings need \
+                  `ownership: derived`; `partitions` is then 1048576 by default. docs/PLACEMENT.md has the steps.")
+            .example("balanced"),
+        R::read_by_caller("tokens")
+            .doc("With `placement: tokens`, the number of tokens of a node per unit of weight, 1 to 4096. Default \
+                  256.")
+            .example("256")
+            .commented_out(),
+        R::read_by_caller("ownership")
+            .doc("How a partition moves. `claimed`: its data is copied first, then a majority of its owners agrees; \
+                  writes are acknowledged when a majority has them. `derived`: at once, when a node joins or leaves, \
+                  and without its data. Fixed for the life of the cluster. Required.")
+            .example("claimed"),
+    ];
+    R::section("cluster", rows).doc(
+        "Settings of the whole cluster. Members compare them when they meet, and refuse each other if they \
+              differ.",
+    )
+}
+
 /// Reads the placement of a pool from its section.
 pub(super) fn of_servers(pool: &Section<'_>) -> Option<ClusterSettings> {
     of_section(pool, true)
@@ -53,8 +101,7 @@ pub(super) fn of_servers(pool: &Section<'_>) -> Option<ClusterSettings> {
 /// Reads `cluster:`. `None` if a required setting is missing or invalid. With `has_backends` no setting is required,
 /// because there are no other members that must have the same settings.
 pub(super) fn settings(root: &Section<'_>, has_backends: bool) -> Option<ClusterSettings> {
-    let keys =
-        ["name", "partitions", "replicas", "hash_seed", "epsilon_ppm", "placement", "tokens", "ownership"];
+    let keys = rows().keys(root.role());
     let section = match has_backends {
         true => root.section_or_empty("cluster", &keys)?,
         false => root.required_section("cluster", &keys, "members only talk within their cluster")?,
@@ -180,31 +227,93 @@ fn ownership(section: &Section<'_>) -> Option<Ownership> {
     section.choice("ownership", &choices, because)
 }
 
-/// Reads `router:`.
-pub(super) fn router(root: &Section<'_>) -> RouterSettings {
-    let Some(section) = root.section("router", &["id", "zone"]) else { return RouterSettings::default() };
-    RouterSettings {
-        id: section.field("id").and_then(|field| name(&field, "it names this router among the members")),
-        zone: section
-            .field("zone")
-            .and_then(|field| name(&field, "`any` reads prefer owners of the same zone")),
+pub(super) fn router_rows() -> Row<RouterSettings> {
+    type R = Row<RouterSettings>;
+    let rows = [
+        R::value("id", |field, o| o.id = name(field, "it names this router among the members"))
+            .doc("Its name among the members, by the rules of cluster.name. Default: made up at each start.")
+            .example("proxy-1"),
+        R::value("zone", |field, o| o.zone = name(field, "`any` reads prefer owners of the same zone"))
+            .doc("Zone of this router. `any` reads prefer owners in the same zone. Default none.")
+            .example("z1"),
+    ];
+    R::section("router", rows).doc("This router.").only(Role::Proxy)
+}
+
+/// The settings of `node:` that are numbers with a default.
+pub(super) struct NodeNumbers {
+    weight: u32,
+    ready_wait: Duration,
+    replace_after: Duration,
+    stop_timeout: Duration,
+}
+
+impl Default for NodeNumbers {
+    fn default() -> Self {
+        Self {
+            weight: Weight::ONE.get(),
+            ready_wait: NodeOptions::default().ready_wait,
+            replace_after: NodeSettings::REPLACE_AFTER_DEFAULT,
+            stop_timeout: NodeSettings::STOP_TIMEOUT_DEFAULT,
+        }
     }
+}
+
+pub(super) fn node_rows() -> Row<NodeNumbers> {
+    type R = Row<NodeNumbers>;
+    let rows = [
+        R::read_by_caller("id")
+            .doc("Name of the node, by the rules of cluster.name. A data directory cannot be used under another name \
+                  later. Required.")
+            .example("n1"),
+        R::read_by_caller("zone")
+            .doc("Its failure zone, by the same rules; replicas of a partition are put into different zones. Default \
+                  `default`.")
+            .example("z1"),
+        R::count("weight", |o| &mut o.weight, 1..=Weight::MAX.into())
+            .doc("Its share of the load relative to the others.")
+            .because("a node's share of the load is its weight over the sum of all; a weight of 0 would be a drain, \
+                      which is a command"),
+        R::read_by_caller("bootstrap")
+            .doc("The nodes that form the cluster, at most 1024, or 128 in `claimed` ownership. Each of these nodes \
+                  needs the same list in its file. In `claimed` ownership each node binds its store to the list for \
+                  good, and the cluster serves nothing before all of them have done so. A node that joins later has \
+                  `gossip.seeds` and no list. Default none. In `derived` ownership, a node without list and seeds is \
+                  a cluster of one node.")
+            .example("[n1, n2, n3, n4, n5]"),
+        R::read_by_caller("data_dir")
+            .doc("Directory for the node's data, created if it does not exist. Only one process can use it at a \
+                  time. Required.")
+            .example("./data/n1"),
+        R::read_by_caller("part")
+            .doc("Only a part of the key is hashed: `{ until: \":\" }` or `{ between: [\"{\", \"}\"] }`; the same as \
+                  in the proxy's route. Default: the whole key.")
+            .example(r#"{ until: ":" }"#)
+            .commented_out(),
+        R::time("ready_wait", |o| &mut o.ready_wait, Duration::ZERO..=MINUTE)
+            .doc("A request that comes before the node is ready waits this long; then 503.")
+            .because("a request that arrives before the node has a map waits this long, and then gets 503"),
+        R::time("replace_after", |o| &mut o.replace_after, SECOND * 10..=DAY)
+            .doc("In `claimed` ownership, if a node is away for longer than this, its partitions are copied to other \
+                  nodes until it is back.")
+            .because("the partitions of a node that is away for longer are copied to other nodes; a shorter time \
+                      causes copies at every reboot, a longer time leaves keys with fewer copies for longer"),
+        R::time("stop_timeout", |o| &mut o.stop_timeout, Duration::ZERO..=HOUR)
+            .doc("In `claimed` ownership, a node that stops first hands the partitions that it leads to other \
+                  owners. This takes at most this long. The other owners take over the remaining partitions after \
+                  the node has ended.")
+            .because("a stopping node first hands over the partitions whose primary it is, for at most this long; \
+                      the remaining ones are not served until another node takes over"),
+    ];
+    R::section("node", rows).doc("This node. The section makes the file a storage node's.").only(Role::Node)
 }
 
 /// Reads `node:`. `None` if a required setting is missing or invalid.
 pub(super) fn node(root: &Section<'_>) -> Option<NodeSettings> {
-    let keys = [
-        "id",
-        "zone",
-        "weight",
-        "bootstrap",
-        "data_dir",
-        "part",
-        "ready_wait",
-        "replace_after",
-        "stop_timeout",
-    ];
-    let section = root.required_section("node", &keys, "a storage node needs a name and a directory")?;
+    let (rows, mut numbers) = (node_rows(), NodeNumbers::default());
+    let because = "a storage node needs a name and a directory";
+    let section = root.required_section("node", &rows.keys(Role::Node), because)?;
+    rows.read_rows(&section, Role::Node, &mut numbers);
     let because =
         "it determines which partitions the node owns, so a data directory must always have the same id";
     let id: Option<NodeId> = section.required("id", NAME, because).and_then(|field| name(&field, because));
@@ -212,26 +321,17 @@ pub(super) fn node(root: &Section<'_>) -> Option<NodeSettings> {
         None => ZoneName::new(ZONE_DEFAULT).ok(),
         Some(field) => name(&field, "replicas of a partition are put into different zones"),
     };
-    let weight = weight(&section);
     let bootstrap = bootstrap(&section);
     let data_dir = section
         .required("data_dir", "a directory", "a store needs a place for its data")
         .and_then(|field| field.path())
         .map(Into::into);
     let part = key::part(&section);
-    let mut ready_wait = NodeOptions::default().ready_wait;
-    let because = "a request that arrives before the node has a map waits this long, and then gets 503";
-    section.time("ready_wait", &mut ready_wait, Duration::ZERO..=Duration::from_secs(60), because);
-    let mut replace_after = NodeSettings::REPLACE_AFTER_DEFAULT;
-    let because = "the partitions of a node that is away for longer are copied to other nodes; a shorter time causes copies at every reboot, a longer time leaves keys with fewer copies for longer";
-    section.time("replace_after", &mut replace_after, SECOND * 10..=SECOND * 3_600 * 24, because);
-    let mut stop_timeout = NodeSettings::STOP_TIMEOUT_DEFAULT;
-    let because = "a stopping node first hands over the partitions whose primary it is, for at most this long; the remaining ones are not served until another node takes over";
-    section.time("stop_timeout", &mut stop_timeout, Duration::ZERO..=SECOND * 3_600, because);
+    let NodeNumbers { weight, ready_wait, replace_after, stop_timeout } = numbers;
     Some(NodeSettings {
         id: id?,
         zone: zone?,
-        weight,
+        weight: Weight::new(weight).unwrap_or(Weight::ONE),
         bootstrap,
         data_dir: data_dir?,
         part,
@@ -239,13 +339,6 @@ pub(super) fn node(root: &Section<'_>) -> Option<NodeSettings> {
         replace_after,
         stop_timeout,
     })
-}
-
-fn weight(section: &Section<'_>) -> Weight {
-    let mut weight = Weight::ONE.get();
-    let because = "a node's share of the load is its weight over the sum of all; a weight of 0 would be a drain, which is a command";
-    section.count("weight", &mut weight, 1..=Weight::MAX.into(), because);
-    Weight::new(weight).unwrap_or(Weight::ONE)
 }
 
 fn bootstrap(section: &Section<'_>) -> Vec<NodeId> {

@@ -6,7 +6,9 @@ mod backends;
 mod checks;
 mod client_tls;
 mod cluster;
+mod edge;
 mod front_door;
+mod gossip;
 mod key;
 mod key_of_former_proxy;
 mod network;
@@ -18,6 +20,7 @@ mod pools;
 mod redis;
 mod routes;
 mod routing;
+mod secrets;
 mod sources;
 mod sticky;
 mod store;
@@ -29,8 +32,9 @@ use ringway_proxy::ProxyOptions;
 pub(crate) use sources::check_server_list;
 
 use crate::problem::Report;
+use crate::row::{Described, Role, Row};
 use crate::section::{Field, Section};
-use crate::settings::{Config, KvConfig, ProxyConfig};
+use crate::settings::{Config, KvConfig, ProxyConfig, RouterSettings};
 use crate::spaces;
 use crate::tree;
 use crate::variables::{self, Environment};
@@ -51,6 +55,33 @@ const COMMON_KEYS: [&str; 11] = [
 const PROXY_KEYS: [&str; 8] =
     ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables"];
 const KV_KEYS: [&str; 3] = ["node", "store", "ownership"];
+
+/// The sections that rows declare, in the order of the reference.
+pub(crate) fn describe(role: Role) -> Vec<Described> {
+    fn with_defaults<T: Default + 'static>(row: &Row<T>, role: Role) -> Option<Described> {
+        row.describe(role, &mut T::default())
+    }
+    let sections = [
+        with_defaults(&cluster::rows(), role),
+        with_defaults(&cluster::router_rows(), role),
+        with_defaults(&cluster::node_rows(), role),
+        with_defaults(&network::rows(), role),
+        with_defaults(&admin::rows(), role),
+        gossip::rows().describe(role, &mut gossip::defaults()),
+        with_defaults(&routing::upstream_rows(), role),
+        with_defaults(&routing::retry_budget_rows(), role),
+        with_defaults(&routing::hold_rows(), role),
+        with_defaults(&routing::outlier_rows(), role),
+        with_defaults(&routing::headers_rows(), role),
+        with_defaults(&routing::trusted_row(), role),
+        with_defaults(&edge::rows(), role),
+        with_defaults(&access_log::rows(), role),
+        with_defaults(&edge::tls_row(), role),
+        with_defaults(&store::rows(), role),
+        with_defaults(&ownership::rows(), role),
+    ];
+    sections.into_iter().flatten().collect()
+}
 
 /// Reads a whole file. The caller must check the report, because the returned configuration may have errors. Returns
 /// `None` if the errors leave no configuration at all.
@@ -124,14 +155,15 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     let has_pools_only = pools::are_all(root);
     let has_backends = root.has("", "backends") || root.is_misspelt("backends") || has_pools_only;
     let cluster = cluster::settings(root, has_backends);
-    let router = cluster::router(root);
-    let mut network = network::read(root, false);
+    let mut router = RouterSettings::default();
+    cluster::router_rows().read(root, &mut router);
+    let mut network = network::read(root);
     let admin = admin::read(root);
     if has_backends {
         // The proxy does not listen for gossip. Port 0 does not conflict with any other listener.
         network.listen.gossip.set_port(0);
     }
-    let mut edge = network::edge(root, &network);
+    let mut edge = edge::read(root, &network);
     let mut routing = routing::read(root);
     routing.front_door = front_door::of_all(root);
     routing.https_port = network::https_port(root, &network, &edge);
@@ -161,7 +193,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     pools::drop_removed_at_once(&mut pools, &routing);
     other_server::keep_pools_awake(&mut pools, &routing);
     routes::check_reads(root, cluster.as_ref(), &routing);
-    network::default_health_path(&mut edge, &routing.routes);
+    edge::default_health_path(&mut edge, &routing.routes);
     routing.zone.clone_from(&router.zone);
     checks::check_common(root, &network, &admin, &edge, &routing);
     match &backends {
@@ -190,10 +222,10 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
 fn kv(root: &Section<'_>) -> Option<Config> {
     let cluster = cluster::settings(root, false);
     let node = cluster::node(root);
-    let network = network::read(root, true);
+    let network = network::read(root);
     let admin = admin::read(root);
-    let mut edge = network::edge(root, &network);
-    network::default_health_path(&mut edge, &[]);
+    let mut edge = edge::read(root, &network);
+    edge::default_health_path(&mut edge, &[]);
     let mut routing = routing::read(root);
     routing.upstream.body_idle_timeout = Some(policy::node_idle_timeout(root, &edge));
     routing.zone = node.as_ref().map(|node| node.zone.clone());
@@ -223,46 +255,6 @@ fn kv(root: &Section<'_>) -> Option<Config> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    /// Settings of earlier versions, which files may still have. Like all names in a [`Report`], they have no digits.
-    const WITHOUT_EFFECT: [&str; 1] = ["edge.http"];
-
-    /// The known settings that the file neither sets nor names in a comment.
-    fn unmentioned(text: &str) -> Vec<String> {
-        let report = Report::default();
-        assert!(file(text, &|_| None, &report).is_some());
-        let (accepted_settings, present_settings) =
-            (report.accepted_settings.borrow(), report.present_settings.borrow());
-        let comments: BTreeSet<&str> = text
-            .lines()
-            .filter_map(|line| line.trim_start().strip_prefix('#'))
-            .flat_map(|comment| comment.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
-            .collect();
-        let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
-        let is_missing = |path: &&String| {
-            !comments.contains(last(path).as_str()) && !WITHOUT_EFFECT.contains(&path.as_str())
-        };
-        accepted_settings.difference(&present_settings).filter(is_missing).cloned().collect()
-    }
-
-    #[test]
-    fn every_setting_suggested_for_a_name_from_another_proxy_exists() {
-        let report = Report::default();
-        for text in [
-            include_str!("../../../../config/reference-proxy.yaml"),
-            include_str!("../../../../config/backends.yaml"),
-        ] {
-            assert!(file(text, &|_| None, &report).is_some());
-        }
-        let settings = report.accepted_settings.borrow();
-        for (.., setting) in crate::suggest::NAMES_ELSEWHERE {
-            assert!(settings.contains(setting), "there is no setting {setting}");
-        }
-    }
-
     #[test]
     fn boolean_may_have_the_capitals_of_yaml() {
         let via = |word| {
@@ -278,15 +270,5 @@ mod tests {
             ["True", "TRUE", "False", "FALSE", "tRUE"].map(via),
             [Some(true), Some(true), Some(false), Some(false), None]
         );
-    }
-
-    #[test]
-    fn the_reference_files_name_every_setting() {
-        for text in [
-            include_str!("../../../../config/reference-proxy.yaml"),
-            include_str!("../../../../config/reference-kv.yaml"),
-        ] {
-            assert_eq!(unmentioned(text), Vec::<String>::new());
-        }
     }
 }

@@ -13,15 +13,10 @@ use ringway_topology::{ClusterSettings, Ownership, REPLICAS_MAX};
 
 use super::cluster::PARTITIONS_DEFAULT;
 use super::network::Network;
+use crate::row::{Role, Row};
 use crate::section::Section;
 use crate::settings::{ImportSettings, NodeSettings};
-use crate::units::show_duration;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const KIB: u64 = 1 << 10;
-const GIB: u64 = 1 << 30;
+use crate::units::{GIB, HOUR, KIB, MINUTE, MS, SECOND, show_duration};
 
 /// Largest number of partitions in `claimed` ownership, because every member keeps all claims in memory.
 const PARTITIONS_MAX: u32 = 65_536;
@@ -37,90 +32,103 @@ const REQUESTS_PER_LEASE_MIN: u32 = 3;
 /// entry.
 const LEASES_PER_TAKEOVER: u32 = 2;
 
-/// Reads the section. The ranges are those of [`Timing`]. `check_periods` checks settings that depend on each other.
-pub(super) fn read(root: &Section<'_>) -> (Timing, ImportSettings) {
-    let (mut timing, mut import_settings) = (Timing::default(), ImportSettings::default());
-    let keys = [
-        "lease",
-        "drift_ppm",
-        "ask_period",
-        "retry_period",
-        "heartbeat_max",
-        "takeover_rank_delay",
-        "takeover_jitter",
-        "fence_timeout",
-        "copy_timeout",
-        "move_retry",
-        "copies_max",
-        "fences_max",
-        "imports_max",
-        "import_bytes_per_second",
-        "drop_grace",
-        "log_entries_max",
-        "log_bytes_max",
-        "log_memory_max",
-        "pending_entries_max",
-        "pending_bytes_max",
+/// The ranges are those of [`Timing`]. `check_periods` checks settings that depend on each other.
+pub(super) fn rows() -> Row<(Timing, ImportSettings)> {
+    type R = Row<(Timing, ImportSettings)>;
+    let log_because = "an owner that has missed no more than the log retains catches up from the log, and otherwise \
+        copies the whole partition; the log of each partition costs memory";
+    let pending_because =
+        "writes of a partition beyond it are answered 503 at once instead of waiting without end";
+    let rows = [
+        R::time("lease", |(o, _)| &mut o.lease, MS * 200..=MINUTE)
+            .doc("How long the other owners let a primary serve reads. A crashed primary is replaced after this \
+                  time.")
+            .because("a crashed primary is replaced after this time; a shorter lease needs more packets and machines \
+                      without long pauses; every node needs the same value"),
+        R::count("drift_ppm", |(o, _)| &mut o.drift_ppm, 0..=200_000)
+            .doc("How much faster one node's clock may run than another's, in millionths: 10000 is 1 %.")
+            .because("the largest clock drift between nodes, in millionths, for which leases are safe; with a larger \
+                      drift, a read could return an old value"),
+        R::time("ask_period", |(o, _)| &mut o.ask_period, MS * 10..=MINUTE)
+            .doc("Pause between two lease requests. At most a third of `lease`.")
+            .because("a primary renews its lease this often"),
+        R::time("retry_period", |(o, _)| &mut o.retry_period, MS * 10..=SECOND * 10)
+            .doc("Pause before an unanswered message is sent again. At most a third of `lease`.")
+            .because("a request without a reply is sent again after it"),
+        R::time("heartbeat_max", |(o, _)| &mut o.heartbeat_max, MS * 100..=MINUTE)
+            .doc("Longest pause between two heartbeats in an idle partition. An `any` read there may report up to \
+                  twice this staleness.")
+            .because("without writes to a partition, its `any` reads may report a staleness of up to twice this time"),
+        R::time("takeover_rank_delay", |(o, _)| &mut o.takeover_rank_delay, MS..=SECOND * 10)
+            .doc("Before a takeover, an owner waits this long for each owner between the primary and itself in the \
+                  list.")
+            .because("the second replica waits this much longer than the first before it takes over, so that the two \
+                      do not compete"),
+        R::time("takeover_jitter", |(o, _)| &mut o.takeover_jitter, MS..=SECOND * 10)
+            .doc("Longest random part of the wait before a takeover; up to 256 times as long after failed attempts.")
+            .because("a random time of up to this much is added to the wait before a takeover"),
+        R::time("fence_timeout", |(o, _)| &mut o.fence_timeout, MS * 10..=MINUTE)
+            .doc("Longest time for which a move may keep requests waiting. Then the move is given up and tried \
+                  again.")
+            .because("requests of the partition are held while it is fenced; a fence that takes longer is lifted, \
+                      and the move tried again"),
+        R::time("copy_timeout", |(o, _)| &mut o.copy_timeout, MS * 100..=HOUR)
+            .doc("A copy without progress for this long is given up and tried again.")
+            .because("a copy without progress for this long is given up, and tried again"),
+        R::time("move_retry", |(o, _)| &mut o.move_retry, MS * 10..=HOUR)
+            .doc("Pause before a failed move is tried again; up to 16 times as long after more failures.")
+            .because("a move that failed waits this long, and up to 16 times as long after more failures"),
+        R::count("copies_max", |(o, _)| &mut o.copies_max, 1..=4_096)
+            .doc("Partitions that are copied from this node at the same time; 16 times as many while each has at \
+                  most 64 KiB.")
+            .because("each partition that is copied costs its node disk reads and bandwidth; fewer take longer in \
+                      all"),
+        R::count("fences_max", |(o, _)| &mut o.fences_max, 1..=65_536)
+            .doc("Partitions on this node that may be fenced at the same time. A fenced partition serves no \
+                  requests, because a move is about to end.")
+            .because("routers hold the requests for fenced partitions, and can hold only a limited number"),
+        R::count("imports_max", |(_, o)| &mut o.max, 1..=64)
+            .doc("Copies of more than 64 KiB that this node receives at the same time; further ones wait.")
+            .because("each copy that comes in costs this node disk writes and bandwidth; further ones wait"),
+        R::optional_size("import_bytes_per_second", |(_, o)| &mut o.bytes_per_second, 64 * KIB..=64 * GIB)
+            .doc("Bytes per second of all copies that this node receives. `ringway plan` uses this limit to estimate \
+                  times.")
+            .because("without a limit, copies may use all the bandwidth of the disk and the network, and slow down \
+                      requests")
+            .example("32MiB")
+            .commented_out(),
+        R::time("drop_grace", |(o, _)| &mut o.drop_grace, Duration::ZERO..=HOUR)
+            .doc("How long the data of a partition stays on this node after the partition has moved away.")
+            .because("a node keeps the data of a partition that moved away this long"),
+        R::count("log_entries_max", |(o, _)| &mut o.log_entries_max, 1..=1 << 20)
+            .doc("Log entries kept per partition for owners that lag behind.")
+            .because(log_because),
+        R::size("log_bytes_max", |(o, _)| &mut o.log_bytes_max, KIB..=GIB)
+            .doc("Bytes of log entries kept per partition for owners that lag behind.")
+            .because(log_because),
+        R::size("log_memory_max", |(o, _)| &mut o.log_memory_max, 1 << 20..=1 << 40)
+            .doc("Bytes of log entries kept in all partitions together. An eighth of it is for entries that all \
+                  owners have.")
+            .because(log_because),
+        R::count("pending_entries_max", |(o, _)| &mut o.pending_entries_max, 1..=1 << 20)
+            .doc("Writes of a partition that wait for their majority; 503 above.")
+            .because(pending_because),
+        R::size("pending_bytes_max", |(o, _)| &mut o.pending_bytes_max, 64 * KIB..=GIB)
+            .doc("Bytes of a partition's writes that wait for their majority; 503 above.")
+            .because(pending_because),
     ];
-    let Some(section) = root.section("ownership", &keys) else { return (timing, import_settings) };
-    leases(&section, &mut timing);
-    moves(&section, &mut timing);
-    imports(&section, &mut import_settings);
-    log_limits(&section, &mut timing);
-    check_periods(&section, &timing);
-    (timing, import_settings)
+    R::section("ownership", rows)
+        .doc("Timers and limits of the ownership protocol; only in `claimed` ownership. All nodes should have the \
+              same values.")
+        .only(Role::Node)
 }
 
-fn leases(section: &Section<'_>, timing: &mut Timing) {
-    let because = "a crashed primary is replaced after this time; a shorter lease needs more packets and machines without long pauses; every node needs the same value";
-    section.time("lease", &mut timing.lease, MS * 200..=MINUTE, because);
-    let because = "the largest clock drift between nodes, in millionths, for which leases are safe; with a larger drift, a read could return an old value";
-    section.count("drift_ppm", &mut timing.drift_ppm, 0..=200_000, because);
-    let because = "a primary renews its lease this often";
-    section.time("ask_period", &mut timing.ask_period, MS * 10..=MINUTE, because);
-    let because = "a request without a reply is sent again after it";
-    section.time("retry_period", &mut timing.retry_period, MS * 10..=SECOND * 10, because);
-    let because =
-        "without writes to a partition, its `any` reads may report a staleness of up to twice this time";
-    section.time("heartbeat_max", &mut timing.heartbeat_max, MS * 100..=MINUTE, because);
-    let because = "the second replica waits this much longer than the first before it takes over, so that the two do not compete";
-    section.time("takeover_rank_delay", &mut timing.takeover_rank_delay, MS..=SECOND * 10, because);
-    let because = "a random time of up to this much is added to the wait before a takeover";
-    section.time("takeover_jitter", &mut timing.takeover_jitter, MS..=SECOND * 10, because);
-}
-
-fn moves(section: &Section<'_>, timing: &mut Timing) {
-    let because = "requests of the partition are held while it is fenced; a fence that takes longer is lifted, and the move tried again";
-    section.time("fence_timeout", &mut timing.fence_timeout, MS * 10..=MINUTE, because);
-    let because = "a copy without progress for this long is given up, and tried again";
-    section.time("copy_timeout", &mut timing.copy_timeout, MS * 100..=MINUTE * 60, because);
-    let because = "a move that failed waits this long, and up to 16 times as long after more failures";
-    section.time("move_retry", &mut timing.move_retry, MS * 10..=MINUTE * 60, because);
-    let because =
-        "each partition that is copied costs its node disk reads and bandwidth; fewer take longer in all";
-    section.count("copies_max", &mut timing.copies_max, 1..=4_096, because);
-    let because = "routers hold the requests for fenced partitions, and can hold only a limited number";
-    section.count("fences_max", &mut timing.fences_max, 1..=65_536, because);
-    let because = "a node keeps the data of a partition that moved away this long";
-    section.time("drop_grace", &mut timing.drop_grace, Duration::ZERO..=MINUTE * 60, because);
-}
-
-fn imports(section: &Section<'_>, imports: &mut ImportSettings) {
-    let because = "each copy that comes in costs this node disk writes and bandwidth; further ones wait";
-    section.count("imports_max", &mut imports.max, 1..=64, because);
-    let because = "without a limit, copies may use all the bandwidth of the disk and the network, and slow down requests";
-    let range = 64 * KIB..=64 * GIB;
-    section.optional_size("import_bytes_per_second", &mut imports.bytes_per_second, range, because);
-}
-
-fn log_limits(section: &Section<'_>, timing: &mut Timing) {
-    let because = "an owner that has missed no more than the log retains catches up from the log, and otherwise copies the whole partition; the log of each partition costs memory";
-    section.count("log_entries_max", &mut timing.log_entries_max, 1..=1 << 20, because);
-    section.size("log_bytes_max", &mut timing.log_bytes_max, KIB..=GIB, because);
-    section.size("log_memory_max", &mut timing.log_memory_max, 1 << 20..=1 << 40, because);
-    let because = "writes of a partition beyond it are answered 503 at once instead of waiting without end";
-    section.count("pending_entries_max", &mut timing.pending_entries_max, 1..=1 << 20, because);
-    section.size("pending_bytes_max", &mut timing.pending_bytes_max, 64 * KIB..=GIB, because);
+pub(super) fn read(root: &Section<'_>) -> (Timing, ImportSettings) {
+    let mut settings = Default::default();
+    if let Some(section) = rows().read(root, &mut settings) {
+        check_periods(&section, &settings.0);
+    }
+    settings
 }
 
 fn check_periods(section: &Section<'_>, timing: &Timing) {

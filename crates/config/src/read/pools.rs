@@ -61,9 +61,7 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         None => field.section_with(&keys, foreign_to_pool)?,
     };
     let mut routing = general.clone();
-    routing::retry_budget(&section, &mut routing);
-    routing::outlier(&section, &mut routing);
-    routing::pool_upstream(&section, &mut routing);
+    routing::read_of_pool(&section, &mut routing);
     let cluster = cluster::of_servers(&section);
     let backends = match source {
         Some(source) => Some(BackendSettings::new(source)),

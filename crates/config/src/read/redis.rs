@@ -157,7 +157,8 @@ fn password(field: &Field<'_>) -> Option<Password> {
         false => field.text()?.to_owned(),
         true => {
             let file = field.section(&["file"])?.required("file", accepted, "it holds the password")?;
-            let text = network::secret_file(&file, file.path()?, accepted, "whoever reads it can log in")?;
+            let text =
+                super::secrets::secret_file(&file, file.path()?, accepted, "whoever reads it can log in")?;
             text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
         }
     };

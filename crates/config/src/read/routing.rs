@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use ringway_proxy::RoutingOptions;
 use ringway_proxy::options::{REPLAY_BYTES_MAX, may_be_upgrade};
+use ringway_proxy::{
+    BudgetOptions, HeaderOptions, HoldOptions, OutlierOptions, RoutingOptions, UpstreamOptions,
+};
 
 use super::network::RANGE_PATTERN;
 use super::{access_log, front_door, upstream_tls};
 use crate::problem::echo;
+use crate::row::{Role, Row};
 use crate::section::{Field, Section};
+use crate::units::{DAY, HOUR, MINUTE, MS, SECOND};
 
 /// Largest number of trusted address ranges.
 const TRUSTED_MAX: usize = 256;
 /// Largest number of protocols in `upgrades`.
 const UPGRADES_MAX: usize = 16;
 
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
-
 /// Reads all these sections. `routes` is read later.
 pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
     let mut options = RoutingOptions::default();
-    upstream(root, &mut options);
-    retry_budget(root, &mut options);
-    hold(root, &mut options);
+    upstream_rows().read(root, &mut options.upstream);
+    retry_budget_rows().read(root, &mut options.budget);
+    hold_rows().read(root, &mut options.hold);
     outlier(root, &mut options);
     headers(root, &mut options);
     options.access_log = access_log::read(root);
@@ -40,67 +40,90 @@ pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
     options
 }
 
-fn upstream(root: &Section<'_>, options: &mut RoutingOptions) {
-    let keys = [
-        "connect_timeout",
-        "total_timeout",
-        "head_timeout",
-        "idle_timeout",
-        "idle_per_node_max",
-        "connections_per_node_max",
-        "connections_max",
-        "retries",
-        "replay_bytes",
-        "upgrades",
-        "tunnels_max",
-        "tunnel_idle_timeout",
-        "tls",
-    ];
-    // `tls` is only for proxies: storage nodes forward requests to each other without TLS.
-    let keys = if root.has("", "node") { &keys[..keys.len() - 1] } else { &keys[..] };
-    let Some(section) = root.section("upstream", keys) else { return };
-    attempts(&section, options);
-    let upstream = &mut options.upstream;
-    let because = "a node that takes longer to accept a connection counts as failed";
-    section.time("connect_timeout", &mut upstream.connect_timeout, MS..=SECOND * 60, because);
-    let because =
-        "keep it below the nodes' own idle timeout, so that a connection is not closed as it is used";
-    section.time("idle_timeout", &mut upstream.idle_timeout, MS..=HOUR, because);
-    let because = "each idle connection saves a later handshake and costs memory on both sides";
-    section.count("idle_per_node_max", &mut upstream.idle_per_node_max, 0..=65_536, because);
-    let because = "requests beyond it wait for a connection until their time is over";
-    section.count("connections_per_node_max", &mut upstream.connections_per_node_max, 1..=65_536, because);
-    let because = "if this many are open, idle ones are closed before another is opened; each uses one of the process's open files";
-    section.count("connections_max", &mut upstream.connections_max, 16..=1_048_576, because);
-    let because = "a request whose body is longer cannot be repeated";
-    section.size("replay_bytes", &mut upstream.replay_bytes, 0..=REPLAY_BYTES_MAX as u64, because);
-    if let Some(field) = section.field("upgrades") {
-        upstream.upgrades = field.items(UPGRADES_MAX).iter().filter_map(upgrade).collect();
-    }
-    let because = "a tunnel keeps a connection of its client and one of its node for as long as it lasts";
-    section.count("tunnels_max", &mut upstream.tunnels_max, 0..=1_048_576, because);
-    let because = "a peer that has vanished without closing the connection would keep its tunnel for ever";
-    section.time("tunnel_idle_timeout", &mut upstream.tunnel_idle_timeout, SECOND..=HOUR * 24, because);
-}
-
-/// Reads the settings of `upstream` that a pool can have for itself.
-fn attempts(section: &Section<'_>, options: &mut RoutingOptions) {
-    let upstream = &mut options.upstream;
-    let because = "a request is answered 504 when its time is over, attempts and holds included";
-    section.time("total_timeout", &mut upstream.total_timeout, MS..=HOUR, because);
-    let because = "a single attempt must leave time for retries";
-    section.time("head_timeout", &mut upstream.head_timeout, MS..=HOUR, because);
-    let because = "each retry is more load for nodes that may be failing under load";
-    section.count("retries", &mut upstream.retries, 0..=10, because);
-    upstream.tls = upstream_tls::read(section);
-}
-
-/// Reads `upstream:` of a pool. TLS is not taken over from the top of the file, because each service has its own.
-pub(super) fn pool_upstream(pool: &Section<'_>, options: &mut RoutingOptions) {
+/// Reads the sections that a pool can have for itself. TLS is not taken over from the top of the file, because each
+/// service has its own.
+pub(super) fn read_of_pool(pool: &Section<'_>, options: &mut RoutingOptions) {
+    retry_budget_rows().read(pool, &mut options.budget);
+    outlier(pool, options);
     options.upstream.tls = None;
-    if let Some(section) = pool.section("upstream", &["total_timeout", "head_timeout", "retries", "tls"]) {
-        attempts(&section, options);
-    }
+    let upstream = upstream_rows().restricted_to(&["total_timeout", "head_timeout", "retries", "tls"]);
+    upstream.read(pool, &mut options.upstream);
+}
+
+pub(super) fn trusted_row() -> Row<()> {
+    Row::read_by_caller("trusted")
+        .doc("Address ranges of load balancers, proxies and operators, at most 256. If such a peer names the client \
+              in `X-Forwarded-*` or `Forwarded`, ringway uses the address of that client in the headers for nodes, \
+              in the access log and for `key: { client: true }`. These peers may also ask for `Ringway-Explain`. \
+              Default none.")
+        .node_doc("Address ranges of load balancers, proxies and operators, at most 256. If such a peer names the \
+                   client in `X-Forwarded-*` or `Forwarded`, ringway uses the address of that client in the headers \
+                   for nodes and in the access log. These peers may also ask for `Ringway-Explain`. Default none.")
+        .example(r#"["127.0.0.0/8", "::1/128"]"#)
+}
+
+pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
+    type R = Row<UpstreamOptions>;
+    let rows = [
+        R::time("connect_timeout", |o| &mut o.connect_timeout, MS..=MINUTE)
+            .doc("Longest time to make a connection.")
+            .because("a node that takes longer to accept a connection counts as failed"),
+        R::time("total_timeout", |o| &mut o.total_timeout, MS..=HOUR)
+            .doc("Longest time for a whole request, attempts and holds included; 504 after it.")
+            .because("a request is answered 504 when its time is over, attempts and holds included"),
+        R::time("head_timeout", |o| &mut o.head_timeout, MS..=HOUR)
+            .doc("Longest wait for the head of one attempt's response.")
+            .because("a single attempt must leave time for retries"),
+        R::time("idle_timeout", |o| &mut o.idle_timeout, MS..=HOUR)
+            .doc("An unused connection is closed after this time; keep it below the nodes' edge.idle_timeout.")
+            .because("keep it below the nodes' own idle timeout, so that a connection is not closed as it is used"),
+        R::count("idle_per_node_max", |o| &mut o.idle_per_node_max, 0..=65_536)
+            .doc("Idle connections kept per node.")
+            .because("each idle connection saves a later handshake and costs memory on both sides"),
+        R::count("connections_per_node_max", |o| &mut o.connections_per_node_max, 1..=65_536)
+            .doc("Connections per node; further requests wait for one.")
+            .because("requests beyond it wait for a connection until their time is over"),
+        R::count("connections_max", |o| &mut o.connections_max, 16..=1_048_576)
+            .doc("Connections of each worker to all nodes. At this number, half of the idle ones are closed before \
+                  another is made.")
+            .because("if this many are open, idle ones are closed before another is opened; each uses one of the \
+                      process's open files"),
+        R::count("retries", |o| &mut o.retries, 0..=10)
+            .doc("Retries of a request. Repeats because the partition has new owners do not count.")
+            .because("each retry is more load for nodes that may be failing under load"),
+        R::size("replay_bytes", |o| &mut o.replay_bytes, 0..=REPLAY_BYTES_MAX as u64)
+            .doc("Bytes of a request's body that are kept for a retry.")
+            .because("a request whose body is longer cannot be repeated"),
+        R::value("upgrades", |field, o| o.upgrades = upgrades(field))
+            .doc("Protocols to which clients may change over HTTP/1.1 (`Upgrade`), at most 16. Versions of HTTP are \
+                  not allowed. Over HTTP/2 only `websocket` has an effect. Default websocket.")
+            .example("[websocket]"),
+        R::count("tunnels_max", |o| &mut o.tunnels_max, 0..=1_048_576)
+            .doc("Tunnels (connections that changed to another protocol) of each worker at the same time. Further \
+                  requests for a tunnel get 503.")
+            .because("a tunnel keeps a connection of its client and one of its node for as long as it lasts"),
+        R::time("tunnel_idle_timeout", |o| &mut o.tunnel_idle_timeout, SECOND..=DAY)
+            .doc("A tunnel without traffic is closed after this time.")
+            .because("a peer that has vanished without closing the connection would keep its tunnel for ever"),
+        // Storage nodes forward requests to each other without TLS.
+        R::custom("tls", |section, o| o.tls = upstream_tls::read(section))
+            .doc("TLS to the servers of `backends`. Certificates are always verified. `ca`: a PEM file with the \
+                  authorities to trust; without it those of the system. `certificate` and `key`: PEM files for \
+                  servers that ask for a client certificate. `name`: the name that a server's certificate must have, \
+                  and that is sent as SNI; `{id}` stands for the server's name. Default: the host in the list, \
+                  otherwise its IP address. `ringway reload` and SIGHUP read the files anew. Default none: \
+                  connections in the clear; `tls: {}` has all defaults.")
+            .example(r#"{ ca: ./ca.pem, certificate: ./client.pem, key: ./client.key, name: "{id}.nodes.example" }"#)
+            .commented_out()
+            .only(Role::Proxy),
+    ];
+    R::section("upstream", rows)
+        .doc("Connections to nodes. Counts are per worker.")
+        .node_doc("Connections to other nodes, for keys that they own. Counts are per worker.")
+}
+
+fn upgrades(field: &Field<'_>) -> Vec<String> {
+    field.items(UPGRADES_MAX).iter().filter_map(upgrade).collect()
 }
 
 /// Reads a protocol in `upgrades`.
@@ -118,38 +141,73 @@ fn upgrade(item: &Field<'_>) -> Option<String> {
     Some(protocol.to_owned())
 }
 
-pub(super) fn retry_budget(root: &Section<'_>, options: &mut RoutingOptions) {
-    let Some(section) = root.section("retry_budget", &["percent", "per_second", "window"]) else { return };
-    let because = "retries beyond the budget are denied, so that a failing node is not buried under them";
-    section.count("percent", &mut options.budget.percent, 0..=1_000, because);
-    let because = "a router with little traffic may retry this often all the same";
-    section.count("per_second", &mut options.budget.per_second, 0..=10_000, because);
-    let because = "`percent` refers to the requests within this time";
-    section.time("window", &mut options.budget.window, SECOND..=SECOND * 60, because);
+pub(super) fn retry_budget_rows() -> Row<BudgetOptions> {
+    type R = Row<BudgetOptions>;
+    let rows = [
+        R::count("percent", |o| &mut o.percent, 0..=1_000)
+            .doc("Retries per hundred requests of the window.")
+            .because("retries beyond the budget are denied, so that a failing node is not buried under them"),
+        R::count("per_second", |o| &mut o.per_second, 0..=10_000)
+            .doc("Retries per second that are always allowed.")
+            .because("a router with little traffic may retry this often all the same"),
+        R::time("window", |o| &mut o.window, SECOND..=MINUTE)
+            .doc("Length of the window.")
+            .because("`percent` refers to the requests within this time"),
+    ];
+    R::section("retry_budget", rows)
+        .doc("The share of the traffic that may be retries. Further ones are denied and counted.")
 }
 
-fn hold(root: &Section<'_>, options: &mut RoutingOptions) {
-    let Some(section) = root.section("hold", &["time", "requests", "bytes"]) else { return };
-    let because = "a request whose partition has no serving owner waits this long at most, then it gets 503";
-    section.time("time", &mut options.hold.time, Duration::ZERO..=SECOND * 600, because);
-    let because = "requests beyond it are answered 503 at once";
-    section.count("requests", &mut options.hold.limits.requests, 0..=1_000_000, because);
-    let because = "bodies of waiting requests are kept in memory for the repeat";
-    section.size("bytes", &mut options.hold.limits.bytes, 0..=16 << 30, because);
+pub(super) fn hold_rows() -> Row<HoldOptions> {
+    type R = Row<HoldOptions>;
+    let rows = [
+        R::time("time", |o| &mut o.time, Duration::ZERO..=MINUTE * 10)
+            .doc("Longest wait; 0s turns holding off.")
+            .because(
+                "a request whose partition has no serving owner waits this long at most, then it gets 503",
+            ),
+        R::count("requests", |o| &mut o.limits.requests, 0..=1_000_000)
+            .doc("Requests that wait at the same time.")
+            .because("requests beyond it are answered 503 at once"),
+        R::size("bytes", |o| &mut o.limits.bytes, 0..=16 << 30)
+            .doc("Bytes of the bodies of all waiting requests.")
+            .because("bodies of waiting requests are kept in memory for the repeat"),
+    ];
+    R::section("hold", rows)
+        .doc("Requests wait here while no node can serve their partition. After `time` they get 503. Bounds are per \
+              process.")
 }
 
-pub(super) fn outlier(root: &Section<'_>, options: &mut RoutingOptions) {
-    let keys = ["failures", "ejection_min", "ejection_max", "dead_percent_max"];
-    let Some(section) = root.section("outlier", &keys) else { return };
+pub(super) fn outlier_rows() -> Row<OutlierOptions> {
+    type R = Row<OutlierOptions>;
+    let rows = [
+        R::count("failures", |o| &mut o.failures, 1..=1_000)
+            .doc("Failures in a row after which a node is left out.")
+            .because("this many failures in a row keep a node out of `any` reads for a while"),
+        R::time("ejection_min", |o| &mut o.ejection_min, MS * 10..=HOUR)
+            .doc("How long a node is left out the first time. Each further time is twice as long.")
+            .because("the length of the first ejection; each further one is twice as long"),
+        R::time("ejection_max", |o| &mut o.ejection_max, MS * 10..=DAY)
+            .doc("Longest time for which a node is left out. At least `ejection_min`.")
+            .because("the length of the longest ejection"),
+        R::count("dead_percent_max", |o| &mut o.dead_percent_max, 0..=100)
+            .doc("Nodes that look dead get no requests. But if more than this percentage of the nodes look dead, \
+                  this process is probably cut off itself. It then ignores health and tries every owner. It never \
+                  does so because of a single dead node, and always does so if all nodes look dead. `ringway status` \
+                  says when health is ignored. With `backends`, the default is 100.")
+            .because("when more nodes than that look dead at once, it is probably this process that is cut off, and \
+                      every owner is tried"),
+    ];
+    R::section("outlier", rows)
+        .doc("A node that keeps failing is left out of `any` reads for a while; never the last owner, never for \
+              writes. An ordinary server that only fails is left out of all requests while another one answers \
+              (docs/BACKENDS.md).")
+        .only(Role::Proxy)
+}
+
+fn outlier(parent: &Section<'_>, options: &mut RoutingOptions) {
     let outlier = &mut options.outlier;
-    let because = "this many failures in a row keep a node out of `any` reads for a while";
-    section.count("failures", &mut outlier.failures, 1..=1_000, because);
-    let because = "the length of the first ejection; each further one is twice as long";
-    section.time("ejection_min", &mut outlier.ejection_min, MS * 10..=HOUR, because);
-    let because = "the length of the longest ejection";
-    section.time("ejection_max", &mut outlier.ejection_max, MS * 10..=HOUR * 24, because);
-    let because = "when more nodes than that look dead at once, it is probably this process that is cut off, and every owner is tried";
-    section.count("dead_percent_max", &mut outlier.dead_percent_max, 0..=100, because);
+    let Some(section) = outlier_rows().read(parent, outlier) else { return };
     if outlier.ejection_max < outlier.ejection_min {
         section
             .refuse("ejection_max", "is shorter than `ejection_min`")
@@ -159,14 +217,39 @@ pub(super) fn outlier(root: &Section<'_>, options: &mut RoutingOptions) {
     }
 }
 
+pub(super) fn headers_rows() -> Row<HeaderOptions> {
+    type R = Row<HeaderOptions>;
+    let rows = [
+        R::flag("via", |o| &mut o.via)
+            .doc("Adds `Via`, by which routing loops are detected. nginx and IIS do not compress answers to requests \
+                  with `Via`.")
+            .because("loops are found by it, and some servers compress nothing for a request that has it"),
+        R::flag("forwarded", |o| &mut o.forwarded)
+            .doc("`Forwarded` (RFC 7239): tells nodes who the client is. Fields from `trusted` peers are kept, those \
+                  from others replaced.")
+            .because("it tells nodes where a request came from"),
+        R::flag("x_forwarded", |o| &mut o.x_forwarded)
+            .doc("The same in `X-Forwarded-For`, `-Proto` and `-Host`.")
+            .because("it tells nodes where a request came from"),
+        R::read_by_caller("client_address")
+            .doc("The one header in which `trusted` peers name the client. Default: `X-Forwarded-For`, or else \
+                  `Forwarded`.")
+            .example("X-Forwarded-For")
+            .commented_out(),
+        R::flag("server_timing", |o| &mut o.server_timing)
+            .doc("`Server-Timing` in answers.")
+            .because("it tells clients where the time went"),
+        R::custom("pseudonym", pseudonym)
+            .doc("Name of this process in `Via` and `Proxy-Status`: letters, digits, `-`, `.`, `_`. No other proxy \
+                  on the path of a request may have the same name. Default: `ringway-` and 8 random hex digits.")
+            .example("edge-1")
+            .commented_out(),
+    ];
+    R::section("headers", rows).doc("Headers added by choice.")
+}
+
 fn headers(root: &Section<'_>, options: &mut RoutingOptions) {
-    let keys = ["via", "forwarded", "x_forwarded", "client_address", "server_timing", "pseudonym"];
-    let Some(section) = root.section("headers", &keys) else { return };
-    let because = "loops are found by it, and some servers compress nothing for a request that has it";
-    section.flag("via", &mut options.headers.via, because);
-    let because = "it tells nodes where a request came from";
-    section.flag("forwarded", &mut options.headers.forwarded, because);
-    section.flag("x_forwarded", &mut options.headers.x_forwarded, because);
+    let Some(section) = headers_rows().read(root, &mut options.headers) else { return };
     let because = "the proxies in `trusted` name the client in this header, and may pass on what clients write into others";
     options.headers.client_field =
         section.parsed("client_address", "the name of a header, like `X-Forwarded-For`", because);
@@ -177,11 +260,12 @@ fn headers(root: &Section<'_>, options: &mut RoutingOptions) {
             .because("a client cannot name its own address")
             .remedy("add `trusted`");
     }
-    let because = "it tells clients where the time went";
-    section.flag("server_timing", &mut options.headers.server_timing, because);
+}
+
+fn pseudonym(section: &Section<'_>, headers: &mut HeaderOptions) {
     section.has_pattern("pseudonym", "^[A-Za-z0-9._-]+$");
     let Some((name, _)) = section.text("pseudonym") else { return };
-    options.headers.pseudonym = Some(name.to_owned());
+    headers.pseudonym = Some(name.to_owned());
     let is_token_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
     if name.is_empty() || !name.bytes().all(is_token_byte) {
         section

@@ -2,7 +2,7 @@
 
 use ringway_proxy::tls::{self, TlsError, UpstreamTls, UpstreamTlsOptions};
 
-use super::network::{certificate_pair, pem_file};
+use super::secrets::{certificate_pair, pem_file};
 use crate::problem::echo;
 use crate::section::Section;
 

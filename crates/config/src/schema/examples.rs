@@ -1,5 +1,9 @@
 //! Files that make the readers look up every setting. A setting is recorded even if the file does not have it, so a
-//! section may be empty here. Only settings that are read in several ways need values.
+//! section may be empty here. Only settings that are read in several ways need values. Regular sections
+//! come from their rows.
+
+use crate::read;
+use crate::row::{Described, Role};
 
 /// Stands for every name that a user chooses.
 pub(super) const ANY_NAME: &str = "any-name";
@@ -13,8 +17,17 @@ pub(super) enum FileKind {
 }
 
 impl FileKind {
+    pub(super) fn role(self) -> Role {
+        if self == Self::Node { Role::Node } else { Role::Proxy }
+    }
+
     pub(super) fn examples(self) -> Vec<String> {
-        let lists = [LIST, SHORT_LIST, FILE, DNS, ETCD, CONSUL, ZOOKEEPER];
+        let sections = read::describe(self.role());
+        let (gossip, others): (Vec<_>, Vec<_>) = sections.iter().partition(|row| row.name == "gossip");
+        let [gossip, others] =
+            [gossip, others].map(|rows| rows.into_iter().map(example).collect::<Vec<_>>().join("\n"));
+        let list = format!("{LIST}\n{others}{ROUTES}");
+        let lists = [&list, SHORT_LIST, FILE, DNS, ETCD, CONSUL, ZOOKEEPER];
         // A pool has the settings of `backends`, too.
         let pools = lists.map(|list| list.replacen("backends:", "pools:\n  any-name:", 1));
         let pools = pools.into_iter().chain(
@@ -34,14 +47,24 @@ impl FileKind {
             .map(str::to_owned),
         );
         match self {
-            Self::Node => vec![NODE.to_owned(), SHORT_NODE.to_owned()],
+            Self::Node => vec![format!("{gossip}\n{others}"), SHORT_NODE.to_owned()],
             Self::ProxyWithGossip => {
                 let pools = pools.map(|pools| format!("{pools}\ngossip: {{}}"));
-                std::iter::once(PROXY.to_owned()).chain(pools).collect()
+                std::iter::once(format!("{gossip}\n{others}{ROUTES}")).chain(pools).collect()
             }
             Self::ProxyWithBackends => lists.map(str::to_owned).into_iter().chain(pools).collect(),
         }
     }
+}
+
+/// A row and the examples of its settings, as YAML on one line.
+fn example(row: &Described) -> String {
+    if row.has_example {
+        // No file exists below /dev/null, so making the schema reads no file of the working directory.
+        return format!("{}: {}", row.name, row.value.replace("./", "/dev/null/"));
+    }
+    let settings = row.settings.iter().filter(|row| row.has_example || !row.settings.is_empty());
+    format!("{}: {{ {} }}", row.name, settings.map(example).collect::<Vec<_>>().join(", "))
 }
 
 /// A list with every place of a key but the sticky cookie. A list has at most 8.
@@ -69,26 +92,9 @@ macro_rules! front_door_lists {
     };
 }
 
-/// The sections that both kinds of proxies have, after the first line of a file.
-macro_rules! proxy {
-    ($first:literal) => {
-        concat!(
-            $first,
-            "
-cluster: { name: a, replicas: 1, ownership: derived }
-router: { id: a, zone: a }
-listen: { data: a, plain: a, socket: a, admin: a, admin_hosts: [a], gossip: a, advertise: a }
-admin: { token_file: /dev/null, socket: a, probes: a,
-  tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } }
-upstream: { upgrades: [a], tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null, name: a } }
-retry_budget: {}
-hold: {}
-headers: {}
-trusted: [a]
-edge: { proxy_protocol: [a] }
-access_log: { to: a }
-outlier: {}
-tls: [{ certificate: /dev/null, key: /dev/null }]
+/// The irregular sections that both kinds of proxies have.
+const ROUTES: &str = concat!(
+    "
 routes:
   - { match: {}, key: { path: a, part: { between: [a] } }, timeouts: {}, max_lag: 1s }
   - { key: { header: a } }
@@ -110,38 +116,33 @@ routes:
   - { key: { any: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] }] } }
   - { key: { token: a, pattern: a }, busy: { above: a }, retry_on: [a], backup: a }
   - { match: { path: '/{a}' }, key: [{ token: a, pattern: a }, { join: ",
-            every_place!(),
-            " }] }
+    every_place!(),
+    " }] }
   - { match: { path: '/{a}' }, key: { join: ",
-            every_place!(),
-            " } }
+    every_place!(),
+    " } }
   - { match: { path: '/{a}' }, key: { any: ",
-            every_place!(),
-            " } }
+    every_place!(),
+    " } }
   - { match: { path: '/{a}' }, key: { any: [{ join: ",
-            every_place!(),
-            " }] } }
+    every_place!(),
+    " }] } }
   - { answer: { body: a, type: a }, ",
-            front_door!(),
-            ", rate_limit: { requests: 1, except: [a] } }
+    front_door!(),
+    ", rate_limit: { requests: 1, except: [a] } }
   - { answer: {}, exempt: [allow], ",
-            front_door_lists!(),
-            " }
+    front_door_lists!(),
+    " }
   - { answer: {}, response: { status: [200] } }
 front_door: { ",
-            front_door!(),
-            ", rate_limit: { requests: 1, except: [a] } }
+    front_door!(),
+    ", rate_limit: { requests: 1, except: [a] } }
 "
-        )
-    };
-}
-
-const PROXY: &str = proxy!("gossip: { seeds: [a], keyring_file: /dev/null }");
-
-const LIST: &str = proxy!(
-    "backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {},
-             failures: {}, health: { check: http, host: a, statuses: [a] } }"
 );
+
+const LIST: &str = "\
+backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {},
+             failures: {}, health: { check: http, host: a, statuses: [a] } }";
 const SHORT_LIST: &str = concat!(
     "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { ",
     front_door_lists!(),
@@ -197,21 +198,4 @@ backends: { zookeeper:
     { connect: 'a:1', path: /a, user: a,
       tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } } }";
 
-const NODE: &str = "
-cluster: { name: a, replicas: 1, ownership: derived }
-node: { id: a, zone: a, bootstrap: [a], data_dir: a, part: { between: [a] } }
-listen: { data: a, admin: a, admin_hosts: [a], peer: a, gossip: a, advertise: a }
-admin: { token_file: /dev/null, socket: a, probes: a,
-  tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } }
-gossip: { seeds: [a], keyring_file: /dev/null }
-upstream: { upgrades: [a] }
-retry_budget: {}
-hold: {}
-headers: {}
-trusted: [a]
-edge: {}
-access_log: { to: a }
-store: {}
-ownership: {}
-";
-const SHORT_NODE: &str = "node: {}\nlisten: { data: [a] }";
+const SHORT_NODE: &str = "node: { part: { between: [a] } }\nlisten: { data: [a] }";

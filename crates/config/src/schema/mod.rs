@@ -2,12 +2,11 @@
 //!
 //! The schema is made from the code that reads the files. `read` runs on the [`examples`]. For each setting that
 //! `read` looks up, `section` adds the kind, range, default and reason to a [`Recording`]. The descriptions are those
-//! of docs/CONFIGURATION.md.
+//! of the [`Reference`].
 //!
 //! A schema cannot say everything that [`crate::load`] checks, such as how two settings depend on each other.
 //! `tests/schema.rs` compares the two on many files, and lists the differences.
 
-mod document;
 mod examples;
 mod recording;
 
@@ -15,17 +14,18 @@ pub(crate) use recording::{Recording, Shape};
 
 use serde_json::{Value, json};
 
-use self::document::Descriptions;
 use self::examples::FileKind;
 use crate::problem::Report;
+use crate::reference::Reference;
+use crate::row::Role;
 
 /// The JSON Schema (draft 7) of all configuration files.
 #[must_use]
 pub fn json_schema() -> Value {
-    let descriptions = Descriptions::of_page();
+    let [of_proxy, of_node] = [Role::Proxy, Role::Node].map(Reference::of);
     let [node, mut backends, gossip] =
         [FileKind::Node, FileKind::ProxyWithBackends, FileKind::ProxyWithGossip]
-            .map(|kind| recorded(kind).schema(&descriptions, kind == FileKind::Node));
+            .map(|kind| recorded(kind).schema(if kind == FileKind::Node { &of_node } else { &of_proxy }));
     // Only a file whose pools all have `redis` needs no routes.
     let only_redis = json!({ "additionalProperties": { "type": "object", "required": ["redis"] } });
     backends["if"] =
@@ -38,9 +38,9 @@ pub fn json_schema() -> Value {
         // These settings decide which definition applies. They are listed here so that editors suggest them even
         // if the file does not have them yet.
         "properties": {
-            "node": { "description": descriptions.get("node", true) },
-            "backends": { "description": descriptions.get("backends", false) },
-            "pools": { "description": descriptions.get("pools", false) },
+            "node": { "description": of_node.description("node") },
+            "backends": { "description": of_proxy.description("backends") },
+            "pools": { "description": of_proxy.description("pools") },
         },
         "if": { "required": ["node"] },
         "then": { "$ref": "#/definitions/node" },
@@ -91,7 +91,6 @@ mod tests {
 
     #[test]
     fn schema_examples_cover_every_setting() {
-        let descriptions = Descriptions::of_page();
         for kind in [FileKind::Node, FileKind::ProxyWithBackends, FileKind::ProxyWithGossip] {
             let recording = recorded(kind);
             let unknown = recording.settings_without_shape();
@@ -102,9 +101,41 @@ mod tests {
                 FileKind::ProxyWithGossip => &["backends"],
             };
             assert_eq!(unknown, expected, "{kind:?}: extend src/schema/examples.rs");
-            let is_node = kind == FileKind::Node;
-            let undescribed = recording.undescribed(&descriptions, is_node);
-            assert_eq!(undescribed, Vec::<String>::new(), "{kind:?}: describe it in the reference files");
+            let undescribed = recording.undescribed(&Reference::of(kind.role()));
+            assert_eq!(
+                undescribed,
+                Vec::<String>::new(),
+                "{kind:?}: describe it in its row or in irregular.yaml"
+            );
+        }
+    }
+
+    /// The settings that are known in the sections of a file.
+    fn accepted_in(text: &str) -> Vec<String> {
+        let report = Report::recording_to(Recording::default());
+        assert!(crate::read::file(text, &|_| None, &report).is_some());
+        report.recording.unwrap().accepted()
+    }
+
+    #[test]
+    fn reference_files_name_every_setting() {
+        for text in [
+            include_str!("../../../../config/reference-proxy.yaml"),
+            include_str!("../../../../config/reference-kv.yaml"),
+        ] {
+            let words: Vec<&str> = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
+            let mut unnamed = accepted_in(text);
+            unnamed.retain(|path| !words.contains(&path.rsplit('.').next().unwrap()));
+            assert_eq!(unnamed, ["edge.http1"], "only settings without effect are left out");
+        }
+    }
+
+    #[test]
+    fn every_setting_suggested_for_a_name_from_another_proxy_exists() {
+        let settings = recorded(FileKind::ProxyWithBackends).accepted();
+        let settings = [settings, recorded(FileKind::ProxyWithGossip).accepted()].concat();
+        for (.., setting) in crate::suggest::NAMES_ELSEWHERE {
+            assert!(settings.iter().any(|known| known == setting), "there is no setting {setting}");
         }
     }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::document::Descriptions;
 use super::examples::ANY_NAME;
+use crate::reference::Reference;
 
 /// A duration as a pattern.
 const DURATION_PATTERN: &str = r"^[0-9][0-9_]*(\.[0-9]+)? *(ns|us|ms|s|m|h)$";
@@ -107,14 +107,9 @@ impl Recording {
     }
 
     /// The schema of the whole file.
-    pub(super) fn schema(&self, descriptions: &Descriptions, is_node: bool) -> Value {
-        Composer {
-            settings: &self.settings.borrow(),
-            sections: &self.sections.borrow(),
-            descriptions,
-            is_node,
-        }
-        .section("")
+    pub(super) fn schema(&self, reference: &Reference) -> Value {
+        Composer { settings: &self.settings.borrow(), sections: &self.sections.borrow(), reference }
+            .section("")
     }
 
     /// Settings that are accepted, but that no reader has looked up.
@@ -127,20 +122,19 @@ impl Recording {
 
     /// Settings without a description. Sections are left out, because their names may say enough.
     #[cfg(test)]
-    pub(super) fn undescribed(&self, descriptions: &Descriptions, is_node: bool) -> Vec<String> {
+    pub(super) fn undescribed(&self, reference: &Reference) -> Vec<String> {
         let settings = self.settings.borrow();
         let has_reason = |path: &String| settings.get(path).is_some_and(|setting| !setting.reason.is_empty());
         let is_section = |path: &String| {
             settings.get(path).is_some_and(|setting| setting.shapes == BTreeSet::from([Shape::Section]))
         };
-        let is_described = |path: &String| {
-            is_section(path) || has_reason(path) || !descriptions.get(path, is_node).is_empty()
-        };
+        let is_described =
+            |path: &String| is_section(path) || has_reason(path) || !reference.description(path).is_empty();
         self.accepted().into_iter().filter(|path| !is_described(path)).collect()
     }
 
     #[cfg(test)]
-    fn accepted(&self) -> Vec<String> {
+    pub(super) fn accepted(&self) -> Vec<String> {
         let sections = self.sections.borrow();
         let keys = sections.iter().flat_map(|(path, keys)| keys.known.iter().map(|key| join(path, key)));
         keys.collect()
@@ -165,8 +159,7 @@ fn join(path: &str, key: &str) -> String {
 struct Composer<'r> {
     settings: &'r BTreeMap<String, Setting>,
     sections: &'r BTreeMap<String, SectionKeys>,
-    descriptions: &'r Descriptions,
-    is_node: bool,
+    reference: &'r Reference,
 }
 
 impl Composer<'_> {
@@ -211,11 +204,11 @@ impl Composer<'_> {
     }
 
     fn description(&self, path: &str, reason: &str) -> String {
-        let meaning = self.descriptions.get(path, self.is_node);
+        let meaning = self.reference.description(path);
         match (meaning.is_empty(), reason.is_empty()) {
             (false, false) => format!("{meaning}\n\nWhy: {reason}."),
             (true, false) => format!("Why: {reason}."),
-            _ => meaning,
+            _ => meaning.to_owned(),
         }
     }
 
