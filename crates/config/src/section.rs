@@ -103,7 +103,7 @@ impl<'t> Section<'t> {
         }
     }
 
-    /// The role whose settings the sections in this one have. Only a proxy has sections below the top of the file.
+    /// The role whose settings the sections in this one have. The sections of a pool are a proxy's.
     pub(crate) fn role(&self) -> Role {
         let has_node = self.path.is_empty() && self.entries.iter().any(|entry| entry.key == "node");
         if has_node { Role::Node } else { Role::Proxy }

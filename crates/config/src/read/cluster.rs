@@ -24,12 +24,6 @@ pub(super) const PARTITIONS_DEFAULT: u32 = 16_384;
 const ZONE_DEFAULT: &str = "default";
 /// Largest number of nodes in a bootstrap list.
 const BOOTSTRAP_MAX: usize = 1_024;
-/// Range of `epsilon_ppm`. Smaller values make every change move many partitions, and larger values do not limit the
-/// load.
-const EPSILON_PPM_MIN: u64 = 1_000;
-const EPSILON_PPM_MAX: u64 = 1_000_000;
-/// Largest number of tokens per unit of weight. A node of weight 1,000 then has 4 million tokens.
-const TOKENS_PER_WEIGHT_MAX: u64 = 4_096;
 
 /// [`NAME`] as a pattern for the JSON Schema.
 const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$";
@@ -45,9 +39,21 @@ const BACKENDS_REPLICAS_DEFAULT: u8 = 3;
 pub(super) const PLACEMENT_KEYS: [&str; 6] =
     ["partitions", "replicas", "hash_seed", "epsilon_ppm", "placement", "tokens"];
 
-/// [`of_section`] reads these settings, because their defaults depend on `backends` and on the placement.
-pub(super) fn rows() -> Row<()> {
-    type R = Row<()>;
+/// The settings of the placement whose defaults depend on no other setting.
+pub(super) struct PlacementNumbers {
+    hash_seed: u64,
+    epsilon_ppm: u32,
+    tokens: u16,
+}
+
+impl Default for PlacementNumbers {
+    fn default() -> Self {
+        Self { hash_seed: 0, epsilon_ppm: EPSILON_PPM_DEFAULT, tokens: TOKENS_PER_WEIGHT_DEFAULT }
+    }
+}
+
+pub(super) fn rows() -> Row<PlacementNumbers> {
+    type R = Row<PlacementNumbers>;
     let rows = [
         R::read_by_caller("name")
             .doc("1 to 63 of a-z, 0-9, `.` and `-`. Required.")
@@ -63,23 +69,24 @@ pub(super) fn rows() -> Row<()> {
                   in `derived` ownership needs 1. Required. In `claimed` ownership the number in the file counts \
                   only when the cluster is founded. Later, `ringway plan --replicas 5 --commit` changes it.")
             .example("3"),
-        R::read_by_caller("hash_seed")
-            .doc("Seed of the key hash, 0 to 2^64 - 1. Keep it secret if clients choose keys: a client that knows \
-                  the seed can choose keys that all belong to one partition. Default 0.")
-            .example("0"),
-        R::read_by_caller("epsilon_ppm")
-            .doc("How much more than its share a node may own, in millionths, 1000 to 1000000. Default 50000: 5 %.")
-            .example("50000"),
+        R::count("hash_seed", |o| &mut o.hash_seed, 0..=u64::MAX)
+            .doc("Seed of the key hash. Keep it secret if clients choose keys: a client that knows the seed can \
+                  choose keys that all belong to one partition.")
+            .because(MUST_AGREE),
+        // Smaller values make every change move many partitions, and larger values do not limit the load.
+        R::count("epsilon_ppm", |o| &mut o.epsilon_ppm, 1_000..=1_000_000)
+            .doc("How much more than its share a node may own, in millionths: 50000 is 5 %.")
+            .because("it is how much more than its share a node may own, in millionths; members must agree on it"),
         R::read_by_caller("placement")
             .doc("Algorithm that chooses the owners: `balanced` (weighted rendezvous hashing) or `tokens` (a ring of \
                   tokens). Default balanced. If ringway replaces another proxy, the ring of that proxy keeps the \
                   keys on their servers: `nginx`, `haproxy`, `ketama` (twemproxy) or `envoy-ring`. These rings need \
                   `ownership: derived`; `partitions` is then 1048576 by default. docs/PLACEMENT.md has the steps.")
             .example("balanced"),
-        R::read_by_caller("tokens")
-            .doc("With `placement: tokens`, the number of tokens of a node per unit of weight, 1 to 4096. Default \
-                  256.")
-            .example("256")
+        // At the upper limit, a node of weight 1,000 has 4 million tokens.
+        R::count("tokens", |o| &mut o.tokens, 1..=4_096)
+            .doc("With `placement: tokens`, the number of tokens of a node per unit of weight.")
+            .because("more tokens spread the load more evenly and make every change of membership more expensive")
             .commented_out(),
         R::read_by_caller("ownership")
             .doc("How a partition moves. `claimed`: its data is copied first, then a majority of its owners agrees; \
@@ -117,7 +124,10 @@ fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettin
             .required("name", NAME, "members of another cluster are refused by this name")
             .and_then(|field| name(&field, "members of another cluster are refused by this name")),
     };
-    let algorithm = algorithm(section);
+    let mut numbers = PlacementNumbers::default();
+    rows().read_rows(section, section.role(), &mut numbers);
+    let PlacementNumbers { hash_seed, epsilon_ppm, tokens } = numbers;
+    let algorithm = algorithm(section, tokens);
     let partitions = partitions(section, algorithm);
     let mut replicas = if has_backends { BACKENDS_REPLICAS_DEFAULT } else { 0 };
     if uses_default("replicas")
@@ -125,15 +135,6 @@ fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettin
     {
         section.count("replicas", &mut replicas, 1..=REPLICAS_MAX as u64, MUST_AGREE);
     }
-    let mut hash_seed = 0u64;
-    section.count("hash_seed", &mut hash_seed, 0..=u64::MAX, MUST_AGREE);
-    let mut epsilon_ppm = EPSILON_PPM_DEFAULT;
-    section.count(
-        "epsilon_ppm",
-        &mut epsilon_ppm,
-        EPSILON_PPM_MIN..=EPSILON_PPM_MAX,
-        "it is how much more than its share a node may own, in millionths; members must agree on it",
-    );
     let ownership = if uses_default("ownership") { Some(Ownership::Derived) } else { ownership(section) };
     if let Some(ring) = algorithm.ring() {
         check_ring_settings(section, ring, ownership, partitions, hash_seed);
@@ -165,12 +166,8 @@ fn partitions(section: &Section<'_>, algorithm: Algorithm) -> Option<PartitionCo
     partitions
 }
 
-fn algorithm(section: &Section<'_>) -> Algorithm {
+fn algorithm(section: &Section<'_>, per_weight: u16) -> Algorithm {
     let because = "it decides who owns what; members must agree on it";
-    let mut per_weight = TOKENS_PER_WEIGHT_DEFAULT;
-    let because_of_tokens =
-        "more tokens spread the load more evenly and make every change of membership more expensive";
-    section.count("tokens", &mut per_weight, 1..=TOKENS_PER_WEIGHT_MAX, because_of_tokens);
     let own_algorithms = [("balanced", Algorithm::Balanced), ("tokens", Algorithm::Tokens(per_weight))];
     let rings = ProxyRing::ALL.map(|ring| (ring.name(), Algorithm::Ring(ring)));
     let choices: Vec<(&str, Algorithm)> = own_algorithms.into_iter().chain(rings).collect();

@@ -74,12 +74,16 @@ fn comment(indent: &str, text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for paragraph in text.lines() {
         lines.push(format!("{indent}#"));
-        // A line that begins with `none:` would look like a setting, so that word stays with the word before it.
-        for word in paragraph.replace(" none:", "\0none:").split(' ') {
+        // Text in backticks is not wrapped.
+        let mut is_code = false;
+        for word in paragraph.split(|c| {
+            is_code ^= c == '`';
+            c == ' ' && !is_code
+        }) {
             if lines.last().unwrap().chars().count() + 1 + word.chars().count() > LINE_CHARS_MAX {
                 lines.push(format!("{indent}#"));
             }
-            lines.last_mut().unwrap().extend([" ", &word.replace('\0', " ")]);
+            lines.last_mut().unwrap().extend([" ", word]);
         }
     }
     lines.iter().flat_map(|line| [line, "\n"]).collect()
