@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Request, StatusCode, Uri};
+use http::request::Builder;
+use http::{Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Full};
 use ringway_backends::ClientTls;
+use ringway_client::{Connection, read};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::handlers::OPERATOR_HEADER;
-use super::listeners::{AdminStream, admin_stream};
 use super::read_tokens;
 use crate::failure::Failure;
 
@@ -78,10 +78,9 @@ pub fn member_url(address: impl fmt::Display) -> String {
 /// One connection to an admin listener.
 pub struct AdminClient {
     url: String,
-    authority: String,
     /// The value of `Authorization`; `None` without a token file.
     credentials: Option<String>,
-    sender: SendRequest<Full<Bytes>>,
+    connection: Connection,
 }
 
 /// Where an admin listener is.
@@ -106,18 +105,13 @@ impl AdminClient {
         let token = token_file.map(|path| read_tokens(&path)).transpose();
         let token = token.map_err(|error| Failure::bad_input(error.to_string()))?;
         let credentials = token.and_then(|tokens| Some(format!("Bearer {}", tokens.first()?)));
-        let io = tokio::time::timeout(TIMEOUT, address.connect())
+        let connection = within(TIMEOUT, address.connect())
             .await
-            .map_err(anyhow::Error::from)
-            .and_then(|connected| connected.map_err(anyhow::Error::from))
             .with_context(|| {
                 format!("no admin listener answers at {url}; name another one with --admin URL (a proxy's or a node's)")
             })
             .map_err(Failure::unreachable)?;
-        let (sender, connection) = http1::handshake(io).await?;
-        // The task ends when the sender is dropped. Ignore its errors here, because requests report them.
-        tokio::spawn(connection);
-        Ok(Self { url: url.to_owned(), authority: address.authority(), credentials, sender })
+        Ok(Self { url: url.to_owned(), credentials, connection })
     }
 
     /// Opens a new connection. Call this after a pause, because the listener closes connections that are idle for 10 s.
@@ -135,7 +129,7 @@ impl AdminClient {
     /// Exit code 4 when the listener stops answering or its process is still starting, 5 when it refuses and names a next
     /// step, 1 when it refuses without a next step or the response is invalid.
     pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.send(Request::get(page(path)), Bytes::new()).await
+        self.exchange(Request::get(page(path)), Bytes::new(), TIMEOUT).await
     }
 
     /// Posts a text body and reads the JSON response.
@@ -143,7 +137,7 @@ impl AdminClient {
     /// # Errors
     /// Like [`AdminClient::get`].
     pub async fn post<T: DeserializeOwned>(&mut self, path: &str, body: String) -> Result<T, Failure> {
-        self.send(Request::post(page(path)), Bytes::from(body)).await
+        self.exchange(Request::post(page(path)), Bytes::from(body), TIMEOUT).await
     }
 
     /// Posts a change with [`OPERATOR_HEADER`] and reads the JSON response. `timeout` is the longest wait.
@@ -170,77 +164,62 @@ impl AdminClient {
         mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), Failure> {
         let request = self.with_credentials(Request::get(page(path))).body(Full::default())?;
-        let message = || format!("{} stopped answering {path}; its log says why", self.url);
-        let answered = async {
-            self.sender.ready().await?;
-            anyhow::Ok(self.sender.send_request(request).await?)
-        };
-        let response = tokio::time::timeout(TIMEOUT, answered).await.map_err(anyhow::Error::from);
-        let response =
-            response.and_then(|answer| answer).with_context(message).map_err(Failure::unreachable)?;
+        let stopped = |error| stopped_responding(&self.url, path, error);
+        let response = within(TIMEOUT, self.connection.send(request)).await.map_err(stopped)?;
         let status = response.status();
-        let mut body = response.into_body();
         if !status.is_success() {
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
-            return Err(response_failure(&self.url, status, &body));
+            return Err(response_failure(
+                &self.url,
+                status,
+                read(response, RESPONSE_BYTES_MAX).await?.body(),
+            ));
         }
-        loop {
-            let next = tokio::time::timeout(TIMEOUT, body.frame()).await.map_err(anyhow::Error::from);
-            let frame = match next.with_context(message).map_err(Failure::unreachable)? {
-                None => return Ok(()),
-                Some(frame) => frame.with_context(message).map_err(Failure::unreachable)?,
-            };
+        let mut body = response.into_body();
+        while let Some(frame) =
+            within(TIMEOUT, async { body.frame().await.transpose() }).await.map_err(stopped)?
+        {
             if let Some(chunk) = frame.data_ref() {
                 on_chunk(chunk)?;
             }
         }
+        Ok(())
     }
 
-    /// Adds the header fields that every request has.
-    fn with_credentials(&self, request: hyper::http::request::Builder) -> hyper::http::request::Builder {
-        let request = request.header("host", &self.authority);
+    fn with_credentials(&self, request: Builder) -> Builder {
         match &self.credentials {
             Some(credentials) => request.header("authorization", credentials),
             None => request,
         }
     }
 
-    async fn send<T: DeserializeOwned>(
-        &mut self,
-        request: hyper::http::request::Builder,
-        body: Bytes,
-    ) -> Result<T, Failure> {
-        self.exchange(request, body, TIMEOUT).await
-    }
-
     async fn exchange<T: DeserializeOwned>(
         &mut self,
-        request: hyper::http::request::Builder,
+        request: Builder,
         body: Bytes,
         timeout: Duration,
     ) -> Result<T, Failure> {
         let request = self.with_credentials(request).body(Full::new(body))?;
         let path = request.uri().path().to_owned();
-        let exchange = async {
-            self.sender.ready().await?;
-            let response = self.sender.send_request(request).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
-            anyhow::Ok((status, body))
-        };
-        let (status, body) = tokio::time::timeout(timeout, exchange)
-            .await
-            .map_err(anyhow::Error::from)
-            .and_then(|answer| answer)
-            .with_context(|| format!("{} stopped answering {path}; its log says why", self.url))
-            .map_err(Failure::unreachable)?;
-        if !status.is_success() {
-            return Err(response_failure(&self.url, status, &body));
+        let exchange =
+            async { anyhow::Ok(read(self.connection.send(request).await?, RESPONSE_BYTES_MAX).await?) };
+        let response =
+            within(timeout, exchange).await.map_err(|error| stopped_responding(&self.url, &path, error))?;
+        if !response.status().is_success() {
+            return Err(response_failure(&self.url, response.status(), response.body()));
         }
-        serde_json::from_slice(&body).map_err(|error| unknown_form(&self.url, &path, &error).into())
+        serde_json::from_slice(response.body()).map_err(|error| unknown_form(&self.url, &path, &error).into())
     }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    operation: impl Future<Output = Result<T, impl Into<anyhow::Error>>>,
+) -> anyhow::Result<T> {
+    tokio::time::timeout(timeout, operation).await?.map_err(Into::into)
+}
+
+fn stopped_responding(url: &str, path: &str, error: anyhow::Error) -> Failure {
+    Failure::unreachable(error.context(format!("{url} stopped answering {path}; its log says why")))
 }
 
 /// Where the admin listener is, for people who have named another one.
@@ -316,9 +295,9 @@ impl AdminAddress {
         }
     }
 
-    async fn connect(&self) -> io::Result<AdminStream> {
-        Ok(match self {
-            Self::Tcp(authority) => admin_stream(TcpStream::connect(authority).await?),
+    async fn connect(&self) -> io::Result<Connection> {
+        match self {
+            Self::Tcp(authority) => Connection::new(TcpStream::connect(authority).await?, authority).await,
             Self::Tls(authority) => {
                 let tls = client_tls().ok_or_else(|| {
                     io::Error::other(
@@ -327,17 +306,9 @@ impl AdminAddress {
                 })?;
                 let host = authority.rsplit_once(':').map_or("", |(host, _)| host);
                 let stream = TcpStream::connect(authority).await?;
-                admin_stream(tls.connect(host, stream).await.map_err(io::Error::other)?)
+                Connection::new(tls.connect(host, stream).await.map_err(io::Error::other)?, authority).await
             }
-            Self::Unix(path) => admin_stream(UnixStream::connect(path).await?),
-        })
-    }
-
-    /// The `Host` of requests.
-    fn authority(&self) -> String {
-        match self {
-            Self::Tcp(authority) | Self::Tls(authority) => authority.clone(),
-            Self::Unix(_) => "localhost".to_owned(),
+            Self::Unix(path) => Connection::new(UnixStream::connect(path).await?, "localhost").await,
         }
     }
 }

@@ -10,8 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use ringway_client::Connection;
 use ringway_control::backends::{CheckOrder, CheckRules};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -162,25 +161,16 @@ impl HttpProbe {
     async fn send_request(&self, address: SocketAddr, stream: Box<dyn CheckStream>) -> Result<(), String> {
         let failure =
             |what: &dyn std::fmt::Display| format!("{} {} at {address}: {what}", self.method, self.path);
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| failure(&error))?;
-        let host = self.host.clone().map_or_else(|| HeaderValue::try_from(address.to_string()), Ok);
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(&self.method)
             .uri(&self.path)
-            .header(header::HOST, host.map_err(|error| failure(&error))?)
             .header(header::USER_AGENT, "ringway-health-check")
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())
             .map_err(|error| failure(&error))?;
-        let response = async {
-            tokio::select! {
-                response = sender.send_request(request) => response,
-                // The connection can end before the response only if it fails.
-                Err(error) = connection => Err(error),
-            }
-        };
-        let status = response.await.map_err(|error| failure(&error_chain(&error)))?.status();
+        request.headers_mut().extend(self.host.clone().map(|host| (header::HOST, host)));
+        let mut connection = Connection::new(stream, address).await.map_err(|error| failure(&error))?;
+        let status = connection.start(request).await.map_err(|error| failure(&error_chain(&error)))?.status();
         if self.statuses.iter().any(|range| range.contains(&status.as_u16())) {
             Ok(())
         } else {

@@ -11,14 +11,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, LOCATION};
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Collected, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use http::header::LOCATION;
+use http::{Request, Response, StatusCode, Uri};
+use http_body_util::Full;
+use ringway_client::{Connection, Incoming, read};
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use crate::reachable::connect;
@@ -96,31 +93,22 @@ impl Endpoint {
         request: Request<Full<Bytes>>,
         response_timeout: Duration,
     ) -> Result<Response<Incoming>, String> {
-        let mut sender = self.connect(tls).await?;
-        self.with_timeout(response_timeout, self.send_on(&mut sender, request)).await
+        let connection = self.connect(tls).await?;
+        let response = async { connection.send_last(request).await.map_err(|error| explain(&error)) };
+        self.with_timeout(response_timeout, response).await
     }
 
-    async fn send_on(
-        &self,
-        sender: &mut SendRequest<Full<Bytes>>,
-        mut request: Request<Full<Bytes>>,
-    ) -> Result<Response<Incoming>, String> {
-        let host = HeaderValue::from_str(&self.authority).map_err(|error| error.to_string())?;
-        request.headers_mut().insert(HOST, host);
-        sender.ready().await.map_err(|error| explain(&error))?;
-        sender.send_request(request).await.map_err(|error| explain(&error))
-    }
-
-    async fn connect(&self, tls: &ClientTls) -> Result<SendRequest<Full<Bytes>>, String> {
+    async fn connect(&self, tls: &ClientTls) -> Result<Connection, String> {
         let stream =
             connect(&self.authority, CONNECT_TIMEOUT).await.map_err(|error| format!("{self}: {error}"))?;
         let handshake = async {
-            if self.has_tls {
+            let connection = if self.has_tls {
                 let host = self.authority.rsplit_once(':').map_or("", |(host, _)| host);
-                start_http(tls.connect(host, stream).await?).await
+                Connection::new(tls.connect(host, stream).await?, &self.authority).await
             } else {
-                start_http(stream).await
-            }
+                Connection::new(stream, &self.authority).await
+            };
+            connection.map_err(|error| error_chain(&error))
         };
         self.with_timeout(CONNECT_TIMEOUT, handshake).await
     }
@@ -143,9 +131,7 @@ impl Endpoint {
         if response.status() != StatusCode::OK {
             return Err(self.error_message(response).await);
         }
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
-        let body = async { body.await.map_err(|error| format!("the answer breaks off: {error}")) };
-        Ok(self.with_timeout(BODY_TIMEOUT, body).await?.to_bytes())
+        Ok(self.with_timeout(BODY_TIMEOUT, read_whole(response, RESPONSE_BYTES_MAX)).await?.into_body())
     }
 
     /// Parses the body of a response. An error quotes its beginning: it may be the page of a proxy or of another program.
@@ -167,9 +153,8 @@ impl Endpoint {
                 "{self} answers {status} and points to `{location}`; write that address in the settings"
             );
         }
-        let body =
-            timeout(BODY_TIMEOUT, Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect()).await;
-        let body = body.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default();
+        let response = timeout(BODY_TIMEOUT, read(response, RESPONSE_BYTES_MAX)).await;
+        let body = response.ok().and_then(Result::ok).unwrap_or_default().into_body();
         format!("{self} answers {status}: {}", quoted(&body))
     }
 }
@@ -180,19 +165,12 @@ fn quoted(text: &[u8]) -> String {
     beginning.trim().escape_debug().to_string()
 }
 
-/// Starts HTTP on a connection. The connection closes when the sender and the response are dropped.
-async fn start_http<S>(stream: S) -> Result<SendRequest<Full<Bytes>>, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error_chain(&error))?;
-    tokio::spawn(connection);
-    Ok(sender)
+async fn read_whole(response: Response<Incoming>, bytes_max: usize) -> Result<Response<Bytes>, String> {
+    read(response, bytes_max).await.map_err(|error| format!("the answer breaks off: {error}"))
 }
 
 /// Describes why there is no response.
-fn explain(error: &hyper::Error) -> String {
+fn explain(error: &ringway_client::Error) -> String {
     let causes = error_chain(error);
     if error.is_parse() {
         format!("the answer is not HTTP ({causes}); check the address and port")

@@ -126,8 +126,9 @@ const RULES: &[Rule] = &[
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
+    shell("ringway-client", &[]),
     // `ringway-backends` uses only the clock of `ringway-member`.
-    shell("ringway-backends", &["ringway-control", "ringway-member", "ringway-topology"]),
+    shell("ringway-backends", &["ringway-client", "ringway-control", "ringway-member", "ringway-topology"]),
     // `ringway-net` knows no protocol either. `sources.rs` checks that it names none.
     shell("ringway-net", &["ringway-reason"]),
     // `ringway-http` speaks the protocols. It does not choose the node for a request, so it knows no cluster.
@@ -141,6 +142,7 @@ const RULES: &[Rule] = &[
     shell(
         "ringway-node",
         &[
+            "ringway-client",
             "ringway-codec",
             "ringway-control",
             "ringway-member",
@@ -189,6 +191,7 @@ const RULES: &[Rule] = &[
         "ringway-admin",
         &[
             "ringway-backends",
+            "ringway-client",
             "ringway-config",
             "ringway-control",
             "ringway-dispatch",
@@ -211,6 +214,7 @@ const RULES: &[Rule] = &[
             "ringway-dispatch",
             "ringway-reason",
             "ringway-backends",
+            "ringway-client",
             "ringway-config",
             "ringway-control",
             "ringway-gossip",

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::SendRequest;
+use http_body_util::Full;
+use ringway_client::Connection;
 
-use super::{ClientTls, Endpoint};
+use super::{ClientTls, Endpoint, explain, read_whole};
 
 /// A connection to an endpoint. It is opened for the first request, and again after a failure.
 #[derive(Debug)]
 pub struct HttpConnection {
     endpoint: Endpoint,
     tls: ClientTls,
-    sender: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Connection>,
 }
 
 impl HttpConnection {
     /// A connection that is not open yet.
     #[must_use]
     pub fn new(endpoint: Endpoint, tls: ClientTls) -> Self {
-        Self { endpoint, tls, sender: None }
+        Self { endpoint, tls, connection: None }
     }
 
     /// Sends a request and reads the whole response. A read is sent again if the server had closed the connection.
@@ -36,24 +36,22 @@ impl HttpConnection {
         bytes_max: usize,
     ) -> Result<Response<Bytes>, String> {
         let (endpoint, request) = (&self.endpoint, request.map(Full::new));
-        let mut reused = self.sender.take().filter(|sender| !sender.is_closed());
+        let mut reused = self.connection.take().filter(|connection| !connection.is_closed());
         loop {
             let may_repeat = reused.is_some() && request.method().is_safe();
-            let mut sender = match reused.take() {
-                Some(sender) => sender,
+            let mut connection = match reused.take() {
+                Some(connection) => connection,
                 None => endpoint.connect(&self.tls).await?,
             };
             let exchange = async {
-                let (head, body) = match endpoint.send_on(&mut sender, request.clone()).await {
-                    Err(_) if may_repeat => return Ok(None),
-                    response => response?.into_parts(),
-                };
-                let body = Limited::new(body, bytes_max).collect().await;
-                let body = body.map_err(|error| format!("the answer breaks off: {error}"))?;
-                Ok(Some(Response::from_parts(head, body.to_bytes())))
+                match connection.send(request.clone()).await {
+                    Ok(response) => read_whole(response, bytes_max).await.map(Some),
+                    Err(_) if may_repeat => Ok(None),
+                    Err(error) => Err(explain(&error)),
+                }
             };
             if let Some(response) = endpoint.with_timeout(timeout, exchange).await? {
-                self.sender = Some(sender);
+                self.connection = Some(connection);
                 return Ok(response);
             }
         }

@@ -1,20 +1,15 @@
 //! Connections to other nodes' peer listeners.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use ringway_client::{Connection, Incoming, read};
 use ringway_topology::{Owner, SnapshotCell};
 use thiserror::Error;
 use tokio::net::TcpStream;
-use tokio::task::AbortHandle;
 
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,18 +55,7 @@ pub(crate) fn address(snapshot: &SnapshotCell, owner: &Owner) -> Result<SocketAd
 /// A connection to a peer, for requests with one type of body. Dropping it closes the socket.
 pub(crate) struct PeerConnection<B> {
     pub(crate) addr: SocketAddr,
-    sender: http1::SendRequest<B>,
-    _driver: Driver,
-}
-
-/// The task that drives a connection's socket. Dropping this stops the task.
-#[derive(Debug)]
-pub(crate) struct Driver(AbortHandle);
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    connection: Connection<B>,
 }
 
 impl<B> PeerConnection<B>
@@ -89,17 +73,13 @@ where
         // After an orderly close, the kernel would go on sending given-up batches for minutes. The protocol must bear
         // late messages in any case, so a failure of this call does no harm.
         let _ = stream.set_zero_linger();
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = handshake.map_err(|error| unreachable(error.to_string()))?;
-        let driver = tokio::spawn(async move {
-            // An error of the connection also reaches the request in flight, which reports it.
-            let _ = connection.await;
-        });
-        Ok(Self { addr, sender, _driver: Driver(driver.abort_handle()) })
+        let connection =
+            Connection::new(stream, addr).await.map_err(|error| unreachable(error.to_string()))?;
+        Ok(Self { addr, connection })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        self.connection.is_closed()
     }
 
     /// Starts a request. The returned future yields the head of the response, which may arrive before the request's
@@ -114,12 +94,10 @@ where
         let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = http::Uri::from_static(path);
-        let host = HeaderValue::try_from(addr.to_string());
-        request.headers_mut().extend(host.ok().map(|host| (header::HOST, host)));
         let content_type = HeaderValue::from_static("application/octet-stream");
         request.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        self.sender.ready().await.map_err(unreachable)?;
-        let response = self.sender.send_request(request);
+        self.connection.ready().await.map_err(unreachable)?;
+        let response = self.connection.start(request);
         Ok(async move { response.await.map_err(unreachable) })
     }
 
@@ -143,9 +121,8 @@ pub(crate) async fn response_error(
     timeout: Duration,
 ) -> PeerError {
     let status = response.status();
-    let body = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect();
-    let text = match tokio::time::timeout(timeout, body).await {
-        Ok(Ok(body)) => title(&body.to_bytes()),
+    let text = match tokio::time::timeout(timeout, read(response, REFUSAL_BYTES_MAX)).await {
+        Ok(Ok(response)) => title(response.body()),
         _ => "it gave no reason".to_owned(),
     };
     PeerError::Refused { addr, status, text }

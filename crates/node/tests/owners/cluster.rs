@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use ringway_client::{Connection, read};
 use ringway_member::{Key, Keyring};
 use ringway_node::ownership::{Claim, Position, Timing, Wishes};
 use ringway_node::{Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts};
@@ -410,13 +409,10 @@ pub(crate) async fn send(
 
 pub(crate) async fn exchange(addr: SocketAddr, request: Request<Full<Bytes>>) -> WholeResponse {
     let stream = TcpStream::connect(addr).await.unwrap();
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
-    let driver = tokio::spawn(connection);
-    let response = tokio::time::timeout(WAIT_MAX, sender.send_request(request)).await;
-    let response = response.expect("an answer comes").unwrap();
-    let (status, headers) = (response.status(), response.headers().clone());
-    let body = response.into_body().collect().await.unwrap().to_bytes();
-    driver.abort();
+    let mut connection = Connection::new(stream, addr).await.unwrap();
+    let response = tokio::time::timeout(WAIT_MAX, connection.send(request)).await;
+    let response = read(response.expect("an answer comes").unwrap(), usize::MAX).await.unwrap();
+    let (status, headers, body) = (response.status(), response.headers().clone(), response.into_body());
     WholeResponse { status, headers, body: String::from_utf8_lossy(&body).into_owned(), bytes: body }
 }
 

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, HeaderName, IF_MATCH, IF_NONE_MATCH};
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::Full;
 use ringway_admin::percent_encode;
+use ringway_client::{Connection, read};
 use ringway_load::Target;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -60,7 +59,7 @@ pub(super) enum Outcome {
 pub(super) struct RestoreClient {
     target: Target,
     mode: Mode,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Connection>,
 }
 
 /// The value that the cluster currently has for a key.
@@ -126,19 +125,21 @@ impl RestoreClient {
         method: Method,
         entry: &Entry,
         condition: Option<(HeaderName, String)>,
-    ) -> anyhow::Result<Response<()>> {
+    ) -> anyhow::Result<Response<Bytes>> {
         let (started_at, mut backoff) = (Instant::now(), BACKOFF_MIN);
         loop {
             let result =
                 tokio::time::timeout(RESPONSE_TIMEOUT, self.send(&method, entry, condition.as_ref())).await;
             let failure = match result.map_err(anyhow::Error::from).and_then(|answer| answer) {
-                Ok((answer, problem)) => match answer.status() {
+                Ok(answer) => match answer.status() {
                     status if status.is_success() || status == StatusCode::PRECONDITION_FAILED => {
                         return Ok(answer);
                     }
                     StatusCode::NOT_FOUND if method == Method::HEAD => return Ok(answer),
-                    status if is_temporary(status) => anyhow::anyhow!("{status}: {problem}"),
-                    status => bail!("{} was refused: {status}: {problem}", name(entry)),
+                    status if is_temporary(status) => {
+                        anyhow::anyhow!("{status}: {}", problem_text(answer.body()))
+                    }
+                    status => bail!("{} was refused: {status}: {}", name(entry), problem_text(answer.body())),
                 },
                 Err(error) => error,
             };
@@ -160,11 +161,9 @@ impl RestoreClient {
         method: &Method,
         entry: &Entry,
         condition: Option<&(HeaderName, String)>,
-    ) -> anyhow::Result<(Response<()>, String)> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(self.target.path(&percent_encode(&entry.key)))
-            .header(HOST, &self.target.authority);
+    ) -> anyhow::Result<Response<Bytes>> {
+        let mut request =
+            Request::builder().method(method).uri(self.target.path(&percent_encode(&entry.key)));
         if let Some((name, value)) = condition {
             request = request.header(name, value);
         }
@@ -181,12 +180,10 @@ impl RestoreClient {
             Some(connection) => connection,
             None => connect(&self.target.authority).await?,
         };
-        connection.ready().await?;
-        let (parts, body) = connection.send_request(request.body(Full::new(body))?).await?.into_parts();
-        let body = Limited::new(body, PROBLEM_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
+        let response =
+            read(connection.send(request.body(Full::new(body))?).await?, PROBLEM_BYTES_MAX).await?;
         self.connection = Some(connection);
-        Ok((Response::from_parts(parts, ()), problem_text(&body)))
+        Ok(response)
     }
 }
 
@@ -201,17 +198,14 @@ fn is_temporary(status: StatusCode) -> bool {
     )
 }
 
-async fn connect(authority: &str) -> anyhow::Result<SendRequest<Full<Bytes>>> {
+async fn connect(authority: &str) -> anyhow::Result<Connection> {
     let stream = TcpStream::connect(authority).await.with_context(|| {
         format!("no server answers at {authority}; name a proxy or a storage node with --target")
     })?;
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when the sender is dropped. Ignore its errors here, because requests report them.
-    tokio::spawn(connection);
-    Ok(sender)
+    Ok(Connection::new(stream, authority).await?)
 }
 
-fn tag_of(answer: &Response<()>) -> Option<String> {
+fn tag_of(answer: &Response<Bytes>) -> Option<String> {
     answer.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned)
 }
 
