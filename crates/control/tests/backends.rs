@@ -343,6 +343,23 @@ fn changed_removal_delay_applies_to_backends_that_are_already_unlisted() {
     assert_eq!(plane.poll_publish().unwrap().nodes().len(), 3);
 }
 
+#[test]
+fn fixed_partitions_replace_the_placement_only_if_every_backend_has_them() {
+    let mut plane = plane(None);
+    let mut list = vec![
+        backend(1).with_partitions(&[0..=0, 1_000..=1_023]),
+        backend(2).with_partitions(&[1..=999]),
+        backend(3).with_partitions(&[]),
+    ];
+    assert_eq!(list[0].partitions(), Some(vec![0..=0, 1_000..=1_023]));
+    assert_eq!((list[2].partitions(), backend(3).partitions()), (Some(Vec::new()), None));
+    let fixed = primaries(&after(&mut plane, s(0), Observation::Backends(list.clone())).unwrap());
+    assert_eq!(fixed, [vec!["web-1"], vec!["web-2"; 999], vec!["web-1"; 24]].concat());
+    list[2] = backend(3);
+    let placed = primaries(&after(&mut plane, s(1), Observation::Backends(list)).unwrap());
+    assert!(placed.contains(&"web-3".to_owned()));
+}
+
 fn named(n: u8, ring_name: &str) -> Backend {
     Backend { metadata: [(RING_NAME_LABEL.to_owned(), ring_name.to_owned())].into(), ..backend(n) }
 }

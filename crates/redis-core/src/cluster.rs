@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, PARTITIONS_LABEL};
+use ringway_control::backends::Backend;
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_resp::cluster::ClusterNode;
 use ringway_resp::keys::SLOTS;
@@ -188,17 +188,16 @@ impl Cluster {
                 continue;
             }
             names.extend(members.iter().map(|node| (node.id.clone(), name.clone())));
-            let slots: Vec<String> =
-                primary.slots.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();
-            servers.push(Backend {
+            let server = Backend {
                 id: name,
                 address: primary.address,
                 host: primary.host.clone().or_else(|| seed_at(primary)?.host.clone()),
                 weight: Weight::ONE,
                 zone: None,
                 drain: false,
-                metadata: BTreeMap::from([(PARTITIONS_LABEL.to_owned(), slots.join(" "))]),
-            });
+                metadata: BTreeMap::new(),
+            };
+            servers.push(server.with_partitions(&primary.slots));
         }
         self.names = names;
         servers.sort_by(|one, other| one.id.cmp(&other.id));
@@ -235,8 +234,7 @@ impl Cluster {
 /// Whether a primary belongs in the map. One without slots counts only while it answers as a primary: after a failover,
 /// the other nodes take seconds to learn that the former primary is a replica.
 pub(super) fn is_in_map(watcher: &Watcher) -> bool {
-    watcher.report.is_ok()
-        || watcher.listed.metadata.get(PARTITIONS_LABEL).is_none_or(|slots| !slots.is_empty())
+    watcher.report.is_ok() || watcher.listed.partitions().is_none_or(|slots| !slots.is_empty())
 }
 
 fn has_slots(list: &[ClusterNode]) -> bool {
