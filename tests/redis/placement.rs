@@ -87,6 +87,24 @@ fn cache_takes_a_changed_list_at_once_and_writes_no_record() {
 }
 
 #[test]
+fn pool_without_a_reachable_server_has_one_finding_that_names_all_servers() {
+    for settings in ["", "cache: true"] {
+        let mut servers = three_servers();
+        servers.iter_mut().for_each(|server| server.process.kill());
+        let proxy = RedisProxy::start_unready(&config(&servers, settings, IMPATIENT));
+        let status = proxy.wait_for_status("start the servers, or correct their addresses");
+        for (number, server) in (1..).zip(&servers) {
+            assert_has(&status, &format!("r{number} ({}: it refuses connections)", server.address));
+            assert!(!status.contains(&format!("r{number} cannot be used")), "{status}");
+        }
+        servers[0].start_again();
+        proxy.wait_for_status("r2 cannot be used");
+        servers[1..].iter_mut().for_each(RedisServer::start_again);
+        proxy.wait_until_serving();
+    }
+}
+
+#[test]
 fn server_that_comes_back_empty_gets_no_commands_until_it_is_committed() {
     let mut servers = three_servers();
     let proxy = RedisProxy::start(&config(&servers, "", IMPATIENT));

@@ -12,12 +12,14 @@ use crate::findings;
 use crate::keeper::{CommitError, Order};
 use crate::layout::Layout;
 use crate::probe::Endpoint;
-use crate::watcher::Watcher;
+use crate::watcher::{TroubleKind, Watcher};
 
 /// Pause between two searches for misplaced keys, while the first placement is refused.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Mean pause after a first placement has failed. It varies, so that two proxies do not refuse each other again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Largest number of unreachable servers that one finding names.
+const NAMED_SERVERS_MAX: usize = 5;
 
 /// The order to compare a sample of the stored keys with a placement.
 #[derive(Debug, Clone)]
@@ -107,6 +109,27 @@ impl Supervisor {
             (first.checked, first.is_checking) = (Some(self.wanted.clone()), true);
             self.io.outputs.push_back(Output::CheckKeys(self.key_check()));
         }
+    }
+
+    /// The finding about a pool that this proxy has never served, and none of whose servers can be reached. It replaces
+    /// the findings about each server, which would all have the same remedy.
+    pub(super) fn unreachable_pool_finding(&self) -> Option<Finding> {
+        let is_known = self.keeper.newest().is_some() || self.published.has_facts();
+        if is_known || self.settings.is_cluster || self.settings.is_read_only || !self.has_asked_all() {
+            return None;
+        }
+        let describe = |watcher: &Watcher| {
+            let trouble = watcher.report.as_ref().err().filter(|it| it.kind == TroubleKind::Silent)?;
+            Some(format!("{} ({})", watcher.name(), trouble.problem))
+        };
+        let mut servers: Vec<String> = self.watchers.values().map(describe).collect::<Option<_>>()?;
+        if servers.len() > NAMED_SERVERS_MAX {
+            let others = servers.split_off(NAMED_SERVERS_MAX).len();
+            servers.push(format!("and {others} more"));
+        }
+        let fault = format!("no listed server can be reached: {}", servers.join(", "));
+        let remedy = "start the servers, or correct their addresses in the list";
+        Some(Finding::problem(Code::NotPlaced, Subject::Pool, fault, remedy))
     }
 
     /// Why there is no record. `None` while the first placement is under way.

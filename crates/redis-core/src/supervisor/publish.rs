@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::backends::Backend;
-use ringway_reason::finding::Finding;
+use ringway_reason::finding::{Code, Finding};
 use ringway_resp::keys::{DATABASES, DATABASES_MAX};
 
 use super::{Output, Supervisor};
@@ -27,13 +27,22 @@ pub(super) struct Published {
     script_known_since: Option<Duration>,
 }
 
+impl Published {
+    pub(super) fn has_facts(&self) -> bool {
+        matches!(self.facts, Some(Ok(_)))
+    }
+}
+
 impl Supervisor {
     pub(super) fn publish(&mut self) {
         if self.published.facts.is_none() && !self.has_asked_all() && self.list_problem.is_none() {
             return;
         }
         let (pool, now) = (&self.settings.pool, self.io.now);
+        let unreachable = self.unreachable_pool_finding();
+        let is_unreachable = unreachable.is_some();
         let of_pool = match &self.keeper.in_force {
+            _ if is_unreachable => unreachable,
             _ if self.settings.is_cluster => self.cluster.finding(now),
             _ if self.keeper.has_mixed_pools => Some(findings::of_mixed_pools()),
             _ if self.keeper.accepted.is_some() => None,
@@ -57,6 +66,7 @@ impl Supervisor {
                     watcher,
                 ))
             })
+            .filter(|finding| !is_unreachable || finding.code != Code::BackendUnusable)
             .collect();
         let facts = match refusal {
             Some(refusal) => Some(Err(refusal.fault.clone())),
