@@ -1,12 +1,14 @@
 //! The command line as people and their tools use it: help, completion, man pages, live views, first configuration.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::operating::{Terminal, for_this_test, free_net};
 use crate::support::plain::Server;
 use crate::support::{
-    Client, Cluster, Process, TIMEOUT, finish, finish_with, free_port, ringway, run, run_json,
+    Client, Cluster, Process, TIMEOUT, eventually, finish, finish_with, free_port, ringway, run, run_json,
 };
 
 fn text(bytes: &[u8]) -> String {
@@ -204,7 +206,7 @@ fn init_writes_valid_files_and_never_overwrites_existing_ones() {
         let output = run(&["init", setup, "--dir", at.to_str().unwrap()]);
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
-    for (setup, files) in [("services", 1), ("cache", 1), ("redis", 1), ("store", 4)] {
+    for (setup, files) in [("services", 1), ("cache", 1), ("redis", 1), ("table", 1), ("store", 4)] {
         let (code, printed, _) = init(setup, setup);
         assert_eq!(code, Some(0));
         // The printed command checks all of them.
@@ -222,4 +224,38 @@ fn init_writes_valid_files_and_never_overwrites_existing_ones() {
     assert!(code == Some(2) && error.contains("--dir DIR"), "{error}");
     assert_eq!(fs::read_to_string(file).unwrap(), "mine");
     assert_eq!(run_json(&["schema"])["title"], "A configuration file of ringway");
+}
+
+/// Runs the commands that `ringway init` prints, at the addresses of this test. Returns the output of the first requests.
+fn run_printed_commands(setup: &str, ports: &[u16]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let (net, _claim) = free_net();
+    let mut terminal = Terminal::open(dir.path());
+    let printed = text(&run(&["init", setup, "--dir", dir.path().to_str().unwrap()]).stdout);
+    let commands = |text: &str| {
+        let lines: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        for_this_test(&lines.join("\n"), net)
+    };
+    let (start, requests) = printed.split_once("in another terminal").unwrap();
+    terminal.run(&format!("sed -i 's/127.0./127.{net}./' proxy.yaml"));
+    terminal.run(&format!("{} > proxy.log 2>&1 &", commands(start).trim_end()));
+    for port in ports {
+        eventually("the server listens", || TcpStream::connect((format!("127.{net}.0.1"), *port)).ok());
+    }
+    terminal.run(&for_this_test("ringway status --wait", net));
+    terminal.run(&format!("{{\n{}}} > responses", commands(requests)));
+    fs::read_to_string(dir.path().join("responses")).unwrap()
+}
+
+#[test]
+fn commands_printed_by_init_table_reach_the_pool_of_each_tenant() {
+    let output = run_printed_commands("table", &[3001, 3002]);
+    let explanation = output.strip_prefix("north\nsouth\n").unwrap_or_else(|| panic!("{output}"));
+    assert!(explanation.contains("north"), "{output}");
+}
+
+#[test]
+fn commands_printed_by_init_redis_start_the_listed_servers() {
+    let output = run_printed_commands("redis", &[7001, 7002, 7003]);
+    assert!(output.starts_with("OK\n"), "{output}");
 }

@@ -27,32 +27,75 @@ pub(crate) enum Setup {
     Cache,
     /// A proxy in front of Redis or Valkey servers.
     Redis,
+    /// A proxy that sends each tenant to the pool that a table names.
+    Table,
     /// Three storage nodes that hold data, and a proxy.
     Store,
 }
 
-/// A configuration file to write.
+/// A file to write.
 struct Template {
     name: String,
     text: String,
-    /// The command that uses the file.
-    command: &'static str,
+    /// The command that runs with the file. `None`: it is no configuration file.
+    command: Option<&'static str>,
 }
 
 impl Setup {
     fn templates(self) -> Vec<Template> {
-        let proxy =
-            |text: &str| Template { name: "proxy.yaml".to_owned(), text: text.to_owned(), command: "proxy" };
+        let proxy = |text: &str| Template {
+            name: "proxy.yaml".to_owned(),
+            text: text.to_owned(),
+            command: Some("proxy"),
+        };
+        let data =
+            |name: &str, text: &str| Template { name: name.to_owned(), text: text.to_owned(), command: None };
         let node = |number: u32| Template {
             name: format!("n{number}.yaml"),
             text: include_str!("store-node.yaml").replace(NUMBER, &number.to_string()),
-            command: "kv",
+            command: Some("kv"),
         };
         match self {
             Self::Services => vec![proxy(include_str!("services.yaml"))],
             Self::Cache => vec![proxy(include_str!("cache.yaml"))],
             Self::Redis => vec![proxy(include_str!("redis.yaml"))],
+            Self::Table => vec![
+                proxy(include_str!("table.yaml")),
+                data("tenants.csv", include_str!("tenants.csv")),
+                data("north/index.html", "north\n"),
+                data("south/index.html", "south\n"),
+            ],
             Self::Store => (1..=NODES).map(node).chain([proxy(include_str!("store-proxy.yaml"))]).collect(),
+        }
+    }
+
+    /// The commands that start servers at the listed addresses, in the background.
+    fn server_commands(self) -> Vec<String> {
+        let redis = |(name, port): (&str, u16)| {
+            format!(
+                "redis-server --bind 127.0.0.1 --port {port} --dbfilename {name}.rdb --logfile {name}.log &"
+            )
+        };
+        let web = |(pool, port): (&str, u16)| {
+            format!("python3 -m http.server --bind 127.0.0.1 --directory {pool} {port} &")
+        };
+        match self {
+            Self::Redis => [("r1", 7001), ("r2", 7002), ("r3", 7003)].map(redis).into(),
+            Self::Table => [("north", 3001), ("south", 3002)].map(web).into(),
+            Self::Services | Self::Cache | Self::Store => Vec::new(),
+        }
+    }
+
+    /// The commands that send first requests through the proxy.
+    fn client_commands(self) -> &'static [&'static str] {
+        match self {
+            Self::Redis => &["redis-cli -h 127.0.0.1 SET user:7 hello", "ringway status"],
+            Self::Table => &[
+                "curl -H 'X-Tenant: acme' http://127.0.0.1:8080/",
+                "curl -H 'X-Tenant: initech' http://127.0.0.1:8080/",
+                "ringway explain www.acme.example",
+            ],
+            Self::Services | Self::Cache | Self::Store => &[],
         }
     }
 }
@@ -72,22 +115,36 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
     }
     let advice =
         || format!("{} cannot be written; name another directory with --dir DIR", args.dir.display());
-    fs::create_dir_all(&args.dir).with_context(advice)?;
-    let (mut checked, mut steps) = (String::new(), String::new());
+    let mut checked = String::new();
+    let mut steps = args.setup.server_commands();
+    let instruction = match steps.is_empty() {
+        true => "Edit the addresses, then run these commands in the same directory",
+        false => {
+            "Run these commands in the same directory.\nIf you have servers already, write their addresses into proxy.yaml, and leave out the lines with `&`"
+        }
+    };
     for template in &templates {
+        let path = path(template);
+        path.parent().map_or(Ok(()), fs::create_dir_all).with_context(advice)?;
         // `create_new` also refuses a file that was created since the check.
-        let mut file = File::create_new(path(template)).with_context(advice)?;
+        let mut file = File::create_new(path).with_context(advice)?;
         file.write_all(template.text.as_bytes()).with_context(advice)?;
-        let name = &template.name;
-        let _ = write!(checked, " {name}");
-        let _ = writeln!(steps, "  ringway {} {name}", template.command);
+        if let Template { name, command: Some(command), .. } = template {
+            let _ = write!(checked, " {name}");
+            steps.push(format!("ringway {command} {name}"));
+        }
     }
+    let steps = indented(&steps);
+    let requests = match args.setup.client_commands() {
+        [] => String::new(),
+        commands => format!("\nThen, in another terminal:\n\n{}", indented(commands)),
+    };
     let written = if templates.len() == 1 { "a file" } else { "files" };
     // Paths in the files are relative to the working directory, so a node must always start in the same one.
     let dir = args.dir.to_string_lossy();
     let change = if dir == "." { String::new() } else { format!("  cd {}\n", quoted(&dir)) };
     print(&format!(
-        "Wrote {written} for this machine. Edit the addresses, then run these commands in the same directory:\n\n{change}  ringway check{checked}\n{steps}"
+        "Wrote {written} for this machine. {instruction}:\n\n{change}  ringway check{checked}\n{steps}{requests}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -99,6 +156,10 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
 pub(crate) fn schema() -> Result<ExitCode, Failure> {
     print(&format!("{:#}\n", ringway_config::json_schema()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn indented(commands: &[impl AsRef<str>]) -> String {
+    commands.iter().flat_map(|command| ["  ", command.as_ref(), "\n"]).collect()
 }
 
 /// The text as one word for a shell.
@@ -114,6 +175,7 @@ mod tests {
     fn configuration_templates_of_the_init_command_are_valid_without_warnings() {
         for setup in Setup::value_variants() {
             for Template { name, text, command } in setup.templates() {
+                let Some(command) = command else { continue };
                 let loaded = ringway_config::load_str(&name, &text).unwrap_or_else(|error| panic!("{error}"));
                 assert_eq!(loaded.warnings, [], "{name}");
                 let is_node = matches!(loaded.config, ringway_config::Config::Kv(_));
