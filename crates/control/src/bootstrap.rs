@@ -196,7 +196,7 @@ fn placement(settings: &ClusterSettings, nodes: &[Founder]) -> Placement {
 mod tests {
     use super::*;
     use ringway_topology::settings::CONTRACT_VERSION;
-    use ringway_topology::{Ownership, PartitionCount, StoreId, Weight};
+    use ringway_topology::{Epoch, Ownership, PartitionCount, StoreId, Weight};
 
     fn settings() -> ClusterSettings {
         let settings = ClusterSettings::new("shop".parse().unwrap(), PartitionCount::new(64).unwrap());
