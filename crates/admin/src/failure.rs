@@ -1,6 +1,7 @@
 //! The failure of a command, and its exit code. Exit codes are part of the interface for scripts.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 /// The command did not do what was asked.
@@ -30,6 +31,12 @@ impl Failure {
         Self { code: BAD_INPUT, error: anyhow::anyhow!("{error}") }
     }
 
+    /// The same failure, caused by invalid input. Unlike [`Self::bad_input`], it keeps the causes for the next step.
+    #[must_use]
+    pub fn of_input(self) -> Self {
+        Self { code: BAD_INPUT, ..self }
+    }
+
     /// The admin listener did not answer.
     pub fn unreachable(error: anyhow::Error) -> Self {
         Self { code: UNREACHABLE, error }
@@ -51,11 +58,10 @@ impl Failure {
         cause.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
     }
 
-    /// The error with its causes as one line, then the next step if the error does not name it.
+    /// The error with its causes as one line, then the next step for an error of the operating system.
     pub fn message(&self) -> String {
-        let message = format!("{:#}", self.error);
-        let step = next_step(&message).map_or_else(String::new, |step| format!("\n  next: {step}"));
-        format!("{message}{step}")
+        let step = next_step(&self.error).filter(|_| matches!(self.code, FAILED | BAD_INPUT));
+        format!("{self}{}", step.map_or_else(String::new, |step| format!("\n  next: {step}")))
     }
 
     /// The exit code.
@@ -64,26 +70,24 @@ impl Failure {
     }
 }
 
-/// Errors of the system that many commands can have, and the next step for each. Most libraries return such an error only
-/// as text.
-const SYSTEM_ERRORS: [(&str, &str); 9] = [
-    ("another process listens there", "stop that process, or choose another address"),
-    ("Address already in use", "stop the process that uses it, or choose another address"),
-    ("this machine has no such address", "choose an address of this machine; 0.0.0.0 stands for all of them"),
-    ("Cannot assign requested address", "choose an address of this machine; 0.0.0.0 stands for all of them"),
-    ("Permission denied", "let this user do it, or choose another place"),
-    ("No such file or directory", "check the name, and the directory in which you type the command"),
-    ("Not a directory", "check the name"),
-    ("No space left on device", "free space on the disk, then type the command again"),
-    ("Too many open files", "raise the limit of open files (`ulimit -n`)"),
-];
+/// The next step for an error of the operating system that many commands can have.
+fn next_step(error: &anyhow::Error) -> Option<&'static str> {
+    /// `EMFILE`, for which [`ErrorKind`] has no name.
+    const TOO_MANY_OPEN_FILES: i32 = 24;
 
-/// The next step for a system error. `None` if the message already has a next step: after a semicolon, `next:` or
-/// `remedy:`.
-fn next_step(message: &str) -> Option<&'static str> {
-    let has_step = message.contains(';') || message.contains("next:") || message.contains("remedy:");
-    let known = SYSTEM_ERRORS.iter().find(|(error, _)| message.contains(error));
-    known.filter(|_| !has_step).map(|(_, step)| *step)
+    let error = error.chain().find_map(|cause| cause.downcast_ref::<std::io::Error>())?;
+    Some(match error.kind() {
+        ErrorKind::AddrInUse => "stop the process that uses it, or choose another address",
+        ErrorKind::AddrNotAvailable => "choose an address of this machine; 0.0.0.0 stands for all of them",
+        ErrorKind::PermissionDenied => "let this user do it, or choose another place",
+        ErrorKind::NotFound => "check the name, and the directory in which you type the command",
+        ErrorKind::NotADirectory => "check the name",
+        ErrorKind::StorageFull => "free space on the disk, then type the command again",
+        _ if error.raw_os_error() == Some(TOO_MANY_OPEN_FILES) => {
+            "raise the limit of open files (`ulimit -n`)"
+        }
+        _ => return None,
+    })
 }
 
 impl fmt::Display for Failure {
@@ -103,10 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_error_message_gets_a_suggested_remedy_unless_it_has_one() {
-        let error = std::io::Error::from_raw_os_error(28);
-        assert!(next_step(&format!("a.yaml: {error}")).unwrap().starts_with("free space"));
-        assert_eq!(next_step(&format!("a.yaml cannot be written; name another file: {error}")), None);
-        assert_eq!(next_step("the map differs"), None);
+    fn error_of_the_operating_system_gets_a_next_step() {
+        let failure = |code| {
+            Failure::from(anyhow::Error::new(std::io::Error::from_raw_os_error(code)).context("a.yaml"))
+        };
+        assert!(
+            failure(28).message().ends_with("\n  next: free space on the disk, then type the command again")
+        );
+        assert!(failure(24).message().contains("ulimit"));
+        assert_eq!(Failure::from(anyhow::anyhow!("Permission denied")).message(), "Permission denied");
     }
 }

@@ -11,22 +11,19 @@ use hyper::{Method, Request, StatusCode};
 use prometheus::{Registry, TextEncoder};
 use ringway_member::clock::{Clock, wall_generation};
 use ringway_node::PartitionReport;
-use ringway_proxy::RoutingOptions;
-use ringway_route::HealthView;
 use ringway_topology::{Map, Ownership, Partition, Placement};
+use serde::Serialize;
 
 use super::access::{self, AdminPeer};
 use super::answer::{
     AdminRefusal, AdminResponse, html_page, json, json_or_refusal, json_with_etag, problem, stream, text,
 };
-use super::api::{HereView, MembersView, PoolsView, ReloadView};
-use super::explain::{self, ExplainQuery, KeyQuestion};
+use super::api::{HereView, ReloadView};
 use super::routes::AdminPage;
 use super::views::PartitionContext;
-use super::warnings::own_warnings;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, force, hot, keys, moves, orders, overview,
-    plans, pools, protocols, ready, tables, views,
+    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, explain, explain_keys, force, hot, keys,
+    moves, orders, overview, plans, pools, protocols, ready, tables, views,
 };
 use crate::NodeSources;
 use crate::ui;
@@ -77,7 +74,10 @@ pub(super) async fn answer(
             protocols::no_moves(&*state.sources.protocol).into_response()
         }
         Ok(state) if page.changes() => change(&state, &page, peer, request).await,
-        Ok(of_page) if page == AdminPage::Explain => explain(state, of_page, pool, request).await,
+        Ok(of_page) if page == AdminPage::Explain => {
+            explain_keys::one_place(state, of_page, pool, request).await
+        }
+        Ok(_) if page == AdminPage::ExplainAll => explain_keys::all_places(state, pool, request).await,
         Ok(state) => show(&state, &page, request).await,
         Err(refusal) => refusal.into_response(),
     }
@@ -109,20 +109,12 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Readyz => ready::readyz(state).await,
         AdminPage::Metrics => {
             overview::ask_nodes_after_scrape(state);
-            metrics(&sources.registry)
+            state.metrics.as_ref().map_or_else(no_such_page, |all| metrics(all.registry()))
         }
         AdminPage::Map => shown_map(state, &map, &request).await,
-        AdminPage::Members => {
-            let is_ignored = sources.health_view(&map) == HealthView::Ignored;
-            let view = sources.view();
-            let unusual_nodes = state.overview.unusual_nodes(&map, &view);
-            let warnings = own_warnings(state, &map, &view, &unusual_nodes);
-            let mut members = views::members(&sources.id, &map, &view);
-            state.overview.add_answer_problems(sources, &mut members);
-            json(&MembersView { health_ignored: is_ignored, warnings, ..members })
-        }
+        AdminPage::Members => blocking(state, overview::members).await,
         AdminPage::Overview => overview::overview(state).await,
-        AdminPage::Owners => overview::owners(state, request.uri().query()),
+        AdminPage::Owners => overview::owners(state, request.uri().query()).await,
         AdminPage::Report => json_or_refusal(own_report(sources, &map).await),
         AdminPage::Partitions => partitions(sources, &map, &request).await,
         AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
@@ -130,7 +122,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Hot => json(&hot::view(&(sources.key_rates)(), &map)),
         AdminPage::Dump => dump(sources).await,
         AdminPage::Keys => json_or_refusal(keys::show(sources)),
-        AdminPage::Pools => pools_view(state).await,
+        AdminPage::Pools => blocking(state, overview::pools).await,
         AdminPage::TableRows(name) => match after(request.uri().query()) {
             Ok(after) => json_or_refusal(tables::rows(sources, name, after).await),
             Err(detail) => problem(StatusCode::BAD_REQUEST, "bad_query", detail),
@@ -147,8 +139,9 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
             Ok(body) => json_or_refusal(explain::request(state, &body).await),
             Err(refusal) => refusal.into_response(),
         },
-        // `answer` passes these to `explain` and `change`. They are named so that a new page cannot be forgotten here.
+        // `answer` passes these to `explain_keys` and `change`. They are named so that a new page cannot be forgotten here.
         AdminPage::Explain
+        | AdminPage::ExplainAll
         | AdminPage::Commit(_)
         | AdminPage::Order(..)
         | AdminPage::Force
@@ -218,6 +211,7 @@ async fn change(
         | AdminPage::Partition(_)
         | AdminPage::Explain
         | AdminPage::ExplainRequest
+        | AdminPage::ExplainAll
         | AdminPage::Events
         | AdminPage::Hot
         | AdminPage::Dump
@@ -232,21 +226,15 @@ fn no_such_page() -> AdminResponse {
     problem(StatusCode::NOT_FOUND, "not_found", "no such page".to_owned())
 }
 
-/// The response of `/v1/pools`.
-async fn pools_view(state: &Arc<AdminState>) -> AdminResponse {
-    let sources = &state.sources;
-    let mut view =
-        PoolsView { only: sources.has_pools_only, tables: sources.tables.views(), ..PoolsView::default() };
-    let Some(pools) = sources.pools.clone() else { return json(&view) };
-    if view.only {
-        let (map, cluster) = (sources.snapshot.load(), sources.view());
-        view.failures = state.overview.answer_problems();
-        view.warnings = own_warnings(state, &map, &cluster, &[]);
-    }
-    // The overview of a pool takes time that grows with its partitions.
-    match tokio::task::spawn_blocking(move || pools.views()).await {
-        Ok(pools) => json(&PoolsView { pools, ..view }),
-        Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "pools", error.to_string()),
+/// The response of a view that may block the thread.
+async fn blocking<T: Serialize + Send + 'static>(
+    state: &Arc<AdminState>,
+    view: fn(&AdminState) -> T,
+) -> AdminResponse {
+    let state = Arc::clone(state);
+    match tokio::task::spawn_blocking(move || view(&state)).await {
+        Ok(view) => json(&view),
+        Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "overview", error.to_string()),
     }
 }
 
@@ -292,7 +280,7 @@ fn not_from_an_operator() -> AdminRefusal {
     }
 }
 
-async fn body_of(request: Request<Incoming>) -> Result<Bytes, AdminRefusal> {
+pub(super) async fn body_of(request: Request<Incoming>) -> Result<Bytes, AdminRefusal> {
     match Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) => Err(AdminRefusal {
@@ -357,95 +345,6 @@ fn metrics(registry: &Registry) -> AdminResponse {
     }
 }
 
-/// Explains keys. `state`: that of the process, which knows the tables. `pool`: the pool that the request names, whose
-/// state is `of_page`.
-async fn explain(
-    state: &Arc<AdminState>,
-    of_page: Arc<AdminState>,
-    pool: Option<&str>,
-    request: Request<Incoming>,
-) -> AdminResponse {
-    let bad_key = |detail| problem(StatusCode::BAD_REQUEST, "bad_key", detail);
-    let bad_route = |detail| problem(StatusCode::BAD_REQUEST, "bad_route", detail);
-    let query = request.uri().query().map(str::to_owned);
-    let query = ExplainQuery::parse(query.as_deref());
-    let mut question = None;
-    let mut keys = Vec::new();
-    if request.method() == Method::POST {
-        let headers = request.headers().clone();
-        let body = match body_of(request).await {
-            Ok(body) => body,
-            Err(refusal) => return refusal.into_response(),
-        };
-        match KeyQuestion::parse(&headers, &body) {
-            Some(Ok(parsed)) => question = Some(parsed),
-            Some(Err(detail)) => return bad_key(detail),
-            None => match explain::keys_of_lines(&body) {
-                Ok(parsed) => keys = parsed,
-                Err(detail) => return bad_key(detail),
-            },
-        }
-    }
-    let mut options = (state.sources.routing)();
-    if let Some(pool) = pool {
-        let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
-        // A table may name any pool, but no pool with a listener of its own.
-        let has_routes = of_page.sources.protocol.traits().has_routes;
-        routes.retain(|route| has_routes && pools::reaches(policies.get(&route.name), pool));
-    }
-    let name = question.as_ref().and_then(|question| question.route.as_deref());
-    let route = match name.or(query.route.as_deref()) {
-        Some(name) => match explain::find_route(name, &options.routes) {
-            Ok(route) => Some(route),
-            Err(detail) => return bad_route(detail),
-        },
-        None => match pools::default_route(state, &options, pool) {
-            Ok(route) => route,
-            Err(refusal) => return refusal.into_response(),
-        },
-    };
-    if let Some((route, by_key)) =
-        route.and_then(|route| Some((route, tables::pool_by_key(&options, route)?)))
-    {
-        let explain_keys = async |keys| {
-            let mut explained = tables::explain_keys(state, &options, route, by_key, keys).await?;
-            if let Some(pool) = pool {
-                tables::note_other_pools(&mut explained, pool);
-            }
-            Ok::<_, AdminRefusal>(explained)
-        };
-        let key = match &question {
-            Some(question) => question.key().map(<[u8]>::to_vec),
-            None if keys.is_empty() => query.key(),
-            None => return json_or_refusal(explain_keys(keys).await),
-        };
-        return match key {
-            Ok(key) => json_or_refusal(explain_keys(vec![key]).await.map(|mut explained| explained.pop())),
-            Err(problem) => bad_key(problem),
-        };
-    }
-    let state = match pool {
-        Some(_) => of_page,
-        // The only pool of a proxy without routes.
-        None if route.is_none() => of_page,
-        None => match pools::of_route(state, &options, route).await {
-            Ok(state) => state,
-            Err(refusal) => return refusal.into_response(),
-        },
-    };
-    let map = state.sources.snapshot.load();
-    let routing_state = state.routing_state(&map);
-    let explain_key = |key: &[u8]| match state.sources.protocol.locate(&map, key) {
-        Some(location) => protocols::explain(&location, &map, &routing_state, key),
-        None => explain::explain(&map, &routing_state, route, key),
-    };
-    match &question {
-        Some(question) => question.key().map_or_else(bad_key, |key| json(&explain_key(key))),
-        None if keys.is_empty() => query.key().map_or_else(bad_key, |key| json(&explain_key(&key))),
-        None => json(&keys.iter().map(|key| explain_key(key)).collect::<Vec<_>>()),
-    }
-}
-
 /// One page of partitions. In `claimed` ownership, a node adds the state of its copies. That state changes with every
 /// write, so the response then has no `ETag`.
 async fn partitions(sources: &AdminSources, map: &Map, request: &Request<Incoming>) -> AdminResponse {
@@ -461,11 +360,7 @@ async fn partitions(sources: &AdminSources, map: &Map, request: &Request<Incomin
 }
 
 /// One partition.
-async fn partition(
-    sources: &AdminSources,
-    map: &Map,
-    number: &str,
-) -> Result<impl serde::Serialize, AdminRefusal> {
+async fn partition(sources: &AdminSources, map: &Map, number: &str) -> Result<impl Serialize, AdminRefusal> {
     let last = map.settings().partitions.get() - 1;
     let partition = number.parse::<u32>().ok().filter(|number| *number <= last).map(Partition);
     let partition = partition.ok_or_else(|| force::no_such_partition(map, number))?;

@@ -1,16 +1,13 @@
-//! Hot partitions and keys, which get far more requests than others: `/v1/hot`, two metrics, and lines of
-//! `ringway status`.
+//! Hot partitions and keys, which get far more requests than others: `/v1/hot`, and facts for the diagnosis.
 //!
 //! Keys appear only as hashes. `ringway explain KEY` shows the hash of a key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringway_proxy::metrics::{Family, KeyRate, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::KeyRate;
 use ringway_topology::{Health, Map, Partition, PartitionCount};
 use serde::{Deserialize, Serialize};
-
-use super::problems::Problem;
 
 /// Largest number of hot partitions, and of hot keys, that are listed.
 const HOT_MAX: usize = 10;
@@ -20,23 +17,6 @@ const SHARE_MIN: f64 = 0.01;
 const EVEN_SHARES_MIN: f64 = 4.0;
 /// Smallest number of sampled requests for a hot partition or key. Fewer may be chance.
 const SAMPLES_MIN: u64 = 3;
-/// Smallest share of all requests that is worth a warning.
-const OVERLOAD_SHARE_MIN: f64 = 0.2;
-/// Smallest request rate of a key that is worth a warning. Any single server handles fewer requests with ease.
-const OVERLOAD_RATE_MIN: f64 = 100.0;
-
-const HOT_PARTITIONS: Family = Family {
-    name: "hot_partition_requests_ratio",
-    help: "Share of this process's requests in the last minute for each hot partition; at most 10 partitions.",
-    kind: Kind::Gauge,
-    label: Some("partition"),
-};
-const HOT_KEYS: Family = Family {
-    name: "hot_key_requests_ratio",
-    help: "Share of this process's requests in the last minute for each hot key, by the key's hash; at most 10 keys.",
-    kind: Kind::Gauge,
-    label: Some("hash"),
-};
 
 /// Returns the request rates of the last minute by the hash of the key.
 pub type KeyRates = Arc<dyn Fn() -> BTreeMap<u64, KeyRate> + Send + Sync>;
@@ -110,24 +90,9 @@ pub(super) fn view(rates: &BTreeMap<u64, KeyRate>, map: &Map) -> HotView {
     }
 }
 
-/// Registers the metrics of hot partitions and keys.
-///
-/// # Errors
-/// The metrics are already registered.
-pub fn observe(metrics: &Metrics, partitions: PartitionCount) -> Result<KeyRates, RegisterError> {
-    let rates: KeyRates = Arc::new(metrics.key_rates());
-    let current_rates = Arc::clone(&rates);
-    metrics.observe(vec![HOT_PARTITIONS, HOT_KEYS], move || {
-        let rates = current_rates();
-        let point = |label: String, share| Point { label, value: rounded(share) };
-        let partitions = hot_partitions(&rates, partitions).into_iter();
-        let keys = hottest(&rates, 0.0).into_iter();
-        vec![
-            partitions.map(|(partition, share)| point(partition.0.to_string(), share)).collect(),
-            keys.map(|(hash, share)| point(format!("{hash:016x}"), share)).collect(),
-        ]
-    })?;
-    Ok(rates)
+/// The hash of the hottest key, if it has this share of the requests.
+pub(crate) fn hottest_key(rates: &BTreeMap<u64, KeyRate>, share_min: f64) -> Option<u64> {
+    hottest(rates, share_min).first().map(|(hash, _)| *hash)
 }
 
 fn hot_partitions(rates: &BTreeMap<u64, KeyRate>, count: PartitionCount) -> Vec<(Partition, f64)> {
@@ -166,29 +131,6 @@ fn rounded(value: f64) -> f64 {
 }
 
 impl HotView {
-    /// The warning about a key that overloads its owner; `None` while the load is more even. `has_copies`: the nodes copy
-    /// every value to each other.
-    pub fn warning(&self, has_copies: bool) -> Option<Problem> {
-        let key = self.keys.first()?;
-        if key.share < OVERLOAD_SHARE_MIN || key.requests_per_second < OVERLOAD_RATE_MIN {
-            return None;
-        }
-        let partition = self.partitions.iter().find(|hot| hot.partition == key.partition);
-        let primary = partition.and_then(|hot| hot.primary.as_ref());
-        let owner = primary.map_or_else(String::new, |id| format!(" and belongs to {id}"));
-        let fault = format!(
-            "one key gets {:.0} % of the requests{owner}; its hash is {}",
-            100.0 * key.share,
-            key.hash
-        );
-        let relief = if has_copies {
-            "keep its value in the clients, or read it from all copies (`reads: any`)"
-        } else {
-            "slow down the client that sends them, or keep the answers in the clients"
-        };
-        Some(Problem::new(fault, format!("`ringway explain KEY` shows a key's hash; {relief}")))
-    }
-
     /// One line per hot partition; empty when the load is even.
     pub fn render(&self) -> String {
         let line = |hot: &HotPartition| {
@@ -234,14 +176,5 @@ mod tests {
         let keys = hottest(&many, 0.0);
         assert!(keys.len() == HOT_MAX && keys.is_sorted_by(|a, b| a.1 >= b.1), "{keys:?}");
         assert!(hottest(&rates([(1, 2)]), 0.0).is_empty(), "two requests are chance");
-    }
-
-    #[test]
-    fn hot_key_warning_suggests_replica_reads_only_if_replicas_exist() {
-        let key = HotKey { hash: "0".repeat(16), partition: 7, share: 0.5, requests_per_second: 500.0 };
-        let hot = HotView { samples: 100, requests_per_second: 1e3, partitions: Vec::new(), keys: vec![key] };
-        let advice = |has_copies| hot.warning(has_copies).unwrap().next.unwrap();
-        assert!(advice(true).contains("`reads: any`"), "{}", advice(true));
-        assert!(!advice(false).contains("reads"), "{}", advice(false));
     }
 }

@@ -4,7 +4,7 @@
 //! it can be restricted to loopback.
 //!
 //! Start with [`routes`] for the paths and [`handlers`] for their handlers. [`api`] has the JSON types, which the commands
-//! of this program share, and [`client`] the HTTP client of the commands.
+//! of this program share, and [`client`] the HTTP client of the commands. [`diagnosis`] decides what is wrong.
 //!
 //! # Invariants
 //!
@@ -22,9 +22,11 @@ mod connections;
 pub mod control_metrics;
 pub mod demo;
 mod desired;
+pub mod diagnosis;
 mod dump;
 pub mod events;
 mod explain;
+mod explain_keys;
 pub mod failure;
 mod force;
 mod handlers;
@@ -37,7 +39,6 @@ mod overview;
 pub mod plan;
 mod plans;
 mod pools;
-pub mod problems;
 mod protocols;
 mod ready;
 pub mod reports;
@@ -48,7 +49,6 @@ pub mod text;
 mod tls;
 mod ui;
 mod views;
-pub mod warnings;
 
 pub use access::{TokenFile, read_tokens};
 pub use explain::percent_encode;
@@ -57,7 +57,7 @@ pub use keys::{InstallRequest, KeyMemberView, KeyRequest, KeyVerb, KeyView, Keys
 pub use moves::{HOLD_MAX_DEFAULT, RowOrderView, is_of_mover_name};
 pub use orders::{OrderView, PauseView};
 pub use plans::CommitView;
-pub use pools::{PoolState, SharedTraffic, pool_routing};
+pub use pools::{PoolSettingsView, PoolState};
 pub use routes::{DemoVerb, OrderVerb, RowVerb};
 pub use sources::{
     AdminSources, CertificateDates, ClusterSources, ConfigReloader, NodeSources, NodeStore, PoolSet,
@@ -68,8 +68,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use hyper::Request;
@@ -79,6 +79,7 @@ use hyper_util::rt::TokioTimer;
 use prometheus::IntCounter;
 use ringway_backends::ClientTls;
 use ringway_config::{AdminSettings, AdminTls};
+use ringway_proxy::metrics::Metrics;
 use ringway_topology::Map;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -220,28 +221,38 @@ impl BoundAdmin {
     ///
     /// # Errors
     /// The metrics of the listeners are already registered.
-    pub fn serve(self, mut sources: AdminSources) -> prometheus::Result<Admin> {
+    pub fn serve(self, mut sources: AdminSources, metrics: &Metrics) -> anyhow::Result<Admin> {
         let Self { addresses, tokens, state_sender, listeners, closed_connections } = self;
-        sources.registry.register(Box::new(closed_connections))?;
+        metrics.registry().register(Box::new(closed_connections))?;
+        sources.key_rates = Arc::new(metrics.key_rates());
         sources.tokens = tokens;
         sources.has_tls = addresses.has_tls;
-        let draining = Arc::new(AtomicBool::new(false));
-        let overview = Overview::new(sources.events.life());
-        let state = Arc::new(AdminState { sources, overview, draining: Arc::clone(&draining) });
+        let state = Arc::new(AdminState { metrics: Some(metrics.clone()), ..AdminState::new(sources) });
+        overview::observe(metrics, Arc::downgrade(&state))?;
+        let draining = Arc::clone(&state.draining);
         let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
         state_sender.send_replace(Some(state));
         Ok(Admin { addresses, draining, _listeners: listeners, _watching: watching })
     }
 }
 
-/// The state that the pages read.
+/// The state that the pages read: that of the process, or that of one of its pools.
 struct AdminState {
     sources: AdminSources,
     overview: Overview,
     draining: Arc<AtomicBool>,
+    /// `None` in the state of a pool.
+    metrics: Option<Metrics>,
+    /// In the state of a pool: that of its process.
+    process: OnceLock<Weak<Self>>,
 }
 
 impl AdminState {
+    fn new(sources: AdminSources) -> Self {
+        let overview = Overview::new(sources.events.life());
+        Self { sources, overview, draining: Arc::default(), metrics: None, process: OnceLock::new() }
+    }
+
     /// What decides about a node besides the map.
     fn routing_state(&self, map: &Map) -> RoutingState {
         let are_plain = self.sources.view().backends.is_some();

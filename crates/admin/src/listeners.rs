@@ -51,7 +51,7 @@ impl AdminSocket {
     pub(super) async fn tcp(listen: SocketAddr, entrance: Entrance) -> anyhow::Result<(Self, SocketAddr)> {
         let listener = TcpListener::bind(listen)
             .await
-            .map_err(|error| anyhow::anyhow!("cannot listen on {listen} for admin requests: {error}"))?;
+            .with_context(|| format!("cannot listen on {listen} for admin requests"))?;
         let address = listener.local_addr()?;
         Ok((Self::Tcp(listener, entrance), address))
     }

@@ -1,121 +1,85 @@
 //! The pools of a proxy. Each has all pages of a cluster of its own, under `/pools/NAME/`.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use hyper::StatusCode;
-use prometheus::Registry;
 use ringway_dispatch::PoolProtocol;
-use ringway_member::clock::Clock;
-use ringway_proxy::metrics::{Metrics, TrafficTotals};
 use ringway_proxy::{
-    FailureLimits, HeaderOptions, PoolSource, ProxyReloader, RouteOptions, RoutePolicy, RoutingOptions,
+    FailureLimits, HeaderOptions, PoolByKey, PoolSource, ProxyReloader, RouteOptions, RoutePolicy,
+    RoutingOptions,
 };
+use ringway_reason::finding::{Code, Finding, Subject};
 use tokio::sync::watch;
 
 use super::answer::AdminRefusal;
-use super::api::{OverviewView, PoolView};
-use super::overview::{self, Overview};
-use super::problems::Problem;
+use super::api::{Level, PoolView};
 use super::routes::AdminPage;
-use super::{AdminSources, AdminState, BackgroundTask, ClusterSources, Routing, protocols};
-
-/// The pools read their traffic once a second.
-const TRAFFIC_AGE_MAX: Duration = Duration::from_millis(500);
-
-/// The traffic of all pools, added up once for all of them. Clones share it.
-#[derive(Clone)]
-pub struct SharedTraffic {
-    read: Arc<dyn Fn() -> TrafficTotals + Send + Sync>,
-    last: Arc<Mutex<Option<TimedTotals>>>,
-}
-
-struct TimedTotals {
-    at: Duration,
-    totals: Arc<TrafficTotals>,
-}
-
-impl SharedTraffic {
-    /// Reads the traffic from these metrics.
-    pub fn new(metrics: &Metrics) -> Self {
-        Self { read: Arc::new(metrics.traffic()), last: Arc::default() }
-    }
-
-    /// The totals, which are at most [`TRAFFIC_AGE_MAX`] old.
-    pub fn totals(&self) -> Arc<TrafficTotals> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Clock::now();
-        match &*last {
-            Some(TimedTotals { at, totals }) if now < *at + TRAFFIC_AGE_MAX => Arc::clone(totals),
-            _ => Arc::clone(&last.insert(TimedTotals { at: now, totals: Arc::new((self.read)()) }).totals),
-        }
-    }
-}
+use super::{AdminSources, AdminState, ClusterSources, Routing, overview, protocols};
 
 /// The state of a pool that is not asleep, as its pages read it.
-pub struct PoolState {
-    state: Arc<AdminState>,
-    _watching: BackgroundTask,
+pub struct PoolState(Arc<AdminState>);
+
+/// The settings of a pool that its diagnosis needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolSettingsView {
+    /// The shares of failed requests that are a problem.
+    pub failures: FailureLimits,
+    /// Whether the servers have health checks.
+    pub has_health_checks: bool,
 }
 
 impl PoolState {
-    /// Watches the pool from now on. `routing`: see [`pool_routing`].
-    pub fn start(
-        name: &str,
-        id: String,
+    /// `id` is that of the process. `proxy` is set when the data plane runs.
+    pub fn new(
+        (id, name): (String, String),
         cluster: ClusterSources,
         source: PoolSource,
-        traffic: SharedTraffic,
-        routing: Routing,
+        proxy: Arc<OnceLock<ProxyReloader>>,
+        settings: watch::Receiver<PoolSettingsView>,
         protocol: Arc<dyn PoolProtocol>,
     ) -> Self {
-        let name = name.to_owned();
-        // The metrics are those of the process.
-        let mut sources = AdminSources::new(id, cluster, Registry::new(), routing.clone());
+        let mut sources = AdminSources::new(id, cluster, pool_routing(name, proxy, settings.clone()));
+        // A protocol without failover checks its servers itself, before it uses them.
+        let fails_over = protocol.traits().fails_over;
+        sources.awaits_checks = Arc::new(move || fails_over && settings.borrow().has_health_checks);
         sources.protocol = protocol;
         sources.key_rates = Arc::new(move || source.key_rates());
-        sources.traffic = Arc::new(move || traffic_of(&name, &routing(), &traffic.totals()));
-        let overview = Overview::new(sources.events.life());
-        let state = Arc::new(AdminState { sources, overview, draining: Arc::default() });
-        let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
-        Self { state, _watching: watching }
+        Self(Arc::new(AdminState::new(sources)))
     }
 
-    /// The pool in one line of a table.
+    /// The pool in the table of all pools. Blocks the thread.
     pub fn view(&self, name: String) -> PoolView {
-        let OverviewView { mut problems, warnings, nodes, backends, .. } = overview::view(&self.state);
-        let failures = backends.map(|backends| backends.answers).unwrap_or_default();
-        problems.retain(|problem| !failures.contains(problem));
-        let is_down = |health: &str| !matches!(health, "alive" | "unknown");
-        PoolView {
-            name,
-            idle: false,
-            servers: Some(nodes.len()),
-            down: nodes
-                .iter()
-                .filter(|node| is_down(&node.node.health))
-                .map(|node| node.node.id.clone())
-                .collect(),
-            // The sum of no numbers is -0.0.
-            per_second: nodes.iter().map(|node| node.per_second).sum::<f64>() + 0.0,
-            problems,
-            failures,
-            warnings,
-        }
+        overview::pool(&self.0, name)
+    }
+
+    /// Makes the servers count as unchecked, because the pool has new settings.
+    pub fn forget_checks(&self) {
+        self.0.overview.forget_checks();
+    }
+
+    fn in_process(&self, process: &Arc<AdminState>) -> Arc<AdminState> {
+        self.0.process.get_or_init(|| Arc::downgrade(process));
+        Arc::clone(&self.0)
     }
 }
 
-/// Returns a function for the routing options of a pool. `proxy` is set when the data plane runs. The options are made anew
-/// only after a reload, because every pool needs them several times a second.
-pub fn pool_routing(
+/// The states of the pools that are awake, by name.
+pub(super) fn awake(process: &Arc<AdminState>) -> Vec<(String, Arc<AdminState>)> {
+    let awake = process.sources.pools.iter().flat_map(|pools| pools.awake());
+    awake.map(|(name, pool)| (name, pool.in_process(process))).collect()
+}
+
+/// Returns a function for the routing options of a pool. The options are made anew only after a reload, because every pool
+/// needs them several times a second.
+fn pool_routing(
     name: String,
     proxy: Arc<OnceLock<ProxyReloader>>,
-    failures: watch::Receiver<FailureLimits>,
+    settings: watch::Receiver<PoolSettingsView>,
 ) -> Routing {
     let last: Mutex<Option<(Arc<RoutingOptions>, Arc<RoutingOptions>)>> = Mutex::default();
     Arc::new(move || {
         let (all, failures) =
-            (proxy.get().map(ProxyReloader::routing).unwrap_or_default(), *failures.borrow());
+            (proxy.get().map(ProxyReloader::routing).unwrap_or_default(), settings.borrow().failures);
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((seen, own)) = &*last
             && Arc::ptr_eq(seen, &all)
@@ -129,31 +93,14 @@ pub fn pool_routing(
     })
 }
 
+/// The table that names the pool of each key, if one does.
+pub(super) fn table_of(by_key: &PoolByKey) -> Option<&str> {
+    if let PoolByKey::Table(name) = by_key { Some(name) } else { None }
+}
+
 /// Whether requests of a route with this policy can reach a pool.
 pub(super) fn reaches(policy: Option<&RoutePolicy>, pool: &str) -> bool {
     policy.is_some_and(|policy| policy.reaches(pool))
-}
-
-/// The traffic of a pool with these options.
-fn traffic_of(pool: &str, options: &RoutingOptions, all: &TrafficTotals) -> TrafficTotals {
-    let names = options.routes.iter().map(|route| route.name.as_str());
-    let (by_key, own): (Vec<_>, Vec<_>) = names
-        .partition(|name| options.policies.get(*name).is_some_and(|policy| policy.pool_by_key.is_some()));
-    let mut traffic = all.of_pool(pool, own.iter().copied());
-    if by_key.is_empty() && !own.is_empty() {
-        return traffic;
-    }
-    // The counters of a route whose key names the pool have the requests of all pools, and other protocols have no routes.
-    // So the answers of the pool's servers count.
-    traffic.requests = traffic.nodes.values().map(|node| node.answers).sum();
-    traffic.failed = traffic.nodes.values().map(|node| node.errors).sum();
-    if let ([route], []) = (&by_key[..], &own[..])
-        && let Some(mut of_route) = all.routes.get(*route).copied()
-    {
-        (of_route.requests, of_route.failed) = (traffic.requests, traffic.failed);
-        traffic.routes.insert((*route).to_owned(), of_route);
-    }
-    traffic
 }
 
 fn options_of(pool: &str, all: &RoutingOptions) -> RoutingOptions {
@@ -170,19 +117,28 @@ fn options_of(pool: &str, all: &RoutingOptions) -> RoutingOptions {
 }
 
 impl PoolView {
-    /// A pool whose list has not been read yet. `source`: the setting that names the list.
-    pub fn unread(name: String, servers: Option<usize>, source: &str) -> Self {
-        let problem = Problem::new(
-            "its list of servers has not been read yet",
-            format!("see whether `{source}` answers; until then, the pool answers 503"),
-        );
-        Self { idle: false, problems: vec![problem], ..Self::idle(name, servers) }
+    /// A pool that is asleep. `servers`: their number, if the configuration names them.
+    pub fn idle(name: String, servers: Option<usize>, protocol: &dyn PoolProtocol) -> Self {
+        Self {
+            name,
+            idle: true,
+            servers,
+            level: Level::Idle,
+            protocol: protocol.traits().into(),
+            ..Self::default()
+        }
     }
 
-    /// A pool that is asleep. `servers`: their number, if the configuration names them.
-    pub fn idle(name: String, servers: Option<usize>) -> Self {
-        let (down, problems, failures, warnings) = Default::default();
-        Self { name, idle: true, servers, down, per_second: 0.0, problems, failures, warnings }
+    /// The same pool, whose list has not been read yet. `source`: the setting that names the list.
+    pub fn unread(self, source: &str) -> Self {
+        let remedy = format!("see whether `{source}` answers; until then, the pool answers 503");
+        let finding = Finding::problem(
+            Code::NotReady,
+            Subject::Pool,
+            "its list of servers has not been read yet",
+            remedy,
+        );
+        Self { idle: false, level: Level::Problem, problems: vec![(&finding).into()], ..self }
     }
 }
 
@@ -211,7 +167,10 @@ pub(super) async fn state_for(
     };
     let has_known_digest = matches!(page, AdminPage::Commit(digest) if is_known(digest));
     // The route of a request says which pool it is about.
-    if page.is_of_process() || has_known_digest || *page == AdminPage::ExplainRequest {
+    if page.is_of_process()
+        || has_known_digest
+        || matches!(page, AdminPage::ExplainRequest | AdminPage::ExplainAll)
+    {
         return Ok(Arc::clone(state));
     }
     let names = pools.map(|pools| pools.names()).unwrap_or_default();
@@ -298,7 +257,7 @@ pub(super) async fn of_pool(state: &Arc<AdminState>, name: &str) -> Result<Arc<A
             names => format!("there are: {}", names.join(", ")),
         },
     })?;
-    Ok(Arc::clone(&awake.state))
+    Ok(awake.in_process(state))
 }
 
 #[cfg(test)]

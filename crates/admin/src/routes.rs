@@ -33,6 +33,8 @@ pub(super) enum AdminPage<'p> {
     Explain,
     /// `/v1/explain/request`
     ExplainRequest,
+    /// `/v1/explain/all`
+    ExplainAll,
     /// `/v1/events`
     Events,
     /// `/v1/hot`
@@ -170,6 +172,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "partitions", partition] => Self::Partition(partition),
             ["v1", "explain"] => Self::Explain,
             ["v1", "explain", "request"] => Self::ExplainRequest,
+            ["v1", "explain", "all"] => Self::ExplainAll,
             ["v1", "events"] => Self::Events,
             ["v1", "hot"] => Self::Hot,
             ["v1", "dump"] => Self::Dump,
@@ -196,7 +199,7 @@ impl<'p> AdminPage<'p> {
     /// The allowed methods.
     pub(super) fn methods(&self) -> &'static [Method] {
         match self {
-            Self::Explain => &[Method::GET, Method::HEAD, Method::POST],
+            Self::Explain | Self::ExplainAll => &[Method::GET, Method::HEAD, Method::POST],
             Self::Plans | Self::ExplainRequest => &[Method::POST],
             page if page.changes() => &[Method::POST],
             _ => &[Method::GET, Method::HEAD],

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use prometheus::Registry;
 use ringway_backends::Backends;
 use ringway_control::ClusterView;
 use ringway_dispatch::PoolProtocol;
 use ringway_kv::LiveDump;
 use ringway_member::{Member, MemberHandle};
 use ringway_node::{OwnerHandle, StoreError};
-use ringway_proxy::metrics::TrafficTotals;
 use ringway_proxy::{HostPattern, HttpPool, RoutingOptions};
+use ringway_reason::finding::Finding;
 use ringway_route::HealthView;
 use ringway_table::Table;
 use ringway_table_source::SharedTable;
@@ -28,10 +27,8 @@ use crate::demo::DemoHandle;
 use crate::desired::PlacementCache;
 use crate::events::{self, EventLog};
 use crate::hot::KeyRates;
-use crate::overview::Traffic;
 use crate::plans::RecentPlans;
 use crate::pools::PoolState;
-use crate::problems::Problem;
 
 /// Returns the routing options in use.
 pub type Routing = Arc<dyn Fn() -> Arc<RoutingOptions> + Send + Sync>;
@@ -44,16 +41,14 @@ pub struct AdminSources {
     pub snapshot: SnapshotCell,
     /// The members of the cluster.
     pub views: watch::Receiver<Arc<ClusterView>>,
-    /// The metrics of this process.
-    pub registry: Registry,
     /// What the nodes have last reported, for the metrics.
     pub unserved: UnservedPartitions,
     /// The routing options of the data listener, for `/v1/explain`.
     pub routing: Routing,
     /// Request rates by key, from a sample of the last minute.
     pub key_rates: KeyRates,
-    /// The traffic of this process since its start.
-    pub traffic: Traffic,
+    /// Whether the nodes have health checks, so that they count as unchecked until one has passed.
+    pub awaits_checks: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The certificates that the data listener shows to clients.
     pub certificates: ReadCertificates,
     /// Host names that browsers may use for this listener, besides IP addresses and `localhost`.
@@ -88,17 +83,16 @@ pub struct AdminSources {
 
 impl AdminSources {
     /// Creates the sources that every process has. The caller fills in the others.
-    pub fn new(id: String, cluster: ClusterSources, registry: Registry, routing: Routing) -> Self {
+    pub fn new(id: String, cluster: ClusterSources, routing: Routing) -> Self {
         let ClusterSources { snapshot, views, member, events } = cluster;
         Self {
             id,
             snapshot,
             views,
-            registry,
             unserved: Arc::default(),
             routing,
             key_rates: Arc::new(BTreeMap::new),
-            traffic: Arc::new(TrafficTotals::default),
+            awaits_checks: Arc::new(|| false),
             certificates: Arc::new(Vec::new),
             hosts: Vec::new(),
             tokens: None,
@@ -204,7 +198,7 @@ pub trait ConfigReloader: Send + Sync {
 
     /// What the next start would do otherwise than this process, according to the last reloads of the file and of the
     /// certificates.
-    fn restart_warnings(&self) -> Vec<Problem>;
+    fn findings(&self) -> Vec<Finding>;
 }
 
 /// The pools of a proxy.
@@ -218,7 +212,10 @@ pub trait PoolSet: Send + Sync {
     /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
     fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>>;
 
-    /// All pools for status pages.
+    /// The pools that are awake, by name.
+    fn awake(&self) -> Vec<(String, Arc<PoolState>)>;
+
+    /// All pools for status pages. Blocks the thread.
     fn views(&self) -> Vec<PoolView>;
 }
 

@@ -274,6 +274,7 @@ pub(super) fn members(responder_id: &str, map: &Map, view: &ClusterView) -> Memb
         members: view.members.iter().map(|status| member(status, view)).collect(),
         health_ignored: false,
         broken_paths: view.broken_paths.iter().map(ToString::to_string).collect(),
+        findings: None,
         warnings: Vec::new(),
         backends: view.backends.as_ref().map(|listed| backends(listed, view)),
     }
@@ -285,7 +286,8 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         backend.check_problem.as_ref().map(|problem| (backend.id.to_string(), problem.clone()))
     });
     BackendsView {
-        is_redis: false,
+        protocol: None,
+        flags: BTreeMap::new(),
         source: listed.source.clone(),
         is_former_list: listed.is_former_list,
         problem: listed.problem.clone(),

@@ -101,16 +101,20 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
-    /// Writes `FILE:LINE:COLUMN: error: SETTING: MESSAGE`, a format that editors can jump to, and then the other fields
-    /// on indented lines.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Problem {
+    /// `FILE:LINE:COLUMN: error: SETTING: MESSAGE`, a format that editors can jump to.
+    #[must_use]
+    pub fn summary(&self) -> String {
         let Mark { line, column } = self.at;
-        write!(f, "{}:{line}:{column}: {}: ", self.file, self.severity.as_str())?;
-        if !self.path.is_empty() {
-            write!(f, "{}: ", self.path)?;
-        }
-        f.write_str(&self.message)?;
+        let setting = if self.path.is_empty() { String::new() } else { format!("{}: ", self.path) };
+        format!("{}:{line}:{column}: {}: {setting}{}", self.file, self.severity.as_str(), self.message)
+    }
+}
+
+impl fmt::Display for Problem {
+    /// Writes [`Self::summary`], and then the other fields on indented lines.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary())?;
         let rest = [("accepted", &self.accepted), ("because", &self.consequence), ("remedy", &self.remedy)];
         for (title, text) in rest {
             if let Some(text) = text {

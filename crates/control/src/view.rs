@@ -115,21 +115,41 @@ pub struct BrokenPath {
     pub fault: PathFault,
 }
 
-impl fmt::Display for BrokenPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl BrokenPath {
+    /// What is wrong.
+    #[must_use]
+    pub fn problem(&self) -> String {
         let Self { id, address, fault } = self;
         match fault {
-            PathFault::Datagrams => write!(
-                f,
+            PathFault::Datagrams => format!(
                 "{id} answers by TCP or through other members only: UDP datagrams between it ({address}) and this member \
-                 are lost; let UDP pass to the ports of listen.gossip in both directions"
+                 are lost"
             ),
-            PathFault::OneWay => write!(
-                f,
-                "this member receives messages from {id}, but its own messages to {id} ({address}) are lost; let \
-                 UDP and TCP pass to that address, or correct listen.advertise of {id}"
-            ),
+            PathFault::OneWay => {
+                format!(
+                    "this member receives messages from {id}, but its own messages to {id} ({address}) are lost"
+                )
+            }
         }
+    }
+
+    /// The next step.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        match self.fault {
+            PathFault::Datagrams => {
+                "let UDP pass to the ports of listen.gossip in both directions".to_owned()
+            }
+            PathFault::OneWay => {
+                format!("let UDP and TCP pass to that address, or correct listen.advertise of {}", self.id)
+            }
+        }
+    }
+}
+
+impl fmt::Display for BrokenPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.problem(), self.remedy())
     }
 }
 

@@ -140,6 +140,8 @@ codes! {
     BackendDown: "backend_down", "{} is down";
     /// So many nodes look dead that all are tried.
     HealthIgnored: "health_ignored", "Most servers look dead";
+    /// The source of the list fails, and an earlier list stays in use.
+    ListOutdated: "list_outdated", "The list of servers is not followed";
     /// The host names of backends do not resolve.
     HostUnresolved: "host_unresolved", "Host names do not resolve";
     /// A backend or node is drained.
@@ -164,13 +166,17 @@ codes! {
     HotKey: "hot_key", "One key is hot";
     /// The source of a table cannot be used.
     TableUnusable: "table_unusable", "The source of {} cannot be used";
-    /// Rows of a table are on hold.
+    /// A row of a table is being moved.
+    RowMoving: "row_moving", "A row of {} is being moved";
+    /// Rows of a table were left on hold.
     RowsOnHold: "rows_on_hold", "Rows of {} are on hold";
     /// The last reload was refused.
     ReloadRefused: "reload_refused", "The last reload was refused";
     /// The file has changes that need a restart.
     RestartNeeded: "restart_needed", "Changes need a restart";
-    /// A certificate expires soon, has expired, or cannot be read.
+    /// The files of a certificate cannot be read.
+    CertificateUnreadable: "certificate_unreadable", "A certificate cannot be read";
+    /// A certificate expires soon, or has expired.
     Certificate: "certificate", "A certificate needs attention";
     /// A member can be reached only in part.
     BrokenPath: "broken_path", "{} can be reached only in part";
@@ -186,6 +192,8 @@ codes! {
     NoQuorum: "no_quorum", "Partitions have no quorum";
     /// Partitions have no owner that serves them.
     Unserved: "unserved", "Partitions are not served";
+    /// Partitions have enough owners, and none of them leads.
+    NoPrimary: "no_primary", "Partitions have no primary";
     /// The primary of the latest claim is unknown.
     HeldBack: "held_back", "Partitions are held back";
     /// Partitions have fewer copies than they should.

@@ -20,6 +20,9 @@ const YAML_LIBRARY: [&str; 2] = ["saphyr-parser", "saphyr_parser"];
 const NEUTRAL_CRATES: [&str; 2] = ["crates/dispatch/", "crates/net/"];
 /// Words of protocols, in lower case. Crates of a protocol have such a word in their name, too.
 const PROTOCOL_WORDS: [&str; 6] = ["http", "hyper", "h2", "websocket", "grpc", "redis"];
+/// The admin listener speaks HTTP itself, and names no other protocol of a pool. That includes its web UI.
+const ADMIN_CRATE: &str = "crates/admin/";
+const WORDS_UNKNOWN_TO_ADMIN: [&str; 6] = ["redis", "valkey", "sentinel", "memcache", "websocket", "grpc"];
 /// Texts with such a word that mean no protocol of connections: links, and the library that writes dates.
 const NOT_PROTOCOLS: [&str; 3] = ["https://", "httpdate", "http_date"];
 
@@ -61,16 +64,18 @@ fn file_problems(file: &ProjectFile) -> Vec<String> {
         problems.push(format!("{path}: names the YAML library; only crates/config may"));
     }
     if NEUTRAL_CRATES.iter().any(|folder| path.starts_with(folder)) {
-        problems.extend(protocol_problem(path, &file.text));
+        problems.extend(protocol_problem(path, &file.text, &PROTOCOL_WORDS));
+    } else if path.starts_with(ADMIN_CRATE) {
+        problems.extend(protocol_problem(path, &file.text, &WORDS_UNKNOWN_TO_ADMIN));
     }
     problems
 }
 
 /// The first line that names a protocol, as code, as a dependency or in a comment.
-fn protocol_problem(path: &str, text: &str) -> Option<String> {
+fn protocol_problem(path: &str, text: &str, words: &[&str]) -> Option<String> {
     text.lines().enumerate().find_map(|(number, line)| {
         let line = NOT_PROTOCOLS.iter().fold(line.to_lowercase(), |line, text| line.replace(text, ""));
-        let word = PROTOCOL_WORDS.iter().find(|word| line.contains(**word))?;
+        let word = words.iter().find(|word| line.contains(**word))?;
         Some(format!(
             "{path}:{}: names `{word}`; this crate serves every protocol and knows none",
             number + 1
@@ -130,6 +135,13 @@ mod tests {
         }
         let neutral = "// <https://example.org/tcp>\nuse httpdate::HttpDate;";
         assert_eq!(problems_of("crates/net/src/lib.rs", neutral).len(), 0);
+    }
+
+    #[test]
+    fn protocol_name_in_the_admin_crate_or_its_web_ui_is_reported() {
+        assert_eq!(problems_of("crates/admin/src/lib.rs", "use ringway_redis::Service;").len(), 1);
+        assert_eq!(problems_of("crates/admin/src/ui/main.js", "if (S.isRedis) return;").len(), 1);
+        assert_eq!(problems_of("crates/admin/src/lib.rs", "use hyper::http;").len(), 0);
     }
 
     #[test]

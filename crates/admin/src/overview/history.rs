@@ -6,8 +6,8 @@ use std::time::Duration;
 use ringway_proxy::metrics::{NodeTraffic, TrafficTotals};
 use ringway_route::outlier::SPARED_AFTER;
 
-use super::unusual::{NodeLoad, NodeLoads, UnusualNode, unusual_nodes};
-use crate::api::{HistoryRow, HistoryView};
+use crate::api::{HistoryRow, HistoryView, PoolView};
+use crate::diagnosis::unusual::{NodeLoad, NodeLoads, UnusualNode, unusual_nodes};
 
 /// Time between two rows.
 pub(super) const STEP: Duration = Duration::from_secs(1);
@@ -38,6 +38,8 @@ pub(super) struct NodeRates {
 #[derive(Debug, Default)]
 pub(super) struct TrafficHistory {
     rows: VecDeque<HistoryRow>,
+    /// The refused and the abandoned requests of each row.
+    unserved: VecDeque<(u64, u64)>,
     /// The totals at the end of the last rows, with their times, oldest first.
     totals: VecDeque<TimedTotals>,
     /// The failures of each node since its last success.
@@ -82,7 +84,10 @@ impl TrafficHistory {
             let failed = totals.failed.saturating_sub(last.failed);
             if self.rows.len() == ROWS_MAX {
                 self.rows.pop_front();
+                self.unserved.pop_front();
             }
+            let refused = totals.refusals().saturating_sub(last.refusals());
+            self.unserved.push_back((refused, totals.abandoned.saturating_sub(last.abandoned)));
             self.rows.push_back((requests, failed, p99.map(milliseconds), totals.held));
         }
         let streak = |(id, traffic): (&String, &NodeTraffic)| {
@@ -105,7 +110,32 @@ impl TrafficHistory {
 
     /// The rows as JSON.
     pub(super) fn view(&self) -> HistoryView {
-        HistoryView { step_ms: STEP.as_millis() as u64, rows: self.rows.clone() }
+        let (refused, abandoned) = self.unserved.iter().copied().unzip();
+        HistoryView { step_ms: STEP.as_millis() as u64, rows: self.rows.clone(), refused, abandoned }
+    }
+
+    /// Whether no totals were added yet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.totals.is_empty()
+    }
+
+    /// A pool with the rates of the last seconds.
+    pub(super) fn rates(&self) -> PoolView {
+        let Some(((from, first), (to, last))) = self.period(0).filter(|(first, last)| first.0 < last.0)
+        else {
+            return PoolView::default();
+        };
+        let rate = |count: fn(&TrafficTotals) -> u64| {
+            tenths(count(last).saturating_sub(count(first)) as f64 / (*to - *from).as_secs_f64())
+        };
+        PoolView {
+            per_second: rate(|totals| totals.requests),
+            failed_per_second: rate(|totals| totals.failed),
+            refused_per_second: rate(TrafficTotals::refusals),
+            abandoned_per_second: rate(|totals| totals.abandoned),
+            p99_ms: last.durations.since(&first.durations).quantile(0.99).map(milliseconds),
+            ..PoolView::default()
+        }
     }
 
     /// The nodes that have been unusually slow, or unusually busy for their weight, for the last ten seconds.

@@ -1,42 +1,41 @@
 //! `/v1/overview` and `/v1/owners`: the state of the whole cluster, for pages and programs that refresh every second.
 //!
-//! [`watch`] reads the traffic and the map once a second, also while nobody asks, so that a page shows the minutes
-//! before it was opened. The response of `/v1/overview` is made at most once between two of these readings, however
-//! many clients ask.
+//! [`watch`] lets the [`recorder`] read the traffic and the maps of the process and its pools once a second, also while no
+//! client asks, so that a page shows the minutes before it was opened. [`assessment`] gathers the facts for the diagnosis,
+//! and [`view`] renders the result. The response of `/v1/overview` is made at most once between two readings, however many
+//! clients ask.
 
-mod answers;
+mod assessment;
 mod history;
 mod owners;
-mod unusual;
+mod recorder;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::StatusCode;
 use ringway_control::{ClusterView, Order, OrderPhase};
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_proxy::metrics::TrafficTotals;
-use ringway_topology::{Map, NodeId, NodeIndex, Ownership, Placement};
+use ringway_topology::{Health, Map, NodeId, NodeIndex, Ownership, Partition, Placement};
 use tokio::time::MissedTickBehavior;
 
-use self::answers::{AnswerHistory, FaultChange};
+use self::assessment::MapCache;
+pub(super) use self::assessment::assess;
 use self::history::{STEP, TrafficHistory};
 use self::owners::OwnersTable;
-pub(super) use self::unusual::UnusualNode;
+pub(super) use self::recorder::observe;
+use self::recorder::{Recorder, ReportedFindings};
+pub(super) use self::view::{members, pool, pools};
 use super::answer::{AdminResponse, json, json_bytes, problem};
-use super::api::{AwaitedView, MembersView};
-use super::problems::{Problem, lagging_nodes, unserved_partitions};
+use super::api::AwaitedView;
 use super::reports::{NodeReports, fetch_reports};
-use super::warnings::{disk_warnings, own_warnings};
-use super::{AdminSources, AdminState, desired, handlers, orders, views};
+use super::{AdminState, desired, handlers, orders, views};
+use crate::diagnosis::latency::LatencyHistory;
+use crate::diagnosis::requests::RequestHistory;
 use crate::events::EventLog;
-
-/// Returns the traffic of this process since its start.
-pub(crate) type Traffic = Arc<dyn Fn() -> TrafficTotals + Send + Sync>;
 
 /// Number of steps over which the pace of moves is averaged.
 const PACE_STEPS: usize = 15;
@@ -46,10 +45,6 @@ const WATCHED_STEPS: u64 = 10;
 const REPORT_STEPS_MIN: u64 = 2;
 /// Smallest number of steps between two rounds of reports that scrapes of the metrics cause.
 const SCRAPE_REPORT_STEPS: u64 = 10;
-/// Number of steps between two looks at the warnings.
-const WARNING_STEPS: u64 = 5;
-/// A warning that returns within this time has not ended. Otherwise a value near its limit would cause many events.
-const WARNING_PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Largest number of nodes that are asked for a report in one step, on average.
 const REPORTS_PER_STEP: u64 = 50;
 
@@ -65,15 +60,26 @@ pub(super) struct Overview {
     scrape_reports_due: AtomicU64,
     past: Mutex<Past>,
     reports: Mutex<Reports>,
+    map: Mutex<Option<MapCache>>,
     /// The last response, with its step.
     response: tokio::sync::Mutex<Option<(u64, Bytes)>>,
 }
 
+#[derive(Default)]
 struct Past {
     traffic: TrafficHistory,
-    answers: AnswerHistory,
-    /// The present warnings by [`Problem::name`], with the time at which each was last seen.
-    warnings: BTreeMap<String, (Duration, Problem)>,
+    requests: RequestHistory,
+    latency: LatencyHistory,
+    /// All requests of a process with pools. The fields above have those outside pools.
+    whole_traffic: TrafficHistory,
+    whole_requests: RequestHistory,
+    findings: ReportedFindings,
+    /// A backend has passed a health check since the pool woke up or got new settings.
+    has_passed_check: bool,
+    /// The hash of the hottest key, and the row of a table that has it, in words.
+    hot_row: Option<(u64, Option<String>)>,
+    /// Number of partitions that have got another server, and their share of all keys.
+    moved: (u64, f64),
     owners: OwnersTable,
     /// The map, the orders and the replaced nodes from which `owners` was computed.
     seen: Option<(Arc<Map>, Vec<Order>, Vec<NodeId>)>,
@@ -105,15 +111,7 @@ struct Reports {
 
 impl Overview {
     pub(super) fn new(life: u64) -> Self {
-        let past = Past {
-            traffic: TrafficHistory::default(),
-            answers: AnswerHistory::default(),
-            warnings: BTreeMap::new(),
-            owners: OwnersTable::new(life),
-            seen: None,
-            arrived: VecDeque::new(),
-            leaving: BTreeMap::new(),
-        };
+        let past = Past { owners: OwnersTable::new(life), ..Past::default() };
         Self {
             life,
             steps: AtomicU64::new(0),
@@ -121,16 +119,9 @@ impl Overview {
             scrape_reports_due: AtomicU64::new(0),
             past: Mutex::new(past),
             reports: Mutex::new(Reports { next_step: Some(0), ..Reports::default() }),
+            map: Mutex::default(),
             response: tokio::sync::Mutex::new(None),
         }
-    }
-
-    /// The nodes that are much slower or busier than the others.
-    pub(super) fn unusual_nodes(&self, map: &Map, view: &ClusterView) -> Vec<UnusualNode> {
-        let weight = |node| f64::from(desired::weight_of(view, node).get());
-        let weights: BTreeMap<&str, f64> =
-            map.nodes().iter().map(|node| (node.id.as_str(), weight(node))).collect();
-        self.past().traffic.unusual_nodes(|id| weights.get(id).copied().unwrap_or(1.0))
     }
 
     /// The nodes at which all recent requests failed, at least `failures_min`.
@@ -142,29 +133,9 @@ impl Overview {
         nodes.filter(|(_, node)| has_failed(&node.id)).map(|(index, _)| index).collect()
     }
 
-    /// Adds the faults that clients of ordinary servers notice.
-    pub(super) fn add_answer_problems(&self, sources: &AdminSources, members: &mut MembersView) {
-        if let Some(backends) = &mut members.backends {
-            backends.answers = self.answer_problems();
-            if !sources.protocol.traits().fails_over {
-                // The usual advice is to restart a server or to take it out of the list. Both can lose keys.
-                let next = "the log of the proxy has the cause of each error that it has answered itself";
-                backends.answers.iter_mut().for_each(|problem| problem.next = Some(next.to_owned()));
-                backends.answers.splice(..0, super::warnings::protocol_problems(sources, false));
-                backends.is_redis = true;
-            }
-        }
-    }
-
-    /// The requests and connections of clients that fail.
-    pub(super) fn answer_problems(&self) -> Vec<Problem> {
-        let answers = &self.past().answers;
-        answers.refused_connections().into_iter().chain(answers.problems()).collect()
-    }
-
-    /// Faults in these answers that concern few requests.
-    pub(super) fn answer_warnings(&self) -> Vec<Problem> {
-        self.past().answers.warnings()
+    /// Makes the backends count as unchecked, because the pool has new settings.
+    pub(super) fn forget_checks(&self) {
+        self.past().has_passed_check = false;
     }
 
     /// The nodes that must be available before some partitions can move. Empty until the nodes have sent their reports,
@@ -194,96 +165,63 @@ impl Overview {
 pub(super) async fn watch(state: Arc<AdminState>) {
     let mut ticks = tokio::time::interval(STEP);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut recorder = Recorder::default();
     loop {
         ticks.tick().await;
-        let (sources, overview) = (&state.sources, &state.overview);
-        let (now, traffic) = (Clock::now(), (sources.traffic)());
-        // The members of a cluster report what their partitions lack.
-        if sources.view().backends.is_some() || sources.has_pools_only {
-            let limits = (sources.routing)().failures;
-            let changes = overview.past().answers.add(now, &traffic, limits);
-            changes.into_iter().for_each(|change| report_answers(&sources.events, change));
-        }
-        overview.past().traffic.add(now, traffic);
-        follow_owners(&state).await;
-        let step = overview.steps.fetch_add(1, Ordering::Relaxed) + 1;
-        if step.is_multiple_of(WARNING_STEPS) {
-            report_warnings(&state);
-        }
-        if step <= overview.watched_until.load(Ordering::Relaxed) {
+        let process = Arc::clone(&state);
+        // Computing a placement may take seconds, which would block gossip on this runtime.
+        let recorded = tokio::task::spawn_blocking(move || {
+            recorder.record(&process);
+            recorder
+        });
+        recorder = recorded.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the state could not be recorded");
+            Recorder::default()
+        });
+        let step = state.overview.steps.load(Ordering::Relaxed);
+        if step <= state.overview.watched_until.load(Ordering::Relaxed) {
             begin_reports(&state, step);
         } else {
-            overview.reports().last = None; // The next client would see an old state.
+            state.overview.reports().last = None; // The next client would see an old state.
         }
     }
 }
 
-/// Lets a fault in the answers be found after it has ended: in the events and in the log.
-fn report_answers(events: &EventLog, change: FaultChange) {
-    match change {
-        FaultChange::Began(subject, problem) => {
-            tracing::warn!(pool = events.pool(), "{problem}");
-            events.add("requests_fail", subject.to_string(), problem.fault);
-        }
-        FaultChange::Ended(subject) => {
-            let text = format!("{subject}: few requests fail now");
-            tracing::info!(pool = events.pool(), "{text}");
-            events.add("requests_succeed", subject.to_string(), text);
-        }
-    }
-}
-
-/// As [`report_answers`], for the warnings that this process finds by itself.
-fn report_warnings(state: &AdminState) {
-    let (events, overview, now) = (&state.sources.events, &state.overview, Clock::now());
-    let (map, view) = (state.sources.snapshot.load(), state.sources.view());
-    let unusual_nodes = overview.unusual_nodes(&map, &view);
-    // `report_answers` reports these.
-    let reported = overview.answer_warnings();
-    let own = own_warnings(state, &map, &view, &unusual_nodes).into_iter();
-    let refused_connections = overview.past().answers.refused_connections();
-    let found = own.filter(|warning| !reported.contains(warning)).chain(disk_warnings(&view));
-    let found = found.chain(refused_connections);
-    let subject = |warning: &Problem| warning.node.clone().unwrap_or_default();
-    let mut past = overview.past();
-    for warning in found {
-        let text = warning.to_string();
-        if past.warnings.insert(warning.name(), (now, warning.clone())).is_none() {
-            tracing::warn!(pool = events.pool(), "{text}");
-            events.add("warning", subject(&warning), text);
-        }
-    }
-    past.warnings.retain(|_, (last_seen, warning)| {
-        let is_present = now < *last_seen + WARNING_PAUSE_MAX;
-        if !is_present {
-            let text = format!("over: {}", warning.fault);
-            tracing::info!(pool = events.pool(), "{text}");
-            events.add("warning_over", subject(warning), text);
-        }
-        is_present
-    });
-}
-
-/// Updates the table of owners if the map or the orders have changed.
-async fn follow_owners(state: &Arc<AdminState>) {
+/// Updates the table of owners if the map or the orders have changed. Blocks the thread.
+pub(super) fn follow_owners(state: &AdminState) {
     let (map, view) = (state.sources.snapshot.load(), state.sources.view());
     let is_known = state.overview.past().seen.as_ref().is_some_and(|(seen, orders, replaced)| {
         let ClusterView { ownership, .. } = &*view;
         Arc::ptr_eq(seen, &map) && *orders == ownership.orders && *replaced == ownership.replaced
     });
     if is_known {
-        state.overview.past().count_arrivals(0);
-        return;
+        return state.overview.past().count_arrivals(0);
     }
-    let state = Arc::clone(state);
-    // Computing a placement may take seconds, which would block gossip on this runtime.
-    let updated = tokio::task::spawn_blocking(move || {
-        let placement = handlers::desired_placement(&state.sources, &map);
-        state.overview.past().update(&state.sources.events, map, &view, placement.as_ref());
-    });
-    if let Err(error) = updated.await {
-        tracing::warn!(%error, "the table of owners could not be updated");
+    let placement = handlers::desired_placement(&state.sources, &map);
+    let fails_over = view.backends.is_some() && state.sources.protocol.traits().fails_over;
+    let mut past = state.overview.past();
+    if let Some((before, ..)) = &past.seen {
+        let moved = moved_partitions(before, &map, fails_over);
+        past.moved =
+            (past.moved.0 + moved, past.moved.1 + moved as f64 / f64::from(map.settings().partitions.get()));
     }
+    past.update(&state.sources.events, map, &view, placement.as_ref());
+}
+
+/// Number of partitions whose requests go to another server. `fails_over`: the next owner stands in for a dead one.
+fn moved_partitions(before: &Map, after: &Map, fails_over: bool) -> u64 {
+    fn server(map: &Map, partition: Partition, fails_over: bool) -> Option<&NodeId> {
+        let row = map.owners(partition);
+        let owners = || row.as_slice().iter().filter_map(|owner| map.node(*owner));
+        let stand_in = owners().find(|node| fails_over && node.health != Health::Dead);
+        Some(&stand_in.or_else(|| owners().next())?.id)
+    }
+    let has_moved = |partition: &Partition| {
+        let [old, new] = [before, after].map(|map| server(map, *partition, fails_over));
+        old.zip(new).is_some_and(|(old, new)| old != new)
+    };
+    let is_comparable = before.settings().partitions == after.settings().partitions;
+    after.partitions().filter(|partition| is_comparable && has_moved(partition)).count() as u64
 }
 
 impl Past {
@@ -375,19 +313,6 @@ impl Reports {
         self.last = Some(reports);
         self.next_step = Some(next_step);
     }
-
-    /// The problems that only the nodes themselves know.
-    fn problems(&self, map: &super::api::MapView) -> Vec<Problem> {
-        let lagging = self.last.iter().flat_map(|reports| lagging_nodes(reports, map));
-        let lagging =
-            lagging.filter(|problem| problem.node.as_ref().is_some_and(|id| self.lagging.contains(id)));
-        unserved_partitions(&self.unserved, map).into_iter().chain(lagging).collect()
-    }
-}
-
-/// The overview of a pool, for the table of all pools.
-pub(super) fn view(state: &AdminState) -> super::api::OverviewView {
-    view::overview(state)
 }
 
 /// The response of `/v1/overview`.
@@ -414,7 +339,7 @@ pub(super) async fn overview(state: &Arc<AdminState>) -> AdminResponse {
 }
 
 /// The response of `/v1/owners`.
-pub(super) fn owners(state: &AdminState, query: Option<&str>) -> AdminResponse {
+pub(super) async fn owners(state: &Arc<AdminState>, query: Option<&str>) -> AdminResponse {
     let mut since = None;
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let Some(digest) = pair.strip_prefix("since=") else {
@@ -422,6 +347,11 @@ pub(super) fn owners(state: &AdminState, query: Option<&str>) -> AdminResponse {
             return problem(StatusCode::BAD_REQUEST, "bad_query", detail);
         };
         since = Some(digest);
+    }
+    // A pool that has just woken up has no table yet.
+    if state.overview.past().seen.is_none() {
+        let state = Arc::clone(state);
+        let _ = tokio::task::spawn_blocking(move || follow_owners(&state)).await;
     }
     let view = state.overview.past().owners.view(since);
     json(&view)

@@ -1,119 +1,203 @@
-//! Makes the response of `/v1/overview`.
+//! Renders the diagnosis and the recent traffic as `/v1/members`, `/v1/overview` and `/v1/pools`. All of it may block the
+//! thread, as [`assess`] does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringway_control::MemberStatus;
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_route::HealthView;
+use ringway_reason::finding::Finding;
 
-use super::unusual::UnusualNode;
-use crate::VERSION;
+use super::Past;
+use super::assessment::{Assessment, assess, process_findings};
 use crate::api::{
-    ClaimsView, LastCheckView, LeavingView, MapView, MembersView, MovesView, NodeView, OverviewNode,
-    OverviewView, RouteView,
+    ClaimsView, FindingView, LastCheckView, LeavingView, Level, MembersView, MovesView, NodeView,
+    OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
 };
-use crate::problems::problems;
+use crate::diagnosis::node_state;
+use crate::diagnosis::unusual::UnusualNode;
 use crate::reports::NodeReports;
-use crate::warnings::{own_warnings, warnings};
-use crate::{AdminState, handlers, views};
+use crate::{AdminState, VERSION, pools};
 
-/// Makes the response.
-///
-/// *Cost*: grows with the number of nodes and partitions, so call this on a blocking thread.
+/// The response of `/v1/members`.
+pub(crate) fn members(state: &AdminState) -> MembersView {
+    let Assessment { members, diagnosis, .. } = assess(state);
+    with_own_findings(members, &diagnosis.own, &process_findings(state))
+}
+
+fn with_own_findings(mut members: MembersView, own: &[Finding], of_process: &[Finding]) -> MembersView {
+    members.warnings = views(own.iter().filter(|finding| finding.is_warning()));
+    if let Some(backends) = &mut members.backends {
+        backends.answers = views(own.iter().filter(|finding| !finding.is_warning()));
+    }
+    MembersView { findings: Some(views(own.iter().chain(of_process))), ..members }
+}
+
+/// The response of `/v1/overview`.
 pub(super) fn overview(state: &AdminState) -> OverviewView {
-    let (sources, overview) = (&state.sources, &state.overview);
-    let (map, view) = (sources.snapshot.load(), sources.view());
-    let (at_ms, now) = (wall_generation(), Clock::now());
-    let placement = handlers::desired_placement(sources, &map);
-    let map_view = views::map(&map, &view, placement.as_deref(), None);
-    let unusual_nodes = overview.unusual_nodes(&map, &view);
-    let mut members = MembersView {
-        health_ignored: sources.health_view(&map) == HealthView::Ignored,
-        warnings: own_warnings(state, &map, &view, &unusual_nodes),
-        ..views::members(&sources.id, &map, &view)
-    };
-    overview.add_answer_problems(sources, &mut members);
-    let reports = overview.reports();
-    let mut problems = problems(&members, &map_view);
-    problems.extend(reports.problems(&map_view));
-    let no_reports = NodeReports::default();
-    let last_reports = reports.last.as_ref().unwrap_or(&no_reports);
-    let warnings = warnings(&members.asked, &members, &map_view, last_reports);
-    let under_way =
-        reports.last.as_ref().map(|reports| reports.by_node.values().map(|node| node.moving).sum());
-    let unreachable = reports.last.as_ref().map(|reports| reports.unreachable.clone()).unwrap_or_default();
-    let awaited = reports.last.as_ref().map(NodeReports::awaited).unwrap_or_default();
-    let mut reported = reports.last.iter().flat_map(|reports| reports.by_node.values());
-    let replace_after_seconds = reported.find_map(|report| report.replace_after_seconds);
-    drop(reports);
+    let (overview, assessment) = (&state.overview, assess(state));
+    let nodes = nodes(state, &assessment);
+    let Assessment { view, members, map, diagnosis, .. } = assessment;
+    let members = with_own_findings(members, &diagnosis.own, &[]);
+    let mut findings = views(diagnosis.findings.iter().chain(&process_findings(state)));
+    findings.extend(
+        state.sources.pools.iter().flat_map(|pools| pools.views()).flat_map(|pool| pool_findings(&pool)),
+    );
+    findings.sort_by_key(|finding| finding.level);
+    let (problems, warnings) = findings.iter().cloned().partition(FindingView::is_problem);
 
-    let past = overview.past();
+    let (reports, past) = (overview.reports(), overview.past());
+    let reports = reports.last.as_ref();
+    let under_way = reports.map(|reports| reports.by_node.values().map(|node| node.moving).sum());
+    let awaited = reports.map(NodeReports::awaited).unwrap_or_default();
+    let mut reported = reports.iter().flat_map(|reports| reports.by_node.values());
+    let seconds_since = |at: Option<Duration>| at.map(|at| Clock::now().saturating_sub(at).as_secs_f64());
+    let routes = if members.backends.is_some() { past.requests.routes() } else { BTreeMap::new() };
+    OverviewView {
+        at_ms: wall_generation(),
+        life: overview.life,
+        asked: members.asked,
+        version: VERSION.to_owned(),
+        ready: members.ready,
+        reason: members.reason,
+        cluster: map.cluster.clone(),
+        owners: past.owners.digest(),
+        map_age_seconds: seconds_since(view.confirmed_at),
+        isolated_seconds: seconds_since(view.isolated_since),
+        replace_after_seconds: reported.find_map(|report| report.replace_after_seconds),
+        pool: state.sources.events.pool().map(str::to_owned),
+        findings,
+        problems,
+        warnings,
+        unreachable: reports.map(|reports| reports.unreachable.clone()).unwrap_or_default(),
+        service: map.service.clone().unwrap_or_default(),
+        nodes,
+        moves: map
+            .claims
+            .clone()
+            .map(|claims| moves(ClaimsView { awaited, ..claims }, &map.nodes, &past, under_way)),
+        routes: routes
+            .into_iter()
+            .map(|(name, minute)| RouteView { name, minute, pool: None, table: None })
+            .collect(),
+        backends: members.backends,
+        history: past.traffic.view(),
+    }
+}
+
+/// The response of `/v1/pools`.
+pub(crate) fn pools(state: &AdminState) -> PoolsView {
+    let sources = &state.sources;
+    let (diagnosis, pools) = (assess(state).diagnosis, sources.pools.iter().flat_map(|pools| pools.views()));
+    let pools: Vec<PoolView> = pools.collect();
+    let mut findings = views(&diagnosis.own);
+    let is_own = |finding: &&FindingView| sources.has_pools_only && finding.table.is_none();
+    let (failures, warnings) = findings.iter().filter(is_own).cloned().partition(FindingView::is_problem);
+    findings.extend(pools.iter().flat_map(pool_findings));
+    findings.sort_by_key(|finding| finding.level);
+    let (tables, routing) = (sources.tables.views(), (sources.routing)());
+    let past = state.overview.past();
+    let mut minutes = past.whole_requests.routes();
+    let routes = routing.routes.iter().filter(|_| !pools.is_empty()).map(|route| {
+        let policy = routing.policies.get(&route.name);
+        RouteView {
+            name: route.name.clone(),
+            minute: minutes.remove(&route.name).unwrap_or_default(),
+            pool: policy.and_then(|policy| policy.pool.clone()),
+            table: policy.and_then(|policy| pools::table_of(policy.pool_by_key.as_ref()?)).map(str::to_owned),
+        }
+    });
+    PoolsView {
+        only: sources.has_pools_only,
+        asked: sources.id.clone(),
+        at_ms: wall_generation(),
+        life: state.overview.life,
+        findings: Some(findings),
+        history: past.whole_traffic.view(),
+        routes: routes.collect(),
+        pools,
+        failures,
+        warnings,
+        tables,
+    }
+}
+
+/// A pool that is awake, for the table of all pools.
+pub(crate) fn pool(state: &AdminState, name: String) -> PoolView {
+    let assessment = assess(state);
+    let (nodes, diagnosis) = (nodes(state, &assessment), assessment.diagnosis);
+    let (warnings, problems): (Vec<_>, Vec<_>) =
+        diagnosis.findings.iter().partition(|finding| finding.is_warning());
+    let (failures, problems): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|finding| finding.code.is_of_past_requests());
+    let down = nodes.iter().filter(|node| !matches!(node.node.health.as_str(), "alive" | "unknown"));
+    let past = state.overview.past();
+    PoolView {
+        name,
+        servers: Some(nodes.len()),
+        down: down.map(|node| node.node.id.clone()).collect(),
+        level: diagnosis.findings.first().map_or(Level::Ok, |worst| FindingView::from(worst).level),
+        protocol: state.sources.protocol.traits().into(),
+        minute: past.requests.minute(),
+        nodes,
+        problems: views(problems),
+        failures: views(failures),
+        warnings: views(warnings),
+        ..past.traffic.rates()
+    }
+}
+
+fn pool_findings(pool: &PoolView) -> Vec<FindingView> {
+    let all = pool.problems.iter().chain(&pool.failures).chain(&pool.warnings);
+    all.map(|finding| finding.clone().in_pool(&pool.name)).collect()
+}
+
+fn views<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Vec<FindingView> {
+    findings.into_iter().map(FindingView::from).collect()
+}
+
+fn nodes(state: &AdminState, assessment: &Assessment) -> Vec<OverviewNode> {
+    let Assessment { view, members, map, unusual_nodes, diagnosis } = assessment;
+    let (at_ms, now, past) = (wall_generation(), Clock::now(), state.overview.past());
+    let wall_time = |at: Duration| at_ms.saturating_sub(now.saturating_sub(at).as_millis() as u64);
     let statuses: BTreeMap<&str, &MemberStatus> =
         view.members.iter().map(|member| (member.id.as_str(), member)).collect();
-    let seconds_since = |at: Option<Duration>| at.map(|at| now.saturating_sub(at).as_secs_f64());
-    let since_ms = |id: &str| {
-        let status = statuses.get(id)?;
-        Some(at_ms.saturating_sub(now.saturating_sub(status.since).as_millis() as u64))
-    };
-    let MapView { cluster, nodes, service, claims, .. } = map_view;
-    let moves = claims.map(|claims| moves(ClaimsView { awaited, ..claims }, &nodes, &past, under_way));
-    let (mut minutes, routes) = match &members.backends {
-        Some(_) => (past.answers.servers(), past.answers.routes()),
-        None => Default::default(),
-    };
-    let failed_checks = members.backends.as_ref().map(|backends| &backends.failing);
+    let mut minutes = if members.backends.is_some() { past.requests.servers() } else { BTreeMap::new() };
     let last_check = |id: &str| {
         let servers = &view.backends.as_ref()?.backends;
-        let at = servers.binary_search_by(|server| server.id.as_str().cmp(id)).ok()?;
-        let check = servers[at].last_check?;
-        let ago = now.saturating_sub(check.ended_at);
-        let at_ms = at_ms.saturating_sub(ago.as_millis() as u64);
-        Some(LastCheckView { at_ms, took_ms: check.duration.as_secs_f64() * 1e3 })
+        let check = servers[servers.binary_search_by(|server| server.id.as_str().cmp(id)).ok()?].last_check?;
+        Some(LastCheckView { at_ms: wall_time(check.ended_at), took_ms: check.duration.as_secs_f64() * 1e3 })
     };
-    let nodes = nodes.into_iter().map(|node| {
+    let nodes = map.nodes.iter().map(|node| {
         let unusual = unusual_nodes.iter().find(|unusual| unusual.id == node.id);
         let rates = past.traffic.node(&node.id);
+        let failing = rates.is_failing && node.health == "alive";
+        let (state, level) = node_state(node, failing, &diagnosis.findings);
         OverviewNode {
-            since_ms: since_ms(&node.id),
-            failing: rates.is_failing && node.health == "alive",
+            since_ms: statuses.get(node.id.as_str()).map(|status| wall_time(status.since)),
+            failing,
+            state: state.to_owned(),
+            level,
             per_second: rates.per_second,
             p90_ms: rates.p90_ms,
             failed: rates.failed,
             connections: rates.connections,
             minute: minutes.remove(&node.id),
             last_check: last_check(&node.id),
-            check_problem: failed_checks.and_then(|failing| failing.get(&node.id)).cloned(),
+            check_problem: members
+                .backends
+                .as_ref()
+                .and_then(|backends| backends.failing.get(&node.id))
+                .cloned(),
             slow: unusual.is_some_and(UnusualNode::is_slow),
             hot: unusual.is_some_and(UnusualNode::is_hot),
-            node,
+            node: node.clone(),
         }
     });
-    OverviewView {
-        at_ms,
-        life: overview.life,
-        asked: members.asked,
-        version: VERSION.to_owned(),
-        ready: members.ready,
-        reason: members.reason,
-        cluster,
-        owners: past.owners.digest(),
-        map_age_seconds: seconds_since(view.confirmed_at),
-        isolated_seconds: seconds_since(view.isolated_since),
-        replace_after_seconds,
-        problems,
-        warnings,
-        unreachable,
-        service: service.unwrap_or_default(),
-        nodes: nodes.collect(),
-        moves,
-        routes: routes.into_iter().map(|(name, minute)| RouteView { name, minute }).collect(),
-        backends: members.backends,
-        history: past.traffic.view(),
-    }
+    nodes.collect()
 }
 
-fn moves(claims: ClaimsView, nodes: &[NodeView], past: &super::Past, under_way: Option<u64>) -> MovesView {
+fn moves(claims: ClaimsView, nodes: &[NodeView], past: &Past, under_way: Option<u64>) -> MovesView {
     let leaving = past.leaving.iter().filter_map(|(id, departure)| {
         let node = nodes.iter().find(|node| node.id == id.as_str()).filter(|node| node.owned > 0)?;
         Some(LeavingView {

@@ -8,9 +8,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use ringway_admin::api::{Explanation, MembersView, PartitionView, PlaceView, RequestExplanation, RowView};
-use ringway_admin::client::{AdminClient, member_url};
+use ringway_admin::api::{
+    Explanation, MembersView, PartitionView, PlaceView, PoolExplanationView, RequestExplanation, RowView,
+};
+use ringway_admin::client::{AdminClient, member_url, names_pool};
 use ringway_admin::percent_encode;
+use ringway_admin::text::table;
 use ringway_topology::KEY_BYTES_MAX;
 
 use crate::cli::ExplainArgs;
@@ -45,7 +48,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
         "-" => std::io::read_to_string(std::io::stdin()).context("standard input")?,
         text => text.to_owned(),
     };
-    let mut request = pasted::parse(&text).map_err(|error| Failure::bad_input(format!("{error:#}")))?;
+    let mut request = pasted::parse(&text).map_err(|error| Failure::from(error).of_input())?;
     request.client = args.from;
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
     let path = "/v1/explain/request";
@@ -102,7 +105,24 @@ async fn explain_key(args: &ExplainArgs, key: &OsStr) -> Result<ExitCode, Failur
     let (path, json) = (format!("/v1/explain?key={key}{}", route(args)), args.admin.json);
     let output = || async {
         let mut admin = AdminClient::connect(&args.admin.admin).await?;
-        let mut explanation: Explanation = admin.get(&path).await?;
+        let mut explanation: Result<Explanation, _> = admin.get(&path).await;
+        // The key may belong to any of several pools, or to another one than those of the default route's table.
+        let is_open = match &explanation {
+            Ok(Explanation { place, .. }) => {
+                !json && place.as_ref().is_some_and(|place| place.pool.is_none())
+            }
+            Err(failure) => !failure.is_unreachable(),
+        };
+        if is_open && args.route.is_none() && !names_pool() {
+            let all: Vec<PoolExplanationView> =
+                admin.get(&format!("/v1/explain/all?key={key}")).await.unwrap_or_default();
+            match &all[..] {
+                [] => {}
+                [only] => explanation = Ok(only.explanation.clone()),
+                _ => return Ok(Output::of(&all, json, |all| render_all(all))?),
+            }
+        }
+        let mut explanation = explanation?;
         // Ordinary servers have no claims, and their keys do not move.
         if explanation.epoch > 0 {
             explanation.moving = pending_move(&mut admin, explanation.partition).await;
@@ -140,7 +160,7 @@ async fn pending_move(admin: &mut AdminClient, partition: u32) -> Option<String>
 /// Prints one line per key: JSON with `--json`, else hash, partition, epoch, owners, choice and key, separated by tabs. If
 /// the key decides about the pool, the pool follows.
 async fn explain_file(args: &ExplainArgs, file: &Path) -> Result<ExitCode, Failure> {
-    let text = read(file).map_err(|error| Failure::bad_input(format!("{error:#}")))?;
+    let text = read(file).map_err(|error| Failure::from(error).of_input())?;
     let mut keys = Vec::new();
     let lines = text.split(|&b| b == b'\n');
     // Lines may end in CR LF, so a CR at the end is removed. A key that itself ends in CR can therefore not be
@@ -264,6 +284,17 @@ fn render(explanation: &Explanation) -> String {
         let _ = writeln!(out, "move       {moving}");
     }
     out
+}
+
+/// One line for each route, and for each pool with a listener of its own.
+fn render_all(all: &[PoolExplanationView]) -> String {
+    let row = |PoolExplanationView { route, pool, explanation }: &PoolExplanationView| {
+        let [route, pool, server] =
+            [route, pool, &explanation.choice].map(|name| name.as_deref().unwrap_or("-"));
+        [route, pool, server, &explanation.why].map(str::to_owned)
+    };
+    table(["route", "pool", "server", "why"], &all.iter().map(row).collect::<Vec<_>>())
+        + "\n`--route NAME` or `--pool NAME` shows the details\n"
 }
 
 /// The pool of a key, and the rows that say so.

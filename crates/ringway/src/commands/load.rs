@@ -295,7 +295,9 @@ fn render(summary: &Summary) -> String {
 fn check_writable(output: &OutputTarget) -> Result<(), Failure> {
     let OutputTarget::File(file) = output else { return Ok(()) };
     let opened = std::fs::OpenOptions::new().create(true).append(true).open(file);
-    opened.map(drop).map_err(|error| Failure::bad_input(format!("{}: {error}", file.display())))
+    opened.map(drop).map_err(|error| {
+        Failure::from(anyhow::Error::new(error).context(file.display().to_string())).of_input()
+    })
 }
 
 fn write(output: &OutputTarget, text: &str) -> Result<(), Failure> {

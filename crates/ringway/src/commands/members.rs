@@ -1,4 +1,4 @@
-//! `ringway members`: the gossip group, or the listed backends, as one process sees them.
+//! `ringway members`: the gossip group, or the backends of all lists and pools, as one process sees them.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -8,6 +8,7 @@ use ringway_admin::client::AdminClient;
 use ringway_admin::text::table;
 
 use crate::cli::WatchArgs;
+use crate::commands::pools;
 use crate::commands::watch::{self, Output, Repeat};
 use crate::exit::Failure;
 
@@ -18,8 +19,16 @@ use crate::exit::Failure;
 pub(crate) async fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
     let json = args.admin.json;
     let output = || async {
-        let view: MembersView = AdminClient::connect(&args.admin.admin).await?.get("/v1/members").await?;
-        Ok(Output::of(&view, json, render)?)
+        let mut admin = AdminClient::connect(&args.admin.admin).await?;
+        let pools = pools::fetch(&mut admin).await;
+        if let Some(pools) = pools.as_ref().filter(|pools| pools::has_several_only(pools)) {
+            return Ok(Output::of(pools, json, pools::render_servers)?);
+        }
+        let view: MembersView = admin.get("/v1/members").await?;
+        let mut output = Output::of(&view, json, render)?;
+        let others = pools.iter().filter(|pools| !pools.only && !json);
+        output.text.extend(others.map(|pools| format!("\n{}", pools::render_servers(pools))));
+        Ok(output)
     };
     watch::show(Repeat::of(args.watch, json), output).await
 }

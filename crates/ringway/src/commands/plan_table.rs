@@ -78,7 +78,7 @@ pub(super) async fn run(args: &PlanArgs, new: &str) -> Result<ExitCode, Failure>
     let mut moved_keys = BTreeMap::new();
     if let Some(file) = &args.keys {
         let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()));
-        let text = text.map_err(|error| Failure::bad_input(format!("{error:#}")))?;
+        let text = text.map_err(|error| Failure::from(error).of_input())?;
         for key in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|key| !key.is_empty()) {
             let place = |table: &Table| {
                 let place = place(table.find(key)).map(str::to_owned);

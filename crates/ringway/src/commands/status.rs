@@ -9,20 +9,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ringway_admin::api::{
-    BackendsView, ClaimsView, HereView, MapView, MembersView, MoveRow, NodeView, PoolView, TableView,
-    WaitingView,
+    BackendsView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow, NodeView,
+    PoolView, PoolsView, TableView, WaitingView,
 };
 use ringway_admin::client::AdminClient;
+use ringway_admin::diagnosis::{Facts, NodeFacts, diagnose};
 use ringway_admin::hot::HotView;
-use ringway_admin::problems::{lagging_nodes, problems, unknown_disks, unserved_partitions};
 use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
-use ringway_admin::text::{bytes, table};
-use ringway_admin::warnings::warnings;
+use ringway_admin::text::{bytes, printable, table};
 use ringway_member::clock::{Clock, wall_generation};
+use ringway_reason::finding::Code;
 use serde::Serialize;
 
 use crate::cli::StatusArgs;
-use crate::commands::pools::{self, PoolsStatus};
+use crate::commands::pools;
 use crate::commands::print;
 use crate::commands::watch::{self, Output, Repeat};
 use crate::exit::{self, Failure};
@@ -45,17 +45,14 @@ const MOVES_LISTED_MAX: usize = 10;
 #[derive(Debug, Serialize)]
 struct Status {
     ok: bool,
+    /// The problems among `findings`, as sentences.
     problems: Vec<String>,
-    /// What needs attention before it becomes a problem.
+    /// The warnings among `findings`, as sentences.
     warnings: Vec<String>,
-    members: MembersView,
-    map: MapView,
-    /// Each node's own report, by node id. Only in `claimed` ownership.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    nodes: BTreeMap<String, HereView>,
-    /// The partitions and keys with the most requests at the process that was asked.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hot: Option<HotView>,
+    findings: Vec<FindingView>,
+    /// `None` for a proxy with nothing but several pools.
+    #[serde(flatten)]
+    cluster: Option<Cluster>,
     /// The pools of a proxy, besides its own cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pools: Vec<PoolView>,
@@ -64,26 +61,17 @@ struct Status {
     tables: Vec<TableView>,
 }
 
-/// What a process says of itself.
-#[expect(clippy::large_enum_variant, reason = "there is one in a process")]
-enum Report {
-    Cluster(Status),
-    Pools(PoolsStatus),
-}
-
-impl Report {
-    /// What is wrong first, if anything is.
-    fn first_problem(&self) -> Option<&String> {
-        match self {
-            Self::Cluster(status) => status.problems.first(),
-            Self::Pools(status) => status.problems.first(),
-        }
-    }
-
-    /// [`Status::unfinished_copies`]. Ordinary servers have none.
-    fn unfinished_copies(&self) -> u64 {
-        if let Self::Cluster(status) = self { status.unfinished_copies() } else { 0 }
-    }
+/// A storage cluster, a list of backends or one pool.
+#[derive(Debug, Serialize)]
+struct Cluster {
+    members: MembersView,
+    map: MapView,
+    /// Each node's own report, by node id. Only in `claimed` ownership.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    nodes: BTreeMap<String, HereView>,
+    /// The partitions and keys with the most requests at the process that was asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hot: Option<HotView>,
 }
 
 /// Prints the status. Exit code 0 when the cluster is ready and whole, else 3 with the reasons. With `--wait`, repeats
@@ -104,7 +92,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
         let result = fetch_status(&args.admin.admin, args.wait).await;
         let is_waiting = args.wait && deadline.is_none_or(|deadline| Clock::now() < deadline);
         let reason = match &result {
-            Ok(report) => report.first_problem().cloned().unwrap_or_default(),
+            Ok(status) => status.problems.first().cloned().unwrap_or_default(),
             Err(failure) if failure.is_unreachable() => failure.to_string(),
             Err(_) => String::new(),
         };
@@ -113,8 +101,9 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
             print(&text)?;
             return Ok(code);
         }
-        let progress =
-            result.ok().and_then(|status| copying.describe(Clock::now(), status.unfinished_copies()));
+        let progress = result
+            .ok()
+            .and_then(|status| copying.describe(Clock::now(), status.cluster?.unfinished_copies()));
         if (reason != last_reported || progress.is_some()) && !args.admin.json {
             let progress = progress.map_or_else(String::new, |progress| format!(" ({progress})"));
             log::write_line(format_args!("waiting: {reason}{progress}"));
@@ -124,7 +113,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-impl Status {
+impl Cluster {
     /// The number of copies that are missing, incomplete or in the wrong place.
     fn unfinished_copies(&self) -> u64 {
         let missing = self.map.service.as_ref().map_or(0, |service| service.short_of_copies);
@@ -157,122 +146,122 @@ impl CopyProgress {
     }
 }
 
-fn output(report: &Report, json: bool) -> Result<Output, Failure> {
-    let (output, ok) = match report {
-        Report::Cluster(status) => (Output::of(status, json, render)?, status.ok),
-        Report::Pools(status) => (Output::of(status, json, render_pools)?, status.ok),
-    };
-    Ok(if ok { output } else { Output { code: ExitCode::from(exit::NOT_READY), ..output } })
+fn output(status: &Status, json: bool) -> Result<Output, Failure> {
+    let output = Output::of(status, json, render)?;
+    Ok(if status.ok { output } else { Output { code: ExitCode::from(exit::NOT_READY), ..output } })
 }
 
-/// `tolerates_failures`: failed requests are only a warning. Scripts wait between two restarts, and the failures of the
-/// last minutes must not stop them.
-async fn fetch_status(url: &str, tolerates_failures: bool) -> Result<Report, Failure> {
+async fn fetch_status(url: &str, tolerates_failures: bool) -> Result<Status, Failure> {
     let mut admin = AdminClient::connect(url).await?;
     let mut pools = pools::fetch(&mut admin).await.unwrap_or_default();
-    if pools.only && pools.pools.len() > 1 {
-        return Ok(Report::Pools(pools::status(pools, tolerates_failures)));
+    let mut of_pools = pools.all_findings();
+    if pools::has_several_only(&pools) {
+        return Ok(Status::new(of_pools, None, pools, tolerates_failures));
     }
     if pools.only {
         // A proxy with a single pool looks like one with a list of servers: the pages below are about this pool.
         pools.pools.clear();
+        of_pools.retain(|finding| finding.pool.is_none());
     }
-    let pools = pools::status(pools, tolerates_failures);
-    let mut unserved: Option<Vec<u32>> = None;
+    let (cluster, mut findings) = fetch_cluster(&mut admin).await?;
+    of_pools.retain(|finding| !findings.iter().any(|known| known.is_same_as(finding)));
+    findings.extend(of_pools);
+    Ok(Status::new(findings, Some(cluster), pools, tolerates_failures))
+}
+
+impl Status {
+    /// `tolerates_failures`: failed requests are only a warning. Scripts wait between two restarts, and the failures of the
+    /// last minutes must not stop them.
+    fn new(
+        mut findings: Vec<FindingView>,
+        cluster: Option<Cluster>,
+        view: PoolsView,
+        tolerates_failures: bool,
+    ) -> Self {
+        for finding in &mut findings {
+            if tolerates_failures && Code::of_label(&finding.code).is_of_past_requests() {
+                finding.level = Level::Warning;
+            }
+        }
+        findings.sort_by_key(|finding| finding.level);
+        let sentences = |are_problems| {
+            findings
+                .iter()
+                .filter(|finding| finding.is_problem() == are_problems)
+                .map(ToString::to_string)
+                .collect()
+        };
+        let (problems, warnings): (Vec<_>, _) = (sentences(true), sentences(false));
+        Self {
+            ok: problems.is_empty(),
+            problems,
+            warnings,
+            findings,
+            cluster,
+            pools: view.pools,
+            tables: view.tables,
+        }
+    }
+}
+
+/// Asks one member for the map, and every live node for its report.
+async fn fetch_cluster(admin: &mut AdminClient) -> Result<(Cluster, Vec<FindingView>), Failure> {
+    let mut unserved_before: Option<Vec<u32>> = None;
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut members: MembersView = admin.get("/v1/members").await?;
-        if tolerates_failures && let Some(backends) = &mut members.backends {
-            members.warnings.append(&mut backends.answers);
-        }
+        let members: MembersView = admin.get("/v1/members").await?;
         let asked_at = wall_generation();
         let map: MapView = admin.get("/v1/map").await?;
         let asked = asked_at..=wall_generation();
         // Earlier versions do not have this page.
         let hot = admin.get("/v1/hot").await.ok();
-        let mut problems: Vec<String> = problems(&members, &map).iter().map(ToString::to_string).collect();
-        let mut reports = NodeReports::default();
+        let (mut reports, mut unserved) = (NodeReports::default(), Vec::new());
         if map.claims.is_some() {
             reports = fetch_reports(&members, map.own_report()).await;
             let at_ms = map.own_report().and_then(|report| report.at_ms);
             let offset = at_ms.map(|at_ms| (members.asked.clone(), clock_offset_ms(at_ms, &asked)));
             reports.clock_offsets_ms.extend(offset);
-            let unreachable = reports.unreachable.iter();
-            problems.extend(
-                unreachable.map(|id| format!("the admin listener of {id} does not answer from here")),
-            );
+            unserved = reports.unserved(map.cluster.partitions);
+            // Only partitions that are unserved in every check are a problem.
+            unserved
+                .retain(|it| unserved_before.as_ref().is_none_or(|before| before.binary_search(it).is_ok()));
         }
-        // Only partitions that are unserved in every check are a problem.
-        let unserved_now =
-            if map.claims.is_some() { reports.unserved(map.cluster.partitions) } else { Vec::new() };
-        let unserved_before = unserved.take();
-        let still_unserved = unserved_now
-            .into_iter()
-            .filter(|p| unserved_before.as_ref().is_none_or(|unserved_before| unserved_before.contains(p)));
-        let still_unserved: Vec<u32> = still_unserved.collect();
-        let transient_problems = unserved_partitions(&still_unserved, &map);
-        let mut transient_problems: Vec<_> =
-            transient_problems.into_iter().chain(lagging_nodes(&reports, &map)).collect();
-        if map.claims.is_some() {
-            transient_problems.extend(unknown_disks(&reports, &map));
+        let nodes =
+            NodeFacts { reports: &reports, fetched_by: "this machine", unserved: &unserved, lagging: None };
+        let nodes = map.claims.as_ref().map(|_| nodes);
+        let findings = diagnose(Facts { members: &members, map: &map, own: None, nodes }).findings;
+        let mut problems = findings.iter().filter(|finding| !finding.is_warning());
+        let is_passing = |code| matches!(code, Code::NoPrimary | Code::CopiesLag | Code::DiskUnknown);
+        let may_pass = problems.clone().any(|problem| is_passing(problem.code))
+            && problems.all(|problem| is_passing(problem.code) || problem.code.is_of_past_requests());
+        if !may_pass || attempts == ATTEMPTS_MAX {
+            let findings = findings.iter().map(FindingView::from).collect();
+            return Ok((Cluster { members, map, nodes: reports.by_node, hot }, findings));
         }
-        if problems.is_empty() && !transient_problems.is_empty() && attempts < ATTEMPTS_MAX {
-            unserved = Some(still_unserved);
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            admin.reconnect().await?;
-            continue;
-        }
-        problems.extend(transient_problems.iter().map(ToString::to_string));
-        let warnings = warnings("this machine", &members, &map, &reports);
-        let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-        problems.extend(pools.problems);
-        warnings.extend(pools.warnings);
-        let (ok, nodes) = (problems.is_empty(), reports.by_node);
-        return Ok(Report::Cluster(Status {
-            ok,
-            problems,
-            warnings,
-            members,
-            map,
-            nodes,
-            hot,
-            pools: pools.pools,
-            tables: pools.tables,
-        }));
+        unserved_before = Some(unserved);
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        admin.reconnect().await?;
     }
 }
 
 fn render(status: &Status) -> String {
-    let Status { members, map, .. } = status;
+    let mut parts: Vec<String> = status.cluster.iter().map(render_cluster).collect();
+    parts.extend((!status.pools.is_empty()).then(|| pools::render(&status.pools)));
+    let mut out = parts.join("\n") + &pools::render_tables(&status.tables, &status.findings);
+    out.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
+    out.extend(status.problems.iter().map(|problem| format!("NOT OK: {}\n", printable(problem))));
+    if status.ok { out + "ok\n" } else { out }
+}
+
+fn render_cluster(Cluster { members, map, nodes, hot }: &Cluster) -> String {
     let mut out = match &members.backends {
         Some(backends) => render_servers(members, map) + &render_backends(backends),
         None => render_nodes(members, map),
     };
-    if let Some(claims) = &map.claims {
-        out.push_str(&render_moves(claims, &status.nodes));
-    }
-    out.extend(status.hot.iter().map(HotView::render));
-    if !status.pools.is_empty() {
-        out.push_str(&format!("\n{}", pools::render(&status.pools)));
-    }
-    out + &pools::render_tables(&status.tables) + &verdict(&status.problems, &status.warnings)
-}
-
-fn render_pools(status: &PoolsStatus) -> String {
-    pools::render(&status.pools)
-        + &pools::render_tables(&status.tables)
-        + &verdict(&status.problems, &status.warnings)
-}
-
-/// The last lines of the output.
-fn verdict(problems: &[String], warnings: &[String]) -> String {
-    let mut lines: Vec<String> = warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
-    lines.extend(problems.iter().map(|problem| format!("NOT OK: {problem}\n")));
-    if problems.is_empty() {
-        lines.push("ok\n".to_owned());
-    }
-    lines.concat()
+    out.extend(map.claims.iter().map(|claims| render_moves(claims, nodes)));
+    out.extend(hot.iter().map(HotView::render));
+    out
 }
 
 /// A node's health, and its phase unless it is `active`.
@@ -283,6 +272,9 @@ fn state(node: &NodeView) -> String {
 /// Ordinary servers. The digest lets operators compare proxies.
 fn render_servers(members: &MembersView, map: &MapView) -> String {
     let count = map.nodes.len();
+    if count == 0 {
+        return format!("no server is in use, asked {}\n", members.asked);
+    }
     let servers = if count == 1 { "server" } else { "servers" };
     let share = |node: &NodeView| 100.0 * node.primaries as f64 / f64::from(map.cluster.partitions);
     let rows: Vec<_> = map
@@ -453,6 +445,19 @@ mod tests {
         );
         assert_eq!(progress.describe(at(140), 400).as_deref(), Some("50 % done, about 10 s more"));
         assert_eq!(progress.describe(at(150), 0), None);
+    }
+
+    #[test]
+    fn waiting_tolerates_only_failed_requests_also_of_an_earlier_version() {
+        let finding = |fault: &str| serde_json::json!([{ "fault": fault, "next": "mend it" }]);
+        let view = serde_json::json!({
+            "only": true, "failures": finding("requests are refused"), "warnings": finding("a reload was refused"),
+            "pools": [{ "name": "web", "problems": finding("web-2 is down"), "failures": finding("requests fail") }],
+        });
+        let view: PoolsView = serde_json::from_value(view).unwrap();
+        let status = |is_waiting| Status::new(view.all_findings(), None, view.clone(), is_waiting);
+        assert_eq!((status(false).problems.len(), status(false).warnings.len()), (3, 1));
+        assert_eq!(status(true).problems, ["pool web: web-2 is down; mend it"]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringway_admin::NodeSources;
 use ringway_admin::events;
-use ringway_admin::{Admin, AdminSources, hot};
+use ringway_admin::{Admin, AdminSources};
 use ringway_config::{KvConfig, NodeSettings};
 use ringway_control::{Binding, Readiness};
 use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
@@ -82,7 +82,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     let NodeSettings { stop_timeout, replace_after, .. } = config.node;
     let import_bytes_per_second = config.imports.bytes_per_second;
     let drain_time = config.edge.drain_time;
-    let (hosts, partitions) = (config.admin_hosts.clone(), config.cluster.partitions);
+    let hosts = config.admin_hosts.clone();
 
     let mut options = membership(config, &me, &data, &identity);
     options.binding = binding;
@@ -98,16 +98,9 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     observe(&metrics, &member, Arc::clone(&unserved))?;
     let id = me.node.to_string();
     let routing = Arc::new(RoutingOptions { routes: vec![route], ..RoutingOptions::default() });
-    let mut sources = AdminSources::new(
-        id,
-        (&member).into(),
-        metrics.registry().clone(),
-        Arc::new(move || Arc::clone(&routing)),
-    );
+    let mut sources = AdminSources::new(id, (&member).into(), Arc::new(move || Arc::clone(&routing)));
     sources.unserved = unserved;
     sources.hosts = hosts;
-    sources.key_rates = hot::observe(&metrics, partitions)?;
-    sources.traffic = Arc::new(metrics.traffic());
     if let Some(owner) = data.owner() {
         events::follow_owner(owner, sources.events.clone());
     }
@@ -119,7 +112,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
         id: me.store,
         store: Arc::new(store_pages),
     });
-    let admin = admin.serve(sources)?;
+    let admin = admin.serve(sources, &metrics)?;
     Ok(RunningNode {
         id: me.node,
         drain_time,

@@ -1,29 +1,31 @@
 //! The pools of a proxy: further services behind it, each with its own list of servers.
 //!
-//! A pool whose servers stand in the configuration file with their IP addresses is *asleep* while it gets no requests:
-//! it has no map and no health checks. So hundreds of idle pools cost next to nothing. Other pools are always awake
+//! A pool whose servers stand in the configuration file with their IP addresses falls *asleep* when it gets no requests:
+//! it then has no map and no health checks. So hundreds of idle pools cost next to nothing. A pool is awake after the start,
+//! after a change of its settings, and while a server is down, so that no fault goes unseen. Other pools are always awake
 //! ([`PoolSettings::may_sleep`]), because a list that cannot be read at the first request would fail that request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ringway_admin::api::PoolView;
 use ringway_admin::events::EventLog;
-use ringway_admin::{PoolSet, PoolState, SharedTraffic, pool_routing};
+use ringway_admin::{PoolSet, PoolSettingsView, PoolState};
 use ringway_backends::{BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, Source};
 use ringway_config::PoolSettings;
 use ringway_control::ClusterView;
 use ringway_dispatch::PoolProtocol;
-use ringway_proxy::{ClaimHints, ClusterFeed, FailureLimits, HttpPool, PoolOptions, PoolSource};
+use ringway_proxy::{ClaimHints, ClusterFeed, HttpPool, PoolOptions, PoolSource};
 use ringway_redis::Service;
 use ringway_table::row_move::PoolAnswer;
-use ringway_topology::{Map, NodeId, SnapshotCell};
+use ringway_topology::{Health, Map, NodeId, SnapshotCell};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tokio::time::{interval, timeout};
+use tokio::time::{Instant, interval, timeout};
 
 use super::check_tls::{self, DataPlane};
 use super::control_metrics::ObservedList;
@@ -44,7 +46,6 @@ pub(super) struct PoolContext {
     /// The id of this process.
     pub(super) id: NodeId,
     pub(super) admin: SocketAddr,
-    pub(super) traffic: SharedTraffic,
     pub(super) events: EventLog,
     pub(super) data_plane: DataPlane,
     pub(super) redis: RedisPools,
@@ -77,6 +78,7 @@ struct RunningPool {
     changes: mpsc::UnboundedSender<PoolChange>,
     /// `None` while the pool is asleep, and until it is known whether its list can be read.
     awake: watch::Receiver<Option<Arc<AwakePool>>>,
+    is_asleep: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
@@ -199,6 +201,13 @@ impl PoolSet for Pools {
         Box::pin(async move { Some(Arc::clone(&self.wake(name).await?.state)) })
     }
 
+    fn awake(&self) -> Vec<(String, Arc<PoolState>)> {
+        let state = |(name, pool): (&String, &RunningPool)| {
+            Some((name.clone(), Arc::clone(&pool.awake.borrow().as_ref()?.state)))
+        };
+        self.running().iter().filter_map(state).collect()
+    }
+
     fn views(&self) -> Vec<PoolView> {
         let pools: Vec<_> = {
             let running = self.running();
@@ -206,10 +215,10 @@ impl PoolSet for Pools {
                 let settings = pool.settings.as_ref()?;
                 let source = &settings.backends.source;
                 let servers = if let Source::List(list) = source { Some(list.len()) } else { None };
-                let without_map = match settings.may_sleep {
-                    true => PoolView::idle(name.clone(), servers),
-                    false => PoolView::unread(name.clone(), servers, &source.setting_in(&section(name))),
-                };
+                let idle = PoolView::idle(name.clone(), servers, &*self.context.protocol(name));
+                let is_asleep = pool.is_asleep.load(Ordering::Relaxed);
+                let without_map =
+                    if is_asleep { idle } else { idle.unread(&source.setting_in(&section(name))) };
                 Some((without_map, pool.awake.borrow().clone()))
             };
             running.iter().filter_map(pool).collect()
@@ -253,6 +262,7 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
         if settings.redis.is_some() { PoolSource::with_own_listener(feed) } else { PoolSource::new(feed) };
     let (awake_sender, awake) = watch::channel(None);
     let (changes, change_receiver) = mpsc::unbounded_channel();
+    let is_asleep = Arc::default();
     let follower = PoolFollower {
         name: name.to_owned(),
         settings: settings.clone(),
@@ -261,14 +271,19 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
         connector: context
             .redis
             .checking(name, check_tls::connector(&context.data_plane, Some(name), settings.tls.clone())),
-        failures: watch::Sender::new(settings.failures),
+        shown_settings: watch::Sender::new(shown_settings(settings)),
+        is_asleep: Arc::clone(&is_asleep),
         snapshot,
         maps,
         awake: awake_sender,
         changes: change_receiver,
     };
     let task: JoinHandle<()> = tokio::spawn(follower.run());
-    RunningPool { settings: None, source, changes, awake, task: task.abort_handle() }
+    RunningPool { settings: None, source, changes, awake, is_asleep, task: task.abort_handle() }
+}
+
+fn shown_settings(settings: &PoolSettings) -> PoolSettingsView {
+    PoolSettingsView { failures: settings.failures, has_health_checks: settings.backends.health.is_some() }
 }
 
 /// The map of a sleeping pool. Keys already belong to the partitions that they will have when the pool is awake.
@@ -280,8 +295,8 @@ fn map_without_servers(settings: &PoolSettings) -> Map {
 struct PoolFollower {
     name: String,
     settings: PoolSettings,
-    /// [`PoolSettings::failures`], for status pages.
-    failures: watch::Sender<FailureLimits>,
+    shown_settings: watch::Sender<PoolSettingsView>,
+    is_asleep: Arc<AtomicBool>,
     context: Arc<PoolContext>,
     source: PoolSource,
     connector: CheckConnector,
@@ -293,26 +308,11 @@ struct PoolFollower {
 }
 
 impl PoolFollower {
-    /// Sleeps until a request comes, and then follows the servers until none has come for a while.
+    /// Follows the servers until the pool is idle, and then sleeps until a request or new settings come.
     async fn run(mut self) {
-        let mut is_wanted = false;
         // The channel for the reply to new settings, until the first list is read.
         let mut unanswered = None;
         loop {
-            while self.settings.may_sleep && !is_wanted {
-                tokio::select! {
-                    () = self.source.map_wanted() => is_wanted = true,
-                    Some(PoolChange { settings, reply }) = self.changes.recv() => {
-                        self.accept(settings);
-                        self.publish(Arc::new(map_without_servers(&self.settings)));
-                        if self.settings.may_sleep {
-                            let _ = reply.send(Ok(()));
-                        } else {
-                            unanswered = Some(reply);
-                        }
-                    }
-                }
-            }
             let pool = match self.wake() {
                 Ok(pool) => Arc::new(pool),
                 Err(error) => {
@@ -323,17 +323,30 @@ impl PoolFollower {
                 }
             };
             unanswered = self.follow(&pool, unanswered).await;
-            is_wanted = unanswered.is_some();
+            self.is_asleep.store(unanswered.is_none(), Ordering::Relaxed);
             self.awake.send_replace(None);
-            if !is_wanted {
+            if unanswered.is_none() {
+                unanswered = self.sleep().await;
+            }
+        }
+    }
+
+    /// Returns the channel for the reply, if new settings have woken the pool.
+    async fn sleep(&mut self) -> Option<ReplySender> {
+        self.publish(Arc::new(map_without_servers(&self.settings)));
+        tokio::select! {
+            () = self.source.map_wanted() => None,
+            Some(PoolChange { settings, reply }) = self.changes.recv() => {
+                self.accept(settings);
                 self.publish(Arc::new(map_without_servers(&self.settings)));
+                Some(reply)
             }
         }
     }
 
     fn wake(&self) -> anyhow::Result<AwakePool> {
         let seed = getrandom::u64().map_err(|error| anyhow::anyhow!("no random bytes: {error}"))?;
-        let PoolContext { id, admin, traffic, events, data_plane, redis } = &*self.context;
+        let PoolContext { id, admin, events, data_plane, redis } = &*self.context;
         let redis = redis.get(&self.name).cloned();
         let options = BackendsOptions {
             settings: self.settings.cluster.clone(),
@@ -348,15 +361,12 @@ impl PoolFollower {
         let filter = redis.as_ref().map(Service::list_filter);
         let backends = span.in_scope(|| Backends::start_filtered(section(&self.name), options, filter));
         let sources = ClusterSources::of_backends(&backends, events.of_pool(&self.name));
-        let routing = pool_routing(self.name.clone(), Arc::clone(data_plane), self.failures.subscribe());
-        let (id, source) = (id.to_string(), self.source.clone());
-        let state = PoolState::start(
-            &self.name,
-            id,
+        let state = PoolState::new(
+            (id.to_string(), self.name.clone()),
             sources,
-            source,
-            traffic.clone(),
-            routing,
+            self.source.clone(),
+            Arc::clone(data_plane),
+            self.shown_settings.subscribe(),
             self.context.protocol(&self.name),
         );
         Ok(AwakePool { backends, state: Arc::new(state) })
@@ -371,7 +381,7 @@ impl PoolFollower {
         unanswered: Option<ReplySender>,
     ) -> Option<ReplySender> {
         let (mut maps, mut views) = (pool.backends.map_changed(), pool.backends.views());
-        let mut is_read = false;
+        let (mut is_read, mut changed_at) = (false, Instant::now());
         let mut idle_checks = interval(IDLE_CHECK_INTERVAL);
         // A new source may take seconds to answer. Meanwhile maps with new health are published.
         let mut reloads = JoinSet::new();
@@ -389,10 +399,12 @@ impl PoolFollower {
                     is_read = view.readiness.is_ready() || has_problem;
                     if is_read {
                         self.awake.send_replace(Some(Arc::clone(pool)));
+                        self.is_asleep.store(false, Ordering::Relaxed);
                     }
                 }
                 Some(PoolChange { settings, reply }) = self.changes.recv() => {
                     let has_same_placement = settings.cluster == self.settings.cluster;
+                    changed_at = Instant::now();
                     self.accept(settings);
                     if !has_same_placement {
                         return Some(reply);
@@ -404,10 +416,13 @@ impl PoolFollower {
                     if pool.backends.readiness().borrow().is_ready() {
                         self.publish(pool.backends.snapshot().load());
                     }
+                    pool.state.forget_checks();
                     let _ = reply.send(result.map_err(|problem| self.with_consequence(&problem)));
                 }
                 _ = idle_checks.tick() => {
-                    if self.settings.may_sleep && self.source.unused_for() > IDLE_TIME {
+                    let unused_for = self.source.unused_for().min(changed_at.elapsed());
+                    let is_well = self.snapshot.load().nodes().iter().all(|node| node.health == Health::Alive);
+                    if self.settings.may_sleep && unused_for > IDLE_TIME && is_well {
                         return None;
                     }
                 }
@@ -416,7 +431,7 @@ impl PoolFollower {
     }
 
     fn accept(&mut self, settings: PoolSettings) {
-        self.failures.send_replace(settings.failures);
+        self.shown_settings.send_replace(shown_settings(&settings));
         if let Some((service, options)) = self.context.redis.get(&self.name).zip(settings.redis.clone()) {
             service.configure(options);
         }

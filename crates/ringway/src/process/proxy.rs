@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::Context;
 use ringway_admin::demo::DemoHandle;
 use ringway_admin::events::EventLog;
-use ringway_admin::{Admin, AdminSources, SharedTraffic, hot};
+use ringway_admin::{Admin, AdminSources};
 use ringway_config::ProxyConfig;
 use ringway_control::Readiness;
 use ringway_member::Member;
 use ringway_proxy::edge::check_addresses;
-use ringway_proxy::metrics::{Metrics, RegisterError, TrafficTotals};
-use ringway_proxy::{ClaimHints, Proxy, ProxyReloader, RoutePolicy};
+use ringway_proxy::metrics::{Metrics, RegisterError};
+use ringway_proxy::{ClaimHints, Proxy};
 use ringway_table_source::TableContext;
 use tokio::sync::watch;
 
@@ -85,7 +85,7 @@ pub(crate) async fn start(
     let me = RouterIdentity { id: id.clone(), admin: admin.addr() };
     let data_plane = DataPlane::default();
     let checks = check_tls::connector(&data_plane, None, proxy.routing.upstream.tls.clone());
-    let (placement, partitions) = (settings.algorithm, settings.partitions);
+    let placement = settings.algorithm;
     let (cluster, hints) = match backends {
         // Ordinary servers send no claim hints.
         Some(backends) => (FollowedCluster::list(settings, me, backends, checks)?, ClaimHints::default()),
@@ -105,7 +105,6 @@ pub(crate) async fn start(
     let followed_pools = Arc::new(Pools::new(PoolContext {
         id: id.clone(),
         admin: admin.addr(),
-        traffic: SharedTraffic::new(&metrics),
         events: events.events.clone(),
         data_plane: Arc::clone(&data_plane),
         redis: redis.clone(),
@@ -139,9 +138,8 @@ pub(crate) async fn start(
     // Nothing else sets it.
     let _ = data_plane.set(reloader.clone());
     let routing = reloader.clone();
-    let registry = metrics.registry().clone();
     let routing = Arc::new(move || routing.routing());
-    let mut sources = AdminSources::new(id.to_string(), events, registry, routing);
+    let mut sources = AdminSources::new(id.to_string(), events, routing);
     let parts = ReloadableParts {
         proxy: reloader.clone(),
         backends: cluster.reloader(),
@@ -156,11 +154,9 @@ pub(crate) async fn start(
     (sources.demo, sources.unserved) = (demo, unserved);
     sources.certificates = certificates.reader();
     sources.hosts = admin_hosts;
-    sources.key_rates = hot::observe(&metrics, partitions)?;
-    sources.traffic = traffic(&metrics, &reloader, has_pools_only);
     (sources.pools, sources.has_pools_only) = (Some(followed_pools as _), has_pools_only);
     sources.tables = followed_tables.clone();
-    let admin = admin.serve(sources)?;
+    let admin = admin.serve(sources, &metrics)?;
     let id = id.to_string();
     Ok(RunningProxy {
         id,
@@ -186,35 +182,6 @@ pub(super) fn table_context(pools: &Arc<Pools>, events: EventLog) -> TableContex
         }),
         add_event: Arc::new(move |kind, subject, text| events.add(kind, subject, text)),
     }
-}
-
-/// The traffic of the nodes that are in no pool. With `has_pools_only`, all requests, of which only those have failed that
-/// were refused before they had a route: each pool judges its own answers.
-fn traffic(
-    metrics: &Metrics,
-    proxy: &ProxyReloader,
-    has_pools_only: bool,
-) -> Arc<dyn Fn() -> TrafficTotals + Send + Sync> {
-    let (traffic, proxy) = (metrics.traffic(), proxy.clone());
-    Arc::new(move || {
-        if has_pools_only {
-            let TrafficTotals { requests, refused, refused_connections, .. } = traffic();
-            let failed = refused;
-            return TrafficTotals {
-                requests,
-                failed,
-                refused,
-                refused_connections,
-                ..TrafficTotals::default()
-            };
-        }
-        let routing = proxy.routing();
-        if routing.pools.is_empty() {
-            return traffic();
-        }
-        let has_pool = |route: &str| routing.policies.get(route).is_some_and(RoutePolicy::has_pool);
-        traffic().outside_pools(has_pool)
-    })
 }
 
 fn observe_lists(

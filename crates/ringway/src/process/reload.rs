@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use ringway_admin::ConfigReloader;
 use ringway_admin::api::ReloadView;
-use ringway_admin::problems::Problem;
 use ringway_backends::{BackendSettings, BackendsReloader};
-use ringway_config::{Config, FileSettings, LoadedConfig, ProxyConfig};
+use ringway_config::{Config, FileSettings, LoadedConfig, Problem, Problems, ProxyConfig, Severity};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ProxyReloader, RouteOptions, RoutingOptions};
+use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_topology::Algorithm;
 use tokio::runtime::Handle;
 
@@ -86,23 +86,26 @@ struct LastReload {
 
 /// Why a reload changed nothing.
 #[derive(Clone)]
-enum Refusal {
-    /// The problems of the configuration. The next start would fail.
-    Config(String),
-    /// The problems of tables. A proxy starts nevertheless.
-    Tables(String),
+struct Refusal {
+    /// All problems, as `ringway check` prints them.
+    problems: String,
+    /// The first error, in one line.
+    first_error: String,
+    /// Only tables have problems, so a proxy would start.
+    is_of_tables: bool,
 }
 
 impl From<String> for Refusal {
-    fn from(problems: String) -> Self {
-        Self::Config(problems)
+    fn from(error: String) -> Self {
+        Self { problems: error.clone(), first_error: error, is_of_tables: false }
     }
 }
 
-impl Refusal {
-    fn into_problems(self) -> String {
-        let (Self::Config(problems) | Self::Tables(problems)) = self;
-        problems
+impl From<Problems> for Refusal {
+    fn from(problems: Problems) -> Self {
+        let first = problems.list.iter().find(|problem| problem.severity == Severity::Error);
+        let first_error = first.map(Problem::summary).unwrap_or_default();
+        Self { problems: problems.to_string(), first_error, is_of_tables: false }
     }
 }
 
@@ -128,8 +131,7 @@ impl Reloader {
     }
 
     fn apply(&self, current: &mut FileSettings) -> Result<ReloadView, Refusal> {
-        let (loaded, settings) =
-            ringway_config::load_with_settings(&self.path).map_err(|problems| problems.to_string())?;
+        let (loaded, settings) = ringway_config::load_with_settings(&self.path)?;
         let LoadedConfig { config: Config::Proxy(config), warnings } = loaded else {
             return Err(format!(
                 "{} has a `node:` section, which a proxy's file must not have",
@@ -174,8 +176,9 @@ impl Reloader {
                 changed.splice(at..=at, routes_changed(&before, &proxy.routing));
             }
             let tables = self.parts.tables.prepare(tables, names_for_http(&pools));
-            if !tables.problems.is_empty() {
-                return Err(Refusal::Tables(tables.problems.join("\n")));
+            if let Some(first) = tables.problems.first() {
+                let (problems, first_error) = (tables.problems.join("\n"), first.clone());
+                return Err(Refusal { problems, first_error, is_of_tables: true });
             }
             proxy.routing.tables = tables.options();
             // TLS and the list change in one step: requests wait until the servers of the former list are gone.
@@ -260,7 +263,7 @@ impl ConfigReloader for Reloader {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let outcome = self.apply(&mut current).map_err(|refusal| {
             self.last().refused = Some(refusal.clone());
-            refusal.into_problems()
+            refusal.problems
         });
         match &outcome {
             Ok(ReloadView { changed, needs_restart, .. }) => {
@@ -281,38 +284,34 @@ impl ConfigReloader for Reloader {
         outcome
     }
 
-    fn restart_warnings(&self) -> Vec<Problem> {
-        let last = self.last();
-        let path = self.path.display();
-        let mut warnings = Vec::new();
-        if let Some(Refusal::Tables(problems)) = &last.refused {
-            warnings.push(Problem::new(
-                format!("the last reload was refused: {}", problems.lines().next().unwrap_or_default()),
+    fn findings(&self) -> Vec<Finding> {
+        let (last, path) = (self.last(), self.path.display());
+        let warning = |code, fault, remedy: &str| Finding::warning(code, Subject::Process, fault, remedy);
+        let of_file = match &last.refused {
+            Some(Refusal { first_error, is_of_tables: true, .. }) => Some(warning(
+                Code::ReloadRefused,
+                format!("the last reload was refused: {first_error}"),
                 "correct it, then run `ringway reload`; after a restart, requests that need the table would get 503",
-            ));
-        } else if let Some(Refusal::Config(problems)) = &last.refused {
-            // Warnings may come before the first error.
-            let error = problems.lines().find(|line| line.contains(": error: "));
-            let error = error.or(problems.lines().next()).unwrap_or_default();
-            warnings.push(Problem::new(
-                format!("the last reload was refused, and a restart would fail: {error}"),
-                format!(
+            )),
+            Some(Refusal { first_error, .. }) => Some(warning(
+                Code::ReloadRefused,
+                format!("the last reload was refused, and a restart would fail: {first_error}"),
+                &format!(
                     "correct the file until `ringway check {path}` accepts it, then run `ringway reload`"
                 ),
-            ));
-        } else if !last.needs_restart.is_empty() {
-            warnings.push(Problem::new(
+            )),
+            None if last.needs_restart.is_empty() => None,
+            None => Some(warning(
+                Code::RestartNeeded,
                 format!("{path} has changes that need a restart: {}", last.needs_restart.join(", ")),
                 "restart the proxy, or undo them and run `ringway reload`",
-            ));
-        }
-        warnings.extend(self.parts.certificates.failures().into_iter().map(|(setting, error)| {
-            Problem::new(
-                format!("the files in `{setting}` cannot be used, and a restart would fail: {error}"),
-                "correct them, and send SIGHUP to the proxy",
-            )
-        }));
-        warnings
+            )),
+        };
+        let of_certificates = self.parts.certificates.failures().into_iter().map(|(setting, error)| {
+            let fault = format!("the files in `{setting}` cannot be used, and a restart would fail: {error}");
+            warning(Code::CertificateUnreadable, fault, "correct them, and send SIGHUP to the proxy")
+        });
+        of_file.into_iter().chain(of_certificates).collect()
     }
 }
 

@@ -138,7 +138,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     };
     let (files, incomplete) = (args.files.clone(), args.incomplete);
     let dumps = tokio::task::spawn_blocking(move || Dumps::open(&files, incomplete)).await?;
-    let dumps = Arc::new(dumps.map_err(|error| Failure::bad_input(format!("{error:#}")))?);
+    let dumps = Arc::new(dumps.map_err(|error| Failure::from(error).of_input())?);
     let summary = SharedSummary::default();
     let restored = tokio::select! {
         restored = restore(args, mode, Arc::clone(&dumps), &summary) => restored,

@@ -1,12 +1,13 @@
-//! `ringway top`: a live view of nodes, partitions, moves and request rates.
+//! `ringway top`: a live view of pools, nodes, partitions, moves and request rates.
 
 mod overview;
+mod pools;
 mod view;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use self::overview::Overview;
+use self::overview::Snapshot;
 use self::view::View;
 use crate::cli::TopArgs;
 use crate::commands::print;
@@ -52,7 +53,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-async fn fetch_next(admin: &str) -> Result<Overview, Failure> {
+async fn fetch_next(admin: &str) -> Result<Snapshot, Failure> {
     tokio::time::sleep(INTERVAL).await;
     overview::fetch(admin).await
 }
@@ -60,7 +61,7 @@ async fn fetch_next(admin: &str) -> Result<Overview, Failure> {
 /// Draws the view. Returns the number of nodes that were scrolled past: `scroll`, or less if the list ends earlier.
 fn draw(
     screen: &Screen,
-    overview: &Overview,
+    overview: &Snapshot,
     scroll: usize,
     failure: Option<&Failure>,
     has_bars: bool,

@@ -1,26 +1,36 @@
 //! The data of `ringway top`: `/v1/overview`, or for processes of earlier versions the pages that they have.
 
+use crate::commands::pools;
+use crate::exit::Failure;
 use ringway_admin::api::{
-    BackendsView, ClusterSettingsView, MapView, MembersView, MinuteView, NodeView, ServiceView,
+    BackendsView, ClusterSettingsView, FindingView, Level, MapView, MembersView, MinuteView, NodeView,
+    PoolsView, ProtocolView, ServiceView,
 };
 use ringway_admin::client::AdminClient;
+use ringway_admin::diagnosis::{Facts, diagnose};
 use ringway_admin::hot::HotView;
-use ringway_admin::problems::{Problem, problems};
+use ringway_reason::finding::Code;
 use serde::Deserialize;
 
-use crate::exit::Failure;
+/// What one screen shows.
+pub(super) struct Snapshot {
+    /// `None` for a proxy with nothing but several pools.
+    pub(super) overview: Option<Overview>,
+    /// Empty unless the pools are shown as a table.
+    pub(super) pools: PoolsView,
+}
 
 /// The part of `/v1/overview` that is shown.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(super) struct Overview {
     /// The id of the responding process.
     pub(super) asked: String,
-    pub(super) cluster: ClusterSettingsView,
-    /// Empty if all is well.
-    pub(super) problems: Vec<Problem>,
-    /// What needs attention before it becomes a problem.
     #[serde(default)]
-    pub(super) warnings: Vec<Problem>,
+    pub(super) pool: Option<String>,
+    pub(super) cluster: ClusterSettingsView,
+    problems: Vec<FindingView>,
+    #[serde(default)]
+    warnings: Vec<FindingView>,
     #[serde(default)]
     pub(super) service: Option<ServiceView>,
     pub(super) nodes: Vec<NodeRow>,
@@ -35,8 +45,18 @@ pub(super) struct Overview {
 }
 
 impl Overview {
-    pub(super) fn is_redis(&self) -> bool {
-        self.backends.as_ref().is_some_and(|backends| backends.is_redis)
+    pub(super) fn protocol(&self) -> ProtocolView {
+        self.backends.as_ref().map(BackendsView::protocol).unwrap_or_default()
+    }
+
+    /// All findings, problems first.
+    pub(super) fn findings(&self) -> Vec<FindingView> {
+        let failures = self.backends.as_ref().map_or(&[][..], |backends| &backends.answers);
+        let problems = self.problems.iter().flat_map(|problem| {
+            let code = if failures.contains(problem) { Code::RequestsFail } else { Code::Other };
+            FindingView::of_list(std::slice::from_ref(problem), code, Level::Problem)
+        });
+        problems.chain(FindingView::of_list(&self.warnings, Code::Other, Level::Warning)).collect()
     }
 }
 
@@ -85,18 +105,35 @@ pub(super) struct HistoryView {
     /// Oldest first: answered requests, those of them with a status of 5xx, the 99th percentile of the latency in
     /// milliseconds, requests that wait for a primary.
     pub(super) rows: Vec<Vec<Option<f64>>>,
+    /// For each row, the requests that were refused for a fault of their own.
+    #[serde(default)]
+    pub(super) refused: Vec<f64>,
+    /// For each row, the requests whose client left.
+    #[serde(default)]
+    pub(super) abandoned: Vec<f64>,
+}
+
+impl From<&ringway_admin::api::HistoryView> for HistoryView {
+    fn from(history: &ringway_admin::api::HistoryView) -> Self {
+        serde_json::to_value(history).and_then(serde_json::from_value).unwrap_or_default()
+    }
 }
 
 /// Asks a process for its overview.
 ///
 /// # Errors
 /// The admin listener does not answer, or has none of the pages.
-pub(super) async fn fetch(url: &str) -> Result<Overview, Failure> {
+pub(super) async fn fetch(url: &str) -> Result<Snapshot, Failure> {
     let mut admin = AdminClient::connect(url).await?;
-    match admin.get("/v1/overview").await {
+    let pools = pools::fetch(&mut admin).await.unwrap_or_default();
+    if pools::has_several_only(&pools) {
+        return Ok(Snapshot { overview: None, pools });
+    }
+    let overview = match admin.get("/v1/overview").await {
         Err(failure) if !failure.is_unreachable() => fetch_pages(&mut admin).await,
         overview => overview,
-    }
+    };
+    Ok(Snapshot { overview: Some(overview?), pools: if pools.only { PoolsView::default() } else { pools } })
 }
 
 /// Puts the overview together from pages that all versions have. These pages do not contain the rates of each node.
@@ -117,10 +154,13 @@ fn assemble(members: &MembersView, map: MapView, per_second: Option<f64>) -> Ove
         minute: None,
         connections: None,
     };
+    let findings = diagnose(Facts { members, map: &map, own: None, nodes: None }).findings;
+    let (problems, warnings) = findings.iter().map(FindingView::from).partition(FindingView::is_problem);
     Overview {
         asked: members.asked.clone(),
-        problems: problems(members, &map),
-        warnings: members.warnings.clone(),
+        pool: None,
+        problems,
+        warnings,
         cluster: map.cluster,
         service: map.service,
         nodes: map.nodes.into_iter().map(row).collect(),
@@ -134,6 +174,7 @@ fn assemble(members: &MembersView, map: MapView, per_second: Option<f64>) -> Ove
         history: HistoryView {
             step_ms: 1_000.0,
             rows: per_second.map(|rate| vec![Some(rate)]).into_iter().collect(),
+            ..HistoryView::default()
         },
     }
 }
@@ -168,6 +209,15 @@ pub(super) mod tests {
             "history": { "step_ms": 1000, "rows": [[100, 0, 2.5, 0], [300, 2, null, 14, 5]] },
         }))
         .unwrap()
+    }
+
+    /// [`example`] as backends, of which `n1` fails requests.
+    pub(in super::super) fn example_of_backends() -> Overview {
+        let failure = serde_json::json!({ "fault": "n1 answers with errors", "node": "n1" });
+        let backends = serde_json::json!({ "source": "backends.list", "missing": [], "failing": {}, "answers": [failure] });
+        let mut overview = Overview { backends: serde_json::from_value(backends).unwrap(), ..example() };
+        overview.problems.push(serde_json::from_value(failure).unwrap());
+        overview
     }
 
     #[test]

@@ -1,8 +1,12 @@
 //! The screen of `ringway top`, as lines.
 
+use ringway_admin::api::{FindingView, Level, ProtocolView};
+use ringway_admin::diagnosis::node_state;
 use ringway_admin::text;
+use ringway_reason::finding::Finding;
 
-use super::overview::{HistoryView, MovesView, NodeRow, Overview};
+use super::overview::{HistoryView, MovesView, NodeRow, Overview, Snapshot};
+use crate::commands::pools::figure;
 use crate::terminal::{Line, Size, Style};
 
 /// Largest number of problems and warnings that are shown. `ringway status` lists all of them.
@@ -22,18 +26,30 @@ pub(super) struct View {
 
 impl View {
     /// `has_bars`: whether the terminal shows the characters of the history.
-    pub(super) fn new(overview: &Overview, columns: usize, has_bars: bool) -> Self {
-        let mut head = vec![
-            title(overview),
-            requests(&overview.history, if overview.is_redis() { "commands" } else { "requests" }),
-        ];
-        if has_bars && overview.history.rows.len() > 1 {
-            head.push(bars(&overview.history, columns));
+    pub(super) fn new(Snapshot { overview, pools }: &Snapshot, columns: usize, has_bars: bool) -> Self {
+        let findings = overview.as_ref().map_or_else(|| pools.all_findings(), Overview::findings);
+        let of_all = (!pools.pools.is_empty()).then(|| HistoryView::from(&pools.history));
+        let history =
+            of_all.as_ref().or(overview.as_ref().map(|it| &it.history)).cloned().unwrap_or_default();
+        let protocol = overview.as_ref().map(Overview::protocol).unwrap_or_default();
+        let name = match overview {
+            Some(overview) => name(overview, &protocol),
+            None => Line::new(Style::Bold, format!("{} pools", pools.pools.len()))
+                .add(Style::Plain, format!(", seen by {}: ", pools.asked)),
+        };
+        let mut head = vec![title(name, &findings), requests(&history, &protocol.unit)];
+        if has_bars && history.rows.len() > 1 {
+            head.push(bars(&history, columns));
         }
-        head.extend(partitions(overview));
+        head.extend(overview.as_ref().and_then(partitions));
         head.push(Line::default());
-        head.extend(problems(overview));
-        Self { head, table: table(overview) }
+        head.extend(problems(&findings));
+        let mut table = overview.as_ref().map(|overview| table(overview, &findings)).unwrap_or_default();
+        if !pools.pools.is_empty() {
+            table.extend(overview.as_ref().map(|_| Line::default()));
+            table.extend(super::pools::table(&pools.pools));
+        }
+        Self { head, table }
     }
 
     /// All lines.
@@ -76,27 +92,27 @@ impl View {
     }
 }
 
-fn title(overview: &Overview) -> Line {
-    let cluster = &overview.cluster;
-    let (style, state) = match overview.problems.len() {
-        0 => (Style::Good, "ok".to_owned()),
-        1 => (Style::Bad, "1 problem".to_owned()),
-        count => (Style::Bad, format!("{count} problems")),
-    };
+/// The beginning of the first line.
+fn name(overview: &Overview, protocol: &ProtocolView) -> Line {
+    let Overview { cluster, asked, pool, nodes, .. } = overview;
     if overview.backends.is_some() {
-        let servers = if overview.nodes.len() == 1 { "server" } else { "servers" };
-        let kind = if overview.is_redis() { "Redis " } else { "" };
-        return Line::new(Style::Bold, format!("{} {kind}{servers}", overview.nodes.len()))
-            .add(Style::Plain, format!(", seen by {}: ", overview.asked))
-            .add(style, state);
+        let servers = if nodes.len() == 1 { "server" } else { "servers" };
+        let kind = if protocol.has_routes { String::new() } else { format!("{} ", protocol.name) };
+        let pool = pool.as_ref().map_or_else(String::new, |pool| format!(" in the pool {pool}"));
+        return Line::new(Style::Bold, format!("{} {kind}{servers}", nodes.len()))
+            .add(Style::Plain, format!("{pool}, seen by {asked}: "));
     }
     let copies = text::copies(cluster.replicas);
     Line::new(Style::Bold, cluster.name.as_str())
-        .add(
-            Style::Plain,
-            format!(": {} partitions, {copies} each, seen by {}: ", cluster.partitions, overview.asked),
-        )
-        .add(style, state)
+        .add(Style::Plain, format!(": {} partitions, {copies} each, seen by {asked}: ", cluster.partitions))
+}
+
+fn title(name: Line, findings: &[FindingView]) -> Line {
+    match findings.iter().filter(|finding| finding.is_problem()).count() {
+        0 => name.add(Style::Good, "ok"),
+        1 => name.add(Style::Bad, "1 problem"),
+        count => name.add(Style::Bad, format!("{count} problems")),
+    }
 }
 
 /// The rates of the last seconds.
@@ -112,6 +128,13 @@ fn requests(history: &HistoryView, name: &str) -> Line {
     if let Some(failed) = rate(1) {
         let style = if failed > 0.0 { Style::Bad } else { Style::Plain };
         line = line.add(style, format!(", failed {failed:.1}/s"));
+    }
+    for (counts, name) in [(&history.refused, "refused"), (&history.abandoned, "given up")] {
+        let count: f64 = counts.iter().rev().take(RATE_ROWS).sum();
+        if count > 0.0 {
+            let rate = count / recent.len() as f64 * 1_000.0 / history.step_ms.max(1.0);
+            line = line.add(Style::Warning, format!(", {name} {rate:.1}/s"));
+        }
     }
     if let Some(latency) = column(2).reduce(f64::max) {
         line = line.add(Style::Plain, format!(", 99 % within {latency:.1} ms"));
@@ -158,47 +181,32 @@ fn moves_text(moves: &MovesView) -> String {
     text
 }
 
-fn problems(overview: &Overview) -> Vec<Line> {
-    let problems = overview.problems.iter().map(|problem| (Style::Bad, problem));
-    let warnings = overview.warnings.iter().map(|warning| (Style::Warning, warning));
-    let count = overview.problems.len() + overview.warnings.len();
-    if count == 0 {
-        return Vec::new();
+fn problems(findings: &[FindingView]) -> Vec<Line> {
+    let line = |finding: &FindingView| {
+        let fault = FindingView { next: None, ..finding.clone() }.to_string();
+        let next = finding.next.as_ref().map_or_else(String::new, |next| format!("; {next}"));
+        Line::new(style(finding.level), fault).add(Style::Plain, next)
+    };
+    let mut lines: Vec<Line> = findings.iter().take(PROBLEMS_MAX).map(line).collect();
+    if findings.len() > PROBLEMS_MAX {
+        lines.push(Line::from(
+            format!("{} more: see `ringway status`", findings.len() - PROBLEMS_MAX).as_str(),
+        ));
     }
-    let mut lines = Vec::new();
-    for (style, problem) in problems.chain(warnings).take(PROBLEMS_MAX) {
-        let line = Line::new(style, problem.fault.as_str());
-        lines.push(match &problem.next {
-            Some(next) => line.add(Style::Plain, format!("; {next}")),
-            None => line,
-        });
-    }
-    if count > PROBLEMS_MAX {
-        lines.push(Line::from(format!("{} more: see `ringway status`", count - PROBLEMS_MAX).as_str()));
-    }
-    lines.push(Line::default());
+    lines.extend((!findings.is_empty()).then(Line::default));
     lines
 }
 
 /// The nodes, those with problems first.
-fn table(overview: &Overview) -> Vec<Line> {
-    let answers = overview.backends.iter().flat_map(|backends| &backends.answers);
-    let faulty: Vec<&str> = answers.filter_map(|problem| problem.node.as_deref()).collect();
-    let severity = |row: &NodeRow| match severity(row) {
-        Severity::Leaving | Severity::Well if faulty.contains(&row.node.id.as_str()) => Severity::Doubtful,
-        severity => severity,
-    };
+fn table(overview: &Overview, findings: &[FindingView]) -> Vec<Line> {
+    let findings: Vec<Finding> = findings.iter().filter(|it| it.pool.is_none()).map(Finding::from).collect();
+    let level = |row: &NodeRow| node_state(&row.node, row.failing, &findings).1;
     let mut nodes: Vec<&NodeRow> = overview.nodes.iter().collect();
-    nodes.sort_by_key(|row| (severity(row), &row.node.id));
-    let number =
-        |value: &Option<f64>, digits| value.map_or("-".to_owned(), |value| format!("{value:.digits$}"));
+    nodes.sort_by_key(|row| (level(row), row.node.health == "alive", &row.node.id));
+    let number = |value: &Option<f64>, digits| figure(*value, digits);
     // The columns that all nodes have.
     let common = |NodeRow { node, failing, per_second, p90_ms, .. }: &NodeRow| {
-        let mut state = match (*failing, faulty.contains(&node.id.as_str())) {
-            (true, _) => "failing".to_owned(),
-            (false, true) if node.health == "alive" => "errors".to_owned(),
-            _ => node.health.clone(),
-        };
+        let mut state = node_state(node, *failing, &findings).0.to_owned();
         if node.phase != "active" {
             state = format!("{state}, {}", node.phase);
         }
@@ -212,7 +220,7 @@ fn table(overview: &Overview) -> Vec<Line> {
             let connections = row.connections.map_or_else(|| "-".to_owned(), |count| count.to_string());
             [id, state, per_second, p90_ms, failed, connections, row.node.data.clone()]
         };
-        let rate = if overview.is_redis() { "cmd/s" } else { "req/s" };
+        let rate = if overview.protocol().unit == "commands" { "cmd/s" } else { "req/s" };
         let header = ["server", "state", rate, "p90 ms", "failed in 1 min", "connections", "address"];
         text::table(header, &nodes.iter().map(row).collect::<Vec<_>>())
     } else {
@@ -224,39 +232,26 @@ fn table(overview: &Overview) -> Vec<Line> {
         let header = ["node", "state", "req/s", "p90 ms", "failed", "primary of", "owns", "zone"];
         text::table(header, &nodes.iter().map(row).collect::<Vec<_>>())
     };
-    let styles = nodes.iter().map(|row| match severity(row) {
-        Severity::Down => Style::Bad,
-        Severity::Doubtful | Severity::Leaving => Style::Warning,
-        Severity::Well => Style::Plain,
-    });
-    std::iter::once(Style::Inverse)
-        .chain(styles)
-        .zip(text.lines())
-        .map(|(style, line)| Line::new(style, line))
-        .collect()
+    styled_table(&text, nodes.into_iter().map(level))
 }
 
-/// How much attention a node needs. The order is that of the table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
-    Down,
-    Doubtful,
-    Leaving,
-    Well,
+/// The lines of a table: its head, and each row in the style of its level.
+pub(super) fn styled_table(text: &str, levels: impl IntoIterator<Item = Level>) -> Vec<Line> {
+    let styles = std::iter::once(Style::Inverse).chain(levels.into_iter().map(style));
+    styles.zip(text.lines()).map(|(style, line)| Line::new(style, line)).collect()
 }
 
-fn severity(row: &NodeRow) -> Severity {
-    match row.node.health.as_str() {
-        "alive" if row.failing => Severity::Doubtful,
-        "alive" if row.node.phase != "active" => Severity::Leaving,
-        "alive" => Severity::Well,
-        "suspect" | "unknown" => Severity::Doubtful,
-        _ => Severity::Down,
+fn style(level: Level) -> Style {
+    match level {
+        Level::Problem => Style::Bad,
+        Level::Warning | Level::Leaving => Style::Warning,
+        Level::Ok => Style::Plain,
+        Level::Idle => Style::Dim,
     }
 }
 
 /// A name that fits into its column.
-fn short(name: &str) -> String {
+pub(super) fn short(name: &str) -> String {
     match name.char_indices().nth(NAME_CHARS_MAX) {
         Some(_) => name.chars().take(NAME_CHARS_MAX - 1).chain(['…']).collect(),
         None => name.to_owned(),
@@ -266,10 +261,14 @@ fn short(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::top::overview::tests::example;
+    use crate::commands::top::overview::tests::{example, example_of_backends};
     use ringway_admin::api::MinuteView;
 
     const SMALL: Size = Size { columns: 80, rows: 24 };
+
+    fn alone(overview: &Overview) -> Snapshot {
+        Snapshot { overview: Some(overview.clone()), pools: Default::default() }
+    }
 
     fn texts(lines: &[Line]) -> Vec<String> {
         lines.iter().map(Line::text).collect()
@@ -277,7 +276,7 @@ mod tests {
 
     #[test]
     fn top_view_lists_problems_and_moves() {
-        let lines = texts(&View::new(&example(), 80, true).lines());
+        let lines = texts(&View::new(&alone(&example()), 80, true).lines());
         let expected = [
             "shop: 4096 partitions, 3 copies each, seen by proxy-1: 1 problem",
             "requests: 200/s, failed 1.0/s, 99 % within 2.5 ms, 14 waiting",
@@ -297,14 +296,11 @@ mod tests {
 
     #[test]
     fn top_view_of_backends_shows_errors_connections_and_addresses() {
-        let mut overview = example();
-        let answers = serde_json::json!([{ "fault": "n1 answers with errors", "node": "n1" }]);
-        let backends = serde_json::json!({ "source": "backends.list", "missing": [], "failing": {}, "answers": answers });
-        overview.backends = serde_json::from_value(backends).unwrap();
+        let mut overview = example_of_backends();
         overview.nodes[0].minute = Some(MinuteView { requests: 90, errors: 40, unanswered: 5 });
         overview.nodes[0].connections = Some(7);
-        let lines = texts(&View::new(&overview, 80, false).lines());
-        assert_eq!(lines[0], "3 servers, seen by proxy-1: 1 problem");
+        let lines = texts(&View::new(&alone(&overview), 80, false).lines());
+        assert_eq!(lines[0], "3 servers, seen by proxy-1: 2 problems");
         let table = &lines[lines.len() - 4..];
         assert_eq!(table[0], "server  state   req/s  p90 ms  failed in 1 min  connections  address");
         assert_eq!(table[2], "n1      errors  412    1.9     45               7            127.0.0.1:1");
@@ -321,14 +317,14 @@ mod tests {
                 row
             })
             .collect();
-        let view = || View::new(&overview, SMALL.columns, true);
+        let view = || View::new(&alone(&overview), SMALL.columns, true);
         let scroll_max = view().scroll_max(SMALL);
         assert_eq!(scroll_max, 50 - 15);
         let lines = texts(&view().fit(SMALL, scroll_max, None));
         assert_eq!(lines.len(), SMALL.rows);
         assert!(lines[8].starts_with("n45") && lines[22].starts_with("n59"), "{lines:#?}");
         assert_eq!(lines[23], "q ends, j and k scroll: nodes 36 to 50 of 50");
-        let few = View::new(&example(), 80, false);
+        let few = View::new(&alone(&example()), 80, false);
         assert_eq!(few.scroll_max(SMALL), 0);
         assert_eq!(texts(&few.fit(SMALL, 0, None)).last().unwrap(), "q ends");
     }
@@ -337,10 +333,10 @@ mod tests {
     fn top_view_is_drawn_for_a_tiny_terminal_and_for_an_empty_cluster() {
         let mut overview = example();
         let tiny = Size { columns: 5, rows: 2 };
-        assert!(!View::new(&overview, tiny.columns, true).fit(tiny, 0, None).is_empty());
+        assert!(!View::new(&alone(&overview), tiny.columns, true).fit(tiny, 0, None).is_empty());
         overview.nodes.clear();
         overview.history = HistoryView::default();
-        let lines = texts(&View::new(&overview, 80, true).fit(SMALL, 0, None));
+        let lines = texts(&View::new(&alone(&overview), 80, true).fit(SMALL, 0, None));
         assert_eq!(lines[1], "requests: none yet");
     }
 }

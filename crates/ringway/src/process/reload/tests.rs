@@ -3,7 +3,6 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use ringway_admin::SharedTraffic;
 use ringway_admin::events::EventLog;
 use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListedBackend, Source};
 use ringway_control::Readiness;
@@ -185,7 +184,7 @@ impl ReloadFixture {
             redis: crate::process::redis::RedisPools::default(),
             id: "proxy".parse().unwrap(),
             admin: ([127, 0, 0, 1], 1).into(),
-            traffic: SharedTraffic::new(&metrics),
+
             events: EventLog::default(),
             data_plane: Arc::default(),
         }));
@@ -340,7 +339,7 @@ fn failed_certificate_reload_is_a_warning_until_a_reload_succeeds() {
     let fixture = runtime.block_on(ReloadFixture::start(addresses.collect()));
     let warnings_after_signal = || {
         fixture.certificates.reload(&fixture.proxy);
-        fixture.reloader.restart_warnings()
+        fixture.reloader.findings()
     };
     assert_eq!(warnings_after_signal(), []);
     let path = fixture.dir.path().join("a.pem");

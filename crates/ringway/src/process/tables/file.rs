@@ -33,7 +33,7 @@ const SHORTER_SETTLE_TIME: Duration = Duration::from_secs(1);
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Why a file is not used that `ringway commit` names.
-pub(super) const FILE_HAS_CHANGED: &str = "the file has changed; see `ringway status`";
+const FILE_HAS_CHANGED: &str = "the file has changed; see `ringway status`";
 
 /// A table and the thread that follows its file. The thread ends with the last clone.
 #[derive(Clone)]

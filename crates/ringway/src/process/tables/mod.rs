@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use ringway_admin::TableSet;
-use ringway_admin::api::TableView;
-use ringway_admin::problems::Problem;
+use ringway_admin::api::{FindingView, TableView};
 use ringway_config::{RowSource, TableSettings};
 use ringway_proxy::{Directory, TableOptions, TableSource, Unlisted};
-use ringway_table::{LoadCounts, Lookup, Table, Version};
+use ringway_table::{LoadCounts, Lookup, RowSummary, Table, Version};
 use ringway_table_source::{AskedTable, SharedTable, TableContext, TableRules, TableStatus};
 use tokio::runtime::Handle;
 
-use self::file::{FILE_HAS_CHANGED, FileTable};
+use self::file::FileTable;
 
 /// Longest wait for the first rows of new tables. A million rows in a file take less than a second.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -193,7 +192,7 @@ impl TableSet for Tables {
             Some(match follower {
                 TableFollower::File(table) => table.commit(digest).await,
                 TableFollower::Shared(table) if table.commit(digest.to_owned()).await => Ok(()),
-                _ => Err(FILE_HAS_CHANGED.replace("file", "table")),
+                _ => Err("the table has changed; see `ringway status`".to_owned()),
             })
         })
     }
@@ -273,7 +272,8 @@ impl RunningTable {
     }
 
     fn view(&self, name: &str) -> TableView {
-        let TableStatus { read_at, problem, holds, proxies, .. } = self.status();
+        let TableStatus { read_at, problem, holds, proxies, rows_changed, .. } = self.status();
+        let RowSummary { removed, on_hold, first_on_hold } = self.source().summary();
         let source = match &self.settings.rows {
             RowSource::File(path) => {
                 std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string()
@@ -299,7 +299,15 @@ impl RunningTable {
             unlisted: self.settings.unlisted.clone().into(),
             rows: self.rows(),
             seconds: read_at.map(|read_at| read_at.elapsed().as_secs_f64()),
-            problem: problem.map(|problem| Problem::new(problem, next)),
+            problem: problem.map(|fault| FindingView {
+                fault,
+                next: Some(next.to_owned()),
+                ..FindingView::default()
+            }),
+            rows_on_hold: on_hold,
+            first_on_hold,
+            rows_changed,
+            rows_removed: removed,
             holds,
             proxies,
         }

@@ -1,13 +1,20 @@
 //! The JSON types of the admin API, shared by the listener and by the commands that ask it. New fields must have a
 //! default, because the listener and the command may have different versions.
 
+mod findings;
+mod pools;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
-use super::problems::Problem;
+pub use self::findings::{FindingView, Level, ProtocolView};
+pub use self::pools::{
+    LookupView, PlaceView, PoolExplanationView, PoolView, PoolsView, RowView, TableRowsView, TableView,
+    UnlistedView,
+};
 
 /// `/v1/map`: settings, nodes, and the number of partitions that each node owns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -261,11 +268,17 @@ pub struct OverviewView {
     /// `node.replace_after` of the nodes. `None` in `derived` ownership, and until a node has reported it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub replace_after_seconds: Option<f64>,
-    /// What is wrong, with the next steps. Empty if all is well.
-    pub problems: Vec<Problem>,
-    /// What needs attention before it becomes a problem, with the next steps.
+    /// The pool that this overview is about; `None` for the nodes outside pools.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pool: Option<String>,
+    /// All findings, problems first. Those of the process and of its pools are among them.
+    #[serde(default)]
+    pub findings: Vec<FindingView>,
+    /// The problems among `findings`. Empty if all is well.
+    pub problems: Vec<FindingView>,
+    /// The warnings among `findings`.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<FindingView>,
     /// Nodes whose admin listener the responding process does not reach. Their part of `problems` and `under_way` is
     /// unknown.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
@@ -298,6 +311,12 @@ pub struct OverviewNode {
     pub since_ms: Option<u64>,
     /// Whether the node counts as alive, but no attempt of the last seconds got a response.
     pub failing: bool,
+    /// The node's health, or `failing`, or `errors` if it fails many requests.
+    #[serde(default)]
+    pub state: String,
+    /// How much attention the node needs.
+    #[serde(default)]
+    pub level: Level,
     /// Responses per second.
     pub per_second: f64,
     /// The 90th percentile of the response times.
@@ -360,6 +379,12 @@ pub struct RouteView {
     pub name: String,
     /// The requests of the last minute.
     pub minute: MinuteView,
+    /// The pool that the route names. Only in `/v1/pools`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pool: Option<String>,
+    /// The table that names the pool of each key. Only in `/v1/pools`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub table: Option<String>,
 }
 
 /// The moves of partitions in the whole cluster.
@@ -399,12 +424,18 @@ pub struct LeavingView {
 pub type HistoryRow = (u64, u64, Option<f64>, u64);
 
 /// `history` of `/v1/overview`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct HistoryView {
     /// Milliseconds between two rows.
     pub step_ms: u64,
     /// The rows, oldest first.
     pub rows: VecDeque<HistoryRow>,
+    /// For each row, the answered requests that were refused for a fault of their own, such as a key without a row.
+    #[serde(default)]
+    pub refused: VecDeque<u64>,
+    /// For each row, the requests whose client left before the response began.
+    #[serde(default)]
+    pub abandoned: VecDeque<u64>,
 }
 
 /// `/v1/owners`: the whole table, or its changes since an earlier digest.
@@ -451,159 +482,16 @@ pub struct MembersView {
     /// it.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub broken_paths: Vec<String>,
-    /// What needs attention according to this process alone, although it is no problem of the cluster yet.
+    /// What this process alone can find; `None` from earlier versions, which have only `broken_paths`, `warnings` and
+    /// `backends.answers`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub findings: Option<Vec<FindingView>>,
+    /// The warnings among `findings`.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<FindingView>,
     /// The list of backends; `None` in a gossip group.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub backends: Option<BackendsView>,
-}
-
-/// `/v1/pools`: the pools of a proxy.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct PoolsView {
-    /// Whether all servers are in pools. Pages about one of several pools then need its name.
-    pub only: bool,
-    /// The pools, by name.
-    pub pools: Vec<PoolView>,
-    /// Requests and connections that the process refuses before a pool gets them. If not all servers are in pools,
-    /// `/v1/members` has these, and the warnings.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub failures: Vec<Problem>,
-    /// What needs attention in the process itself.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<Problem>,
-    /// The tables that say in which pool a key lives, by name.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub tables: Vec<TableView>,
-}
-
-/// A table that says in which pool a key lives.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct TableView {
-    /// The table's name.
-    pub name: String,
-    /// Where its rows are, for people.
-    pub source: String,
-    /// A directory is asked for each key, so the table needs no first reading.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub is_directory: bool,
-    /// How the row of a key is found.
-    #[serde(flatten)]
-    pub lookup: LookupView,
-    /// Where keys without a row go.
-    #[serde(default)]
-    pub unlisted: UnlistedView,
-    /// Number of rows in use.
-    pub rows: usize,
-    /// For how long the rows have been in use, in seconds. `None`: no row has been read yet.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub seconds: Option<f64>,
-    /// Why the rows in use may differ from those of the source.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub problem: Option<Problem>,
-    /// The rows that are on hold for a move, in words.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub holds: Vec<String>,
-    /// The proxies that a move waits for.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub proxies: Vec<String>,
-}
-
-/// Where keys without a row go, with the names that the configuration file has.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum UnlistedView {
-    /// Nowhere.
-    #[default]
-    Refuse,
-    /// To this pool.
-    Pool(String),
-    /// To one of these pools.
-    Hash(Vec<String>),
-    /// To the pool that another table names.
-    Table(String),
-}
-
-/// `/v1/tables/{name}/rows?after=N`: rows in use.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct TableRowsView {
-    /// Another number after each change of the rows.
-    pub version: u64,
-    /// The key and the target of each row after the first N. Empty after the last row.
-    pub rows: Vec<(String, String)>,
-}
-
-/// How the row of a key is found, with the names that the configuration file has.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LookupView {
-    /// `bytes`: rows are ranges of keys.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub order: Option<String>,
-    /// The number of shards, if rows are ranges of shards.
-    #[serde(rename = "mod", skip_serializing_if = "Option::is_none", default)]
-    pub shards: Option<u32>,
-    /// The hash that makes a number of each key.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub hash: Option<String>,
-}
-
-/// Where a key goes on a route with a table, or with a pool like `pod-{key}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlaceView {
-    /// The pool. `None`: requests for the key are refused, or wait.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub pool: Option<String>,
-    /// The table that decided.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub table: Option<String>,
-    /// The rows that lead from the key to the pool. Empty: the key has no row.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub rows: Vec<RowView>,
-    /// The rows are not in a file, so they have no lines.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub has_no_file: bool,
-    /// The table has not been read yet, or its directory gives no answer.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub is_unread: bool,
-}
-
-/// A row of a table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowView {
-    /// The key, a range of keys or a range of shards, as text.
-    pub key: String,
-    /// What the row says: a pool, `=KEY` or `hold`.
-    pub target: String,
-    /// The row's line in the table's file. `None` if the file has changed and is not in use.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub line: Option<usize>,
-}
-
-/// A pool of a proxy.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct PoolView {
-    /// The pool's name.
-    pub name: String,
-    /// Whether the pool is asleep, because it gets no requests: its servers are not checked.
-    pub idle: bool,
-    /// Number of servers; `None` if the list is only read when the pool is used.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub servers: Option<usize>,
-    /// The servers that fail their health checks.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub down: Vec<String>,
-    /// Requests per second.
-    pub per_second: f64,
-    /// What is wrong with the servers.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub problems: Vec<Problem>,
-    /// Requests that fail.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub failures: Vec<Problem>,
-    /// What needs attention before clients notice it.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<Problem>,
 }
 
 /// The state of a list of ordinary servers.
@@ -625,12 +513,30 @@ pub struct BackendsView {
     pub missing: Vec<String>,
     /// The problem of each backend whose last health check failed.
     pub failing: BTreeMap<String, String>,
-    /// Faults in the answers that clients get.
+    /// The problems in the responses that clients get, and those that the protocol finds.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub answers: Vec<Problem>,
-    /// The servers are Redis. Then `answers` has the problem of each server that is down.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub is_redis: bool,
+    pub answers: Vec<FindingView>,
+    /// The protocol of the servers; `None` from earlier versions. [`Self::protocol`] covers those.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub protocol: Option<ProtocolView>,
+    /// `is_NAME: true` for a protocol without failover, and the fields of later versions.
+    #[serde(flatten)]
+    pub flags: BTreeMap<String, serde_json::Value>,
+}
+
+impl BackendsView {
+    /// The protocol of the servers.
+    pub fn protocol(&self) -> ProtocolView {
+        let of_flag = || self.flags.keys().find_map(|flag| ProtocolView::of_flag(flag));
+        self.protocol.clone().or_else(of_flag).unwrap_or_default()
+    }
+}
+
+impl MembersView {
+    /// The protocol of the nodes.
+    pub fn protocol(&self) -> ProtocolView {
+        self.backends.as_ref().map(BackendsView::protocol).unwrap_or_default()
+    }
 }
 
 /// One member of the gossip group.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::problems::Problem;
+use ringway_reason::finding::{Code, Finding, Subject};
 
 /// The value of an unusual node is more than this many times the median of all nodes.
 const TIMES_MIN: f64 = 4.0;
@@ -15,17 +15,17 @@ const HOT_RATE_MIN: f64 = 50.0;
 const SLOW_RATE_MIN: f64 = 5.0;
 
 /// The traffic of each node during some seconds.
-pub(super) type NodeLoads<'t> = BTreeMap<&'t str, NodeLoad>;
+pub(crate) type NodeLoads<'t> = BTreeMap<&'t str, NodeLoad>;
 
 /// The traffic of a node during some seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct NodeLoad {
+pub(crate) struct NodeLoad {
     /// Responses per second.
-    pub(super) rate: f64,
+    pub(crate) rate: f64,
     /// The 90th percentile of the response times, in milliseconds.
-    pub(super) p90_ms: f64,
+    pub(crate) p90_ms: f64,
     /// The node's weight: its share of the requests should be proportional to it.
-    pub(super) weight: f64,
+    pub(crate) weight: f64,
 }
 
 impl NodeLoad {
@@ -42,7 +42,7 @@ impl NodeLoad {
 /// A node whose traffic differs from that of the others.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct UnusualNode {
-    pub(super) id: String,
+    pub(crate) id: String,
     slow: Option<Excess>,
     hot: Option<Excess>,
 }
@@ -55,35 +55,42 @@ struct Excess {
 }
 
 impl UnusualNode {
-    pub(super) fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.slow.is_some()
     }
 
-    pub(super) fn is_hot(&self) -> bool {
+    pub(crate) fn is_hot(&self) -> bool {
         self.hot.is_some()
     }
 
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = Problem> {
+    /// `has_hot_key`: another finding names a hot key.
+    pub(crate) fn findings(&self, has_hot_key: bool) -> impl Iterator<Item = Finding> {
         let id = &self.id;
+        let warning =
+            |code, fault, remedy| Finding::warning(code, Subject::Backend(id.clone()), fault, remedy);
         let slow = self.slow.map(|Excess { value, usual }| {
             let fault = format!(
                 "{id} is slow: 9 of 10 responses take up to {value:.0} ms, and up to {usual:.0} ms at the others"
             );
-            Problem::new(fault, "look at its disk, processor and network")
+            warning(Code::Slow, fault, "look at its disk, CPU and network")
         });
         let hot = self.hot.map(|Excess { value, usual }| {
             let fault = format!(
                 "{id} gets {:.0} times as many requests as the others, in proportion to its weight",
                 value / usual
             );
-            Problem::new(fault, "look for hot keys in `ringway status`")
+            let remedy = match has_hot_key {
+                true => "see the warning about the hot key",
+                false => "no single key is the cause: check the weights, and whether clients use few keys",
+            };
+            warning(Code::HotBackend, fault, remedy)
         });
-        slow.into_iter().chain(hot).map(move |problem| problem.of_node(id))
+        slow.into_iter().chain(hot)
     }
 }
 
 /// The nodes that are unusual in both periods. A short pause of one node is no reason for a warning.
-pub(super) fn unusual_nodes(before: &NodeLoads<'_>, now: &NodeLoads<'_>) -> Vec<UnusualNode> {
+pub(crate) fn unusual_nodes(before: &NodeLoads<'_>, now: &NodeLoads<'_>) -> Vec<UnusualNode> {
     let excess = |value_of: fn(&NodeLoad) -> f64| {
         let (usual_before, usual) = (median(before, value_of), median(now, value_of));
         move |id: &str| {
@@ -130,7 +137,7 @@ mod tests {
         let marks: Vec<_> = unusual.iter().map(|node| (&*node.id, node.is_slow(), node.is_hot())).collect();
         assert_eq!(marks, [("n2", true, false), ("n3", false, true)]);
         let faults: Vec<_> =
-            unusual.iter().flat_map(UnusualNode::warnings).map(|warning| warning.fault).collect();
+            unusual.iter().flat_map(|node| node.findings(false)).map(|warning| warning.fault).collect();
         assert!(faults[0].contains("up to 80 ms, and up to 3 ms"), "{faults:?}");
         assert!(faults[1].contains("9 times as many"), "{faults:?}");
         assert_eq!(unusual_nodes(&NodeLoads::new(), &uneven), [], "the first seconds");

@@ -1,0 +1,132 @@
+//! The diagnosis: facts in, findings out. `ringway status`, `ringway top`, the web UI, events, exit codes and gauges only
+//! render the result of [`diagnose`].
+//!
+//! | module | what it judges |
+//! |---|---|
+//! | [`cluster`] | the map, the members and the nodes' reports, which any process can fetch |
+//! | [`process`] | what only the process itself knows: its traffic, its files, its tables and its protocols |
+//! | [`requests`] | the failures and refusals of the last minutes |
+//! | [`latency`], [`unusual`] | a pool that has become slow, and nodes that differ from the others |
+//!
+//! # Invariants
+//!
+//! - This module opens no socket and reads no clock.
+//! - A finding is identified by its code and its subject. No code reads its sentences.
+
+mod cluster;
+pub(crate) mod latency;
+mod process;
+pub(crate) mod requests;
+#[cfg(test)]
+mod tests;
+pub(crate) mod unusual;
+
+use ringway_reason::finding::{Code, Finding};
+
+pub use self::process::OwnFacts;
+pub(crate) use self::process::of_table;
+use crate::api::{FindingView, Level, MapView, MembersView, NodeView};
+use crate::reports::NodeReports;
+
+/// What is known about a storage cluster, a list of backends or a pool at one moment.
+#[derive(Clone, Copy)]
+pub struct Facts<'f> {
+    /// The members, as one process sees them.
+    pub members: &'f MembersView,
+    /// The map of that process.
+    pub map: &'f MapView,
+    /// What that process alone knows. `None` in a command, which takes the findings in `members` instead.
+    pub own: Option<&'f OwnFacts<'f>>,
+    /// What the storage nodes say of themselves; `None` if they were not asked.
+    pub nodes: Option<NodeFacts<'f>>,
+}
+
+/// The reports of the storage nodes.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeFacts<'f> {
+    /// The last round of reports.
+    pub reports: &'f NodeReports,
+    /// The name of the machine that has fetched them.
+    pub fetched_by: &'f str,
+    /// The partitions that no node served in several rounds. Every move leaves a partition unserved for a moment.
+    pub unserved: &'f [u32],
+    /// The nodes whose copies lagged in several rounds. `None`: the reports are fresh, and a command waits for the cluster to
+    /// be whole. Then every lag counts, and so does a node without a report.
+    pub lagging: Option<&'f [String]>,
+}
+
+/// What is wrong, and what needs attention.
+#[derive(Debug, Clone, Default)]
+pub struct Diagnosis {
+    /// All findings, problems first.
+    pub findings: Vec<Finding>,
+    /// Those of them that only the process itself can find.
+    pub own: Vec<Finding>,
+}
+
+/// Judges the facts.
+pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
+    let Facts { members, map, own, nodes } = facts;
+    let own = match own {
+        Some(own) => process::findings(own, members, map),
+        None => reported_findings(members),
+    };
+    let mut findings = cluster::service_findings(members, map);
+    if !members.protocol().fails_over && own.iter().any(|finding| !finding.is_warning()) {
+        // The protocol says why the pool is not ready.
+        findings.clear();
+    }
+    // Causes come first. Failed requests follow from the state of the nodes.
+    let (of_requests, others): (Vec<_>, Vec<_>) =
+        own.iter().cloned().partition(|it| it.code.is_of_past_requests());
+    findings.extend(others);
+    findings.extend(cluster::node_findings(members, map));
+    findings.extend(nodes.iter().flat_map(|nodes| cluster::report_findings(nodes, map)));
+    findings.extend(of_requests);
+    findings.sort_by_key(Finding::is_warning);
+    Diagnosis { findings, own }
+}
+
+/// The findings that a process has sent.
+fn reported_findings(members: &MembersView) -> Vec<Finding> {
+    let of_earlier_version = || {
+        let paths = members.broken_paths.iter().map(|path| FindingView {
+            fault: path.clone(),
+            level: Level::Problem,
+            ..FindingView::default()
+        });
+        let failures = members
+            .backends
+            .iter()
+            .flat_map(|backends| FindingView::of_list(&backends.answers, Code::RequestsFail, Level::Problem));
+        paths
+            .chain(failures)
+            .chain(FindingView::of_list(&members.warnings, Code::Other, Level::Warning))
+            .collect()
+    };
+    members.findings.clone().unwrap_or_else(of_earlier_version).iter().map(Finding::from).collect()
+}
+
+/// The state of a node in one word, and how much attention it needs. `is_failing`: no attempt of the last seconds got a
+/// response.
+pub fn node_state<'n>(node: &'n NodeView, is_failing: bool, findings: &[Finding]) -> (&'n str, Level) {
+    let about_node = || findings.iter().filter(|finding| finding.subject.backend() == Some(&node.id));
+    let has_errors = about_node().any(|finding| finding.code.is_of_past_requests());
+    let state = match node.health.as_str() {
+        "alive" if is_failing => "failing",
+        "alive" if has_errors => "errors",
+        health => health,
+    };
+    let level = if node.owned == 0 && node.phase != "active" {
+        Level::Idle
+    } else if is_failing || about_node().any(|finding| !finding.is_warning()) || node.health == "dead" {
+        Level::Problem
+    } else if state == "alive" && node.phase != "active" {
+        Level::Leaving
+    } else if state != "alive" || about_node().next().is_some() {
+        Level::Warning
+    } else {
+        Level::Ok
+    };
+    (state, level)
+}

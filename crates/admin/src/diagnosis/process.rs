@@ -1,0 +1,252 @@
+//! The findings that only a process itself can make: in its traffic, its files, its tables and the gossip that it receives.
+
+use std::time::{Duration, SystemTime};
+
+use ringway_control::ClusterView;
+use ringway_control::backends::UnresolvedBackend;
+use ringway_reason::finding::{Code, Finding, Severity, Subject};
+
+use super::latency::LatencyHistory;
+use super::requests::RequestHistory;
+use super::unusual::UnusualNode;
+use crate::api::{MapView, MembersView, NodeView, TableView};
+use crate::hot::HotView;
+use crate::{CertificateDates, text};
+
+/// For this long after the last message that could not be decrypted, its sender is named.
+const UNDECRYPTED_SHOWN: Duration = Duration::from_secs(60);
+/// Remaining validity of a certificate below which it is named. Certificates that are valid for less than a month are
+/// named in the last quarter of their time.
+const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(7 * 86_400);
+/// Largest number of backends that one warning names.
+const UNRESOLVED_NAMED_MAX: usize = 8;
+
+/// Smallest share of all requests for which a key is named.
+const HOT_SHARE_MIN: f64 = 0.2;
+/// Smallest request rate for which a key is named, unless its server is busier than the others. Any single server handles
+/// fewer requests with ease.
+const HOT_RATE_MIN: f64 = 100.0;
+
+/// What a process knows about its own cluster or one of its pools, besides the map and the members.
+pub struct OwnFacts<'f> {
+    pub(crate) now: SystemTime,
+    pub(crate) view: &'f ClusterView,
+    pub(crate) requests: &'f RequestHistory,
+    pub(crate) latency: &'f LatencyHistory,
+    pub(crate) unusual_nodes: &'f [UnusualNode],
+    pub(crate) hot: HotView,
+    /// The row of a table that has the hottest key, in words.
+    pub(crate) hot_row: Option<&'f str>,
+    /// The backends have health checks, and none has passed one yet.
+    pub(crate) is_unchecked: bool,
+    pub(crate) certificates: Vec<CertificateDates>,
+    pub(crate) tables: Vec<TableView>,
+    /// What the protocol and the last reload have found.
+    pub(crate) reported: Vec<Finding>,
+}
+
+pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView) -> Vec<Finding> {
+    let mut findings = own.reported.clone();
+    findings.extend(own.view.broken_paths.iter().map(|path| {
+        Finding::problem(
+            Code::BrokenPath,
+            Subject::Backend(path.id.to_string()),
+            path.problem(),
+            path.remedy(),
+        )
+    }));
+    findings.extend(unchecked_servers(members, map).filter(|_| own.is_unchecked));
+    findings.extend(own.tables.iter().flat_map(of_table));
+    findings.extend(own.requests.findings());
+    findings.extend(own.latency.finding(&members.protocol().unit));
+    let hot_key = hot_key(own, map);
+    findings.extend(own.unusual_nodes.iter().flat_map(|node| node.findings(hot_key.is_some())));
+    findings.extend(hot_key);
+    findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, members.backends.is_some())));
+    findings.extend(own.view.backends.iter().flat_map(|backends| unresolved_hosts(&backends.unresolved)));
+    findings.extend(own.certificates.iter().filter_map(|dates| certificate(dates, own.now)));
+    let undecrypted =
+        own.view.last_undecrypted.filter(|last| own.view.taken_at < last.at + UNDECRYPTED_SHOWN);
+    findings.extend(undecrypted.map(|last| {
+        let fault = format!(
+            "a process at {} sends gossip that the keyring of {} does not decrypt",
+            last.from, members.asked
+        );
+        let remedy = "if it is a member of this cluster, give it the same keys (gossip.keyring_file)";
+        Finding::warning(Code::WrongKeyring, Subject::Process, fault, remedy)
+    }));
+    findings
+}
+
+/// Servers count as alive until they fail several checks. A deployment must not go on meanwhile.
+fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
+    map.nodes.iter().find(|node| node.health == "alive")?;
+    let fault = "no server has passed a health check yet";
+    let (fault, remedy) = match members.backends.as_ref()?.failing.first_key_value() {
+        Some((id, problem)) => {
+            (format!("{fault}; {id}: {problem}"), "start the servers, or correct their addresses")
+        }
+        None => (fault.to_owned(), "wait a moment"),
+    };
+    Some(Finding::problem(Code::NotChecked, Subject::Pool, fault, remedy))
+}
+
+/// The findings about a table.
+pub(crate) fn of_table(table: &TableView) -> Vec<Finding> {
+    let TableView { name, seconds, problem, holds, rows_on_hold, first_on_hold, .. } = table;
+    let warning = |code, fault: &str, remedy: &str| {
+        Finding::warning(code, Subject::Table(name.clone()), format!("table {name}: {fault}"), remedy)
+    };
+    let mut findings: Vec<_> =
+        holds.iter().map(|hold| warning(Code::RowMoving, hold, "").without_remedy()).collect();
+    findings.extend(problem.iter().map(|problem| Finding {
+        // With rows in use, only changes are missing. But a hold cannot end without them.
+        severity: if seconds.is_some() && holds.is_empty() { Severity::Warning } else { Severity::Problem },
+        remedy: problem.next.clone(),
+        ..warning(Code::TableUnusable, &problem.fault, "")
+    }));
+    if *rows_on_hold > 0 {
+        let keys = first_on_hold.join("`, `");
+        let rows = match rows_on_hold - first_on_hold.len() {
+            0 if *rows_on_hold == 1 => format!("the row of `{keys}` says"),
+            0 => format!("the rows of `{keys}` say"),
+            more => format!("the rows of `{keys}` and {more} more say"),
+        };
+        let fault = format!("{rows} `hold`: requests wait, and get 503 after `hold.time`");
+        findings.push(warning(Code::RowsOnHold, &fault, "write a pool in place of `hold`"));
+    }
+    findings
+}
+
+/// A key that overloads its owner.
+fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
+    let key = own.hot.keys.first().filter(|key| key.share >= HOT_SHARE_MIN)?;
+    if key.requests_per_second < HOT_RATE_MIN && !own.unusual_nodes.iter().any(UnusualNode::is_hot) {
+        return None;
+    }
+    let partition = own.hot.partitions.iter().find(|hot| hot.partition == key.partition);
+    let primary = partition.and_then(|hot| hot.primary.as_ref());
+    let owner = primary.map_or_else(String::new, |id| format!(" and belongs to {id}"));
+    let fault =
+        format!("one key gets {:.0} % of the requests{owner}; its hash is {}", 100.0 * key.share, key.hash);
+    let relief = if map.claims.is_some() && map.cluster.replicas > 1 {
+        "keep its value in the clients, or read it from all copies (`reads: any`)"
+    } else {
+        "slow down the client that sends them, or keep the answers in the clients"
+    };
+    let (fault, remedy) = match own.hot_row {
+        Some(row) => {
+            (format!("{fault}, and it is {row}"), format!("give that row a pool of its own, or {relief}"))
+        }
+        None => (fault, format!("`ringway explain KEY` shows a key's hash; {relief}")),
+    };
+    Some(Finding::warning(Code::HotKey, Subject::Pool, fault, remedy))
+}
+
+/// A drain that was forgotten keeps a server out of use.
+fn drained_node(node: &NodeView, is_listed: bool) -> Option<Finding> {
+    let id = &node.id;
+    let (fault, remedy) = match (node.phase.as_str(), is_listed) {
+        ("leaving", true) => (
+            format!("{id} is drained: other servers have its keys"),
+            "take `drain: true` out of the list to use the server again".to_owned(),
+        ),
+        ("leaving", false) if node.health == "alive" => (
+            format!("{id} is being drained: it ends when other nodes have its partitions"),
+            format!("`ringway activate {id}` takes the drain back"),
+        ),
+        _ => return None,
+    };
+    Some(Finding::warning(Code::Drained, Subject::Backend(id.clone()), fault, remedy))
+}
+
+/// The warnings about backends whose host names do not resolve: those that are left out, and those that a restart would
+/// leave out.
+fn unresolved_hosts(unresolved: &[UnresolvedBackend]) -> Vec<Finding> {
+    let (resolved_before, left_out): (Vec<_>, Vec<_>) =
+        unresolved.iter().partition(|backend| backend.last_address.is_some());
+    let warning = |backends: &[&UnresolvedBackend], consequence: &str| {
+        let first = backends.first()?;
+        let ids: Vec<&str> =
+            backends.iter().take(UNRESOLVED_NAMED_MAX).map(|backend| backend.id.as_str()).collect();
+        let more = if backends.len() > ids.len() { ", …" } else { "" };
+        let fault =
+            format!("no address is found for {}{more}: {}; {consequence}", ids.join(", "), first.problem);
+        let subject =
+            if backends.len() == 1 { Subject::Backend(first.id.to_string()) } else { Subject::Pool };
+        Some(Finding::warning(
+            Code::HostUnresolved,
+            subject,
+            fault,
+            "correct the host name in the list or in DNS",
+        ))
+    };
+    let left_out = warning(&left_out, "until then, other servers get the keys");
+    let resolved_before =
+        warning(&resolved_before, "the last address stays in use, but a restart would forget it");
+    left_out.into_iter().chain(resolved_before).collect()
+}
+
+/// The warning about a certificate that is no longer valid, or not for long.
+fn certificate(dates: &CertificateDates, now: SystemTime) -> Option<Finding> {
+    let CertificateDates { file, not_before, not_after } = dates;
+    let life = not_after.duration_since(*not_before).unwrap_or_default();
+    let state = match not_after.duration_since(now) {
+        Ok(left) if left >= CERTIFICATE_LEFT_MIN.min(life / 4) => return None,
+        Ok(left) => format!("expires in {}", text::seconds(left.as_secs_f64())),
+        Err(late) => {
+            let since = text::seconds(late.duration().as_secs_f64());
+            format!("expired {since} ago: clients refuse the connection")
+        }
+    };
+    let fault = format!("the certificate in {} {state}", file.display());
+    let warning = Finding::warning(
+        Code::Certificate,
+        Subject::Process,
+        fault,
+        "renew it, and send SIGHUP to the proxy",
+    );
+    Some(if *not_after < now { Finding { severity: Severity::Problem, ..warning } } else { warning })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backends_with_unresolved_hosts_are_named_in_warnings() {
+        let backend = |n: usize, last_address| UnresolvedBackend {
+            id: format!("web-{n}").parse().unwrap(),
+            problem: format!("web-{n}.test does not exist"),
+            last_address,
+        };
+        let last = Some("10.0.0.1".parse().unwrap());
+        let faults = |backends: &[UnresolvedBackend]| -> Vec<String> {
+            unresolved_hosts(backends).into_iter().map(|warning| warning.fault).collect()
+        };
+        assert_eq!(faults(&[]), Vec::<String>::new());
+        let two = faults(&[backend(1, last), backend(2, None)]);
+        assert!(two.len() == 2 && two[0].contains("web-2: web-2.test does not exist; until"), "{two:?}");
+        assert!(two[1].contains("for web-1: ") && two[1].contains("a restart would forget it"), "{two:?}");
+        let many = faults(&(1..20).map(|n| backend(n, None)).collect::<Vec<_>>());
+        assert!(many.len() == 1 && many[0].contains("web-8, …: ") && !many[0].contains("web-9"), "{many:?}");
+    }
+
+    #[test]
+    fn certificate_that_expires_soon_is_a_warning() {
+        const DAY: u64 = 86_400;
+        let at = |days: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(days * DAY);
+        let fault = |life: u64, today: u64| {
+            let dates =
+                CertificateDates { file: "a.pem".into(), not_before: at(100), not_after: at(100 + life) };
+            certificate(&dates, at(today)).map(|warning| warning.fault)
+        };
+        assert_eq!(fault(90, 180), None, "ten of ninety days are left");
+        assert_eq!(fault(90, 188).as_deref(), Some("the certificate in a.pem expires in 2 days"));
+        let expired = fault(90, 192);
+        let expected = "the certificate in a.pem expired 2 days ago: clients refuse the connection";
+        assert_eq!(expired.as_deref(), Some(expected));
+        assert_eq!(fault(8, 105), None, "three of eight days are left");
+        assert_eq!(fault(8, 107).as_deref(), Some("the certificate in a.pem expires in 24.0 h"));
+    }
+}

@@ -1,0 +1,528 @@
+//! What clients get: the requests that fail, are refused or are given up, of all requests, at each backend and on each route.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use ringway_dispatch::PoolProtocol;
+use ringway_proxy::FailureLimits;
+use ringway_proxy::metrics::{CauseTraffic, NO_ROUTE, NodeTraffic, TrafficTotals};
+use ringway_reason::advice::Advice;
+use ringway_reason::finding::{Code, Finding, Severity, Subject};
+
+use crate::api::MinuteView;
+use crate::text;
+
+/// Fewer failures may be chance.
+const FAILURES_MIN: u64 = 5;
+/// With fewer requests in the last minute, the last ten minutes are judged.
+const REQUESTS_MIN: u64 = 100;
+/// Servers fail alike if none of them fails more than this many times as often as another.
+const ALIKE_TIMES_MAX: u64 = 3;
+/// Share of the requests, in percent, whose clients may leave without a warning. Browsers cancel some.
+const ABANDONED_WARNING_PERCENT: u64 = 10;
+/// The same for a problem.
+const ABANDONED_PROBLEM_PERCENT: u64 = 50;
+/// For this long after the last failure, failed requests are a problem of a storage cluster.
+const CURRENT: Duration = Duration::from_secs(3);
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// Time between two samples that are kept.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of samples in ten minutes.
+const SAMPLES_MAX: usize = 60;
+
+/// The recent requests, and what was wrong with them at the last look.
+#[derive(Debug, Default)]
+pub(crate) struct RequestHistory {
+    /// Totals of the last ten minutes, oldest first.
+    samples: VecDeque<Sample>,
+    /// The totals at the last look.
+    latest: Sample,
+    last_failure_at: Duration,
+    /// The findings about failed requests.
+    failures: BTreeMap<Subject, Finding>,
+    /// The findings about refused and abandoned requests, and about refused connections.
+    others: Vec<Finding>,
+}
+
+/// How requests are judged.
+#[derive(Clone, Copy)]
+pub(crate) struct Standards<'s> {
+    pub(crate) limits: FailureLimits,
+    pub(crate) protocol: &'s dyn PoolProtocol,
+    pub(crate) role: Role,
+}
+
+/// What the process is to its requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A proxy in front of backends, which say nothing about themselves.
+    ListProxy,
+    /// A proxy in front of a storage cluster. The nodes report their own faults, and the cluster is whole again as soon as
+    /// they say so. So failures are a problem only while they go on.
+    ClusterProxy,
+    /// A storage node. Proxies repeat most requests that fail here, so failures are a warning.
+    Node,
+}
+
+/// Failures that began or ended.
+#[derive(Debug, PartialEq)]
+pub(crate) enum FailureChange {
+    Began(Finding),
+    Ended(Subject),
+}
+
+/// A route, and the label of a cause.
+type CauseKey = (String, &'static str);
+
+#[derive(Debug, Clone, Default)]
+struct Sample {
+    at: Duration,
+    all: Counts,
+    refused_connections: u64,
+    servers: BTreeMap<String, Counts>,
+    routes: BTreeMap<String, Counts>,
+    causes: BTreeMap<CauseKey, u64>,
+}
+
+/// Counts since the start of the process, or their difference.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Counts {
+    requests: u64,
+    /// Requests that were answered with 5xx, or whose response broke off.
+    errors: u64,
+    /// Attempts without a response.
+    unanswered: u64,
+    /// Requests whose client left. They are no part of `requests`.
+    abandoned: u64,
+}
+
+/// The requests of one subject in the time that is judged.
+#[derive(Debug, Clone, Copy)]
+struct Recent<'h> {
+    counts: Counts,
+    /// The totals at the beginning of the time.
+    start: &'h Sample,
+    /// The time in words.
+    time: &'static str,
+    /// Whether a request has failed since the last sample.
+    has_new_failure: bool,
+    /// Whether a client has left in the last minute.
+    has_new_abandoned: bool,
+}
+
+/// One look at the totals.
+struct Judge<'j> {
+    history: &'j RequestHistory,
+    latest: &'j Sample,
+    causes: &'j BTreeMap<CauseKey, CauseTraffic>,
+    standards: Standards<'j>,
+    /// What clients send.
+    unit: &'static str,
+}
+
+impl RequestHistory {
+    /// Judges the totals at the time `now`, and returns which failures have begun or ended since the last call.
+    pub(crate) fn add(
+        &mut self,
+        now: Duration,
+        totals: &TrafficTotals,
+        standards: Standards<'_>,
+    ) -> Vec<FailureChange> {
+        let latest = Sample::new(now, totals);
+        if latest.all.failed() > self.latest.all.failed() {
+            self.last_failure_at = now;
+        }
+        let unit = standards.protocol.traits().unit;
+        let judge = Judge { history: self, latest: &latest, causes: &totals.causes, standards, unit };
+        let failures = judge.failures();
+        let others = judge.refused_connections().into_iter().chain(judge.abandoned()).chain(judge.refusals());
+        self.others = others.collect();
+        self.record(latest);
+        let before = std::mem::replace(&mut self.failures, failures);
+        let ended = before.keys().filter(|subject| !self.failures.contains_key(subject));
+        let began = self.failures.values().filter(|finding| !before.contains_key(&finding.subject));
+        ended.cloned().map(FailureChange::Ended).chain(began.cloned().map(FailureChange::Began)).collect()
+    }
+
+    /// Keeps the totals for the figures of the last minute, and judges nothing.
+    pub(crate) fn add_unjudged(&mut self, now: Duration, totals: &TrafficTotals) {
+        self.record(Sample::new(now, totals));
+    }
+
+    fn record(&mut self, latest: Sample) {
+        if self.samples.back().is_none_or(|last| latest.at >= last.at + SAMPLE_INTERVAL) {
+            if self.samples.len() == SAMPLES_MAX {
+                self.samples.pop_front();
+            }
+            self.samples.push_back(latest.clone());
+        }
+        self.latest = latest;
+    }
+
+    /// The present findings. That about all requests is left out if one about a server or a route is as severe.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let specific = self.failures.values().filter(|finding| finding.subject != Subject::Pool);
+        let worst = specific.map(|finding| finding.severity).max();
+        let is_shown =
+            |finding: &&Finding| finding.subject != Subject::Pool || Some(finding.severity) > worst;
+        self.failures.values().filter(is_shown).chain(&self.others).cloned().collect()
+    }
+
+    /// All requests of the last minute.
+    pub(crate) fn minute(&self) -> MinuteView {
+        let before = self.minute_ago(self.latest.at).map(|before| before.all).unwrap_or_default();
+        self.latest.all.since(before).into()
+    }
+
+    /// The requests of the last minute at each server.
+    pub(crate) fn servers(&self) -> BTreeMap<String, MinuteView> {
+        self.last_minute(|sample| &sample.servers)
+    }
+
+    /// The requests of the last minute on each route.
+    pub(crate) fn routes(&self) -> BTreeMap<String, MinuteView> {
+        self.last_minute(|sample| &sample.routes)
+    }
+
+    fn last_minute(
+        &self,
+        counts_of: impl Fn(&Sample) -> &BTreeMap<String, Counts>,
+    ) -> BTreeMap<String, MinuteView> {
+        let before = self.minute_ago(self.latest.at).map(&counts_of);
+        let minute = |(name, counts): (&String, &Counts)| {
+            let before = before.and_then(|before| before.get(name)).copied().unwrap_or_default();
+            (name.clone(), counts.since(before).into())
+        };
+        counts_of(&self.latest).iter().map(minute).collect()
+    }
+
+    /// The sample that is a minute old, or the first one after the start.
+    fn minute_ago(&self, now: Duration) -> Option<&Sample> {
+        let is_old = |sample: &&Sample| sample.at + MINUTE <= now;
+        self.samples.iter().rev().find(is_old).or_else(|| self.samples.front())
+    }
+}
+
+impl<'j> Judge<'j> {
+    fn failures(&self) -> BTreeMap<Subject, Finding> {
+        let Some(all) = self.recent(&Subject::Pool) else { return BTreeMap::new() };
+        let FailureLimits { percent_max, server_percent_max } = self.standards.limits;
+        let is_failing = |subject: &Subject, recent: &Recent<'_>, percent_max: u32| {
+            // A finding begins with a failure, and not because successes have left the time that is judged.
+            (recent.has_new_failure || self.history.failures.contains_key(subject))
+                && is_share(recent.counts.failed(), recent.counts.requests, percent_max.into())
+        };
+        let failing = |all: &[(Subject, Recent<'j>)]| -> Vec<(Subject, Recent<'j>)> {
+            all.iter()
+                .filter(|(subject, recent)| is_failing(subject, recent, server_percent_max))
+                .cloned()
+                .collect()
+        };
+        let (servers, mut routes) = (self.servers(), self.each(&self.latest.routes, Subject::Route));
+        routes.retain(|(_, recent)| recent.counts.requests > 0);
+        let is_general = is_failing(&Subject::Pool, &all, percent_max);
+        let are_alike = fail_alike(servers.iter().map(|(_, recent)| recent.counts));
+        let failing_servers = if are_alike { Vec::new() } else { failing(&servers) };
+        let mut findings: Vec<_> = failing_servers
+            .into_iter()
+            .map(|(server, recent)| self.failing_server(server, &recent))
+            .collect();
+        let failing_routes = failing(&routes);
+        if findings.is_empty() && (failing_routes.len() < routes.len() || !is_general) {
+            findings.extend(failing_routes.into_iter().map(|(route, recent)| Finding {
+                severity: if is_general { Severity::Problem } else { Severity::Warning },
+                ..self.failing_requests(route, &recent, &[], are_alike)
+            }));
+        }
+        findings.extend(is_general.then(|| self.failing_requests(Subject::Pool, &all, &servers, are_alike)));
+        let is_current = self.latest.at < self.history.last_failure_at + CURRENT;
+        findings
+            .into_iter()
+            .map(|finding| (finding.subject.clone(), self.soften(finding, is_current)))
+            .collect()
+    }
+
+    /// See [`Role`].
+    fn soften(&self, finding: Finding, is_current: bool) -> Finding {
+        match self.standards.role {
+            Role::ListProxy => finding,
+            Role::ClusterProxy if is_current => finding,
+            Role::ClusterProxy | Role::Node => Finding { severity: Severity::Warning, ..finding },
+        }
+    }
+
+    fn failing_server(&self, server: Subject, recent: &Recent<'_>) -> Finding {
+        let Recent { counts: Counts { requests, errors, unanswered, .. }, time, .. } = recent;
+        let id = server.backend().unwrap_or_default();
+        let (fault, remedy) = if unanswered > errors {
+            (format!("{id} does not answer {unanswered}"), "see whether it hangs, and restart it")
+        } else {
+            (format!("{id} answers with errors (5xx) to {errors}"), "see its log")
+        };
+        let fault = format!("{fault} of {requests} {} in {time}", self.unit);
+        // Without failover, a restart or a removal can lose keys.
+        let (fault, remedy) =
+            match (self.standards.protocol.traits().fails_over, self.main_cause(None, recent)) {
+                (true, _) => (fault, format!("{remedy}, or take it out of the list")),
+                (false, Some((cause, _))) => {
+                    (fault + &cause, "see its log, and the other findings about it".to_owned())
+                }
+                (false, None) => (fault, "see its log, and that of the proxy".to_owned()),
+            };
+        Finding::problem(Code::BackendFails, server, fault, remedy)
+    }
+
+    /// The finding about all requests, or those of a route. The one of `servers` that has most failures is named.
+    fn failing_requests(
+        &self,
+        subject: Subject,
+        recent: &Recent<'_>,
+        servers: &[(Subject, Recent<'_>)],
+        are_alike: bool,
+    ) -> Finding {
+        let (failed, route) = (recent.counts.failed(), route_of(&subject));
+        let on_route = route.map_or_else(String::new, |name| format!(" on route {name}"));
+        let fault = format!(
+            "{failed} of {} {}{on_route} failed in {}",
+            recent.counts.requests, self.unit, recent.time
+        );
+        let all: u64 = servers.iter().map(|(_, server)| server.counts.failed()).sum();
+        let worst = servers.iter().find(|(_, server)| server.counts.failed() * 3 > all.max(failed) * 2);
+        let place = match worst.and_then(|(server, _)| server.backend()) {
+            _ if are_alike => ", at all servers alike".to_owned(),
+            Some(id) => format!(", most of them at {id}"),
+            None => String::new(),
+        };
+        let (cause, remedy) = self.main_cause(route, recent).unwrap_or_else(|| {
+            let remedy = match route {
+                Some(_) => {
+                    "look at what the servers need for these requests, such as a database; if their errors are meant, \
+                     write `errors_expected: true` into the route"
+                }
+                None if are_alike => "look at what the servers share, such as a database or the network",
+                None => "the servers have made these errors, or have broken off their responses: see their logs",
+            };
+            (String::new(), remedy)
+        });
+        let code = if route.is_some() { Code::RouteFails } else { Code::RequestsFail };
+        Finding::problem(code, subject, format!("{fault}{place}{cause}"), remedy)
+    }
+
+    /// The known cause of most failures, as the end of a sentence, and its remedy. `None`: the servers have made most errors.
+    fn main_cause(&self, route: Option<&str>, recent: &Recent<'_>) -> Option<(String, &'static str)> {
+        let is_relevant = |(key, cause): &(&CauseKey, &CauseTraffic)| {
+            !cause.is_refusal && route.is_none_or(|route| route == key.0)
+        };
+        let counts =
+            self.causes.iter().filter(is_relevant).map(|(key, _)| (self.count_since(recent.start, key), key));
+        let (_, key) = counts.clone().max()?;
+        let is_main = counts.map(|(count, _)| count).sum::<u64>() * 2 > recent.counts.failed();
+        let advice = self.advice(key).filter(|_| is_main)?;
+        Some((self.because(key, advice), advice.remedy))
+    }
+
+    /// For each cause of refusals, the route that has most of them.
+    fn refusals(&self) -> Vec<Finding> {
+        let mut worst: BTreeMap<&str, (u64, Finding)> = BTreeMap::new();
+        for (key, _) in self.causes.iter().filter(|(_, cause)| cause.is_refusal) {
+            let Some((count, finding)) = self.refusals_of(key) else { continue };
+            if worst.get(key.1).is_none_or(|(most, _)| count > *most) {
+                worst.insert(key.1, (count, finding));
+            }
+        }
+        worst.into_values().map(|(_, finding)| finding).collect()
+    }
+
+    fn refusals_of(&self, key: &CauseKey) -> Option<(u64, Finding)> {
+        let (advice, (route, label)) = (self.advice(key)?, key);
+        let (subject, on_route) = match route.as_str() {
+            NO_ROUTE => (Subject::Pool, String::new()),
+            _ => (Subject::Route(route.clone()), format!(" on route {route}")),
+        };
+        let Recent { counts: Counts { requests, .. }, start, time, .. } = self.recent(&subject)?;
+        let count = self.count_since(start, key);
+        let percent_max = if advice.is_never_noise { 0 } else { self.standards.limits.percent_max };
+        let is_new = self.count_since(self.history.minute_ago(self.latest.at)?, key) > 0;
+        (is_new && is_share(count, requests, percent_max.into())).then(|| {
+            let (unit, because) = (self.unit, self.because(key, advice));
+            let fault = format!(
+                "{count} of {} {unit}{on_route} were refused in {time}{because}",
+                requests.max(count)
+            );
+            (
+                count,
+                Finding::warning(Code::Refusals, Subject::Cause((*label).to_owned()), fault, advice.remedy),
+            )
+        })
+    }
+
+    /// Clients with a short timeout leave before any timeout of the proxy makes their requests fail.
+    fn abandoned(&self) -> Vec<Finding> {
+        let is_above = |Recent { counts, has_new_abandoned, .. }: &Recent<'_>, percent| {
+            *has_new_abandoned && is_share(counts.abandoned, counts.requests + counts.abandoned, percent)
+        };
+        let finding = |(subject, recent): (Subject, Recent<'_>)| {
+            let Counts { requests, abandoned, .. } = recent.counts;
+            let (whom, remedy) = match subject.backend() {
+                Some(id) => (id, "see whether it hangs or is overloaded"),
+                None => (
+                    "a response",
+                    "find out why the servers are slow; if clients end long polls themselves, write \
+                     `errors_expected: true` into their route",
+                ),
+            };
+            let (all, unit, time) = (requests + abandoned, self.unit, recent.time);
+            let fault =
+                format!("clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}");
+            let finding = match is_above(&recent, ABANDONED_PROBLEM_PERCENT) {
+                true => Finding::problem(Code::ClientsGiveUp, subject, fault, remedy),
+                false => Finding::warning(Code::ClientsGiveUp, subject, fault, remedy),
+            };
+            self.soften(finding, self.latest.all.abandoned > self.history.latest.all.abandoned)
+        };
+        let (hanging, others): (Vec<_>, Vec<_>) =
+            self.servers().into_iter().partition(|(_, recent)| is_above(recent, ABANDONED_PROBLEM_PERCENT));
+        if !hanging.is_empty()
+            && others.iter().any(|(_, recent)| recent.counts.requests > recent.counts.abandoned)
+        {
+            return hanging.into_iter().map(finding).collect();
+        }
+        let all = self.recent(&Subject::Pool).filter(|all| is_above(all, ABANDONED_WARNING_PERCENT));
+        all.map(|all| finding((Subject::Pool, all))).into_iter().collect()
+    }
+
+    fn refused_connections(&self) -> Option<Finding> {
+        let before = self.history.minute_ago(self.latest.at)?.refused_connections;
+        let fault = "new connections of clients are closed at once: as many are open as `edge.connections_max` or the \
+                     limit of open files allows";
+        let remedy = "`ss -tn` on this machine shows which client has them: stop it, or raise the limit";
+        let finding = Finding::problem(Code::ClientsRefused, Subject::Process, fault, remedy);
+        let is_current = self.latest.refused_connections > self.history.latest.refused_connections;
+        (self.latest.refused_connections > before).then(|| self.soften(finding, is_current))
+    }
+
+    fn advice(&self, (_, label): &CauseKey) -> Option<Advice> {
+        self.standards.protocol.advice(label).or_else(|| Advice::of_cause(label))
+    }
+
+    fn because(&self, key: &CauseKey, advice: Advice) -> String {
+        let example =
+            self.causes.get(key).map(|cause| cause.example.trim()).filter(|example| !example.is_empty());
+        let example = example.map_or_else(String::new, |example| format!(": {}", text::printable(example)));
+        format!(", because {} ({}{example})", advice.cause, key.1)
+    }
+
+    fn count_since(&self, start: &Sample, key: &CauseKey) -> u64 {
+        let count = |sample: &Sample| sample.causes.get(key).copied().unwrap_or(0);
+        count(self.latest).saturating_sub(count(start))
+    }
+
+    fn servers(&self) -> Vec<(Subject, Recent<'j>)> {
+        match self.standards.role {
+            Role::ListProxy => self.each(&self.latest.servers, Subject::Backend),
+            Role::ClusterProxy | Role::Node => Vec::new(),
+        }
+    }
+
+    fn each(
+        &self,
+        counts: &BTreeMap<String, Counts>,
+        subject: fn(String) -> Subject,
+    ) -> Vec<(Subject, Recent<'j>)> {
+        let subjects = counts.keys().cloned().map(subject);
+        subjects.filter_map(|subject| Some((subject.clone(), self.recent(&subject)?))).collect()
+    }
+
+    /// The requests of the last minute, or of the last ten if it had few. `None` before the first sample.
+    fn recent(&self, subject: &Subject) -> Option<Recent<'j>> {
+        let (oldest, last) = (self.history.samples.front()?, self.history.samples.back()?);
+        let since = |sample: &Sample| self.latest.counts(subject).since(sample.counts(subject));
+        let minute_ago = self.history.minute_ago(self.latest.at)?;
+        let minute = since(minute_ago);
+        let (start, time) = match minute.requests + minute.abandoned >= REQUESTS_MIN {
+            true => (minute_ago, "the last minute"),
+            false => (oldest, "the last ten minutes"),
+        };
+        let (has_new_failure, has_new_abandoned) = (since(last).failed() > 0, minute.abandoned > 0);
+        Some(Recent { counts: since(start), start, time, has_new_failure, has_new_abandoned })
+    }
+}
+
+impl Sample {
+    fn new(at: Duration, totals: &TrafficTotals) -> Self {
+        let counts = |requests, errors, abandoned| Counts { requests, errors, unanswered: 0, abandoned };
+        let routes = totals
+            .routes
+            .iter()
+            .map(|(name, it)| (name.clone(), counts(it.requests, it.failed, it.abandoned)));
+        let servers =
+            totals.nodes.iter().map(|(id, NodeTraffic { answers, errors, failures, abandoned, .. })| {
+                (
+                    id.clone(),
+                    Counts { unanswered: *failures, ..counts(answers + failures, *errors, *abandoned) },
+                )
+            });
+        Self {
+            at,
+            all: counts(totals.requests, totals.failed, totals.abandoned),
+            refused_connections: totals.refused_connections,
+            servers: servers.collect(),
+            routes: routes.collect(),
+            causes: totals.causes.iter().map(|(key, cause)| (key.clone(), cause.count)).collect(),
+        }
+    }
+
+    fn counts(&self, subject: &Subject) -> Counts {
+        let counts = match subject {
+            Subject::Backend(id) => self.servers.get(id),
+            Subject::Route(name) => self.routes.get(name),
+            _ => Some(&self.all),
+        };
+        counts.copied().unwrap_or_default()
+    }
+}
+
+impl Counts {
+    fn since(self, earlier: Self) -> Self {
+        Self {
+            requests: self.requests.saturating_sub(earlier.requests),
+            errors: self.errors.saturating_sub(earlier.errors),
+            unanswered: self.unanswered.saturating_sub(earlier.unanswered),
+            abandoned: self.abandoned.saturating_sub(earlier.abandoned),
+        }
+    }
+
+    fn failed(self) -> u64 {
+        self.errors + self.unanswered
+    }
+}
+
+impl From<Counts> for MinuteView {
+    fn from(Counts { requests, errors, unanswered, .. }: Counts) -> Self {
+        Self { requests, errors, unanswered }
+    }
+}
+
+fn route_of(subject: &Subject) -> Option<&str> {
+    if let Subject::Route(name) = subject { Some(name) } else { None }
+}
+
+/// Whether `part` is no chance, and at least this share of `all`.
+fn is_share(part: u64, all: u64, percent: u64) -> bool {
+    part >= FAILURES_MIN && part * 100 >= all * percent
+}
+
+/// Whether several servers fail, and none much more often than another. Then the cause is not at one of them.
+fn fail_alike(servers: impl Iterator<Item = Counts>) -> bool {
+    let busy = servers.filter(|counts| counts.requests >= FAILURES_MIN);
+    let permille: Vec<u64> = busy.map(|counts| counts.failed() * 1_000 / counts.requests).collect();
+    match (permille.iter().min(), permille.iter().max()) {
+        (Some(least), Some(most)) => permille.len() > 1 && *least > 0 && *most <= least * ALIKE_TIMES_MAX,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+#[path = "requests_tests.rs"]
+mod tests;

@@ -1,0 +1,222 @@
+//! The rules about failed, refused and abandoned requests.
+
+use ringway_proxy::HttpPool;
+use ringway_reason::advice::REMOVED_ROW;
+
+use super::*;
+
+fn list_proxy() -> Standards<'static> {
+    Standards { limits: FailureLimits::default(), protocol: &HttpPool, role: Role::ListProxy }
+}
+
+fn warnings_of(history: &RequestHistory) -> Vec<Finding> {
+    history.findings().into_iter().filter(Finding::is_warning).collect()
+}
+
+fn add_cause(totals: &mut TrafficTotals, route: &str, label: &'static str, count: u64, is_refusal: bool) {
+    let cause = totals.causes.entry((route.to_owned(), label)).or_default();
+    *cause = CauseTraffic { count: cause.count + count, is_refusal, example: "key `h1`\x1b[2J".to_owned() };
+}
+
+/// Adds a second with these requests at each server: answered well, with an error, and not answered.
+fn second(
+    history: &mut RequestHistory,
+    totals: &mut TrafficTotals,
+    at: u64,
+    servers: &[(&str, u64, u64, u64)],
+) -> Vec<FailureChange> {
+    for (id, well, errors, unanswered) in servers {
+        let server = totals.nodes.entry((*id).to_owned()).or_default();
+        server.answers += well + errors;
+        server.errors += errors;
+        server.failures += unanswered;
+        totals.requests += well + errors + unanswered;
+        totals.failed += errors + unanswered;
+    }
+    history.add(Duration::from_secs(at), totals, list_proxy())
+}
+
+fn faults(history: &RequestHistory) -> Vec<String> {
+    history
+        .findings()
+        .into_iter()
+        .filter(|finding| !finding.is_warning())
+        .map(|problem| problem.fault)
+        .collect()
+}
+
+#[test]
+fn failing_server_is_reported_until_it_recovers() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    let mut changes = Vec::new();
+    for at in 0..240 {
+        let broken = if (60..120).contains(&at) { ("b", 0, 10, 0) } else { ("b", 10, 0, 0) };
+        for change in second(&mut history, &mut totals, at, &[("a", 10, 0, 0), broken]) {
+            changes.push((at, change));
+        }
+        if at == 119 {
+            let faults = faults(&history);
+            assert!(
+                faults.len() == 1 && faults[0].starts_with("b answers with errors (5xx) to "),
+                "{faults:?}"
+            );
+        }
+    }
+    let times: Vec<_> =
+        changes.iter().map(|(at, change)| (*at, matches!(change, FailureChange::Ended(_)))).collect();
+    assert!(times.len() <= 4 && times.last().is_some_and(|(at, ended)| *ended && *at < 200), "{changes:?}");
+    assert!(faults(&history).is_empty());
+}
+
+#[test]
+fn fewer_than_five_failed_requests_of_a_server_are_not_reported() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..60 {
+        second(&mut history, &mut totals, at, &[("a", 0, u64::from(at % 15 == 3), 0)]);
+    }
+    assert!(faults(&history).is_empty(), "four failures");
+    second(&mut history, &mut totals, 60, &[("a", 0, 0, 1)]);
+    assert_eq!(faults(&history), ["a answers with errors (5xx) to 4 of 5 requests in the last ten minutes"]);
+}
+
+#[test]
+fn requests_refused_for_the_concurrency_limit_are_reported_with_its_setting() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..30 {
+        (totals.requests, totals.failed) = (totals.requests + 100, totals.failed + 30);
+        add_cause(&mut totals, NO_ROUTE, "overloaded", 30, false);
+        second(&mut history, &mut totals, at, &[("a", 70, 0, 0)]);
+    }
+    let faults = faults(&history);
+    assert!(faults.len() == 1 && faults[0].contains("edge.concurrency_max"), "{faults:?}");
+}
+
+/// As [`second`], with 10 requests at each of two servers. The given numbers of them fail. They are on the route `api`;
+/// 80 more requests are on `page`.
+fn second_with_routes(history: &mut RequestHistory, totals: &mut TrafficTotals, at: u64, failed: [u64; 2]) {
+    let api = totals.routes.entry("api".to_owned()).or_default();
+    (api.requests, api.failed) = (api.requests + 20, api.failed + failed.iter().sum::<u64>());
+    totals.routes.entry("page".to_owned()).or_default().requests += 80;
+    let server = |id, failed| (id, 50 - failed, failed, 0);
+    second(history, totals, at, &[server("a", failed[0]), server("b", failed[1])]);
+}
+
+#[test]
+fn route_that_fails_at_all_servers_is_reported_by_name() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    (0..120).for_each(|at| second_with_routes(&mut history, &mut totals, at, [10, 9]));
+    let faults = faults(&history);
+    assert!(faults.len() == 1 && faults[0].contains("on route api"), "{faults:?}");
+    assert!(faults[0].ends_with("at all servers alike") && warnings_of(&history).is_empty(), "{faults:?}");
+}
+
+#[test]
+fn failing_route_with_a_small_share_of_all_requests_gives_only_a_warning() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..120 {
+        totals.routes.entry("page".to_owned()).or_default().requests += 1_000;
+        totals.requests += 1_000;
+        second_with_routes(&mut history, &mut totals, at, [10, 9]);
+    }
+    assert_eq!(faults(&history), [""; 0]);
+    let warnings = warnings_of(&history);
+    assert!(warnings.len() == 1 && warnings[0].fault.contains("on route api"), "{warnings:?}");
+}
+
+#[test]
+fn failure_of_all_servers_on_all_routes_is_reported_once() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..120 {
+        let api = totals.routes.entry("api".to_owned()).or_default();
+        (api.requests, api.failed) = (api.requests + 20, api.failed + 20);
+        second(&mut history, &mut totals, at, &[("a", 0, 10, 0), ("b", 0, 10, 0)]);
+    }
+    let faults = faults(&history);
+    assert!(faults.len() == 1 && faults[0].ends_with("at all servers alike"), "{faults:?}");
+}
+
+#[test]
+fn failed_requests_are_reported_if_their_share_reaches_the_configured_limit() {
+    let totals_at =
+        |at: u64| TrafficTotals { requests: at * 100, failed: at * 30, ..TrafficTotals::default() };
+    for (percent_max, is_faulty) in [(30, true), (31, false), (100, false)] {
+        let mut history = RequestHistory::default();
+        let limits = FailureLimits { percent_max, ..FailureLimits::default() };
+        (0..30).for_each(|at| {
+            _ = history.add(Duration::from_secs(at), &totals_at(at), Standards { limits, ..list_proxy() })
+        });
+        assert_eq!(!faults(&history).is_empty(), is_faulty, "{percent_max}");
+    }
+}
+
+#[test]
+fn every_reason_is_named_with_its_remedy_from_the_configured_share_on() {
+    for reason in ringway_reason::Reason::ALL {
+        for (errors, is_found) in [(4, false), (5, true)] {
+            let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+            let is_refusal = reason.status() < 500;
+            for at in 0..30 {
+                let failed = if is_refusal { 0 } else { errors };
+                let route = totals.routes.entry("site".to_owned()).or_default();
+                (route.requests, route.failed) = (route.requests + 100, route.failed + failed);
+                (totals.requests, totals.failed) = (route.requests, route.failed);
+                add_cause(&mut totals, "site", reason.label(), errors, is_refusal);
+                history.add(Duration::from_secs(at), &totals, list_proxy());
+            }
+            let findings = history.findings();
+            assert_eq!(findings.len(), usize::from(is_found), "{reason}: {findings:?}");
+            for finding in findings {
+                assert_eq!(finding.is_warning(), is_refusal, "{finding}");
+                assert_eq!(finding.remedy.as_deref(), Some(reason.advice().remedy), "{finding}");
+                assert!(finding.fault.starts_with("145 of 2900 requests"), "{finding}");
+                assert!(finding.fault.ends_with(&format!("({reason}: key `h1`\\u{{1b}}[2J)")), "{finding}");
+            }
+        }
+    }
+}
+
+#[test]
+fn requests_for_removed_rows_are_a_warning_at_any_share_until_a_minute_after_the_last() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    let has_warning = |at: &u64| {
+        totals.routes.entry("site".to_owned()).or_default().requests += 10_000;
+        add_cause(&mut totals, "site", REMOVED_ROW, u64::from(*at < 100), true);
+        second(&mut history, &mut totals, *at, &[("a", 10_000, 0, 0)]);
+        !warnings_of(&history).is_empty()
+    };
+    let warned: Vec<u64> = (0..300).filter(has_warning).collect();
+    assert!(warned[0] == 5 && (150..170).contains(&warned[warned.len() - 1]), "{warned:?}");
+}
+
+#[test]
+fn server_that_clients_stop_waiting_for_is_named() {
+    for (hanging, expected) in
+        [(&["b"][..], "waiting for b in 290 of 290"), (&["a", "b"], "a response in 580 of 580")]
+    {
+        let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+        for at in 0..30 {
+            for id in hanging {
+                totals.nodes.entry((*id).to_owned()).or_default().abandoned += 10;
+                totals.abandoned += 10;
+            }
+            second(&mut history, &mut totals, at, &[("a", if hanging.len() == 1 { 90 } else { 0 }, 0, 0)]);
+        }
+        let faults = faults(&history);
+        assert!(faults.len() == 1 && faults[0].contains(expected), "{faults:?}");
+    }
+}
+
+#[test]
+fn failed_requests_are_a_problem_of_a_storage_cluster_only_while_they_go_on() {
+    for (role, expected) in [(Role::ListProxy, 29), (Role::ClusterProxy, 11), (Role::Node, 0)] {
+        let mut history = RequestHistory::default();
+        let has_problem = |at: &u64| {
+            let totals =
+                TrafficTotals { requests: at * 100, failed: (*at).min(9) * 100, ..TrafficTotals::default() };
+            history.add(Duration::from_secs(*at), &totals, Standards { role, ..list_proxy() });
+            !faults(&history).is_empty()
+        };
+        assert_eq!((0..30).filter(has_problem).count(), expected, "{role:?}");
+        assert_eq!(history.findings().len(), 1, "{role:?}");
+    }
+}

@@ -1,0 +1,137 @@
+//! `/v1/explain` and `/v1/explain/all`: finds the route and the pool that a question about keys is about.
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::{Method, Request};
+use ringway_proxy::{RouteOptions, RoutingOptions};
+
+use crate::answer::{AdminRefusal, AdminResponse, json, json_or_refusal};
+use crate::api::{Explanation, PoolExplanationView};
+use crate::explain::{self, ExplainQuery, KeyQuestion};
+use crate::handlers::body_of;
+use crate::{AdminState, pools, protocols, tables};
+
+/// The keys of a request.
+struct Question {
+    keys: Vec<Vec<u8>>,
+    /// The body lists keys, so the response is a list.
+    is_list: bool,
+    route: Option<String>,
+}
+
+/// Explains keys on one route, or in one pool. `process` knows the tables. `of_page` is the state of `pool`, or of the only
+/// pool.
+pub(super) async fn one_place(
+    process: &Arc<AdminState>,
+    of_page: Arc<AdminState>,
+    pool: Option<&str>,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let explained = async {
+        let Question { keys, is_list, route } = Question::read(request).await?;
+        let mut options = (process.sources.routing)();
+        if let Some(pool) = pool {
+            let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
+            // A table may name any pool, but no pool with a listener of its own.
+            let has_routes = of_page.sources.protocol.traits().has_routes;
+            routes.retain(|route| has_routes && pools::reaches(policies.get(&route.name), pool));
+        }
+        let route = match route {
+            Some(name) => {
+                Some(explain::find_route(&name, &options.routes).map_err(|it| bad("bad_route", it))?)
+            }
+            None => pools::default_route(process, &options, pool)?,
+        };
+        let mut explained = match route {
+            Some(route) if pool.is_none() || tables::pool_by_key(&options, route).is_some() => {
+                on_route(process, &options, route, keys).await?
+            }
+            route => in_pool(&of_page, route, &keys),
+        };
+        pool.inspect(|pool| tables::note_other_pools(&mut explained, pool));
+        Ok::<_, AdminRefusal>(if is_list { json(&explained) } else { json(&explained.pop()) })
+    };
+    explained.await.unwrap_or_else(AdminRefusal::into_response)
+}
+
+/// Explains a key on each route, and in each pool with a listener of its own. `only` restricts the list to one pool.
+pub(super) async fn all_places(
+    process: &Arc<AdminState>,
+    only: Option<&str>,
+    request: Request<Incoming>,
+) -> AdminResponse {
+    let explained = async {
+        let Question { mut keys, .. } = Question::read(request).await?;
+        keys.truncate(1);
+        let (options, mut all) = ((process.sources.routing)(), Vec::new());
+        for route in &options.routes {
+            let policy = options.policies.get(&route.name);
+            if policy.is_some_and(|policy| policy.has_answer()) {
+                continue;
+            }
+            // A pool whose list is not read yet has no place for the key.
+            for explanation in on_route(process, &options, route, keys.clone()).await.unwrap_or_default() {
+                let of_table = explanation.place.as_ref().and_then(|place| place.pool.clone());
+                let pool = of_table.or_else(|| policy?.pool.clone());
+                all.push(PoolExplanationView { route: Some(route.name.clone()), pool, explanation });
+            }
+        }
+        for (name, pool) in pools::awake(process) {
+            if !pool.sources.protocol.traits().has_routes {
+                let entry =
+                    |explanation| PoolExplanationView { route: None, pool: Some(name.clone()), explanation };
+                all.extend(in_pool(&pool, None, &keys).into_iter().map(entry));
+            }
+        }
+        all.retain(|entry| only.is_none() || entry.pool.as_deref() == only);
+        Ok(all)
+    };
+    json_or_refusal(explained.await)
+}
+
+async fn on_route(
+    process: &Arc<AdminState>,
+    options: &RoutingOptions,
+    route: &RouteOptions,
+    keys: Vec<Vec<u8>>,
+) -> Result<Vec<Explanation>, AdminRefusal> {
+    match tables::pool_by_key(options, route) {
+        Some(by_key) => tables::explain_keys(process, options, route, by_key, keys).await,
+        None => Ok(in_pool(&*pools::of_route(process, options, Some(route)).await?, Some(route), &keys)),
+    }
+}
+
+fn in_pool(state: &AdminState, route: Option<&RouteOptions>, keys: &[Vec<u8>]) -> Vec<Explanation> {
+    let map = state.sources.snapshot.load();
+    let routing_state = state.routing_state(&map);
+    let explain_key = |key: &Vec<u8>| match state.sources.protocol.locate(&map, key) {
+        Some(location) => protocols::explain(&location, &map, &routing_state, key),
+        None => explain::explain(&map, &routing_state, route, key),
+    };
+    keys.iter().map(explain_key).collect()
+}
+
+impl Question {
+    /// Reads the keys from a JSON body, from a body with one key in each line, or else from the query.
+    async fn read(request: Request<Incoming>) -> Result<Self, AdminRefusal> {
+        let (query, headers) = (request.uri().query().map(str::to_owned), request.headers().clone());
+        let query = ExplainQuery::parse(query.as_deref());
+        let body =
+            if request.method() == Method::POST { body_of(request).await? } else { Default::default() };
+        let bad_key = |detail| bad("bad_key", detail);
+        if let Some(question) = KeyQuestion::parse(&headers, &body) {
+            let question = question.map_err(bad_key)?;
+            let keys = vec![question.key().map_err(bad_key)?.to_vec()];
+            return Ok(Self { keys, is_list: false, route: question.route.or(query.route) });
+        }
+        let keys = explain::keys_of_lines(&body).map_err(bad_key)?;
+        let is_list = !keys.is_empty();
+        let keys = if is_list { keys } else { vec![query.key().map_err(bad_key)?] };
+        Ok(Self { keys, is_list, route: query.route })
+    }
+}
+
+fn bad(reason: &'static str, detail: String) -> AdminRefusal {
+    AdminRefusal::bad_request(reason, detail, "")
+}
