@@ -14,6 +14,7 @@ mod cluster;
 mod command_line;
 mod compat;
 mod demo;
+mod diagnosis;
 mod directory;
 mod failing_disk;
 mod failover;

@@ -8,13 +8,13 @@ use ringway_resp::write;
 
 use crate::support::TIMEOUT;
 
-pub(super) struct RedisClient {
-    pub(super) socket: TcpStream,
+pub(crate) struct RedisClient {
+    pub(crate) socket: TcpStream,
     input: Vec<u8>,
 }
 
 impl RedisClient {
-    pub(super) fn connect(address: SocketAddr) -> Self {
+    pub(crate) fn connect(address: SocketAddr) -> Self {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
@@ -22,13 +22,13 @@ impl RedisClient {
     }
 
     /// Sends commands in one write. `;` separates the commands, and words are quoted as in a shell.
-    pub(super) fn send(&mut self, commands: &str) {
+    pub(crate) fn send(&mut self, commands: &str) {
         let commands = commands.split(';').map(|line| write::command(shlex::split(line).unwrap()));
         self.socket.write_all(&commands.collect::<Vec<_>>().concat()).unwrap();
     }
 
     /// The bytes of the next reply. `None` at the end of the connection.
-    pub(super) fn read_bytes(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn read_bytes(&mut self) -> Option<Vec<u8>> {
         let (mut scanner, mut chunk) = (ReplyScanner::default(), [0; 16 << 10]);
         loop {
             if let Some(length) = scanner.scan(&self.input).unwrap() {
@@ -45,36 +45,36 @@ impl RedisClient {
     }
 
     /// The next reply as text, such as `[OK 7 nil]` or `-ERR no`, or `closed`.
-    pub(super) fn read(&mut self) -> String {
+    pub(crate) fn read(&mut self) -> String {
         self.read_bytes().map_or_else(|| "closed".to_owned(), |reply| shown(Reply(&reply)))
     }
 
     /// Sends commands in one write, and returns their replies with `; ` between them.
-    pub(super) fn call(&mut self, commands: &str) -> String {
+    pub(crate) fn call(&mut self, commands: &str) -> String {
         self.send(commands);
         commands.split(';').map(|_| self.read()).collect::<Vec<_>>().join("; ")
     }
 
     /// Sends a command for each number, which stands in place of `#`. Returns the replies.
-    pub(super) fn call_each(&mut self, numbers: std::ops::Range<usize>, command: &str) -> Vec<String> {
+    pub(crate) fn call_each(&mut self, numbers: std::ops::Range<usize>, command: &str) -> Vec<String> {
         let commands: Vec<String> = numbers.map(|number| command.replace('#', &number.to_string())).collect();
         self.send(&commands.join(";"));
         commands.iter().map(|_| self.read()).collect()
     }
 
     /// Writes the keys `k0`, `k1` and so on, each with its number.
-    pub(super) fn fill(&mut self, count: usize) {
+    pub(crate) fn fill(&mut self, count: usize) {
         assert_eq!(self.call_each(0..count, "SET k# #"), vec!["OK"; count]);
     }
 
     /// How many of the keys that [`Self::fill`] has written are found.
-    pub(super) fn found(&mut self, count: usize) -> usize {
+    pub(crate) fn found(&mut self, count: usize) -> usize {
         let values = self.call_each(0..count, "GET k#");
         values.iter().enumerate().filter(|(number, value)| number.to_string() == **value).count()
     }
 
     /// The value of a line of `INFO`.
-    pub(super) fn info(&mut self, name: &str) -> String {
+    pub(crate) fn info(&mut self, name: &str) -> String {
         ringway_resp::reply::info_field(&self.call("INFO"), name).unwrap_or_default().to_owned()
     }
 }
@@ -93,6 +93,6 @@ fn shown(reply: Reply<'_>) -> String {
 
 /// Asserts that a text has a part.
 #[track_caller]
-pub(super) fn assert_has(text: &str, part: &str) {
+pub(crate) fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "expected `{part}` in:\n{text}");
 }

@@ -5,7 +5,7 @@
 
 mod applications;
 mod backups;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod commands;
 mod front;
@@ -18,7 +18,7 @@ mod model;
 mod placement;
 mod primaries;
 mod record;
-mod servers;
+pub(crate) mod servers;
 mod sessions;
 mod tools;
 mod verdicts;

@@ -1,0 +1,333 @@
+//! Each kind of service under each kind of trouble. `ringway status`, the overview and the metrics must agree with what the
+//! clients have counted.
+
+#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
+
+use std::fs;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::redis::client::RedisClient;
+use crate::redis::servers::{RedisProxy, RedisServer, config};
+use crate::support::plain::{Gate, Server, ok, with_file};
+use crate::support::{Client, Cluster, addr_of, eventually, run};
+
+/// Number of requests in each cell of the matrix. Each has a key of its own.
+const REQUESTS: usize = 40;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    StorageCluster,
+    Backends,
+    Pools,
+    Table,
+    Redis,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Trouble {
+    None,
+    OneServerDown,
+    AllServersDown,
+    /// The servers pass their health checks, and respond with errors.
+    Errors,
+    /// The servers take connections and do not respond, until the proxy's timeout.
+    Timeouts,
+    /// The same, but the clients leave first.
+    ClientsLeave,
+    /// Every second request is at fault, in a way that the operator can mend.
+    Refusals,
+    /// The rows of all keys say `hold`.
+    RowsOnHold,
+}
+
+/// What the clients got, or what a view says they got.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tally {
+    answered: u64,
+    failed: u64,
+    refused: u64,
+    abandoned: u64,
+}
+
+/// A proxy and its two servers.
+struct Service {
+    admin: String,
+    /// Where clients connect.
+    address: SocketAddr,
+    /// Holds the requests at HTTP servers.
+    gate: Gate,
+    _processes: Box<dyn Send>,
+}
+
+#[test]
+fn views_agree_with_the_clients_of_a_storage_cluster() {
+    check_row(Kind::StorageCluster, &[Trouble::ClientsLeave]);
+}
+
+#[test]
+fn views_agree_with_the_clients_of_backends() {
+    check_row(Kind::Backends, &[Trouble::Errors, Trouble::ClientsLeave]);
+}
+
+#[test]
+fn views_agree_with_the_clients_of_pools() {
+    check_row(Kind::Pools, &[Trouble::Errors, Trouble::ClientsLeave]);
+}
+
+#[test]
+fn views_agree_with_the_clients_of_a_table() {
+    check_row(Kind::Table, &[Trouble::Errors, Trouble::ClientsLeave, Trouble::RowsOnHold]);
+}
+
+#[test]
+fn views_agree_with_the_clients_of_redis() {
+    check_row(Kind::Redis, &[Trouble::Errors]);
+}
+
+/// Checks the troubles that every kind can have, and `more`.
+fn check_row(kind: Kind, more: &[Trouble]) {
+    use Trouble::{AllServersDown, None, OneServerDown, Refusals, Timeouts};
+    for trouble in [None, OneServerDown, AllServersDown, Timeouts, Refusals].iter().chain(more) {
+        let service = Service::start(kind, *trouble);
+        let before = service.metrics_tally();
+        eventually("the overview has the requests of the start", || {
+            (service.overview_tally() == before).then_some(())
+        });
+        let got = service.send_requests(kind, *trouble);
+        let cell = format!("{kind:?} with {trouble:?}, where the clients got {got:?}");
+        check_trouble_has_happened(kind, *trouble, &got);
+
+        let expected =
+            Tally { answered: before.answered + got.answered, failed: before.failed + got.failed, ..got };
+        eventually(&format!("{cell}: the metrics agree"), || {
+            (service.metrics_tally() == expected).then_some(())
+        });
+        eventually(&format!("{cell}: the overview agrees"), || {
+            (service.overview_tally() == expected).then_some(())
+        });
+        service.check_status(&cell, kind, *trouble, &got);
+        service.gate.open();
+    }
+}
+
+fn check_trouble_has_happened(kind: Kind, trouble: Trouble, got: &Tally) {
+    let (all, fails_over) = (REQUESTS as u64, !matches!(kind, Kind::StorageCluster | Kind::Redis));
+    let has_happened = match trouble {
+        Trouble::None => *got == Tally { answered: all, ..Tally::default() },
+        Trouble::OneServerDown => fails_over || (5..all).contains(&got.failed),
+        Trouble::AllServersDown | Trouble::Errors | Trouble::Timeouts | Trouble::RowsOnHold => {
+            got.failed == all
+        }
+        Trouble::ClientsLeave => got.abandoned == all,
+        Trouble::Refusals => (got.refused, got.failed) == (all / 2, 0),
+    };
+    assert!(has_happened, "{kind:?} with {trouble:?}: {got:?}");
+}
+
+impl Service {
+    fn start(kind: Kind, trouble: Trouble) -> Self {
+        let limits = match trouble {
+            Trouble::Timeouts => "hold: { time: 100ms }\nupstream: { total_timeout: 500ms }\n",
+            Trouble::OneServerDown | Trouble::AllServersDown | Trouble::RowsOnHold => {
+                "hold: { time: 100ms }\n"
+            }
+            _ => "hold: { time: 60s }\nupstream: { total_timeout: 3m, head_timeout: 3m }\n",
+        };
+        let troubled = match trouble {
+            Trouble::None | Trouble::Refusals | Trouble::RowsOnHold => 0,
+            Trouble::OneServerDown => 1,
+            _ => 2,
+        };
+        match kind {
+            Kind::StorageCluster => Self::storage_cluster(trouble, troubled, limits),
+            Kind::Redis => Self::redis(trouble, troubled, limits),
+            _ => Self::http(kind, trouble, troubled, limits),
+        }
+    }
+
+    fn storage_cluster(trouble: Trouble, troubled: usize, limits: &str) -> Self {
+        let mut cluster = Cluster::start(2);
+        let proxy = cluster.proxy_with("tested", limits);
+        wait_until_ok(&proxy.admin);
+        for node in &mut cluster.nodes[..troubled] {
+            match trouble {
+                Trouble::Timeouts | Trouble::ClientsLeave => node.process.signal("STOP"),
+                _ => node.process.kill(),
+            }
+        }
+        let (admin, address) = (proxy.admin.clone(), addr_of(&proxy.url));
+        Self { admin, address, gate: Gate::default(), _processes: Box::new((proxy, cluster)) }
+    }
+
+    fn redis(trouble: Trouble, troubled: usize, limits: &str) -> Self {
+        let mut servers = [RedisServer::start(), RedisServer::start()];
+        let proxy = RedisProxy::start_unready(&config(&servers, "", limits));
+        wait_until_ok(&proxy.admin);
+        for server in &mut servers[..troubled] {
+            match trouble {
+                Trouble::Timeouts => server.process.signal("STOP"),
+                Trouble::Errors => assert_eq!(server.client().call("CONFIG SET maxmemory 1"), "OK"),
+                _ => server.process.kill(),
+            }
+        }
+        let (admin, address) = (proxy.admin.clone(), proxy.addresses[0]);
+        Self { admin, address, gate: Gate::default(), _processes: Box::new((proxy, servers)) }
+    }
+
+    fn http(kind: Kind, trouble: Trouble, troubled: usize, limits: &str) -> Self {
+        let gate = Gate::default();
+        let mut servers = Vec::from(["a", "b"].map(|name| {
+            let gate = gate.clone();
+            let respond = move |_: &str| match trouble {
+                Trouble::Errors => "HTTP/1.1 500 No Database\r\ncontent-length: 0\r\n\r\n".to_owned(),
+                Trouble::Timeouts | Trouble::ClientsLeave => {
+                    gate.wait();
+                    ok(name, "")
+                }
+                _ => ok(name, ""),
+            };
+            Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond))
+        }));
+        let (dir, other) = (tempfile::tempdir().unwrap(), Server::start("other"));
+        let list = format!("list: {{ a: '{}', b: '{}' }}", servers[0].address, servers[1].address);
+        let pools = format!("pools: {{ main: {{ {list} }}, other: ['{}'] }}\n", other.address);
+        let key = "match: { path: '/kv/**' }, key: { query: k }";
+        let file = match kind {
+            Kind::Backends => format!("backends: {{ {list} }}\nroutes: [{{ {key} }}]\n"),
+            Kind::Pools => format!("{pools}routes: [{{ {key}, pool: main }}, {{ pool: other }}]\n"),
+            _ => {
+                let target = if trouble == Trouble::RowsOnHold { "hold" } else { "main" };
+                let rows: String = (0..REQUESTS).map(|number| format!("k{number},{target}\n")).collect();
+                let path = dir.path().join("rows.csv");
+                fs::write(&path, rows).unwrap();
+                format!(
+                    "{pools}tables: {{ rows: {{ file: {} }} }}\nroutes: [{{ {key}, table: rows }}]\n",
+                    path.display()
+                )
+            }
+        };
+        let proxy = with_file(dir.path(), &(file + limits));
+        wait_until_ok(&proxy.admin);
+        if matches!(trouble, Trouble::OneServerDown | Trouble::AllServersDown) {
+            servers.drain(..troubled);
+        }
+        let (admin, address) = (proxy.admin.clone(), addr_of(&proxy.url));
+        Self { admin, address, gate, _processes: Box::new((proxy, servers, other, dir)) }
+    }
+
+    /// Sends all requests at once, each on a connection of its own.
+    fn send_requests(&self, kind: Kind, trouble: Trouble) -> Tally {
+        let address = self.address;
+        if trouble == Trouble::ClientsLeave {
+            let send = |number| {
+                let mut connection = TcpStream::connect(address).unwrap();
+                write!(connection, "GET /kv/k{number}?k=k{number} HTTP/1.1\r\nhost: test\r\n\r\n").unwrap();
+                connection
+            };
+            let _connections: Vec<_> = (0..REQUESTS).map(send).collect();
+            let all = REQUESTS as u64;
+            eventually("all requests wait", || {
+                (self.sum("ringway_requests_in_flight", |_| true) == all).then_some(())
+            });
+            return Tally { abandoned: all, ..Tally::default() };
+        }
+        let send =
+            move |number| send_one(kind, address, number, trouble == Trouble::Refusals && number % 2 == 1);
+        let clients: Vec<_> = (0..REQUESTS).map(|number| std::thread::spawn(move || send(number))).collect();
+        let statuses: Vec<u16> = clients.into_iter().map(|client| client.join().unwrap()).collect();
+        let count = |class| statuses.iter().filter(|status| **status / 100 == class).count() as u64;
+        Tally { answered: REQUESTS as u64, failed: count(5), refused: count(4), abandoned: 0 }
+    }
+
+    /// The sum of a metric's series whose lines are chosen.
+    fn sum(&self, name: &str, is_chosen: impl Fn(&str) -> bool) -> u64 {
+        let text = Client::new().get(&format!("{}/metrics", self.admin)).text();
+        let is_of_metric =
+            |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
+        let lines = text.lines().filter(is_of_metric).filter(|line| is_chosen(line));
+        lines.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
+    }
+
+    fn metrics_tally(&self) -> Tally {
+        let requests = |status: &str| self.sum("ringway_requests_total", |line| line.contains(status));
+        let abandoned = self.sum("ringway_requests_abandoned_total", |_| true);
+        Tally { answered: requests(""), failed: requests("\"5xx\""), refused: requests("\"4xx\""), abandoned }
+    }
+
+    /// The sums of the history that `ringway top` and the web UI show.
+    fn overview_tally(&self) -> Tally {
+        let get = |path| Client::new().get(&format!("{}{path}", self.admin)).json();
+        let pools = get("/v1/pools");
+        let has_several = pools["pools"].as_array().is_some_and(|pools| pools.len() > 1);
+        let history = &(if has_several { pools } else { get("/v1/overview") })["history"];
+        let sum = |name: &str, count: fn(&Value) -> &Value| {
+            history[name].as_array().unwrap().iter().map(|row| count(row).as_u64().unwrap()).sum()
+        };
+        Tally {
+            answered: sum("rows", |row| &row[0]),
+            failed: sum("rows", |row| &row[1]),
+            refused: sum("refused", |count| count),
+            abandoned: sum("abandoned", |count| count),
+        }
+    }
+
+    fn check_status(&self, cell: &str, kind: Kind, trouble: Trouble, got: &Tally) {
+        let cause = match (trouble, kind) {
+            (Trouble::None, _) => None,
+            (Trouble::OneServerDown | Trouble::AllServersDown, Kind::Redis) => Some("backend_unusable"),
+            (Trouble::OneServerDown | Trouble::AllServersDown, _) => Some("backend_down"),
+            (Trouble::Errors | Trouble::Timeouts, _) => Some("requests_fail"),
+            (Trouble::ClientsLeave, _) => Some("clients_give_up"),
+            (Trouble::Refusals, _) => Some("refusals"),
+            (Trouble::RowsOnHold, _) => Some("rows_on_hold"),
+        };
+        let count = got.failed + got.refused + got.abandoned;
+        let must_be_ok = matches!(trouble, Trouble::None | Trouble::Refusals);
+        eventually(&format!("{cell}: the status names the cause, the count and a next step"), || {
+            let output = run(&["status", "--json", "--admin", &self.admin]);
+            let status: Value = serde_json::from_slice(&output.stdout).ok()?;
+            let findings = status["findings"].as_array()?;
+            let has_cause =
+                |finding: &Value| finding["code"].as_str() == cause && finding["next"].is_string();
+            let has_count = |finding: &Value| finding["fault"].to_string().contains(&format!("{count} of "));
+            let agrees = (status["ok"] == must_be_ok
+                && output.status.code() == Some(if must_be_ok { 0 } else { 3 }))
+                && cause.map_or(findings.is_empty(), |_| findings.iter().any(has_cause))
+                && (count == 0 || findings.iter().any(has_count));
+            agrees.then_some(())
+        });
+        eventually(&format!("{cell}: the gauges agree"), || {
+            let has_cause = |line: &str| cause.is_some_and(|cause| line.contains(cause));
+            let is_ok = self.sum("ringway_problems", |_| true) == 0;
+            (is_ok == must_be_ok && (self.sum("ringway_findings", has_cause) > 0) == cause.is_some())
+                .then_some(())
+        });
+    }
+}
+
+/// Sends one write, and returns its status. For Redis, that is the status under which such a reply is counted.
+fn send_one(kind: Kind, address: SocketAddr, number: usize, is_at_fault: bool) -> u16 {
+    let path = match (kind, is_at_fault) {
+        (Kind::Redis, _) => {
+            let command = if is_at_fault { "RENAME a b".to_owned() } else { format!("SET k{number} 1") };
+            return match RedisClient::connect(address).call(&command) {
+                reply if reply == "OK" => 200,
+                reply if reply.contains("CROSSSLOT") => 400,
+                _ => 500,
+            };
+        }
+        (_, false) => format!("/kv/k{number}?k=k{number}"),
+        (Kind::StorageCluster, true) => "/no-such-route".to_owned(),
+        (Kind::Table, true) => "/kv/a?k=has-no-row".to_owned(),
+        (_, true) => "/kv/has-no-key".to_owned(),
+    };
+    Client::new().put(&format!("http://{address}{path}"), b"value").status
+}
+
+fn wait_until_ok(admin: &str) {
+    assert!(run(&["status", "--wait", "--admin", admin]).status.success());
+}
