@@ -176,6 +176,54 @@ fn backend_that_fails_most_of_its_requests_raises_one_alert() {
     assert_firing(&series(90, 0), &["RingwayBackendDown"]);
 }
 
+/// Series of one proxy for promtool: each with its labels, its first value and its growth per second.
+fn proxy_series(series: &[(&str, &str, f64, u32)]) -> Vec<Value> {
+    let encode = |(name, labels, first, per_second): &(&str, &str, f64, u32)| {
+        let series = format!("ringway_{name}{{instance='proxy',{labels}}}");
+        serde_json::json!({ "series": series, "values": format!("{first}+{}x60", per_second * 60) })
+    };
+    series.iter().map(encode).collect()
+}
+
+#[test]
+fn failed_requests_raise_an_alert_beside_a_busy_pool_or_route() {
+    for busy in ["pool='cache',route='none',status='2xx'", "pool='web',route='home',status='2xx'"] {
+        let series = |failed, expected| {
+            proxy_series(&[
+                ("requests_total", busy, 0.0, 10_000),
+                ("requests_total", "pool='web',route='cart',status='2xx'", 0.0, 200),
+                ("requests_total", "pool='web',route='cart',status='5xx'", 0.0, failed),
+                ("requests_expected_errors_total", "pool='web',route='cart'", 0.0, expected),
+            ])
+        };
+        assert_firing(&series(50, 0), &["RingwayRequestsFail"]);
+        assert_firing(&series(1, 0), &[]);
+        assert_firing(&series(50, 50), &[]);
+    }
+}
+
+#[test]
+fn hot_key_is_judged_by_the_request_rate_of_its_own_pool() {
+    for pool in ["pool='chat'", ""] {
+        let series = |rate| {
+            proxy_series(&[
+                ("requests_total", "pool='cache'", 0.0, 10_000),
+                ("requests_total", pool, 0.0, rate),
+                ("hot_key_requests_ratio", &format!("hash='00ff',{pool}"), 0.5, 0),
+            ])
+        };
+        assert_firing(&series(300), &["RingwayHotKey"]);
+        assert_firing(&series(100), &[]);
+    }
+}
+
+#[test]
+fn problem_raises_an_alert_only_if_it_lasts() {
+    let series = |values| [serde_json::json!({ "series": "ringway_problems{pool='chat'}", "values": values })];
+    assert_firing(&series("0x30 1x30"), &["RingwayProblemLasts"]);
+    assert_firing(&series("0x55 1x5"), &[]);
+}
+
 /// Gossip calls all owners alive, but they cannot elect a primary.
 #[test]
 fn alert_for_partitions_without_a_primary_needs_metrics_from_all_nodes() {

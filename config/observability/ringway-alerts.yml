@@ -20,14 +20,19 @@ groups:
           summary: "{{ $value }} partitions are not served ({{ $labels.state }})"
           next: Type `ringway status`. Its lines with `NOT OK` say what to do, usually to start dead nodes.
 
+      # Each pool and route by itself: a busy pool would hide the failures of a quiet one.
       - alert: RingwayRequestsFail
         expr: >-
-          sum by (cluster, instance) (rate(ringway_requests_total{status="5xx"}[5m]))
-          > 0.01 * sum by (cluster, instance) (rate(ringway_requests_total[5m]))
+          sum by (cluster, instance, pool, route) (
+            rate(ringway_requests_total{status="5xx"}[5m]) or -rate(ringway_requests_expected_errors_total[5m]))
+          > 0.01 * sum by (cluster, instance, pool, route) (rate(ringway_requests_total[5m]))
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $value | humanize }} requests per second with 5xx, more than 1 %"
+          summary: >-
+            {{ $labels.instance }} answers {{ $value | humanize }} requests per second with 5xx, more than 1 %
+            {{- with $labels.pool }} in the pool {{ . }}{{ end }}
+            {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
           next: >-
             Type `ringway status`. If it says `ok`, look at ringway_errors_total, which counts the errors of ringway
             by reason. All other errors come from the servers behind it.
@@ -52,6 +57,17 @@ groups:
           next: >-
             If it does not run, start it; the end of its log says why it ended. If it runs, check the network
             between Prometheus and its admin listener, and the token.
+
+      # All that makes `ringway status` fail, also if no other alert covers it.
+      - alert: RingwayProblemLasts
+        expr: max by (cluster, pool) (ringway_problems) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}The cluster{{ end }} has had a problem for 15 minutes"
+          next: >-
+            Type `ringway status`, which names the problem and the next step. If it says `ok`, ringway_findings shows
+            which process has the problem.
 
       - alert: RingwayCopiesMissing
         expr: max by (cluster) (ringway_partitions_short_of_copies) > 0
@@ -176,11 +192,12 @@ groups:
         expr: >-
           ringway_hot_key_requests_ratio > 0.2
           and ringway_hot_key_requests_ratio
-          * on (instance) group_left () sum by (instance) (rate(ringway_requests_total[5m])) > 100
+          * on (cluster, instance, pool) group_left ()
+          sum by (cluster, instance, pool) (rate(ringway_requests_total[5m])) > 100
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One key gets {{ $value | humanizePercentage }} of the requests at {{ $labels.instance }}"
+          summary: "One key gets {{ $value | humanizePercentage }} of the requests{{ with $labels.pool }} of the pool {{ . }}{{ end }} at {{ $labels.instance }}"
           next: >-
             The hash of the key is {{ $labels.hash }}; `ringway explain KEY` shows the hash of a key. Keep the value
             in the clients, or slow down the client that asks for it. In a storage cluster, if reads may be stale, also

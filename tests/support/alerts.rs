@@ -16,6 +16,9 @@ use super::{Client, finish, now};
 /// Number of minutes after which the alerts are read.
 const MINUTES: u32 = 60;
 
+/// Fires beside most other alerts, so a test that expects one of those need not name it.
+const ANY_PROBLEM: &str = "RingwayProblemLasts";
+
 /// The file with this name in config/observability/.
 pub fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/observability").join(name)
@@ -70,6 +73,7 @@ impl Targets<'_> {
 
 /// Fails unless exactly these alerts fire after an hour with these time series, in promtool's notation.
 pub fn assert_firing(series: &[Value], expected: &[&str]) {
+    let ignored = if expected.is_empty() || expected.contains(&ANY_PROBLEM) { "" } else { ANY_PROBLEM };
     let expected: BTreeSet<_> = expected.iter().collect();
     let samples =
         expected.iter().map(|name| json!({ "labels": format!("{{alertname=\"{name}\"}}"), "value": 1 }));
@@ -80,7 +84,7 @@ pub fn assert_firing(series: &[Value], expected: &[&str]) {
             "interval": "1m",
             "input_series": series,
             "promql_expr_test": [{
-                "expr": "group by (alertname) (ALERTS{alertstate=\"firing\"})",
+                "expr": format!("group by (alertname) (ALERTS{{alertstate=\"firing\",alertname!=\"{ignored}\"}})"),
                 "eval_time": format!("{MINUTES}m"),
                 "exp_samples": samples.collect::<Vec<_>>(),
             }],

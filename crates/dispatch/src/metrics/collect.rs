@@ -37,7 +37,12 @@ const METRICS: &[Metric<Scrape>] = &[
     Metric::counter(
         "requests_abandoned_total",
         "Requests whose client left before the response began, by route and pool.",
-        Scrape::abandoned,
+        |scrape| scrape.per_route(|cells| &cells.abandoned),
+    ),
+    Metric::counter(
+        "requests_expected_errors_total",
+        "Responses with 5xx that their route declares as usual, by route and pool. The alert on failed requests ignores them.",
+        |scrape| scrape.per_route(|cells| &cells.expected_errors),
     ),
     Metric::counter(
         "retries_total",
@@ -213,9 +218,9 @@ impl Scrape {
         all
     }
 
-    fn abandoned(&self) -> Vec<Series> {
+    fn per_route(&self, pick: fn(&RouteCells) -> &Counter) -> Vec<Series> {
         let series = self.routes.iter().map(|((pool, route), cells)| {
-            let sum = cells.iter().map(|cells| cells.abandoned.value()).sum();
+            let sum = cells.iter().map(|cells| pick(cells).value()).sum();
             Series::of_count(sum).label("route", route).label("pool", pool)
         });
         series.collect()
