@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ringway_control::MemberKind;
 use ringway_member::clock::Clock;
 use ringway_member::{ClusterView, Member, PlaneStats};
-use ringway_proxy::metrics::{ControlSample, Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::{ControlSample, Family, Kind, Metric, Metrics, Point, RegisterError, Series};
 use ringway_topology::{Map, NodeId, Phase, ServiceState, SnapshotCell};
 use tokio::sync::watch;
 
@@ -219,6 +219,19 @@ pub fn observe_backends(
     let maps = views.clone();
     metrics.observe_control(move || sample(&snapshot.load(), &views.borrow()))?;
     metrics.observe(vec![MAPS], move || vec![single(maps.borrow().plane.maps_published)])
+}
+
+/// Marks the process as a proxy.
+///
+/// # Errors
+/// Like [`observe`].
+pub fn observe_proxy(metrics: &Metrics) -> Result<(), RegisterError> {
+    const PROXY: &[Metric<()>] = &[Metric::gauge(
+        "proxy_info",
+        "Always 1, and only at proxies. A request through a proxy also counts at the storage node that serves it.",
+        |()| vec![Series::new(1.0)],
+    )];
+    metrics.declare(PROXY, || ())
 }
 
 /// A list of ordinary servers at one moment.

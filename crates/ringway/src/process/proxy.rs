@@ -98,6 +98,7 @@ pub(crate) async fn start(
     log::register_metrics(metrics.registry())?;
     let unserved = super::UnservedPartitions::default();
     cluster.observe(&metrics, &unserved)?;
+    control_metrics::observe_proxy(&metrics)?;
     process_metrics::observe(metrics.registry())?;
     let events = cluster.sources();
     let redis = RedisPools::start(&pools, &data_plane);
