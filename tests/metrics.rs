@@ -4,10 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::support::{Client, Cluster, TIMEOUT, finish_with};
+use crate::support::plain::{Server, in_front_of, ok, with_file};
+use crate::support::{Client, Cluster, TIMEOUT, addr_of, eventually, finish_with};
 
 /// The page that describes every metric, relative to the package.
 const PAGE: &str = "../../docs/METRICS.md";
@@ -63,6 +68,49 @@ fn metrics_pass_promtool_and_count_each_successful_write() {
     for name in ["cpu_seconds_total", "open_fds", "max_fds", "resident_memory_bytes", "start_time_seconds"] {
         assert!(value(&metrics, &format!("process_{name}")) > 0.0, "{name}");
     }
+}
+
+fn scrape(admin: &str) -> String {
+    Client::new().get(&format!("{admin}/metrics")).text()
+}
+
+#[test]
+fn byte_counters_equal_what_the_server_read_and_wrote_in_requests_and_tunnels() {
+    let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+    let server_counts = Arc::clone(&counts);
+    let respond = move |request: &str| {
+        let response = match request.split(' ').nth(1).unwrap_or_default() {
+            "/users/1/socket" => {
+                "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".to_owned()
+            }
+            "/users/1/large" => ok(&"x".repeat(300_000), ""),
+            "/in-tunnel" => "pong.".to_owned(),
+            _ => return ok("a health check", ""),
+        };
+        server_counts[0].fetch_add(request.len(), Ordering::SeqCst);
+        server_counts[1].fetch_add(response.len(), Ordering::SeqCst);
+        response
+    };
+    let server = Server::answering("web-1", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(respond));
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = in_front_of(dir.path(), &[&server], "");
+
+    assert_eq!(Client::new().put(&format!("{}/users/1/large", proxy.url), &vec![b'y'; 200_000]).status, 200);
+    let mut tunnel = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+    let upgrade = "GET /users/1/socket HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    for (message, end) in [(upgrade, "\r\n\r\n"), ("PING /in-tunnel \r\n\r\n", "pong.")] {
+        tunnel.write_all(message.as_bytes()).unwrap();
+        let (mut answer, mut byte) = (Vec::new(), [0]);
+        while !answer.ends_with(end.as_bytes()) {
+            tunnel.read_exact(&mut byte).unwrap();
+            answer.extend(byte);
+        }
+    }
+
+    let metrics = scrape(&proxy.admin);
+    let counted = ["sent", "received"]
+        .map(|direction| value(&metrics, &format!("ringway_upstream_{direction}_bytes_total{{node=\"web-1\"}}")));
+    assert_eq!(counted, counts.each_ref().map(|count| count.load(Ordering::SeqCst) as f64));
 }
 
 /// The description of a metric, in a scrape or in a row of the page.

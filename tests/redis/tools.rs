@@ -99,6 +99,23 @@ fn page_says_that_no_other_server_has_the_keys_of_a_dead_one() {
 }
 
 #[test]
+fn byte_counters_count_commands_and_replies() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    let counted = || {
+        ["sent", "received"]
+            .map(|way| proxy.metric(&format!("ringway_upstream_{way}_bytes_total{{node=\"r1\",pool=\"main\"}}")))
+    };
+    let mut client = proxy.client();
+    client.call(&format!("SET key {}", "x".repeat(10_000)));
+    let [sent, received] = counted();
+    assert!((10_000.0..11_000.0).contains(&sent) && received < 10_000.0, "{sent} sent, {received} received");
+    client.call("GET key");
+    let reply = counted()[1] - received;
+    assert!((10_000.0..11_000.0).contains(&reply), "{reply} bytes for a value of 10,000");
+}
+
+#[test]
 fn dashboard_shows_every_metric_of_redis() {
     let proxy = RedisProxy::in_front_of(&[RedisServer::start()]);
     let dashboard = fs::read_to_string(shipped("ringway-dashboard.json")).unwrap();

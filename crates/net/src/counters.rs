@@ -217,6 +217,10 @@ pub struct NodeConnectionCounters {
     pub opened: Counter,
     /// Responses that broke off in the middle of the body because of the node.
     pub broken_responses: Counter,
+    /// Bytes written to the node, before encryption.
+    pub sent_bytes: Counter,
+    /// Bytes read from the node, after decryption.
+    pub received_bytes: Counter,
 }
 
 /// Counts a connection to a node as open until it is dropped.
@@ -232,6 +236,11 @@ impl UpstreamConnectionGuard {
         counters.open.add(1);
         counters.opened.increment();
         Self { counters: Arc::clone(counters) }
+    }
+
+    #[inline]
+    pub(crate) fn counters(&self) -> &NodeConnectionCounters {
+        &self.counters
     }
 }
 

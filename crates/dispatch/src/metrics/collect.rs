@@ -104,6 +104,16 @@ const METRICS: &[Metric<Scrape>] = &[
         "Responses that nodes broke off in the middle of the body, by node.",
         |scrape| scrape.per_node(|node| number(node.connections.broken_responses.value())),
     ),
+    Metric::counter(
+        "upstream_sent_bytes_total",
+        "Bytes of requests, tunnels and commands sent to nodes, by node. Without health checks and the overhead of TLS.",
+        |scrape| scrape.per_node(|node| number(node.connections.sent_bytes.value())),
+    ),
+    Metric::counter(
+        "upstream_received_bytes_total",
+        "Bytes of responses, tunnels and replies received from nodes, by node. Without health checks and the overhead of TLS.",
+        |scrape| scrape.per_node(|node| number(node.connections.received_bytes.value())),
+    ),
     Metric::gauge("upstream_connections", "Open connections to nodes, by node.", |scrape| {
         scrape.per_node(|node| signed(node.connections.open.value()))
     }),

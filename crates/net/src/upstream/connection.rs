@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::buffers::{BUFFER_BYTES, PooledBuffer};
 use crate::clock;
-use crate::counters::UpstreamConnectionGuard;
+use crate::counters::{NodeConnectionCounters, UpstreamConnectionGuard};
 use crate::socket::PeerWatch;
 use crate::upstream::pool::NodePool;
 use crate::upstream::stream::NodeStream;
@@ -39,7 +39,7 @@ pub(super) struct UpstreamConnectionCount {
     pool: Weak<NodePool>,
     /// The number of open connections to all nodes.
     total: Rc<Cell<usize>>,
-    _metrics_guard: UpstreamConnectionGuard,
+    metrics_guard: UpstreamConnectionGuard,
 }
 
 impl Drop for UpstreamConnectionCount {
@@ -54,8 +54,8 @@ impl UpstreamConnectionCount {
     pub(super) fn new(pool: &Rc<NodePool>, total: &Rc<Cell<usize>>) -> Self {
         total.set(total.get() + 1);
         pool.count_connection();
-        let _metrics_guard = UpstreamConnectionGuard::new(pool.counters());
-        Self { pool: Rc::downgrade(pool), total: Rc::clone(total), _metrics_guard }
+        let metrics_guard = UpstreamConnectionGuard::new(pool.counters());
+        Self { pool: Rc::downgrade(pool), total: Rc::clone(total), metrics_guard }
     }
 
     fn leave_pool(&mut self) {
@@ -139,7 +139,7 @@ impl ConnectionLease {
     /// [`io::ErrorKind::WouldBlock`] when the socket is full. Otherwise the operating system's error.
     #[inline]
     pub fn write_last(&self, piece: &[u8]) -> Option<io::Result<usize>> {
-        self.connection.stream.send_last(piece)
+        self.connection.stream.send_last(piece).map(|written| self.count_sent(written))
     }
 
     /// Reads once. Takes a buffer only when there is something to read. Ready with 0 at the end of the connection.
@@ -158,7 +158,10 @@ impl ConnectionLease {
         let capacity = input.capacity() - input.len();
         let polled = self.connection.stream.poll_read(cx, input);
         match &polled {
-            Poll::Ready(Ok(count)) => self.has_filled_buffer = *count >= capacity.min(BUFFER_BYTES),
+            Poll::Ready(Ok(count)) => {
+                self.has_filled_buffer = *count >= capacity.min(BUFFER_BYTES);
+                self.counters().received_bytes.add(*count as u64);
+            }
             Poll::Ready(Err(error)) => {
                 self.has_timed_out |= error.kind() == io::ErrorKind::TimedOut;
                 input.release_if_empty();
@@ -212,13 +215,24 @@ impl ConnectionLease {
         let Some(pool) = self.connection.count_guard.pool.upgrade() else { return self.settle() };
         pool.put_back(IdleConnection { connection: Some(self.connection), since: clock::now(), idle_max });
     }
+
+    #[inline]
+    fn count_sent(&self, written: io::Result<usize>) -> io::Result<usize> {
+        written.inspect(|count| self.counters().sent_bytes.add(*count as u64))
+    }
+
+    /// The node's counters, which a tunnel keeps after it has left the pool.
+    #[inline]
+    fn counters(&self) -> &NodeConnectionCounters {
+        self.connection.count_guard.metrics_guard.counters()
+    }
 }
 
 /// Encrypted bytes may stay buffered until a flush.
 impl AsyncWrite for ConnectionLease {
     #[inline]
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection.stream).poll_write(cx, bytes)
+        Pin::new(&mut self.connection.stream).poll_write(cx, bytes).map(|written| self.count_sent(written))
     }
 
     fn poll_write_vectored(
@@ -226,7 +240,7 @@ impl AsyncWrite for ConnectionLease {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection.stream).poll_write_vectored(cx, slices)
+        Pin::new(&mut self.connection.stream).poll_write_vectored(cx, slices).map(|written| self.count_sent(written))
     }
 
     fn is_write_vectored(&self) -> bool {
