@@ -113,6 +113,36 @@ fn byte_counters_equal_what_the_server_read_and_wrote_in_requests_and_tunnels() 
     assert_eq!(counted, counts.each_ref().map(|count| count.load(Ordering::SeqCst) as f64));
 }
 
+/// Prometheus sees an increase only from one scrape to the next.
+#[test]
+fn failure_counters_of_every_node_exist_before_its_first_request() {
+    let wait_for_zeros = |admin: &str, labels: &str| {
+        let lines = [
+            format!("\nringway_upstream_answers_total{{{labels},status=\"5xx\"}} 0\n"),
+            format!("\nringway_upstream_failures_total{{{labels}}} 0\n"),
+        ];
+        eventually(&format!("{lines:?}"), || {
+            let metrics = scrape(admin);
+            lines.iter().all(|line| metrics.contains(line)).then_some(())
+        });
+    };
+    let cluster = Cluster::start(2);
+    wait_for_zeros(&cluster.proxy.admin, "node=\"n2\"");
+    wait_for_zeros(&cluster.nodes[0].admin, "node=\"n2\"");
+
+    let (server, dir) = (Server::start("web-1"), tempfile::tempdir().unwrap());
+    let (address, file) = (server.address, dir.path().join("chat.yaml"));
+    fs::write(&file, format!("chat-1: '{address}'\n")).unwrap();
+    let text = format!(
+        "backends: {{ list: {{ web-1: '{address}' }} }}\npools: {{ chat: {{ file: '{}' }} }}\n\
+         routes: [{{ match: {{ path: /live }}, pool: chat }}, {{ key: {{ query: id }} }}]\n",
+        file.display()
+    );
+    let proxy = with_file(dir.path(), &text);
+    wait_for_zeros(&proxy.admin, "node=\"web-1\"");
+    wait_for_zeros(&proxy.admin, "node=\"chat-1\",pool=\"chat\"");
+}
+
 /// The description of a metric, in a scrape or in a row of the page.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Metric {

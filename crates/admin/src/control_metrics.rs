@@ -244,6 +244,27 @@ pub struct ObservedList {
     pub view: Arc<ClusterView>,
 }
 
+impl ObservedList {
+    /// The names of the servers in metrics.
+    pub fn node_names(&self) -> impl Iterator<Item = String> {
+        self.map.nodes().iter().map(|node| self.node_name(node.id.as_str()))
+    }
+
+    fn node_name(&self, id: &str) -> String {
+        self.pool.as_ref().map_or_else(|| id.to_owned(), |pool| format!("{pool}/{id}"))
+    }
+}
+
+/// Lets the counters of the nodes in `map` exist before their first request. `in_pools` returns the servers of pools, each
+/// as `POOL/NODE`.
+pub fn show_nodes(
+    metrics: &Metrics,
+    map: SnapshotCell,
+    in_pools: impl Fn() -> Vec<String> + Send + Sync + 'static,
+) {
+    metrics.show_nodes(move || map.load().nodes().iter().map(|node| node.id.to_string()).chain(in_pools()).collect());
+}
+
 /// Registers the metrics of all ordinary servers.
 ///
 /// # Errors

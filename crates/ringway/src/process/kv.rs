@@ -96,6 +96,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
 
     let unserved = super::UnservedPartitions::default();
     observe(&metrics, &member, Arc::clone(&unserved))?;
+    super::control_metrics::show_nodes(&metrics, member.snapshot(), Vec::new);
     let id = me.node.to_string();
     let routing = Arc::new(RoutingOptions { routes: vec![route], ..RoutingOptions::default() });
     let mut sources = AdminSources::new(id, (&member).into(), Arc::new(move || Arc::clone(&routing)));

@@ -191,7 +191,9 @@ fn observe_lists(
     pools: &Arc<Pools>,
 ) -> Result<(), RegisterError> {
     let own = cluster.listed().map(|backends| (backends.snapshot(), backends.views()));
-    let pools = Arc::clone(pools);
+    let (pools, shown) = (Arc::clone(pools), Arc::clone(pools));
+    let in_pools = move || shown.lists().iter().flat_map(ObservedList::node_names).collect();
+    control_metrics::show_nodes(metrics, cluster.sources().snapshot, in_pools);
     control_metrics::observe_lists(metrics, move || {
         let own = own.iter().map(|(snapshot, views)| ObservedList {
             pool: None,
