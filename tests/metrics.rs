@@ -81,7 +81,8 @@ fn byte_counters_equal_what_the_server_read_and_wrote_in_requests_and_tunnels() 
     let respond = move |request: &str| {
         let response = match request.split(' ').nth(1).unwrap_or_default() {
             "/users/1/socket" => {
-                "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".to_owned()
+                "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
+                    .to_owned()
             }
             "/users/1/large" => ok(&"x".repeat(300_000), ""),
             "/in-tunnel" => "pong.".to_owned(),
@@ -97,7 +98,8 @@ fn byte_counters_equal_what_the_server_read_and_wrote_in_requests_and_tunnels() 
 
     assert_eq!(Client::new().put(&format!("{}/users/1/large", proxy.url), &vec![b'y'; 200_000]).status, 200);
     let mut tunnel = TcpStream::connect(addr_of(&proxy.url)).unwrap();
-    let upgrade = "GET /users/1/socket HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let upgrade =
+        "GET /users/1/socket HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     for (message, end) in [(upgrade, "\r\n\r\n"), ("PING /in-tunnel \r\n\r\n", "pong.")] {
         tunnel.write_all(message.as_bytes()).unwrap();
         let (mut answer, mut byte) = (Vec::new(), [0]);
@@ -108,8 +110,9 @@ fn byte_counters_equal_what_the_server_read_and_wrote_in_requests_and_tunnels() 
     }
 
     let metrics = scrape(&proxy.admin);
-    let counted = ["sent", "received"]
-        .map(|direction| value(&metrics, &format!("ringway_upstream_{direction}_bytes_total{{node=\"web-1\"}}")));
+    let counted = ["sent", "received"].map(|direction| {
+        value(&metrics, &format!("ringway_upstream_{direction}_bytes_total{{node=\"web-1\"}}"))
+    });
     assert_eq!(counted, counts.each_ref().map(|count| count.load(Ordering::SeqCst) as f64));
 }
 

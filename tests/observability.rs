@@ -219,7 +219,8 @@ fn hot_key_is_judged_by_the_request_rate_of_its_own_pool() {
 
 #[test]
 fn problem_raises_an_alert_only_if_it_lasts() {
-    let series = |values| [serde_json::json!({ "series": "ringway_problems{pool='chat'}", "values": values })];
+    let series =
+        |values| [serde_json::json!({ "series": "ringway_problems{pool='chat'}", "values": values })];
     assert_firing(&series("0x30 1x30"), &["RingwayProblemLasts"]);
     assert_firing(&series("0x55 1x5"), &[]);
 }

@@ -103,8 +103,9 @@ fn byte_counters_count_commands_and_replies() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);
     let counted = || {
-        ["sent", "received"]
-            .map(|way| proxy.metric(&format!("ringway_upstream_{way}_bytes_total{{node=\"r1\",pool=\"main\"}}")))
+        ["sent", "received"].map(|way| {
+            proxy.metric(&format!("ringway_upstream_{way}_bytes_total{{node=\"r1\",pool=\"main\"}}"))
+        })
     };
     let mut client = proxy.client();
     client.call(&format!("SET key {}", "x".repeat(10_000)));

@@ -16,9 +16,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
-use prometheus::{IntCounter, Registry};
+use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 use tracing_subscriber::EnvFilter;
 
 use self::journal::JournalFormat;
@@ -151,24 +149,11 @@ pub(crate) fn flush() {
 ///
 /// # Errors
 /// The registry has a metric of this name.
-pub(crate) fn register_metrics(registry: &Registry) -> prometheus::Result<()> {
+pub(crate) fn register_metrics(metrics: &Metrics) -> Result<(), RegisterError> {
     let help = "Log lines lost because stderr could not be written or was read too slowly.";
-    let counter = IntCounter::new("ringway_log_lines_lost_total", help)?;
-    registry.register(Box::new(LostLines(counter)))
-}
-
-/// The number of lost lines, updated on every scrape.
-struct LostLines(IntCounter);
-
-impl Collector for LostLines {
-    fn desc(&self) -> Vec<&Desc> {
-        self.0.desc()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.0.inc_by(LINES.lost().saturating_sub(self.0.get()));
-        self.0.collect()
-    }
+    metrics.declare([Metric::counter("log_lines_lost_total", help, |lost| Series::single(*lost))], || {
+        LINES.lost()
+    })
 }
 
 /// Reports a panic like the standard library, but does not block on stderr for long.

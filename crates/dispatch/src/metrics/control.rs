@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus::proto::MetricType;
 
-use super::declare::Head;
+use super::declare::{Head, PREFIX};
 use super::{Metric, Metrics, RegisterError, Series};
 
 /// The type of a metric.
@@ -74,7 +74,7 @@ const CONTROL_METRICS: &[Metric<ControlSample>] = &[
 ];
 
 fn by_label(name: &'static str, counts: &BTreeMap<&'static str, u64>) -> Vec<Series> {
-    counts.iter().map(|(label, count)| Series::of_count(*count).label(name, *label)).collect()
+    Series::by_label(name, counts.iter().map(|(label, count)| (*label, *count)))
 }
 
 impl Metrics {
@@ -114,7 +114,7 @@ impl Family {
             Kind::Counter => MetricType::COUNTER,
             Kind::Gauge => MetricType::GAUGE,
         };
-        Head { name: self.name, help: self.help, kind }
+        Head { prefix: PREFIX, name: self.name, help: self.help, kind }
     }
 
     fn series(&self, Point { label, value }: Point) -> Series {

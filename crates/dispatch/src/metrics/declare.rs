@@ -11,8 +11,8 @@ use prometheus::proto::{self, LabelPair, MetricFamily, MetricType};
 use super::cells::BUCKET_BOUNDS_NANOS;
 use super::{Durations, Metrics, RegisterError};
 
-/// Prefix of all metric names.
-const PREFIX: &str = "ringway_";
+/// Prefix of all metric names that are ringway's own.
+pub(super) const PREFIX: &str = "ringway_";
 const NANOS_PER_SECOND: f64 = 1e9;
 
 /// A metric whose series are read from a snapshot of the type `S`.
@@ -25,6 +25,7 @@ pub struct Metric<S> {
 /// What a scrape says about a metric before its series.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head {
+    pub(super) prefix: &'static str,
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     pub(super) kind: MetricType,
@@ -33,17 +34,24 @@ pub(super) struct Head {
 impl<S> Metric<S> {
     /// A number that only grows. `name` has no prefix `ringway_`, and ends in `_total`. `help` is one sentence.
     pub const fn counter(name: &'static str, help: &'static str, read: fn(&S) -> Vec<Series>) -> Self {
-        Self { head: Head { name, help, kind: MetricType::COUNTER }, read }
+        Self { head: Head { prefix: PREFIX, name, help, kind: MetricType::COUNTER }, read }
     }
 
     /// A number that goes up and down. `name` ends in the base unit, if it has one.
     pub const fn gauge(name: &'static str, help: &'static str, read: fn(&S) -> Vec<Series>) -> Self {
-        Self { head: Head { name, help, kind: MetricType::GAUGE }, read }
+        Self { head: Head { prefix: PREFIX, name, help, kind: MetricType::GAUGE }, read }
     }
 
     /// Durations, from [`Series::of_durations`]. `name` ends in `_seconds`.
     pub const fn histogram(name: &'static str, help: &'static str, read: fn(&S) -> Vec<Series>) -> Self {
-        Self { head: Head { name, help, kind: MetricType::HISTOGRAM }, read }
+        Self { head: Head { prefix: PREFIX, name, help, kind: MetricType::HISTOGRAM }, read }
+    }
+
+    /// Leaves the prefix `ringway_` out, for a standard name such as `process_open_fds`.
+    #[must_use]
+    pub const fn without_prefix(mut self) -> Self {
+        self.head.prefix = "";
+        self
     }
 }
 
@@ -74,6 +82,18 @@ impl Series {
         Self { durations: Some(Box::new(durations)), ..Self::new(0.0) }
     }
 
+    /// The only series of a metric without labels.
+    #[must_use]
+    pub fn single(count: u64) -> Vec<Self> {
+        vec![Self::of_count(count)]
+    }
+
+    /// One series for each value of the label `name`, with its count.
+    #[must_use]
+    pub fn by_label<'v>(name: &'static str, counts: impl IntoIterator<Item = (&'v str, u64)>) -> Vec<Self> {
+        counts.into_iter().map(|(value, count)| Self::of_count(count).label(name, value)).collect()
+    }
+
     /// Adds a label. An empty value adds none, because Prometheus treats both alike.
     #[must_use]
     pub fn label(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -96,12 +116,12 @@ impl Metrics {
     /// [`RegisterError`] if a name is already in use or invalid.
     pub fn declare<S>(
         &self,
-        metrics: &'static [Metric<S>],
+        metrics: impl AsRef<[Metric<S>]> + Send + Sync + 'static,
         snapshot: impl Fn() -> S + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.register(metrics.iter().map(|metric| metric.head).collect(), move || {
+        self.register(metrics.as_ref().iter().map(|metric| metric.head).collect(), move || {
             let snapshot = snapshot();
-            metrics.iter().map(|metric| (metric.read)(&snapshot)).collect()
+            metrics.as_ref().iter().map(|metric| (metric.read)(&snapshot)).collect()
         })
     }
 
@@ -112,7 +132,7 @@ impl Metrics {
         read: impl Fn() -> Vec<Vec<Series>> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
         let describe = |head: &Head| {
-            let name = format!("{PREFIX}{}", head.name);
+            let name = format!("{}{}", head.prefix, head.name);
             Desc::new(name.clone(), head.help.to_owned(), Vec::new(), HashMap::new())
                 .map_err(|source| RegisterError { name, source })
         };
@@ -150,7 +170,7 @@ impl Collector for DeclaredMetrics {
 
 fn family(head: &Head, series: Vec<Series>) -> MetricFamily {
     let mut family = MetricFamily::default();
-    family.set_name(format!("{PREFIX}{}", head.name));
+    family.set_name(format!("{}{}", head.prefix, head.name));
     family.set_help(head.help.to_owned());
     family.set_field_type(head.kind);
     family.set_metric(series.into_iter().map(|series| encode(head.kind, series)).collect());

@@ -240,7 +240,9 @@ impl AsyncWrite for ConnectionLease {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection.stream).poll_write_vectored(cx, slices).map(|written| self.count_sent(written))
+        Pin::new(&mut self.connection.stream)
+            .poll_write_vectored(cx, slices)
+            .map(|written| self.count_sent(written))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ringway_ownership::{AppendResult, Event, Message, MovePhase, Role, Stats};
-use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 
 use crate::peer::refusal::PeerRefusal;
 
@@ -231,53 +231,162 @@ impl Counters {
     /// Registers the metric families of claimed ownership.
     pub(crate) fn observe(self: &Arc<Self>, metrics: &Metrics) -> Result<(), RegisterError> {
         let counters = Arc::clone(self);
-        metrics.observe(FAMILIES.to_vec(), move || counters.points())
-    }
-
-    fn points(&self) -> Vec<Vec<Point>> {
-        let gauges = self.gauges();
-        vec![
-            labelled(Gauges::ROLES, gauges.roles),
-            single(gauges.led),
-            single(gauges.led_without_lease),
-            single(gauges.copies_behind),
-            single(gauges.is_disk_impaired.into()),
-            labelled(Gauges::PHASES, gauges.phases),
-            labelled(["committed", "aborted"], [self.moves_committed.get(), self.moves_aborted.get()]),
-            single(self.handoff_bytes.get()),
-            labelled(CopyOutcome::LABELS, self.imports.each_ref().map(Counter::get)),
-            labelled(CopyOutcome::LABELS, self.exports.each_ref().map(Counter::get)),
-            single(self.takeovers.get()),
-            single(self.alarms.get()),
-            single(self.forced.get()),
-            labelled(["sent", "received"], [self.sent_messages.get(), self.received_messages.get()]),
-            labelled(["sent", "received"], [self.sent_batches.get(), self.received_batches.get()]),
-            labelled(["sent", "received"], [self.sent_bytes.get(), self.received_bytes.get()]),
-            labelled(UnsentReason::LABELS, self.unsent.each_ref().map(Counter::get)),
-            labelled(PeerRefusal::LABELS, self.refused.each_ref().map(Counter::get)),
-            single(self.connections_refused.get()),
-            single(gauges.messages_queued),
-            single(self.appends_received.get()),
-            single(self.entries_received.get()),
-            labelled(["gap", "disk_full"], [self.append_gaps.get(), self.append_full.get()]),
-            single(self.disk_batches.get()),
-            single(gauges.batches_under_way),
-            single(gauges.writes_waiting),
-            single(self.writes_unknown.get()),
-            single(self.uploads_refused.get()),
-            single(self.requests_refused.get()),
-            protocol(&gauges.protocol),
-        ]
+        metrics.declare(METRICS, move || (Arc::clone(&counters), counters.gauges()))
     }
 }
 
+const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
+    Metric::gauge("owner_partitions", "Partitions by this node's role.", |(_, gauges)| {
+        labelled("role", Gauges::ROLES, gauges.roles)
+    }),
+    Metric::gauge("owner_led", "Partitions this node leads.", |(_, gauges)| Series::single(gauges.led)),
+    Metric::gauge(
+        "owner_led_without_lease",
+        "Partitions this node leads without a lease: reads wait.",
+        |(_, gauges)| Series::single(gauges.led_without_lease),
+    ),
+    Metric::gauge(
+        "copies_behind",
+        "Copies at other owners, of partitions led here, that lack committed entries.",
+        |(_, gauges)| Series::single(gauges.copies_behind),
+    ),
+    Metric::gauge(
+        "disk_impaired",
+        "Whether other owners should lead, because of this node's disk or another fault: 1 or 0.",
+        |(_, gauges)| Series::single(gauges.is_disk_impaired.into()),
+    ),
+    Metric::gauge("handoffs", "Moves in progress with this node as source, by phase.", |(_, gauges)| {
+        labelled("phase", Gauges::PHASES, gauges.phases)
+    }),
+    Metric::counter(
+        "handoffs_ended_total",
+        "Moves from this node that ended, by outcome.",
+        |(counters, _)| {
+            labelled(
+                "outcome",
+                ["committed", "aborted"],
+                [counters.moves_committed.get(), counters.moves_aborted.get()],
+            )
+        },
+    ),
+    Metric::counter(
+        "handoff_bytes_total",
+        "Bytes of keys and values received in copies.",
+        |(counters, _)| Series::single(counters.handoff_bytes.get()),
+    ),
+    Metric::counter("imports_total", "Copies pulled by this node, by outcome.", |(counters, _)| {
+        labelled("outcome", CopyOutcome::LABELS, counters.imports.each_ref().map(Counter::get))
+    }),
+    Metric::counter("exports_total", "Copies sent by this node, by outcome.", |(counters, _)| {
+        labelled("outcome", CopyOutcome::LABELS, counters.exports.each_ref().map(Counter::get))
+    }),
+    Metric::counter("takeovers_total", "Takeovers started by this node.", |(counters, _)| {
+        Series::single(counters.takeovers.get())
+    }),
+    Metric::counter(
+        "claim_alarms_total",
+        "Decided claims of one epoch that contradict each other.",
+        |(counters, _)| Series::single(counters.alarms.get()),
+    ),
+    Metric::counter(
+        "claims_forced_total",
+        "Claims an operator forced at this node without a majority.",
+        |(counters, _)| Series::single(counters.forced.get()),
+    ),
+    Metric::counter("peer_messages_total", "Messages of the ownership protocol.", |(counters, _)| {
+        labelled(
+            "direction",
+            ["sent", "received"],
+            [counters.sent_messages.get(), counters.received_messages.get()],
+        )
+    }),
+    Metric::counter("peer_batches_total", "Batches of messages.", |(counters, _)| {
+        labelled(
+            "direction",
+            ["sent", "received"],
+            [counters.sent_batches.get(), counters.received_batches.get()],
+        )
+    }),
+    Metric::counter(
+        "peer_bytes_total",
+        "Bytes of batches and copies between peer listeners.",
+        |(counters, _)| {
+            labelled(
+                "direction",
+                ["sent", "received"],
+                [counters.sent_bytes.get(), counters.received_bytes.get()],
+            )
+        },
+    ),
+    Metric::counter(
+        "peer_unsent_total",
+        "Messages that were not delivered to their peer, by reason.",
+        |(counters, _)| {
+            labelled("reason", UnsentReason::LABELS, counters.unsent.each_ref().map(Counter::get))
+        },
+    ),
+    Metric::counter(
+        "peer_refused_total",
+        "Requests of peers that were refused, by reason.",
+        |(counters, _)| {
+            labelled("reason", PeerRefusal::LABELS, counters.refused.each_ref().map(Counter::get))
+        },
+    ),
+    Metric::counter(
+        "peer_connections_refused_total",
+        "Connections refused because the peer listener had too many.",
+        |(counters, _)| Series::single(counters.connections_refused.get()),
+    ),
+    Metric::gauge("peer_queued_messages", "Messages queued for peers.", |(_, gauges)| {
+        Series::single(gauges.messages_queued)
+    }),
+    Metric::counter("replication_appends_total", "Appends received.", |(counters, _)| {
+        Series::single(counters.appends_received.get())
+    }),
+    Metric::counter("replication_entries_total", "Log entries received.", |(counters, _)| {
+        Series::single(counters.entries_received.get())
+    }),
+    Metric::counter(
+        "replication_nacks_total",
+        "Appends of this node that were not stored.",
+        |(counters, _)| {
+            labelled("reason", ["gap", "disk_full"], [counters.append_gaps.get(), counters.append_full.get()])
+        },
+    ),
+    Metric::counter("disk_batches_total", "Batches handed to the store.", |(counters, _)| {
+        Series::single(counters.disk_batches.get())
+    }),
+    Metric::gauge("disk_batches_under_way", "Batches that the store has not completed.", |(_, gauges)| {
+        Series::single(gauges.batches_under_way)
+    }),
+    Metric::gauge("writes_waiting", "Writes that wait for their outcome.", |(_, gauges)| {
+        Series::single(gauges.writes_waiting)
+    }),
+    Metric::counter("writes_unknown_total", "Writes answered with an unknown outcome.", |(counters, _)| {
+        Series::single(counters.writes_unknown.get())
+    }),
+    Metric::counter(
+        "uploads_refused_total",
+        "Values above 64 KiB refused because the log had no capacity in time.",
+        |(counters, _)| Series::single(counters.uploads_refused.get()),
+    ),
+    Metric::counter(
+        "owner_requests_refused_total",
+        "Requests refused because the owner's queue was full.",
+        |(counters, _)| Series::single(counters.requests_refused.get()),
+    ),
+    Metric::counter("ownership_events_total", "Events of the ownership protocol, by kind.", |(_, gauges)| {
+        protocol(&gauges.protocol)
+    }),
+];
+
 /// The protocol's own counters, labelled by name.
-fn protocol(stats: &Stats) -> Vec<Point> {
+fn protocol(stats: &Stats) -> Vec<Series> {
     // The pattern names every field, so a new counter cannot be forgotten.
     macro_rules! labelled_by_name {
         ($($name:ident)*) => {{
             let Stats { $($name),* } = *stats;
-            labelled([$(stringify!($name)),*], [$($name),*])
+            labelled("event", [$(stringify!($name)),*], [$($name),*])
         }};
     }
     labelled_by_name! {
@@ -290,81 +399,9 @@ fn protocol(stats: &Stats) -> Vec<Point> {
     }
 }
 
-fn single(value: u64) -> Vec<Point> {
-    vec![Point { label: String::new(), value: number(value) }]
+fn labelled<const N: usize>(name: &'static str, labels: [&str; N], values: [u64; N]) -> Vec<Series> {
+    Series::by_label(name, labels.into_iter().zip(values))
 }
-
-fn labelled<const N: usize>(labels: [&str; N], values: [u64; N]) -> Vec<Point> {
-    let points = labels.iter().zip(values);
-    points.map(|(label, value)| Point { label: (*label).to_owned(), value: number(value) }).collect()
-}
-
-#[expect(clippy::cast_precision_loss, reason = "Prometheus numbers are f64")]
-fn number(count: u64) -> f64 {
-    count as f64
-}
-
-const fn gauge(name: &'static str, help: &'static str, label: Option<&'static str>) -> Family {
-    Family { name, help, kind: Kind::Gauge, label }
-}
-
-const fn counter(name: &'static str, help: &'static str, label: Option<&'static str>) -> Family {
-    Family { name, help, kind: Kind::Counter, label }
-}
-
-/// In the order of [`Counters::points`].
-const FAMILIES: [Family; 30] = [
-    gauge("owner_partitions", "Partitions by this node's role.", Some("role")),
-    gauge("owner_led", "Partitions this node leads.", None),
-    gauge("owner_led_without_lease", "Partitions this node leads without a lease: reads wait.", None),
-    gauge(
-        "copies_behind",
-        "Copies at other owners, of partitions led here, that lack committed entries.",
-        None,
-    ),
-    gauge(
-        "disk_impaired",
-        "Whether other owners should lead, because of this node's disk or another fault: 1 or 0.",
-        None,
-    ),
-    gauge("handoffs", "Moves in progress with this node as source, by phase.", Some("phase")),
-    counter("handoffs_ended_total", "Moves from this node that ended, by outcome.", Some("outcome")),
-    counter("handoff_bytes_total", "Bytes of keys and values received in copies.", None),
-    counter("imports_total", "Copies pulled by this node, by outcome.", Some("outcome")),
-    counter("exports_total", "Copies sent by this node, by outcome.", Some("outcome")),
-    counter("takeovers_total", "Takeovers started by this node.", None),
-    counter("claim_alarms_total", "Decided claims of one epoch that contradict each other.", None),
-    counter("claims_forced_total", "Claims an operator forced at this node without a majority.", None),
-    counter("peer_messages_total", "Messages of the ownership protocol.", Some("direction")),
-    counter("peer_batches_total", "Batches of messages.", Some("direction")),
-    counter("peer_bytes_total", "Bytes of batches and copies between peer listeners.", Some("direction")),
-    counter(
-        "peer_unsent_total",
-        "Messages that were not delivered to their peer, by reason.",
-        Some("reason"),
-    ),
-    counter("peer_refused_total", "Requests of peers that were refused, by reason.", Some("reason")),
-    counter(
-        "peer_connections_refused_total",
-        "Connections refused because the peer listener had too many.",
-        None,
-    ),
-    gauge("peer_queued_messages", "Messages queued for peers.", None),
-    counter("replication_appends_total", "Appends received.", None),
-    counter("replication_entries_total", "Log entries received.", None),
-    counter("replication_nacks_total", "Appends of this node that were not stored.", Some("reason")),
-    counter("disk_batches_total", "Batches handed to the store.", None),
-    gauge("disk_batches_under_way", "Batches that the store has not completed.", None),
-    gauge("writes_waiting", "Writes that wait for their outcome.", None),
-    counter("writes_unknown_total", "Writes answered with an unknown outcome.", None),
-    counter(
-        "uploads_refused_total",
-        "Values above 64 KiB refused because the log had no capacity in time.",
-        None,
-    ),
-    counter("owner_requests_refused_total", "Requests refused because the owner's queue was full.", None),
-    counter("ownership_events_total", "Events of the ownership protocol, by kind.", Some("event")),
-];
 
 #[cfg(test)]
 mod tests {
@@ -376,7 +413,6 @@ mod tests {
         counters.refused(&PeerRefusal::Busy);
         counters.unsent(UnsentReason::Refused, 7);
         counters.export(CopyOutcome::Cancelled);
-        assert_eq!(counters.points().len(), FAMILIES.len());
         let metrics = Metrics::new("test", vec![]).unwrap();
         counters.observe(&metrics).unwrap();
         let text = metrics.encode().unwrap();
@@ -388,8 +424,8 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} is missing in\n{text}");
         }
-        for family in FAMILIES {
-            assert_eq!(family.kind == Kind::Counter, family.name.ends_with("_total"), "{}", family.name);
+        for (name, kind) in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
+            assert_eq!(kind == "counter", name.ends_with("_total"), "{name}");
         }
     }
 }

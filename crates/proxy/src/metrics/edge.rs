@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringway_dispatch::metrics::{self as dispatch, Family, Kind, Point, RegisterError, TrafficTotals};
+use ringway_dispatch::metrics::{self as dispatch, Metric, RegisterError, Series, TrafficTotals};
 use ringway_http::counters::{
     BodyStall, ConnectionEnd, ConnectionPhase, Counter, EdgeCounters, EdgeMetrics, EdgeRejection, Gauge,
     HandshakeFailure, Label, TunnelEnd, WorkerReservation,
@@ -34,11 +34,7 @@ impl Metrics {
         let shared = dispatch::Metrics::new(version, routes)?;
         let edge = EdgeWorkers::default();
         let workers = edge.clone();
-        let families = EDGE_METRICS.iter().map(|metric| metric.family).collect();
-        shared.observe(families, move || {
-            let workers = workers.all();
-            EDGE_METRICS.iter().map(|metric| (metric.read)(&workers)).collect()
-        })?;
+        shared.declare(EDGE_METRICS, move || workers.all())?;
         Ok(Self { shared, edge })
     }
 
@@ -155,133 +151,61 @@ impl EdgeScrape {
     }
 }
 
-/// One metric of the listener, and how it is read from the workers' counters.
-struct EdgeMetric {
-    family: Family,
-    read: fn(&EdgeScrape) -> Vec<Point>,
-}
-
-const EDGE_METRICS: &[EdgeMetric] = &[
-    EdgeMetric {
-        family: Family {
-            name: "workers",
-            help: "Worker threads that accept connections.",
-            kind: Kind::Gauge,
-            label: None,
+const EDGE_METRICS: &[Metric<EdgeScrape>] = &[
+    Metric::gauge("workers", "Worker threads that accept connections.", |edge| {
+        vec![Series::new(edge.gauge(|cells| &cells.worker.running))]
+    }),
+    Metric::gauge("requests_in_flight", "Requests whose response is not yet sent whole.", |edge| {
+        vec![Series::new(edge.gauge(|cells| &cells.requests_in_flight))]
+    }),
+    Metric::gauge("connections", "Open client connections, by phase.", |edge| {
+        by_label("phase", ConnectionPhase::ALL, |at| edge.gauge(|cells| &cells.connections[at]))
+    }),
+    Metric::counter("connections_accepted_total", "Client connections accepted.", |edge| {
+        vec![Series::new(edge.counter(|cells| &cells.worker.connections_accepted))]
+    }),
+    Metric::counter("connections_ended_total", "Client connections that ended, by cause.", |edge| {
+        by_label("cause", ConnectionEnd::ALL, |at| edge.counter(|cells| &cells.worker.connections_ended[at]))
+    }),
+    Metric::counter(
+        "edge_rejections_total",
+        "Connections closed at once and requests answered 503 because a bound of the edge was reached.",
+        |edge| {
+            by_label("reason", EdgeRejection::ALL, |at| edge.counter(|cells| &cells.worker.rejections[at]))
         },
-        read: |edge| single(edge.gauge(|cells| &cells.worker.running)),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "requests_in_flight",
-            help: "Requests whose response is not yet sent whole.",
-            kind: Kind::Gauge,
-            label: None,
-        },
-        read: |edge| single(edge.gauge(|cells| &cells.requests_in_flight)),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "connections",
-            help: "Open client connections, by phase.",
-            kind: Kind::Gauge,
-            label: Some("phase"),
-        },
-        read: |edge| by_label(ConnectionPhase::ALL, |at| edge.gauge(|cells| &cells.connections[at])),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "connections_accepted_total",
-            help: "Client connections accepted.",
-            kind: Kind::Counter,
-            label: None,
-        },
-        read: |edge| single(edge.counter(|cells| &cells.worker.connections_accepted)),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "connections_ended_total",
-            help: "Client connections that ended, by cause.",
-            kind: Kind::Counter,
-            label: Some("cause"),
-        },
-        read: |edge| {
-            by_label(ConnectionEnd::ALL, |at| edge.counter(|cells| &cells.worker.connections_ended[at]))
-        },
-    },
-    EdgeMetric {
-        family: Family {
-            name: "edge_rejections_total",
-            help: "Connections closed at once and requests answered 503 because a bound of the edge was reached.",
-            kind: Kind::Counter,
-            label: Some("reason"),
-        },
-        read: |edge| by_label(EdgeRejection::ALL, |at| edge.counter(|cells| &cells.worker.rejections[at])),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "body_stalls_total",
-            help: "Bodies aborted because no data moved for the body idle timeout.",
-            kind: Kind::Counter,
-            label: Some("body"),
-        },
-        read: |edge| by_label(BodyStall::ALL, |at| edge.counter(|cells| &cells.body_stalls[at])),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "tunnels",
-            help: "Open tunnels: connections that changed to another protocol, as WebSockets do.",
-            kind: Kind::Gauge,
-            label: None,
-        },
-        read: |edge| single(edge.gauge(|cells| &cells.tunnels)),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "tunnels_ended_total",
-            help: "Tunnels that ended, by cause.",
-            kind: Kind::Counter,
-            label: Some("cause"),
-        },
-        read: |edge| by_label(TunnelEnd::ALL, |at| edge.counter(|cells| &cells.tunnels_ended[at])),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "tls_handshake_failures_total",
-            help: "TLS handshakes that failed, by reason.",
-            kind: Kind::Counter,
-            label: Some("reason"),
-        },
-        read: |edge| {
-            by_label(HandshakeFailure::ALL, |at| edge.counter(|cells| &cells.worker.handshake_failures[at]))
-        },
-    },
-    EdgeMetric {
-        family: Family {
-            name: "accept_errors_total",
-            help: "Failed accept calls; usually the process is out of file descriptors.",
-            kind: Kind::Counter,
-            label: None,
-        },
-        read: |edge| single(edge.counter(|cells| &cells.worker.accept_errors)),
-    },
-    EdgeMetric {
-        family: Family {
-            name: "panics_total",
-            help: "Panics caught in connection and request tasks. Each one is a bug.",
-            kind: Kind::Counter,
-            label: None,
-        },
-        read: |edge| single(edge.counter(|cells| &cells.worker.panics)),
-    },
+    ),
+    Metric::counter(
+        "body_stalls_total",
+        "Bodies aborted because no data moved for the body idle timeout.",
+        |edge| by_label("body", BodyStall::ALL, |at| edge.counter(|cells| &cells.body_stalls[at])),
+    ),
+    Metric::gauge(
+        "tunnels",
+        "Open tunnels: connections that changed to another protocol, as WebSockets do.",
+        |edge| vec![Series::new(edge.gauge(|cells| &cells.tunnels))],
+    ),
+    Metric::counter("tunnels_ended_total", "Tunnels that ended, by cause.", |edge| {
+        by_label("cause", TunnelEnd::ALL, |at| edge.counter(|cells| &cells.tunnels_ended[at]))
+    }),
+    Metric::counter("tls_handshake_failures_total", "TLS handshakes that failed, by reason.", |edge| {
+        by_label("reason", HandshakeFailure::ALL, |at| {
+            edge.counter(|cells| &cells.worker.handshake_failures[at])
+        })
+    }),
+    Metric::counter(
+        "accept_errors_total",
+        "Failed accept calls; usually the process is out of file descriptors.",
+        |edge| vec![Series::new(edge.counter(|cells| &cells.worker.accept_errors))],
+    ),
+    Metric::counter(
+        "panics_total",
+        "Panics caught in connection and request tasks. Each one is a bug.",
+        |edge| vec![Series::new(edge.counter(|cells| &cells.worker.panics))],
+    ),
 ];
 
-fn single(value: f64) -> Vec<Point> {
-    vec![Point { label: String::new(), value }]
-}
-
-fn by_label<L: Label>(labels: &[L], value: impl Fn(usize) -> f64) -> Vec<Point> {
-    labels.iter().map(|label| Point { label: label.text().to_owned(), value: value(label.index()) }).collect()
+fn by_label<L: Label>(name: &'static str, labels: &[L], value: impl Fn(usize) -> f64) -> Vec<Series> {
+    labels.iter().map(|label| Series::new(value(label.index())).label(name, label.text())).collect()
 }
 
 #[cfg(test)]

@@ -7,17 +7,22 @@ use std::time::SystemTime;
 use ringway_admin::{CertificateDates, ReadCertificates};
 use ringway_proxy::Proxy;
 use ringway_proxy::edge::TlsOptions;
-use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 use ringway_proxy::tls::validity;
 
 use super::reload_counts::ReloadCounts;
 
-const EXPIRY: Family = Family {
-    name: "tls_certificate_expiry_timestamp_seconds",
-    help: "Time at which a certificate for clients expires, in seconds since 1970, by its file.",
-    kind: Kind::Gauge,
-    label: Some("file"),
-};
+const EXPIRY: &[Metric<Vec<CertificateDates>>] = &[Metric::gauge(
+    "tls_certificate_expiry_timestamp_seconds",
+    "Time at which a certificate for clients expires, in seconds since 1970, by its file.",
+    |certificates| {
+        let series = |dates: &CertificateDates| {
+            let expiry = dates.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            Series::new(expiry.as_secs_f64()).label("file", dates.file.display().to_string())
+        };
+        certificates.iter().map(series).collect()
+    },
+)];
 const RELOADS: [&str; 2] = [
     "tls_reloads_total",
     "Reloads of certificates and keys, by outcome. After a failure the old ones stay in use.",
@@ -46,13 +51,7 @@ impl Certificates {
         let failures = Mutex::default();
         let certificates = Self { listener: listener.map(Mutex::new), dates, counts, failures };
         let read = certificates.reader();
-        metrics.observe(vec![EXPIRY], move || {
-            let point = |dates: CertificateDates| {
-                let expiry = dates.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                Point { label: dates.file.display().to_string(), value: expiry.as_secs_f64() }
-            };
-            vec![read().into_iter().map(point).collect()]
-        })?;
+        metrics.declare(EXPIRY, move || read())?;
         Ok(certificates)
     }
 

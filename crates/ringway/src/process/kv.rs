@@ -73,8 +73,8 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     let (feed, bridge) = Bridge::new(snapshot.clone(), hints.clone());
     let metrics = Metrics::new(VERSION, vec![ringway_node::KEY_PATH.to_owned()])?;
     metrics.show_routes([ringway_node::KEY_PATH]);
-    log::register_metrics(metrics.registry())?;
-    process_metrics::observe(metrics.registry())?;
+    log::register_metrics(&metrics)?;
+    process_metrics::observe(&metrics)?;
     let early_crashes = EarlyCrashes::read(identity.data_dir());
     let data = serve(&config, &identity, &early_crashes, &me, &store, feed, &metrics)?;
     let route = RouteOptions::path(ringway_node::KEY_PATH, "key").map_err(anyhow::Error::from_boxed)?;

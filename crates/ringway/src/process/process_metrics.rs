@@ -1,10 +1,9 @@
 //! Memory, processor time and open files of this process, under the standard names of Prometheus client libraries.
 
 use std::fs;
+use std::sync::{Mutex, PoisonError};
 
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
-use prometheus::{Counter, Gauge, Registry};
+use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -14,96 +13,85 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// and the name is field 2.
 const START_FIELD: usize = 22 - 3;
 
+const METRICS: &[Metric<Usage>] = &[
+    Metric::counter(
+        "process_cpu_seconds_total",
+        "User and system processor time, in seconds.",
+        |usage: &Usage| vec![Series::new(usage.cpu_seconds)],
+    )
+    .without_prefix(),
+    Metric::gauge("process_resident_memory_bytes", "Resident memory, in bytes.", |usage: &Usage| {
+        vec![Series::new(usage.resident_bytes)]
+    })
+    .without_prefix(),
+    Metric::gauge("process_virtual_memory_bytes", "Virtual memory, in bytes.", |usage: &Usage| {
+        vec![Series::new(usage.virtual_bytes)]
+    })
+    .without_prefix(),
+    Metric::gauge("process_virtual_memory_max_bytes", "Limit of virtual memory, in bytes.", |_| {
+        limit(Resource::As)
+    })
+    .without_prefix(),
+    Metric::gauge("process_open_fds", "Open file descriptors.", |usage: &Usage| {
+        Series::single(usage.open_files)
+    })
+    .without_prefix(),
+    Metric::gauge("process_max_fds", "Limit of open file descriptors.", |_| limit(Resource::Nofile))
+        .without_prefix(),
+    Metric::gauge("process_threads", "Threads.", |usage: &Usage| vec![Series::new(usage.threads)])
+        .without_prefix(),
+    Metric::gauge("process_start_time_seconds", "Start time since 1970, in seconds.", |usage: &Usage| {
+        vec![Series::new(usage.start_seconds)]
+    })
+    .without_prefix(),
+];
+
 /// Registers the `process_` metrics, which are read at each scrape. Most have values only on Linux.
 ///
 /// # Errors
 /// The metrics are already registered.
-pub(super) fn observe(registry: &Registry) -> Result<(), prometheus::Error> {
-    registry.register(Box::new(ProcessCollector::new()?))
+pub(super) fn observe(metrics: &Metrics) -> Result<(), RegisterError> {
+    let usage = Mutex::new(Usage { start_seconds: start_time().unwrap_or_default(), ..Usage::default() });
+    metrics.declare(METRICS, move || {
+        let mut usage = usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.update();
+        *usage
+    })
 }
 
-struct ProcessCollector {
-    cpu: Counter,
-    resident: Gauge,
-    virtual_memory: Gauge,
-    virtual_memory_max: Gauge,
-    open_files: Gauge,
-    open_files_max: Gauge,
-    threads: Gauge,
-    start: Gauge,
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    cpu_seconds: f64,
+    resident_bytes: f64,
+    virtual_bytes: f64,
+    open_files: u64,
+    threads: f64,
+    start_seconds: f64,
 }
 
-impl ProcessCollector {
-    fn new() -> Result<Self, prometheus::Error> {
-        let start = Gauge::new("process_start_time_seconds", "Start time since 1970, in seconds.")?;
-        start.set(start_time().unwrap_or_default());
-        Ok(Self {
-            cpu: Counter::new("process_cpu_seconds_total", "User and system processor time, in seconds.")?,
-            resident: Gauge::new("process_resident_memory_bytes", "Resident memory, in bytes.")?,
-            virtual_memory: Gauge::new("process_virtual_memory_bytes", "Virtual memory, in bytes.")?,
-            virtual_memory_max: Gauge::new(
-                "process_virtual_memory_max_bytes",
-                "Limit of virtual memory, in bytes.",
-            )?,
-            open_files: Gauge::new("process_open_fds", "Open file descriptors.")?,
-            open_files_max: Gauge::new("process_max_fds", "Limit of open file descriptors.")?,
-            threads: Gauge::new("process_threads", "Threads.")?,
-            start,
-        })
-    }
-
-    fn gauges(&self) -> [&Gauge; 7] {
-        let Self {
-            resident,
-            virtual_memory,
-            virtual_memory_max,
-            open_files,
-            open_files_max,
-            threads,
-            start,
-            ..
-        } = self;
-        [resident, virtual_memory, virtual_memory_max, open_files, open_files_max, threads, start]
-    }
-
-    fn read(&self) {
+impl Usage {
+    /// A process without a free file descriptor cannot read `/proc`, and keeps the last values.
+    fn update(&mut self) {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
-        let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
-        // Concurrent scrapes may arrive here in another order than the one in which they read the clock, but a counter
-        // must not decrease.
-        self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
-        let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX) as f64;
-        self.virtual_memory_max.set(limit(Resource::As));
-        self.open_files_max.set(limit(Resource::Nofile));
+        self.cpu_seconds = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
         if let Ok(files) = fs::read_dir("/proc/self/fd") {
             // Do not count the descriptor with which this directory is being read.
-            self.open_files.set(files.count().saturating_sub(1) as f64);
+            self.open_files = files.count().saturating_sub(1) as u64;
         }
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let set = |gauge: &Gauge, name: &str, unit: f64| {
+        let set = |field: &mut f64, name: &str, unit: f64| {
             if let Some(value) = number_of(&status, name) {
-                gauge.set(value * unit);
+                *field = value * unit;
             }
         };
-        set(&self.resident, "VmRSS:", 1024.0);
-        set(&self.virtual_memory, "VmSize:", 1024.0);
-        set(&self.threads, "Threads:", 1.0);
+        set(&mut self.resident_bytes, "VmRSS:", 1024.0);
+        set(&mut self.virtual_bytes, "VmSize:", 1024.0);
+        set(&mut self.threads, "Threads:", 1.0);
     }
 }
 
-impl Collector for ProcessCollector {
-    fn desc(&self) -> Vec<&Desc> {
-        self.cpu.desc().into_iter().chain(self.gauges().into_iter().flat_map(|gauge| gauge.desc())).collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.read();
-        self.cpu
-            .collect()
-            .into_iter()
-            .chain(self.gauges().into_iter().flat_map(|gauge| gauge.collect()))
-            .collect()
-    }
+fn limit(resource: Resource) -> Vec<Series> {
+    Series::single(getrlimit(resource).current.unwrap_or(u64::MAX))
 }
 
 /// The number after `name` at the start of a line.
@@ -128,14 +116,9 @@ mod tests {
 
     #[test]
     fn process_metrics_report_start_time_open_files_memory_and_cpu_time() {
-        let registry = Registry::new();
-        observe(&registry).unwrap();
-        let value = |name: &str| {
-            let families = registry.gather();
-            let family = families.iter().find(|family| family.name() == name).unwrap();
-            let metric = &family.get_metric()[0];
-            metric.get_gauge().get_value().max(metric.get_counter().get_value())
-        };
+        let metrics = Metrics::new("test", Vec::new()).unwrap();
+        observe(&metrics).unwrap();
+        let value = |name: &str| number_of(&metrics.encode().unwrap(), name).unwrap();
         // `/proc/self` is about as old as the process. The boot time is rounded to seconds, so allow a small
         // difference.
         let started_at = fs::metadata("/proc/self").unwrap().mtime() as f64;
@@ -148,6 +131,6 @@ mod tests {
         assert!(value("process_cpu_seconds_total") > 0.0);
         let resident = value("process_resident_memory_bytes");
         assert!(resident > 1e6 && resident < value("process_virtual_memory_bytes"), "{resident}");
-        assert!(observe(&registry).is_err(), "one collector a process");
+        assert!(observe(&metrics).is_err(), "one collector a process");
     }
 }

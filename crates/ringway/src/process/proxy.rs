@@ -95,11 +95,11 @@ pub(crate) async fn start(
 
     let names = proxy.routing.routes.iter().map(|route| route.name.clone()).collect();
     let metrics = Metrics::new(VERSION, names)?;
-    log::register_metrics(metrics.registry())?;
+    log::register_metrics(&metrics)?;
     let unserved = super::UnservedPartitions::default();
     cluster.observe(&metrics, &unserved)?;
     control_metrics::observe_proxy(&metrics)?;
-    process_metrics::observe(metrics.registry())?;
+    process_metrics::observe(&metrics)?;
     let events = cluster.sources();
     let redis = RedisPools::start(&pools, &data_plane);
     redis.observe(&metrics)?;

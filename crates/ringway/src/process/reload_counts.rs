@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ringway_proxy::metrics::{Family, Kind, Metrics, Point, RegisterError};
+use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 
 const OUTCOMES: [&str; 2] = ["failed", "succeeded"];
 
@@ -21,12 +21,10 @@ impl ReloadCounts {
     ) -> Result<Arc<Self>, RegisterError> {
         let counts = Arc::new(Self::default());
         let read = Arc::clone(&counts);
-        let point = |(label, count): (&&str, &AtomicU64)| Point {
-            label: (*label).to_owned(),
-            value: count.load(Ordering::Relaxed) as f64,
-        };
-        let family = Family { name, help, kind: Kind::Counter, label: Some("outcome") };
-        metrics.observe(vec![family], move || vec![OUTCOMES.iter().zip(&read.0).map(point).collect()])?;
+        let metric = Metric::<[u64; 2]>::counter(name, help, |counts| {
+            Series::by_label("outcome", OUTCOMES.into_iter().zip(*counts))
+        });
+        metrics.declare([metric], move || read.0.each_ref().map(|count| count.load(Ordering::Relaxed)))?;
         Ok(counts)
     }
 
