@@ -13,6 +13,7 @@ mod claimed;
 mod cluster;
 mod command_line;
 mod compat;
+mod dashboard;
 mod demo;
 mod diagnosis;
 mod directory;

@@ -1,89 +1,32 @@
 //! The files in config/observability/, with a real Prometheus.
 
-#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
-
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::alerts::{Targets, assert_firing, shipped};
+use crate::support::alerts::{Targets, assert_firing};
+use crate::support::dashboard::Dashboard;
 use crate::support::plain::{Server, list, with_backends};
-use crate::support::{
-    Client, Cluster, Mode, Process, addr_of, encode, eventually, free_port, ringway, run, wait_for,
-};
-
-/// Starts Prometheus with the shipped configuration, which gets these targets and shorter intervals.
-fn start_prometheus(dir: &Path, targets: &[&str]) -> (Process, String) {
-    let text = fs::read_to_string(shipped("prometheus.yml")).unwrap();
-    let targets = targets.iter().map(|admin| admin.trim_start_matches("http://")).collect::<Vec<_>>();
-    let lines = text.lines().map(|line| match line.split_once("targets: ") {
-        Some((before, _)) => format!("{before}targets: {}", serde_json::json!(targets)),
-        None => line
-            .replace("15s", "1s")
-            .replace("ringway-alerts.yml", shipped("ringway-alerts.yml").to_str().unwrap()),
-    });
-    let file = dir.join("prometheus.yml");
-    fs::write(&file, lines.collect::<Vec<_>>().join("\n")).unwrap();
-    let address = format!("127.0.0.1:{}", free_port());
-    let [config, storage, listen] = [
-        format!("--config.file={}", file.display()),
-        format!("--storage.tsdb.path={}", dir.join("prometheus").display()),
-        format!("--web.listen-address={address}"),
-    ];
-    let prometheus = Process::start_without_ready_file(
-        Command::new("prometheus"),
-        dir,
-        "prometheus",
-        &[&config, &storage, &listen],
-    );
-    (prometheus, format!("http://{address}"))
-}
-
-/// Every expression of the dashboard, with the values that Grafana puts in for its variables.
-fn expressions() -> Vec<String> {
-    let dashboard: Value =
-        serde_json::from_str(&fs::read_to_string(shipped("ringway-dashboard.json")).unwrap()).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
-    let expressions = targets.map(|target| target["expr"].as_str().unwrap());
-    expressions.map(|text| text.replace("$__rate_interval", "10s").replace("$cluster", ".*")).collect()
-}
+use crate::support::{Client, Cluster, Mode, Process, addr_of, eventually, ringway, run, wait_for};
 
 #[test]
-fn healthy_cluster_fills_every_dashboard_panel_and_raises_no_alert() {
+fn healthy_cluster_fills_its_dashboard_panels_and_raises_no_alert() {
     let cluster = Cluster::claimed(3);
     let admins: Vec<&str> = cluster.nodes.iter().map(|node| node.admin.as_str()).collect();
     let all = [("n1", admins[0]), ("n2", admins[1]), ("n3", admins[2]), ("proxy", &*cluster.proxy.admin)];
-    let (_prometheus, url) = start_prometheus(cluster.dir.path(), &all.map(|(_, admin)| admin));
+    let dashboard = Dashboard::start(&all.map(|(_, admin)| admin));
     let load = || {
         let output = run(&["load", "--target", &cluster.proxy.url, "--rate", "200", "--duration", "10s"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     };
-    Targets(&all).assert_alerts(&[], load);
-    let client = Client::new();
-    let expressions = expressions();
-    assert!(expressions.len() > 20, "{expressions:?}");
-    for expression in expressions {
-        eventually(&format!("data for {expression}"), || {
-            let answer = client.try_send(
-                "GET",
-                &format!("{url}/api/v1/query?query={}", encode(&expression)),
-                &[],
-                b"",
-            );
-            let answer = answer.ok()?.json();
-            assert_eq!(answer["status"], "success", "{expression}: {answer}");
-            let samples = answer["data"]["result"].as_array()?;
-            let is_number = |sample: &Value| sample["value"][1].as_str().is_some_and(|value| value != "NaN");
-            samples.iter().any(is_number).then_some(())
-        });
-    }
-    let rules = client.get(&format!("{url}/api/v1/rules?type=alert")).json();
+    let window =
+        dashboard.window_around(&all.map(|(_, admin)| admin), || Targets(&all).assert_alerts(&[], load));
+    dashboard.assert_filled(window, &["Partitions", "Stores"]);
+    let rules = Client::new().get(&format!("{}/api/v1/rules?type=alert", dashboard.url)).json();
     let rules = rules["data"]["groups"][0]["rules"].as_array().unwrap().clone();
     assert!(
         rules.len() > 10 && rules.iter().all(|rule| rule["health"] == "ok" && rule["state"] == "inactive"),

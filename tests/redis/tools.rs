@@ -4,10 +4,11 @@ use std::fs;
 use std::net::TcpStream;
 
 use super::client::{RedisClient, assert_has};
-use super::servers::{IMPATIENT, RedisProxy, RedisServer, config, three_servers};
+use super::servers::{IMPATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
 use crate::page::browse;
 use crate::support::alerts::shipped;
-use crate::support::{Client, Process, addr_of, finish, ringway, run};
+use crate::support::dashboard::Dashboard;
+use crate::support::{Client, Process, addr_of, eventually, finish, ringway, run};
 
 /// The exit code and the output of `ringway check --servers`.
 fn check(config: &str) -> (Option<i32>, String) {
@@ -117,16 +118,45 @@ fn byte_counters_count_commands_and_replies() {
 }
 
 #[test]
+fn dashboard_shows_the_rate_and_errors_of_redis_commands() {
+    let mut servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "", IMPATIENT));
+    eventually("all servers are in use", || {
+        proxy.client().call_each(0..30, "SET k# text").iter().all(|reply| reply == "OK").then_some(())
+    });
+    let [served, lost] = [&servers[0], &servers[1]].map(key_on);
+    servers[1].process.kill();
+    let dashboard = Dashboard::start(&[&proxy.admin]);
+    let (counts, window) = dashboard.assert_shows(&[&proxy.admin], |counts| {
+        let mut client = proxy.client();
+        for (number, command, key) in [(40, "GET", &served), (5, "INCR", &served), (3, "GET", &lost)] {
+            for _ in 0..number {
+                let status = match client.call(&format!("{command} {key}")) {
+                    reply if reply.contains("not an integer") => 400,
+                    reply if reply.starts_with('-') => 500,
+                    _ => 200,
+                };
+                counts.add("main", "none", status);
+            }
+        }
+    });
+    assert!(["2xx", "4xx", "5xx"].iter().all(|status| counts.of_status(status) > 0), "{counts:?}");
+    let commands = dashboard.totals("Commands", "main", window);
+    assert_eq!([commands["main get"].round(), commands["main incr"].round()], [43.0, 5.0], "{commands:?}");
+    dashboard.assert_filled(window, &["Redis"]);
+}
+
+#[test]
 fn dashboard_shows_every_metric_of_redis() {
     let proxy = RedisProxy::in_front_of(&[RedisServer::start()]);
     let dashboard = fs::read_to_string(shipped("ringway-dashboard.json")).unwrap();
     let metrics = Client::new().get(&format!("{}/metrics", proxy.admin)).text();
-    let names = metrics
-        .lines()
-        .filter(|line| line.starts_with("ringway_redis_"))
-        .filter_map(|line| line.split_once('{'));
-    let shown = names.inspect(|(name, _)| assert_has(&dashboard, &format!("{name}{{"))).count();
-    assert_eq!(shown, 4);
+    let names =
+        metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ringway_redis_")?.split_once(' '));
+    let selectors = names.map(|(name, kind)| {
+        format!("ringway_redis_{name}{}{{", if kind == "histogram" { "_bucket" } else { "" })
+    });
+    assert_eq!(selectors.inspect(|selector| assert_has(&dashboard, selector)).count(), 6);
 }
 
 #[test]

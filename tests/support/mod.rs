@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, reason = "shared helpers: some have no user at times")]
 
 pub mod alerts;
+pub mod dashboard;
 pub mod etcd;
 pub mod plain;
 pub mod relay;
