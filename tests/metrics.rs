@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::plain::{Server, in_front_of, ok, with_file};
-use crate::support::{Client, Cluster, TIMEOUT, addr_of, eventually, finish_with};
+use crate::support::{Client, Cluster, TIMEOUT, addr_of, eventually, finish_with, free_port};
 
 /// The page that describes every metric, relative to the package.
 const PAGE: &str = "../../docs/METRICS.md";
@@ -199,6 +199,21 @@ fn add_scrape(metrics: &mut BTreeMap<String, Metric>, member: &str, text: &str) 
     }
 }
 
+/// The metrics of a proxy after a failed request to a pool, and after a Redis command. No server runs.
+fn scrape_of_pools() -> String {
+    let (dir, server, listener) = (tempfile::tempdir().unwrap(), free_port(), free_port());
+    let text = format!(
+        "pools:\n  web: ['127.0.0.1:{server}']\n  cache: {{ list: {{ r1: '127.0.0.1:{server}' }}, \
+         redis: {{ listen: '127.0.0.1:{listener}' }} }}\nroutes: [{{ pool: web }}]\nhold: {{ time: 100ms }}\n"
+    );
+    let proxy = with_file(dir.path(), &text);
+    assert!(Client::new().get(&proxy.url).status >= 500);
+    let mut redis = TcpStream::connect(("127.0.0.1", listener)).unwrap();
+    redis.write_all(b"*1\r\n$4\r\nPING\r\n").unwrap();
+    redis.read_exact(&mut [0]).unwrap();
+    scrape(&proxy.admin)
+}
+
 #[test]
 fn metrics_page_describes_every_scraped_metric() {
     let client = Client::new();
@@ -214,6 +229,7 @@ fn metrics_page_describes_every_scraped_metric() {
             add_scrape(&mut scraped, member, &client.get(&format!("{admin}/metrics")).text());
         }
     }
+    add_scrape(&mut scraped, "proxy", &scrape_of_pools());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
     let page = fs::read_to_string(&path).unwrap();
     let mut described: BTreeMap<String, Metric> = page.lines().filter_map(Metric::of_row).collect();
