@@ -143,6 +143,9 @@ fn failed_requests_raise_an_alert_beside_a_busy_pool_or_route() {
         assert_firing(&series(1, 0), &[]);
         assert_firing(&series(50, 50), &[]);
     }
+    let failing = |labels| proxy_series(&[("requests_total", labels, 0.0, 1)]);
+    assert_firing(&failing("pool='cache',route='none',status='5xx'"), &["RingwayRequestsFail"]);
+    assert_firing(&failing("route='none',status='5xx'"), &[]);
 }
 
 #[test]

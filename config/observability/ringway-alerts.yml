@@ -20,12 +20,14 @@ groups:
           summary: "{{ $value }} partitions are not served ({{ $labels.state }})"
           next: Type `ringway status`. Its lines with `NOT OK` say what to do, usually to start dead nodes.
 
-      # Each pool and route by itself: a busy pool would hide the failures of a quiet one.
+      # Each pool and route by itself: a busy pool would hide the failures of a quiet one. Requests with neither
+      # a pool nor a route get 5xx if they are malformed, or at a limit, which RingwayRefusesClients reports.
       - alert: RingwayRequestsFail
         expr: >-
           sum by (cluster, instance, pool, route) (
             rate(ringway_requests_total{status="5xx"}[5m]) or -rate(ringway_requests_expected_errors_total[5m]))
           > 0.01 * sum by (cluster, instance, pool, route) (rate(ringway_requests_total[5m]))
+          unless on (pool, route) ringway_requests_total{pool="", route="none"}
         for: 5m
         labels: { severity: critical }
         annotations:
