@@ -131,6 +131,7 @@ fn service(map: &Map, view: &ClusterView) -> ServiceView {
         majority_lost: counts.of(ServiceState::MajorityLost),
         no_live_owner: counts.of(ServiceState::NoLiveOwner),
         unowned: counts.of(ServiceState::Unowned),
+        no_primary: 0,
         short_of_copies: counts.short_of_copies,
         disks_full,
     }

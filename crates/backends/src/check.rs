@@ -132,7 +132,7 @@ impl HealthOptions {
     pub(crate) async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
         let address = SocketAddr::new(order.address.ip(), self.port.unwrap_or(order.address.port()));
         if let Some(problem) = connector.refusal.as_ref().and_then(|refusal| refusal(order)) {
-            return Err(format!("{address}: {problem}"));
+            return Err(problem);
         }
         let check = async {
             let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;

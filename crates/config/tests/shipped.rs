@@ -24,7 +24,19 @@ fn every_shipped_configuration_file_loads() {
     assert!(files.len() >= 9, "{files:?}");
     for file in files {
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
-        let loaded = if name == "proxy-tls.yaml" { with_certificate(&file) } else { load(&file).unwrap() };
+        let loaded = match name.as_str() {
+            "proxy-tls.yaml" => with_certificate(&file),
+            // Its table is relative to the root of the project.
+            "table.yaml" => {
+                let rows = format!("file: {}", file.with_file_name("tenants.csv").display());
+                load_str(
+                    &name,
+                    &fs::read_to_string(&file).unwrap().replace("file: config/tenants.csv", &rows),
+                )
+                .unwrap()
+            }
+            _ => load(&file).unwrap(),
+        };
         assert_eq!(matches!(loaded.config, Config::Kv(_)), name.contains("kv"), "{name}");
         assert!(loaded.warnings.is_empty(), "{name}: {:?}", loaded.warnings);
     }

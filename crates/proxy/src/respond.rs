@@ -27,6 +27,10 @@ use crate::table::{OpenBody, OpenRequest, follow_response};
 /// How long a node that counts as dead may send nothing before its tunnels end.
 const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
 
+/// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
+const NO_PRIMARY: &str =
+    "no node serves the partition: it is moving, or too few of its owners are alive for a quorum";
+
 /// Turns an error into the refusal that another router expects from a node: it holds the request, and sends it again.
 #[cold]
 fn refuse_forwarded(response: &mut Response<Body>, reason: Reason) {
@@ -265,7 +269,8 @@ impl RouterCore {
                 .or(facts.pool_problem.as_deref())
                 .or(key_problem.as_deref())
                 .or(response_fault.as_deref())
-                .or(connect_problem),
+                .or(connect_problem)
+                .or((reason == Reason::Misdirected).then_some(NO_PRIMARY)),
             route: route.map(|route| route.name.as_str()),
             partition: progress.partition,
             node,

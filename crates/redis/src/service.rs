@@ -202,11 +202,7 @@ impl Service {
     pub fn why_unusable(&self, id: &NodeId) -> Option<String> {
         let facts = self.shared.facts.borrow().clone().ok()?;
         match facts.servers.get(id) {
-            // The check adds the address itself.
-            Some(server) => {
-                let problem = server.verdict.obstacle()?.1;
-                Some(problem.strip_prefix(&format!("{}: ", server.address)).unwrap_or(problem).to_owned())
-            }
+            Some(server) => Some(server.verdict.obstacle()?.1.to_owned()),
             // The map follows a commit a moment later.
             None => facts.stamp.map(|_| "it has left the pool".to_owned()),
         }

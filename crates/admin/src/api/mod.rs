@@ -56,6 +56,9 @@ pub struct ServiceView {
     pub no_live_owner: u64,
     /// The partition has no owner.
     pub unowned: u64,
+    /// Enough owners count as alive, and by their reports none of them serves. Only the overview takes these out of `served`.
+    #[serde(default)]
+    pub no_primary: u64,
     /// Partitions with fewer copies than the settings ask for, in `claimed` ownership.
     pub short_of_copies: u64,
     /// Partitions that take no values, because the disks of too many of their owners are full.

@@ -95,7 +95,7 @@ struct Departure {
 }
 
 /// The nodes' own reports. They are fetched only while a client asks for the overview or the metrics, or for the map
-/// while partitions have to move.
+/// while partitions have to move, and while [few nodes are alive](is_in_minority).
 #[derive(Default)]
 struct Reports {
     last: Option<NodeReports>,
@@ -179,12 +179,20 @@ pub(super) async fn watch(state: Arc<AdminState>) {
             Recorder::default()
         });
         let step = state.overview.steps.load(Ordering::Relaxed);
-        if step <= state.overview.watched_until.load(Ordering::Relaxed) {
+        if step <= state.overview.watched_until.load(Ordering::Relaxed) || is_in_minority(&state) {
             begin_reports(&state, step);
         } else {
             state.overview.reports().last = None; // The next client would see an old state.
         }
     }
+}
+
+/// Whether at most half of the nodes are alive, and so few that asking them costs little. Gossip may never declare the others
+/// dead, so only the reports tell that nothing is served.
+fn is_in_minority(state: &AdminState) -> bool {
+    let map = state.sources.snapshot.load();
+    let alive = map.nodes().iter().filter(|node| node.health == Health::Alive).count();
+    alive * 2 <= map.nodes().len() && alive as u64 <= REPORTS_PER_STEP && !map.nodes().is_empty()
 }
 
 /// Updates the table of owners if the map or the orders have changed. Blocks the thread.

@@ -47,6 +47,11 @@ pub(super) fn overview(state: &AdminState) -> OverviewView {
     let (problems, warnings) = findings.iter().cloned().partition(FindingView::is_problem);
 
     let (reports, past) = (overview.reports(), overview.past());
+    let mut service = map.service.clone().unwrap_or_default();
+    let unserved = if reports.last.is_some() { reports.unserved.len() as u64 } else { 0 };
+    service.no_primary =
+        service.served.saturating_sub(u64::from(map.cluster.partitions).saturating_sub(unserved));
+    service.served -= service.no_primary;
     let reports = reports.last.as_ref();
     let under_way = reports.map(|reports| reports.by_node.values().map(|node| node.moving).sum());
     let awaited = reports.map(NodeReports::awaited).unwrap_or_default();
@@ -70,7 +75,7 @@ pub(super) fn overview(state: &AdminState) -> OverviewView {
         problems,
         warnings,
         unreachable: reports.map(|reports| reports.unreachable.clone()).unwrap_or_default(),
-        service: map.service.clone().unwrap_or_default(),
+        service,
         nodes,
         moves: map
             .claims

@@ -97,7 +97,7 @@ fn render(events: &[EventView], json: bool) -> Result<String, Failure> {
     Ok(out)
 }
 
-/// An event as a line. The subject is added only if the text does not name it.
+/// An event as a line. The subject is left out if it stands in the text.
 fn line(event: &EventView) -> String {
     let EventView { at_ms, kind, subject, text, .. } = event;
     let subject = if text.contains(subject.as_str()) { String::new() } else { format!("{subject}: ") };

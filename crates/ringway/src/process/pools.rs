@@ -151,6 +151,18 @@ impl Pools {
         running.iter().filter_map(list).collect()
     }
 
+    /// The servers of all pools as `POOL/NODE`, also of pools that are asleep.
+    pub(super) fn node_names(&self) -> Vec<String> {
+        let mut names: BTreeSet<_> = self.lists().iter().flat_map(ObservedList::node_names).collect();
+        for (name, pool) in self.running().iter() {
+            if let Some(Source::List(list)) = pool.settings.as_ref().map(|settings| &settings.backends.source)
+            {
+                names.extend(list.iter().map(|server| format!("{name}/{}", server.id)));
+            }
+        }
+        names.into_iter().collect()
+    }
+
     /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
     async fn wake(&self, name: &str) -> Option<Arc<AwakePool>> {
         let mut awake = {

@@ -192,8 +192,8 @@ fn observe_lists(
 ) -> Result<(), RegisterError> {
     let own = cluster.listed().map(|backends| (backends.snapshot(), backends.views()));
     let (pools, shown) = (Arc::clone(pools), Arc::clone(pools));
-    let in_pools = move || shown.lists().iter().flat_map(ObservedList::node_names).collect();
-    control_metrics::show_nodes(metrics, cluster.sources().snapshot, in_pools);
+    let in_pools = move || shown.node_names();
+    control_metrics::show_nodes(metrics, cluster.feed(ClaimHints::default()).snapshot, in_pools);
     control_metrics::observe_lists(metrics, move || {
         let own = own.iter().map(|(snapshot, views)| ObservedList {
             pool: None,
