@@ -4,13 +4,18 @@
    and browsers open only six connections to a host. */
 
 const POLL_MS = 1000, HIDDEN_POLL_MS = 10000;
-const ANSWER_MS = 2000, TABLE_ANSWER_MS = 15000, PLAN_ANSWER_MS = 30000;
+const ANSWER_MS = 2000, TABLE_ANSWER_MS = 15000, POOLS_ANSWER_MS = 30000, PLAN_ANSWER_MS = 30000;
+/* A process without pools is asked this often whether a reload has added some. */
+const NO_POOLS_MS = 5000;
 const EVENTS_MAX = 500;
+/* The path of the page about the whole process. The pages of its pools are below. */
+const ROOT = location.pathname.replace(/pools\/[^/]+\/$/, ''), IS_POOL_PAGE = ROOT !== location.pathname;
 /* In a table of owners: no owner. */
 const NONE = 0xffff;
 
 /* The last answers. `heard` is the time of the last successful update. `trouble` is the last error since then, and
-   `silentSince` the start of the first failed update since then. `token` is what the user typed. */
+   `silentSince` the start of the first update since then. `token` is what the user typed. `process` is the
+   answer of `/v1/pools`, which also serves as the `overview` of a process that has only pools, and several. */
 const known = { heard: 0, trouble: null, silentSince: 0, token: '', hasStopped: false };
 function forget() {
   Object.assign(known, { overview: null, table: null, members: [], events: [], groups: [], next: 0 });
@@ -54,11 +59,11 @@ async function ask(path, { body, order = false, wait = ANSWER_MS } = {}) {
 
 /* Brings `known` up to date. */
 async function refresh() {
-  await refreshPools();
-  const overview = await ask('v1/overview');
+  const process = await askForPools(), hasOwnNodes = !(process?.only && process.pools.length > 1);
+  const overview = hasOwnNodes ? await ask('v1/overview') : { ...process, ready: true, nodes: [] };
   const hasRestarted = known.overview && known.overview.life !== overview.life;
   if (hasRestarted) forget();
-  if (known.table?.digest !== overview.owners) await refreshTable(known.table?.digest);
+  if (hasOwnNodes && known.table?.digest !== overview.owners) await refreshTable(known.table?.digest);
   const { events, groups = [], next } = await ask('v1/events?after=' + known.next);
   const isFirst = !known.overview;
   known.events = known.events.concat(events.filter(isShown)).slice(-EVENTS_MAX);
@@ -66,9 +71,16 @@ async function refresh() {
     const text = `${overview.asked} has restarted, and does not know what happened before`;
     known.events.push({ id: 0, at_ms: overview.life, kind: 'restarted', subject: overview.asked, text });
   }
-  Object.assign(known, { overview, groups, next, heard: Date.now(), trouble: null, silentSince: 0 });
+  Object.assign(known, { process, overview, groups, next, heard: Date.now(), trouble: null, silentSince: 0 });
   // The page needs the other members only for links, so it fetches their list less often.
-  if (isFirst || Date.now() - known.membersAsked > 30000) await refreshMembers();
+  if (hasOwnNodes && (isFirst || Date.now() - known.membersAsked > 30000)) await refreshMembers();
+}
+
+async function askForPools() {
+  const { process, poolsAsked } = known;
+  if (IS_POOL_PAGE || (process?.pools.length === 0 && Date.now() - poolsAsked < NO_POOLS_MS)) return process;
+  known.poolsAsked = Date.now();
+  return ask('v1/pools', { wait: POOLS_ANSWER_MS });
 }
 
 async function refreshTable(since) {
@@ -100,15 +112,16 @@ async function poll(changed) {
   clearTimeout(timer);
   isAsking = true;
   const begun = Date.now();
+  known.silentSince ||= begun;
   try {
     await refresh();
   } catch (error) {
     known.trouble = error;
-    known.silentSince ||= begun;
     known.hasStopped = error instanceof Refusal && error.asksForLogin;
   }
   isAsking = false;
   changed();
-  const pause = document.hidden ? HIDDEN_POLL_MS : POLL_MS;
+  // A listener that is slow to describe its pools rests for as long as it has worked.
+  const pause = Math.max(document.hidden ? HIDDEN_POLL_MS : POLL_MS, known.trouble ? 0 : 2 * (Date.now() - begun));
   if (!known.hasStopped) timer = setTimeout(poll, Math.max(50, begun + pause - Date.now()), changed);
 }

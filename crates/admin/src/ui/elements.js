@@ -19,6 +19,8 @@ const svg = (tag, props = {}, ...children) =>
 
 const icon = (level) => svg('svg', { class: 'i ' + level, 'aria-hidden': 'true' }, svg('use', { href: '#i-' + level }));
 const bold = (text) => el('b', { textContent: text });
+const end = (...text) => el('span', { className: 'end soft' }, ...text);
+const cell = (content, kind = '') => el('td', { className: kind }, content);
 const point = (level, ...text) => el('li', {}, icon(level), el('span', {}, ...text));
 /* A click on this button calls `ACTIONS[action](argument)` (main.js). */
 const button = (text, action, argument = '', props = {}) =>
@@ -51,6 +53,8 @@ function morph(now, next) {
 /* Shows exactly these children in the element with this id. */
 const show = (id, ...children) => morph($(id), fill($(id).cloneNode(false), {}, children));
 
+const sumOf = (list, value) => list.reduce((sum, item) => sum + value(item), 0);
+
 /* The following functions write numbers. Measured values are rounded to the digits that mean something. */
 const num = (n) => n.toLocaleString('en');
 const many = (n, one, more = one + 's') => `${num(n)} ${n === 1 ? one : more}`;
@@ -59,8 +63,9 @@ const percent = (part) => (part > 0 && part < 0.001 ? 'below 0.1' : +(100 * part
 function millis(v) {
   return v == null ? '–' : v >= 1000 ? +(v / 1000).toFixed(1) + ' s' : +v.toPrecision(v < 10 ? 2 : 3) + ' ms';
 }
-/* Requests a second to a node. */
-const rate = ({ per_second: perSecond }) => (perSecond == null ? '–' : num(Math.round(perSecond)));
+const perSecond = (v) => (v == null ? '–' : num(+v.toFixed(v < 10 ? 1 : 0)));
+/* Requests a second to a node or a pool. */
+const rate = (node) => perSecond(node.per_second);
 function size(bytes) {
   let unit = 0;
   for (; bytes >= 1024 && unit < 5; unit++) bytes /= 1024;
@@ -79,9 +84,9 @@ function clock(at, now = Date.now()) {
   if (Math.abs(now - at) < 18 * 3600e3) return time;
   return date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' }) + ' ' + time.slice(0, 5);
 }
-/* The listener's texts begin in lower case. Names of nodes, processes and settings stay as they are. */
+/* The listener's texts begin in lower case. Only a plain word gets a capital: `names` and settings keep their case. */
 function capital(text, names = []) {
   const first = text.split(/[\s:,]/, 1)[0];
-  return names.includes(first) || /[._]/.test(first) ? text : text.charAt(0).toUpperCase() + text.slice(1);
+  return names.includes(first) || /[^a-z]/.test(first) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 const sentence = (text, names) => (text ? capital(text, names).replace(/[^.!?…]$/, '$&.') : '');

@@ -5,44 +5,52 @@ const COLUMNS = [['id', 'Node'], ['level', 'State'], ['zone', 'Zone', 'wide'], [
   ['owned', 'Copies', 'n wide'], ['per_second', 'Requests/s', 'n wide'], ['p90_ms', '9 of 10 within', 'n'],
   ['', 'Actions', 'wide']];
 const SEVERITY = { bad: 0, warn: 1, busy: 2, fine: 3, note: 4 };
-/* What the user has chosen, and the order of the rows on the page. */
-const view = { sort: 'level', isDescending: false, rows: 12, find: '', order: [], events: 9 };
+/* What the user has chosen. For each table also the order of its rows on the page. */
+const tableView = () => ({ sort: 'level', isDescending: false, rows: 12, find: '', order: [] });
+const view = { nodes: tableView(), pools: tableView(), events: 9, findings: 6 };
+/* The ids of the elements of the table of pools begin with this prefix. */
+const PREFIXES = { nodes: '', pools: 'pool-' };
 
-function sortBy(key) {
-  const isDescending = view.sort === key ? !view.isDescending : !/^(id|zone|level)$/.test(key);
-  Object.assign(view, { sort: key, isDescending, order: [] });
+function sortBy(table, key) {
+  const isDescending = view[table].sort === key ? !view[table].isDescending : !/^(id|zone|level)$/.test(key);
+  Object.assign(view[table], { sort: key, isDescending, order: [] });
 }
 
-/* The nodes that match the search, in order. Rows keep their places while the pointer or the focus is among them, so
-   that no button moves away from under it. */
-function sortedNodes(S) {
-  const { sort, isDescending, find } = view, sign = isDescending ? -1 : 1;
-  // Of equally bad nodes, the one with more failures comes first.
-  const value = (node) => (sort === 'level' ? SEVERITY[node.level] - node.failures / (node.failures + 1) : node[sort] ?? -1);
-  const words = (n) => `${n.id} ${S.isList ? n.data : n.zone} ${n.word}`.toLowerCase();
-  const found = S.nodes.filter((n) => words(n).includes(find.toLowerCase()));
-  const place = new Map(view.order.map((id, i) => [id, i])), isInUse = $('rows').matches(':hover, :focus-within');
+const matches = (table, words) => words.toLowerCase().includes(view[table].find.toLowerCase());
+
+/* Lower is worse. Of equally bad nodes or pools, the one with more failures comes first. */
+const rankOf = ({ level, failures }) => SEVERITY[level] - failures / (failures + 1);
+
+/* Draws the table of `nodes` or `pools` with the items that were `found`. Rows keep their places while the pointer or
+   the focus is among them, so that no button moves away from under it. */
+function drawSorted(table, columns, found, rowsOf) {
+  const { sort, isDescending, rows, find, order } = view[table], sign = isDescending ? -1 : 1, prefix = PREFIXES[table];
+  const value = (item) => (sort === 'level' ? rankOf(item) : item[sort] ?? -1);
+  const place = new Map(order.map((id, i) => [id, i])), isInUse = $(prefix + 'rows').matches(':hover, :focus-within');
   const byValue = (a, b) => (value(a) < value(b) ? -sign : value(a) > value(b) ? sign : a.id < b.id ? -1 : 1);
   const byPlace = (a, b) => (place.get(a.id) ?? Infinity) - (place.get(b.id) ?? Infinity) || 0;
   found.sort((a, b) => (isInUse && byPlace(a, b)) || byValue(a, b));
-  view.order = found.map((node) => node.id);
-  return found;
-}
-
-function drawTable(S) {
-  const found = sortedNodes(S), { sort, isDescending, rows, find } = view;
-  show('cols', ...(S.isList ? SERVER_COLUMNS : COLUMNS).map(([key, name, kind = '']) => {
+  view[table].order = found.map((item) => item.id);
+  show(prefix + 'cols', ...columns.map(([key, name, kind = '']) => {
     const arrow = sort === key ? (isDescending ? ' ↓' : ' ↑') : '';
-    const th = el('th', { className: kind, scope: 'col' },
-      key ? button(name + arrow, 'sort', key) : el('span', { className: 'sr', textContent: name }));
+    const th = el('th', { className: kind, scope: 'col' }, !key ? el('span', { className: 'sr', textContent: name })
+      : button(name + arrow, 'sort', key, { 'data-table': table }));
     if (arrow) th.setAttribute('aria-sort', isDescending ? 'descending' : 'ascending');
     return th;
   }));
+  show(prefix + 'rows', ...found.slice(0, rows).flatMap(rowsOf));
+  const hidden = found.length - rows, count = find ? many(found.length, 'match', 'matches') : '';
+  say($(prefix + 'shown'), hidden > 0 ? `${num(rows)} of ${num(found.length)}` : count);
+  $(prefix + 'more').hidden = hidden <= 0;
+  say($(prefix + 'more'), `Show ${num(Math.min(100, hidden))} more`);
+}
+
+function drawTable(S) {
+  const found = S.nodes.filter((n) => matches('nodes', `${n.id} ${S.isList ? n.data : n.zone} ${n.word}`));
   const tops = { primaries: 1, per_second: 1, p90_ms: 4 * S.usual.p90_ms || 1 };
   for (const node of S.nodes) for (const key in tops) tops[key] = Math.max(tops[key], node[key] || 0);
   const longest = Math.max(...S.nodes.map((n) => Math.max(n.primaries, n.owned, n.per_second || 0)));
   $('rows').parentNode.classList.toggle('long', longest >= 1e6);
-  const cell = (content, kind = '') => el('td', { className: kind }, content);
   const gauge = (node, key, text, kind = '') => {
     const inner = el('i');
     inner.style.width = Math.round((100 * (node[key] || 0)) / tops[key]) + '%';
@@ -50,8 +58,8 @@ function drawTable(S) {
       el('span', { className: 'fig', textContent: text }));
   };
   const name = (node) => cell(button(node.id, 'node', node.id, { className: 'link' }));
-  show('rows', ...found.slice(0, rows).map((node) => {
-    if (S.isList) return el('tr', { 'data-k': node.id }, name(node), ...serverRow(S, node, cell, gauge));
+  drawSorted('nodes', S.isList ? serverColumns(S) : COLUMNS, found, (node) => {
+    if (S.isList) return el('tr', { 'data-k': node.id }, name(node), ...serverRow(S, node, gauge));
     const mayGo = S.isClaimed && node.up && node.level !== 'note';
     const action = !mayGo ? 'Look at' : node.phase === 'active' ? 'Take out' : 'Keep';
     return el('tr', { 'data-k': node.id }, name(node),
@@ -60,12 +68,7 @@ function drawTable(S) {
       gauge(node, 'per_second', rate(node), node.hot ? 'wide hot' : 'wide'),
       gauge(node, 'p90_ms', millis(node.p90_ms), node.slow ? 'hot' : ''),
       cell(button(action + ' …', 'node', node.id, { 'aria-label': `${action} ${node.id} …` }), 'wide'));
-  }));
-  const hidden = found.length - rows;
-  const matches = find ? many(found.length, 'match', 'matches') : '';
-  say($('shown'), hidden > 0 ? `${num(rows)} of ${num(found.length)}` : matches);
-  $('more').hidden = hidden <= 0;
-  say($('more'), `Show ${num(Math.min(100, hidden))} more`);
+  });
 }
 
 /* Why partitions wait for a node, and what to do. */
@@ -83,7 +86,6 @@ function drawMoves(S, mayOrder) {
   if (!moves) return;
   const { paused_by: pausedBy } = moves, ready = readyToMove(S);
   say($('pace'), paceOf(moves, ready));
-  const end = (text) => el('span', { className: 'end soft', textContent: text });
   const receivers = ready ? S.nodes.filter((n) => n.gets).sort((a, b) => b.gets - a.gets) : [];
   const flow = receivers.slice(0, 4).map((n) => el('li', {}, icon('busy'), 'to ' + n.id, end(copies(n.gets))));
   if (receivers.length > 4) {
@@ -114,7 +116,7 @@ async function explain(key) {
   if (!key) return show('answer', 'Type a key first.');
   let answer;
   try {
-    if (S.isList) return show('answer', ...await explainToReader(key));
+    if (S.isList || S.pools.length) return show('answer', ...await explainToReader(S, key));
     answer = await ask('v1/explain', { body: { key } });
   } catch (error) {
     return show('answer', el('p', { className: 'bad' }, errorText(error)));
@@ -122,8 +124,8 @@ async function explain(key) {
   map.partition = answer.partition;
   const owners = answer.owners.map(({ id, role, zone, health }) => {
     const level = { alive: 'fine', suspect: 'warn' }[health] || 'bad';
-    const text = `${zone}, ${(HEALTH_WORDS[health] || health).toLowerCase()}`;
-    return el('li', {}, icon(level), bold(id), text, el('span', { className: 'end soft', textContent: role }));
+    const text = `${zone}, ${(STATE_WORDS[health] || health).toLowerCase()}`;
+    return el('li', {}, icon(level), bold(id), text, end(role));
   });
   const goal = answer.choice ? [', and goes to ', bold(answer.choice), '.'] : ['. No owner answers at present.'];
   show('answer', el('p', {}, el('code', {}, key), ' belongs to partition ', bold(num(answer.partition)), ...goal),
@@ -152,15 +154,18 @@ const GROUPED = {
 /* Most events of single partitions are hidden, because there are too many to read. `groups` summarises them. */
 const isShown = (event) => !event.subject.startsWith('partition ') || event.kind === 'forced' || event.kind === 'alarm';
 
+/* The subjects of a pool's events begin with its name, which its own page leaves out. */
+const subjectOf = ({ pool }, { subject }) => (pool ? subject.replace(pool + '/', '') : subject);
+
 function drawEvents(S) {
-  const names = [S.asked, ...S.nodes.map((node) => node.id)];
   const rows = known.groups.map((group) => {
     const { kind, at_ms: at } = group;
     return { at, key: kind + at, ...describeGroup(S, group) };
   });
   const groups = {};
   for (const event of known.events) {
-    const { kind, subject, at_ms: at } = event, [one, more] = GROUPED[kind] || [], group = groups[kind];
+    const { kind, at_ms: at } = event, subject = subjectOf(S, event);
+    const [one, more] = GROUPED[kind] || [], group = groups[kind];
     if (more && group && at - group.at < GROUP_MS) {
       group.subjects.push(subject);
       const { subjects } = group, others = subjects.length - GROUP_NAMES_MAX;
@@ -168,7 +173,7 @@ function drawEvents(S) {
       Object.assign(group, { at, text: `${num(subjects.length)} ${more}: ${shown}` });
       continue;
     }
-    const text = one ? `${subject} ${one}` : capital(event.text, names);
+    const text = one ? `${subject} ${one}` : capital(event.text, [subject, ...S.names]);
     const row = { at, subjects: [subject], key: kind + event.id, level: EVENT_LEVELS[kind] || 'note', text };
     rows.push(row);
     groups[kind] = row;

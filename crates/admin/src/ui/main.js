@@ -13,26 +13,30 @@ function render() {
   const start = performance.now(), silence = known.silentSince ? Date.now() - known.silentSince : 0;
   const unusual = unusualState(silence), age = Math.round((Date.now() - known.heard) / 1000);
   if (known.overview) S = judge();
-  $('rest').hidden = !S || !S.partitions || !S.nodes.length;
+  const hasNodes = S?.partitions > 0 && S.nodes.length > 0;
+  $('rest').hidden = !hasNodes && !S?.pools.length;
+  $('shares').hidden = $('nodes').hidden = !hasNodes;
+  $('skip').href = S?.pools.length ? '#pools' : '#nodes';
   $('login').hidden = !/^(no|wrong)_token$/.test(known.trouble?.reason);
   $('page').classList.toggle('old', unusual != null);
   $('page').classList.toggle('late', unusual != null || silence > LATE_MS);
   const from = known.overview ? `, as ${known.overview.asked} sees it` : '';
-  say($('live'), unusual?.isLive ? 'Live' : unusual ? 'Not live' : silence > LATE_MS ? `Last answer ${age} s ago` : 'Live' + from);
+  say($('live'), unusual ? 'Not live' : silence > LATE_MS ? `Last answer ${age} s ago` : 'Live' + from);
   if (unusual) drawVerdict(unusual);
-  drawPools();
+  drawHeader(S);
   if (S) {
     const mayOrder = !unusual;
     drawHeadings(S);
-    drawCluster(S);
     if (!unusual) lastVerdict = drawHealth(S);
     drawFacts(S);
     const mapStart = performance.now();
     drawMap(S);
     performance.measure('map', { start: mapStart });
-    drawTable(S);
+    drawPools(S);
+    if (hasNodes) drawTable(S);
     drawMoves(S, mayOrder);
     drawRoutes(S);
+    drawTables(S);
     drawEvents(S);
     drawNode(S, mayOrder);
   }
@@ -45,7 +49,6 @@ function unusualState(silence) {
   const then = overview && S ? [point('note', `What you see below is from ${clock(known.heard)}.`)] : [];
   if (hasStopped) return unauthorised(trouble, then);
   if (!overview && !trouble) return { level: 'note', title: 'Connecting …', points: [] };
-  if (trouble?.reason === 'several_pools') return { ...judgePools(), isLive: true };
   if (trouble instanceof Refusal && (!overview || silence > LATE_MS)) {
     const title = trouble.reason === 'starting' ? 'The process is starting.' : 'The answer was an error.';
     const text = `${sentence(trouble.message)} ${sentence(trouble.next)}`;
@@ -67,7 +70,7 @@ function unusualState(silence) {
     const points = [point('bad', text, ...otherMembers()), said()];
     return { level: 'bad', title: `${overview.asked} is cut off.`, points };
   }
-  if (!overview.ready && !overview.nodes.length) {
+  if (!overview.ready && !overview.nodes.length && !overview.backends) {
     const points = [point('warn', sentence(overview.reason || 'no reason given; see its log'))];
     return { level: 'warn', title: `${overview.asked} is not ready.`, points };
   }
@@ -114,7 +117,8 @@ async function pause(order, pressed) {
 
 const ACTIONS = {
   node: openNode, close: () => $('node').close(), preview: (id) => preview(id), commit, keep, pause, retry: resume,
-  sort: (key) => { sortBy(key); drawTable(S); },
+  sort: (key, pressed) => { sortBy(pressed.dataset.table, key); render(); },
+  findings: () => { view.findings = Infinity; render(); },
 };
 
 /* One listener for all buttons, as the lists are updated in place. */
@@ -124,9 +128,11 @@ document.addEventListener('click', ({ target }) => {
   ACTIONS[pressed.dataset.do](pressed.dataset.arg, pressed);
 });
 $('node').addEventListener('close', () => { dialog.id = ''; });
-$('more').addEventListener('click', () => { view.rows += 100; drawTable(S); });
+for (const [table, prefix] of Object.entries(PREFIXES)) {
+  $(prefix + 'more').addEventListener('click', () => { view[table].rows += 100; render(); });
+  $(prefix + 'find').addEventListener('input', ({ target }) => { view[table].find = target.value.trim(); render(); });
+}
 $('older').addEventListener('click', () => { view.events += 50; drawEvents(S); });
-$('find').addEventListener('input', ({ target }) => { view.find = target.value.trim(); drawTable(S); });
 $('tint').addEventListener('change', ({ target }) => { map.tint = target.value; drawMap(S); });
 $('ask').addEventListener('submit', async (event) => {
   event.preventDefault();
@@ -157,5 +163,5 @@ $('map').addEventListener('keydown', (event) => {
 new ResizeObserver(() => { if (S) drawMap(S); }).observe($('map'));
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => { if (S) drawMap(S); });
 document.addEventListener('visibilitychange', () => { if (!document.hidden) poll(render); });
-setInterval(() => { if (known.silentSince) render(); }, 1000);
+setInterval(() => { if (known.silentSince && Date.now() - known.silentSince > LATE_MS) render(); }, 1000);
 poll(render);

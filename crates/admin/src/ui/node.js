@@ -71,8 +71,8 @@ function mayStop(S, node) {
     return point('bad', bold('Not now. '), text);
   }
   if (!S.isClaimed) return yes('Every partition on it has another live owner, which gets the requests meanwhile.');
-  const other = S.problems.find((problem) => problem.isOfHealth);
-  if (other) return point('warn', bold('Better wait. '), `${other.title} Stop a node only when all others are well.`);
+  const other = S.findings.find(({ level, pool }) => level === 'problem' && !pool);
+  if (other) return point('warn', bold('Better wait. '), `${other.title}. Stop a node only when all others are well.`);
   const minutes = lasts(S.replace_after_seconds).replace('about ', '');
   return yes(`Every partition on it has enough other live copies. Send ${id} a SIGTERM: it hands over the `
     + `${many(primaries, 'partition')} that it leads, then ends. `

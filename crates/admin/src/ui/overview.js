@@ -11,7 +11,7 @@ function drawVerdict({ level, title, points, counts = [] }, problems = 0) {
   $('verdict').dataset.level = level;
   show('why', ...points);
   drawRing(counts, level);
-  const name = known.overview ? known.overview.cluster.name + ' – ' : '';
+  const { pool, cluster, asked } = known.overview || {}, name = asked ? `${pool || cluster?.name || asked} – ` : '';
   document.title = `${problems ? `(${problems}) ` : ''}${title} – ${name}ringway`;
   const circle = `<circle cx="8" cy="8" r="5.5" fill="none" stroke="${ICON_COLOURS[level]}" stroke-width="5"`
     + `${problems ? ' stroke-dasharray="24 11"' : ''}/>`;
@@ -35,89 +35,148 @@ function drawRing(counts, level) {
   show('ring', ...(all ? arcs : [arc('3 3.25', 0, 'x')]), svg('path', { d: MARKS[level] }));
 }
 
-function drawCluster(S) {
-  if (S.isList) return show('cluster', bold(many(S.nodes.length, 'server')));
+/* The header says what the page is about. The page of a pool links back to that of the process. */
+function drawHeader(S) {
+  const back = IS_POOL_PAGE ? [el('a', { href: ROOT, textContent: 'All pools' }), ' / '] : [];
+  if (!S) return show('cluster', back[0]);
+  if (S.isList) {
+    const servers = many(S.nodes.length + sumOf(S.pools, (pool) => pool.servers || 0), 'server');
+    const name = S.pool ? 'Pool ' + S.pool : S.pools.length ? many(S.pools.length, 'pool') : '';
+    const text = S.pool ? `  ${S.protocol.name}, ${servers}` : '  ' + servers;
+    return show('cluster', ...back, bold(name || servers), name ? el('span', { className: 'soft' }, text) : null);
+  }
   const { name, replicas } = S.cluster;
   const each = S.isClaimed ? `${copies(replicas)} of each` : many(replicas, 'owner') + ' each';
   const text = `  ${many(S.nodes.length, 'node')}, ${num(S.partitions)} partitions, ${each}`;
   show('cluster', bold(name), el('span', { className: 'soft wide', textContent: text }));
 }
 
-/* Longer faults stand below the headline. */
-const HEADLINE_CHARS = 90;
+/* Requests that got no regular response: the column of the history, the verb, and the verb in the past. */
+const LOSSES = [[FAILED, 'fail', 'failed'], [REFUSED, 'are refused', 'refused'],
+  [ABANDONED, 'are abandoned', 'abandoned']];
+/* The headline covers the requests of this time, and the numbers those of `FACT_SECONDS`. */
+const HEADLINE_SECONDS = 10, FACT_SECONDS = 5;
+const shareOf = (rows, column) => total(rows, column) / (total(rows, ANSWERED) + total(rows, ABANDONED));
 
-/* The verdict while answers come: problems first, then what moves, else that all is well. Returns its title. */
+/* The verdict while answers come: the findings, else what moves, else that all is well. Returns its title. */
 function drawHealth(S) {
-  const { problems, count } = S, toMove = S.moves?.to_move || 0, unserved = count[UNSERVED];
-  const level = problems.length ? problems[0].level : toMove ? 'busy' : 'fine';
-  const served = unserved ? many(unserved, 'partition is', 'partitions are') + ' not served.' : 'Everything is served.';
-  const [first] = problems, isShort = first?.title.length < HEADLINE_CHARS && (first.node || S.isList || !unserved);
-  const name = isShort ? first.title : first?.node ? first.node.id + ' needs attention.'
-    : unserved ? '' : 'Something needs attention.';
-  const title = !first ? (toMove ? 'Partitions move. ' + served : 'All is well.')
-    : `${name} ${S.isList ? clientsNotice(S, first) : served}`.trim();
-  const points = problems.slice(0, 5).map((problem, i) => reason(problem, isShort && !i));
-  if (!first && S.isList) points.push(point('fine', allServersAnswer(S)));
-  else if (!first) {
-    const has = S.isClaimed ? `every partition has its ${copies(S.cluster.replicas)}` : 'every partition has an owner';
-    const moving = toMove ? many(toMove, 'partition is on its way', 'partitions are on their way') : 'nothing moves';
-    points.push(point('fine', `${many(S.upCount, 'node answers', 'nodes answer')}, ${has}, and ${moving}.`));
-  }
+  const { findings } = S, [first] = findings, isMoving = S.moves?.to_move > 0, loss = recentLoss(S);
+  const level = first ? LEVELS[first.level] : isMoving ? 'busy' : loss ? 'note' : 'fine';
+  const cause = first ? titleOf(first) : isMoving ? 'Partitions move.' : '';
+  const title = `${cause} ${clientsNotice(S, cause, loss)}`.trim() || 'All is well.';
+  const points = findings.slice(0, view.findings).map((finding, i) => findingPoint(S, finding, !i));
+  const hidden = findings.length - points.length;
+  if (hidden) points.push(point('note', button(`Show ${num(hidden)} more`, 'findings', '', { className: 'link' })));
+  if (!first) points.push(point('fine', summaryOf(S)), pastLosses(S));
   if (S.unreachable?.length) {
     const names = S.unreachable.slice(0, 5).join(', ') + (S.unreachable.length > 5 ? ' and others' : '');
     const text = `${S.asked} does not reach the admin listener of ${names}, so some problems may be missing here.`;
     points.push(point('note', text));
   }
-  if (problems.length > 5) points.push(point('note', `and ${num(problems.length - 5)} more: see the nodes below`));
-  drawVerdict({ level, title, points, counts: count }, problems.filter((problem) => problem.level !== 'busy').length);
+  drawVerdict({ level, title, points, counts: S.pools.length ? poolCounts(S) : S.count }, findings.length);
   return title;
 }
 
-/* A problem as a point. The first one's title is already the headline. */
-function reason({ level, title, text, next, rest, node }, isHeadline) {
-  const parts = [[isHeadline ? '' : title, bold], [text, String], [next, bold], [rest, String]]
-    .filter(([words]) => words).map(([words, style]) => style(words + ' '));
-  if (node) parts.push(button('Look at ' + node.id, 'node', node.id, { className: 'link' }));
-  if (node?.done != null && level === 'busy') parts.push(bar(node.id + ' leaves', node.done));
-  return point(level, ...parts);
+const titleOf = ({ pool, title }) => `${pool ? `Pool ${pool}: ` : ''}${title}.`;
+
+/* The largest share of the recent requests that got no regular response, as a sentence; empty if all got one. */
+function recentLoss(S) {
+  const rows = lastRows(S, HEADLINE_SECONDS);
+  const [[share, verb]] = LOSSES.map(([column, verb]) => [shareOf(rows, column), verb]).sort((a, b) => b[0] - a[0]);
+  return share ? `${capital(percent(share))} of ${S.pools.length ? 'all' : 'the'} ${S.unit} ${verb}.` : '';
 }
 
-/* The numbers. Those about requests are from the process that serves the page, and cover the last 5 s. `Waiting` is the
-   latest value. */
+/* What clients notice, as the second sentence of the headline. */
+function clientsNotice(S, cause, loss) {
+  const unserved = S.isList ? 0 : S.partitions - S.service.served;
+  if (unserved) return many(unserved, 'partition is', 'partitions are') + ' not served.';
+  if (loss || !cause) return loss;
+  if (S.isList) return isLossless(S) && S.findings.every((f) => f.code === 'backend_down') ? 'No request fails.' : '';
+  // `service` counts the live owners, and does not know whether one of them leads.
+  return S.pools.length || worstOf(S, (f) => f.code === 'no_primary') ? '' : 'Everything is served.';
+}
+
+/* Whether requests arrive, and all requests of the history got a regular response. */
+const isLossless = (S) =>
+  total(lastRows(S, HEADLINE_SECONDS), ANSWERED) > 0 && LOSSES.every(([column]) => !total(S.history.rows, column));
+
+/* The first point if there is no finding. */
+function summaryOf(S) {
+  if (S.isList) {
+    const asleep = S.pools.filter((pool) => pool.idle).length;
+    return `${many(S.upCount, 'server answers', 'servers answer')}${isLossless(S) ? ', and nothing fails' : ''}. `
+      + (asleep ? `${many(asleep, 'pool is', 'pools are')} asleep: without requests, servers are not checked.` : '')
+      + (S.pools.length ? '' : `The list comes from ${S.backends.source}.`);
+  }
+  const has = S.isClaimed ? `every partition has its ${copies(S.cluster.replicas)}` : 'every partition has an owner';
+  const toMove = S.moves?.to_move;
+  const moving = toMove ? many(toMove, 'partition is on its way', 'partitions are on their way') : 'nothing moves';
+  return `${many(S.upCount, 'node answers', 'nodes answer')}, ${has}, and ${moving}.`;
+}
+
+function pastLosses(S) {
+  const counts = LOSSES.map(([column, , verb]) => [total(S.history.rows, column), verb]).filter(([count]) => count);
+  const text = counts.map(([count, verb]) => `${num(count)} ${verb}`).join(', ');
+  return text ? point('note', `${capital(S.unit)} of the last ${historyLength(S)}: ${text}.`) : null;
+}
+
+function historyLength({ history: { rows, step_ms: step } }) {
+  const seconds = Math.round((rows.length * step) / 1000);
+  return seconds < 90 ? many(seconds, 'second') : many(Math.round(seconds / 60), 'minute');
+}
+
+/* A finding as a point. The title of the first one is the headline. */
+function findingPoint(S, finding, isHeadline) {
+  const { level, code, fault, next, pool } = finding, names = [finding.node, ...S.names];
+  const node = !pool && S.nodes.find(({ id }) => id === finding.node), detail = node && detailOf(S, finding, node);
+  const parts = [[!isHeadline && titleOf(finding), bold], [sentence(fault, names), String], [detail, String],
+    [sentence(next, names), bold]].filter(([words]) => words).map(([words, style]) => style(words + ' '));
+  if (pool) parts.push(poolLink(pool, 'Look at ' + pool));
+  if (node) parts.push(button('Look at ' + node.id, 'node', node.id, { className: 'link' }));
+  if (code === 'drained' && node?.done != null) parts.push(bar(node.id + ' leaves', node.done));
+  return point(LEVELS[level], ...parts);
+}
+
+/* The numbers. Those about requests are from the process that serves the page. `Waiting` is the latest value. A number
+   has the icon of the worst finding about it. */
 function drawFacts(S) {
-  const { rows, step_ms: step } = S.history, recent = rows.slice(-Math.ceil(5000 / step)), last = rows.at(-1);
-  const sum = (k) => recent.reduce((total, row) => total + row[k], 0), requests = sum(0), failed = sum(1);
-  const perSecond = recent.length ? (1000 * requests) / (recent.length * step) : 0;
-  const slowest = recent.reduce((most, row) => (row[2] == null ? most : Math.max(most ?? 0, row[2])), null);
-  const { count, partitions, moves } = S, unserved = count[UNSERVED], short = unserved + count[SHORT];
-  const waiting = last?.[3] || 0;
-  const takesPart = S.nodes.filter((n) => n.takesPart).length;
+  const { rows, step_ms: step } = S.history, recent = lastRows(S, FACT_SECONDS), last = rows.at(-1);
+  const slowest = recent.reduce((most, row) => (row[P99] == null ? most : Math.max(most ?? 0, row[P99])), null);
   const fact = (name, value, unit, level, column) => {
     const small = el('small', { textContent: unit, className: column == null ? 'under' : '' });
     const line = column == null ? null : drawLine(S, column);
     const dd = el('dd', {}, level ? icon(level) : null, (level ? ' ' : '') + value + ' ', small, line);
     return el('div', {}, el('dt', { textContent: name }), dd);
   };
-  const traffic = {
-    perSecond: fact(S.isRedis ? 'Commands' : 'Requests', rows.length ? num(Math.round(perSecond)) : '–', 'a second', '', 0),
-    failed: fact('Failed', requests ? percent(failed / requests) : '–', '', failed > requests / 100 && 'bad', 1),
-    slowest: fact('99 of 100 within', millis(slowest), '', slowest > 1000 && 'warn', 2),
-    waiting: fact('Waiting', last ? num(waiting) : '–', S.isList ? 'for a server' : 'for a primary', waiting > 9 && 'warn', 3),
+  const about = (...codes) => worstOf(S, ({ code }) => codes.includes(code));
+  const loss = (name, column, level) => {
+    const share = shareOf(recent, column);
+    return fact(name, Number.isNaN(share) ? '–' : percent(share), '', share && level, column);
   };
-  const shares = S.isClaimed ? 'With all copies' : 'With all owners up';
-  const facts = S.isList ? serverFacts(S, fact, traffic) : [
-    fact('Nodes up', num(S.upCount), 'of ' + num(takesPart), S.upCount < takesPart && 'warn'),
-    fact('Partitions served', num(partitions - unserved), 'of ' + num(partitions), unserved && 'bad'),
-    fact(shares, num(partitions - short), 'of ' + num(partitions), short && 'warn'),
+  const answered = last ? perSecond((1000 * total(recent, ANSWERED)) / (recent.length * step)) : '–';
+  const traffic = [fact(S.units.length > 1 ? 'Traffic' : capital(S.unit), answered, 'a second', '', ANSWERED),
+    loss('Failed', FAILED, about('requests_fail', 'route_fails', 'backend_fails')),
+    ...(S.isList ? [loss('Refused', REFUSED, about('refusals')), loss('Abandoned', ABANDONED, about('clients_give_up'))]
+      : []),
+    fact('99 of 100 within', millis(slowest), '', about('slow'), P99),
+    fact('Waiting', last ? num(last[WAITING]) : '–', S.isList ? 'for a server' : 'for a primary', '', WAITING)];
+  const down = S.allNodes.find((node) => !node.up);
+  const up = fact(S.isList ? 'Servers up' : 'Nodes up', num(S.upCount), 'of ' + num(S.allNodes.length), down?.level);
+  const state = !S.isList ? [up, ...partitionFacts(S, fact)] : S.pools.length ? [poolFact(S, fact), up]
+    : [up, fact('Connections', num(sumOf(S.nodes, (node) => node.connections || 0)), 'to the servers')];
+  show('facts', ...state, ...traffic);
+  $('scope').hidden = !last;
+  say($('scope'), `${capital(S.unit)} are those that ${S.asked} has answered; the lines show the last `
+    + historyLength(S) + '.');
+}
+
+function partitionFacts(S, fact) {
+  const { count, partitions, moves, service: { served } } = S, short = count[UNSERVED] + count[SHORT];
+  const ofAll = 'of ' + num(partitions);
+  return [fact('Partitions served', num(served), ofAll, served < partitions && 'bad'),
+    fact(S.isClaimed ? 'With all copies' : 'With all owners up', num(partitions - short), ofAll, short && 'warn'),
     moves ? fact('Still to move', num(moves.to_move), waitOf(S), moves.to_move && (readyToMove(S) ? 'busy' : 'note'))
-      : fact('Still to move', '–', 'nothing moves in derived ownership'),
-    traffic.perSecond, traffic.failed, traffic.slowest, traffic.waiting];
-  show('facts', ...facts);
-  $('facts').classList.toggle('six', S.isList);
-  $('scope').hidden = !rows.length;
-  const minutes = Math.round((rows.length * step) / 60000);
-  say($('scope'), `Requests are those that ${S.asked} has answered; the lines show the last `
-    + (minutes ? many(minutes, 'minute') : many(Math.round((rows.length * step) / 1000), 'second')) + '.');
+      : fact('Still to move', '–', 'nothing moves in derived ownership')];
 }
 
 /* Number of partitions that can move at once. The others wait for a node. */
@@ -135,7 +194,7 @@ function waitOf(S) {
 }
 
 /* One column of the history as a line, with a mark where a node went down. A point is the maximum of its rows. */
-const LINE_POINTS = 100, LINE_FLOORS = [1, 1, 10, 10];
+const LINE_POINTS = 100, LINE_FLOORS = [1, 1, 10, 10, 1, 1];
 function drawLine(S, column) {
   const { rows, step_ms: step } = S.history, width = Math.max(1, Math.ceil(rows.length / LINE_POINTS)), values = [];
   for (let from = 0; from < rows.length; from += width) {
@@ -146,7 +205,8 @@ function drawLine(S, column) {
   const d = values.map((value, i) => `${i ? 'L' : 'M'}${x(i)} ${y(value)}`).join('');
   const start = S.at - rows.length * step;
   const marks = known.events
-    .filter((event) => event.kind === 'member_dead' && event.at_ms > start && event.at_ms <= S.at)
+    .filter((event) => /^(member_dead|backend_down)$/.test(event.kind))
+    .filter((event) => event.at_ms > start && event.at_ms <= S.at)
     .map((event) => `M${((100 * (event.at_ms - start)) / (S.at - start)).toFixed(1)} 0v22`).join('');
   return svg('svg', { class: 'line', viewBox: '0 0 100 22', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
     marks ? svg('path', { class: 'mark', d: marks }) : null, svg('path', { d: d || 'M0 20L100 20' }));
