@@ -18,8 +18,8 @@ function sortBy(table, key) {
 
 const matches = (table, words) => words.toLowerCase().includes(view[table].find.toLowerCase());
 
-/* Lower is worse. Of equally bad nodes or pools, the one with more failures comes first. */
-const rankOf = ({ level, failures }) => SEVERITY[level] - failures / (failures + 1);
+/* Lower is worse. Of equally bad nodes or pools, the one with more failures and dead servers comes first. */
+const rankOf = ({ level, failures, down = [] }) => SEVERITY[level] + 1 / (2 + failures + down.length);
 
 /* Draws the table of `nodes` or `pools` with the items that were `found`. Rows keep their places while the pointer or
    the focus is among them, so that no button moves away from under it. */
