@@ -204,7 +204,7 @@ fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
     assert_named(
         &proxy.admin,
         &words,
-        &["web-5 is down.", "It fails its health check", "take it out of the list"],
+        &["web-5 is down.", "it fails its health check", "take it out of the list"],
     );
 
     let get = |client: &Client, key: &str| {

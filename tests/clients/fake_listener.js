@@ -32,22 +32,42 @@ function overviewOf(c) {
     id: idOf(i), zone: 'z' + ((i % 5) + 1), weight: 1, store: String(i), data: '127.0.0.1:1',
     phase: i === c.leaving ? 'leaving' : 'active', health: i === c.down ? 'dead' : 'alive',
     primaries: c.primaries[i], owned: c.owned[i], since_ms: at - (i === c.down ? 754e3 : 9e8),
+    state: i === c.down ? 'dead' : 'alive',
+    level: { [c.down]: 'problem', [c.slow]: 'warning', [c.leaving]: 'leaving' }[i] || 'ok',
     failing: false, failed: 0, per_second: i === c.down ? 0 : 180 + jitter(60),
     p90_ms: i === c.down ? undefined : i === c.slow ? 170 : 3 + jitter(30) / 10, slow: i === c.slow,
   }));
   const left = c.owned[c.leaving];
   const rows = Array.from({ length: 600 }, () => [209 * c.N + jitter(6 * c.N), 0, 20 + jitter(9), jitter(3)]);
+  const zeros = rows.map(() => 0);
+  const finding = (code, level, i, state, next) =>
+    ({ code, level, node: idOf(i), title: `${idOf(i)} is ${state}`, fault: `${idOf(i)} is ${state}`, next });
   return {
     at_ms: at, life: c.life, asked: 'proxy-17', version: '0.2.0', ready: true, owners: `${c.life}-${c.version}`,
-    map_age_seconds: 0.4, replace_after_seconds: 600, nodes, history: { step_ms: 1000, rows },
+    map_age_seconds: 0.4, replace_after_seconds: 600, nodes,
+    history: { step_ms: 1000, rows, refused: zeros, abandoned: zeros },
     cluster: { name: 'fleet', partitions: c.partitions, replicas: c.copies, hash_seed: 0, epsilon_ppm: 50000,
       placement: 'balanced', ownership: 'claimed' },
-    problems: [{ fault: `${idOf(c.down)} is dead`, next: 'start it again', node: idOf(c.down) }],
-    warnings: [{ fault: `${idOf(c.slow)} is slow`, next: 'look at its disk', node: idOf(c.slow) }],
+    findings: [finding('backend_down', 'problem', c.down, 'down', 'start it again'),
+      finding('slow', 'warning', c.slow, 'slow', 'look at its disk')],
     service: { served: c.partitions, no_majority: 0, majority_lost: 0, no_live_owner: 0, unowned: 0 },
     moves: { to_move: left, under_way: 8, per_second: 1.6, awaited: [],
       leaving: [{ node: idOf(c.leaving), since_ms: at - 49e3, owned_then: 2 * left, owned: left }] },
   };
+}
+
+/* The answer of `/v1/pools` for a proxy that has only pools, all of them well. */
+function poolsOf(count) {
+  const minute = { requests: 600, errors: 0, unanswered: 0 };
+  const protocol = { name: 'HTTP', unit: 'requests', fails_over: true, has_routes: true };
+  const server = (id) =>
+    ({ id, data: '127.0.0.1:1', phase: 'active', state: 'alive', level: 'ok', per_second: 5, p90_ms: 2, minute });
+  const pools = Array.from({ length: count }, (_, i) => ({ name: 'pool-' + i, level: 'ok', protocol, servers: 2,
+    per_second: 10, refused_per_second: 0, p99_ms: 3, minute, nodes: [server('a' + i), server('b' + i)] }));
+  const column = (value) => Array(600).fill(value);
+  const history = { step_ms: 1000, rows: column([10 * count, 0, 3, 0]), refused: column(0), abandoned: column(0) };
+  const routes = pools.map(({ name }) => ({ name, pool: name, minute }));
+  return { only: true, asked: 'proxy-17', at_ms: Date.now(), life: 1, findings: [], history, routes, pools };
 }
 
 /* The answer of `/v1/owners`: the whole table, or with `since` the row of one partition as a change. */
@@ -70,6 +90,7 @@ async function startFakeListener(page, cluster) {
   const members = [{ id: idOf(0), kind: 'node', admin: '127.0.0.1:1' }];
   const usual = {
     '/v1/overview': () => { cluster.version++; return overviewOf(cluster); },
+    '/v1/pools': () => ({ only: false, pools: [] }),
     '/v1/owners': ({ query }) => ownersOf(cluster, query.get('since')),
     '/v1/events': ({ query }) =>
       ({ life: cluster.life, next: 1, groups: [], events: query.get('after') === '0' ? [died] : [] }),
@@ -93,4 +114,4 @@ async function startFakeListener(page, cluster) {
   return { url: `http://127.0.0.1:${server.address().port}/`, answers, asked, stop };
 }
 
-module.exports = { makeCluster, startFakeListener, idOf };
+module.exports = { makeCluster, startFakeListener, idOf, poolsOf };

@@ -3,9 +3,11 @@
 
    usage: page.js cluster JSON    with the `admin` URL of a proxy, and the process ids of the `proxy` and its `nodes`
           page.js listener URL    with the admin URL of any process: its page then talks to a made-up cluster
-          page.js servers JSON    with the `admin` URL of a proxy in front of 40 servers, of which one is `down`, and one
-                                  is `failing` and answers with errors only
+          page.js servers JSON    with the `admin` URL of a proxy in front of 40 servers, of which one is `down`, and
+                                  one is `failing` and answers with errors only
           page.js redis JSON      with the `admin` URL of a proxy in front of Redis servers, of which one is `down`
+          page.js pools JSON      with the `admin` URL of a proxy with the pools `chat` and `web`: `chat-2` is down, and
+                                  the table `hotels` has `h1` on hold and `h2` in `web`
           page.js verdict JSON    with an `admin` URL, and the `words` that must stand at the top of its page
 
    The program prints a line for each check, and ends with 1 when one fails. Times are printed and never judged. */
@@ -14,7 +16,7 @@ const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
 const axe = require('axe-core');
 const { chromium } = require('playwright-core');
-const { idOf, makeCluster, startFakeListener } = require('./fake_listener.js');
+const { idOf, makeCluster, poolsOf, startFakeListener } = require('./fake_listener.js');
 
 /* Longest wait for anything. Slowness alone must not fail a test. */
 const TIMEOUT = 120000;
@@ -138,7 +140,6 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   say('ok: n4 was found, planned and drained by keyboard alone');
 
   process.kill(nodes.n2, 'SIGKILL');
-  await title(page, /^n2 (does not answer|is down)\./);
   await title(page, /^n2 is down\. Everything is served\./);
   await page.waitForSelector('#events >> text=/got a new primary/');
   await page.waitForSelector('#events >> text=n2 is dead');
@@ -172,7 +173,7 @@ async function useRedis(browser, { admin, down }) {
   await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
   const text = await page.innerText('body');
   assert.match(text, /Commands/);
-  assert.doesNotMatch(text, /Other servers get|take it out of the list|partition/);
+  assert.doesNotMatch(text, /other servers get|take it out of the list|partition|No request fails/i);
   await page.fill('#q', '/a:1');
   await page.click('#ask button');
   await page.waitForSelector('#answer >> text=/the only server that has this key/');
@@ -185,7 +186,7 @@ async function useRedis(browser, { admin, down }) {
 /* A proxy in front of ordinary servers: its page uses their readers' words. */
 async function useServers(browser, { admin, down, failing }) {
   const { page, faults } = await open(browser, admin + '/');
-  await title(page, new RegExp(`^${failing} answers with errors`));
+  await page.waitForSelector(`#why >> text=${failing} answers with errors`);
   await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
   const text = await page.innerText('body');
   assert.deepEqual(text.match(/.*(partition|copies|copy|primary|\bnodes?\b).*/gi), null);
@@ -206,6 +207,43 @@ async function useServers(browser, { admin, down, failing }) {
   assert.match(await page.innerText('dialog[open]'), /last health check at \d\d:\d\d:\d\d, in [\d.]+ ms/);
   await checkAccess(page, 'a server');
   assert.deepEqual(faults, []);
+}
+
+/* A proxy with several pools: the page of the process, and that of one pool. */
+async function usePools(browser, { admin }) {
+  const { page, faults } = await open(browser, admin + '/');
+  const rows = () => page.locator('#pool-rows tr').evaluateAll((all) => all.map((row) => row.dataset.k));
+  await title(page, /^Pool chat: chat-2 is down\./);
+  await page.waitForSelector('#why >> text=Write a pool in place of `hold`.');
+  await page.waitForSelector('#pool-rows tr[data-k="chat/chat-2"] >> text=Down');
+  assert.deepEqual((await rows()).slice(0, 2), ['chat', 'chat/chat-2'], 'pools and servers in trouble come first');
+  await page.waitForSelector('#tables >> text=1 on hold');
+  await page.waitForSelector('#routes >> text=table hotels');
+  await page.waitForSelector('#events >> text=chat-2 fails its health checks');
+  await page.fill('#pool-find', 'down');
+  assert.deepEqual(await rows(), ['chat', 'chat/chat-2']);
+  await page.fill('#pool-find', '');
+  say('ok: findings, pools, servers, routes, tables and events are on one page');
+
+  const explain = async (text, answer) => {
+    await page.fill('#q', text);
+    await page.click('#ask button');
+    await page.waitForFunction((words) => document.querySelector('#answer').textContent.includes(words), answer);
+  };
+  await explain('<img src=x>', '<img src=x> goes to');
+  await explain('/live/a?class=7', 'to the pool chat, has the key 7, and goes to chat-');
+  await explain('h2', '→ web → web-1');
+  await checkAccess(page, 'several pools');
+  await checkPhone(page, 'several pools');
+
+  await page.click('#pool-rows a:text-is("chat")');
+  await title(page, /^chat-2 is down\./);
+  assert.match(await page.innerText('header'), /Pool chat/);
+  await checkAccess(page, 'a pool');
+  await page.click('header >> text=All pools');
+  await title(page, /^Pool chat: /);
+  assert.deepEqual(faults, []);
+  say('ok: the page of a pool names the pool, and links back');
 }
 
 /* Waits until the top of the page names a fault, and prints what it says. */
@@ -233,7 +271,37 @@ async function useListener(browser, url) {
   await largeCluster(browser, document);
   await morePartitionsThanPixels(browser, document);
   await longNumbers(browser, document);
+  await manyPools(browser, document);
   await unusualAnswers(browser, document);
+}
+
+async function manyPools(browser, document) {
+  const listener = await startFakeListener(document, makeCluster({ nodes: 6, partitions: 256 })), view = poolsOf(300);
+  listener.answers['/v1/pools'] = () => [200, view];
+  const { page, faults } = await open(browser, listener.url);
+  await title(page, /^All is well/);
+  assert.match(await page.innerText('#why'), /600 servers answer, and nothing fails/);
+  assert.equal(await page.locator('.late, header a').count(), 0, 'the header is calm, and lists no pools');
+  await page.fill('#pool-find', 'b299');
+  assert.match(await page.innerText('#pool-rows'), /^pool-299.*b299/s);
+  await page.fill('#pool-find', '');
+
+  for (const [column, words] of [['refused', /are refused/], ['abandoned', /are abandoned/]]) {
+    view.history[column].fill(300);
+    await title(page, words);
+    assert.doesNotMatch(await page.innerText('#verdict'), /is well|nothing fails/);
+    view.history[column].fill(0);
+  }
+  view.pools[250].level = 'warning';
+  view.findings = [{ code: 'slow', level: 'warning', pool: 'pool-250', node: 'a250', title: 'a250 is slow',
+    fault: 'a250 answers <b>late</b>', next: 'look at its disk' }];
+  await title(page, /^Pool pool-250: a250 is slow\.$/);
+  assert.match(await page.innerText('#why'), /^a250 answers <b>late<\/b>\. Look at its disk\./);
+  assert.equal(await page.getAttribute('#pool-rows tr', 'data-k'), 'pool-250');
+  await checkPhone(page, '300 pools');
+  assert.deepEqual(faults, []);
+  say('ok: of 300 pools, the one with a warning comes first, and lost requests are never called well');
+  listener.stop();
 }
 
 async function largeCluster(browser, document) {
@@ -286,7 +354,7 @@ async function longNumbers(browser, document) {
   for (const width of [1440, 1200]) {
     await page.setViewportSize({ width, height: 900 });
     const [table, column] = await page.evaluate(() => {
-      const { scrollWidth, parentNode } = document.querySelector('table');
+      const { scrollWidth, parentNode } = document.querySelector('#nodes table');
       return [scrollWidth, parentNode.clientWidth];
     });
     assert.ok(table <= column, `a table of ${table} px in a column of ${column} px`);
@@ -388,6 +456,7 @@ async function main([scene, argument]) {
     if (scene === 'cluster') await useCluster(browser, JSON.parse(argument));
     else if (scene === 'servers') await useServers(browser, JSON.parse(argument));
     else if (scene === 'redis') await useRedis(browser, JSON.parse(argument));
+    else if (scene === 'pools') await usePools(browser, JSON.parse(argument));
     else if (scene === 'verdict') await readVerdict(browser, JSON.parse(argument));
     else await useListener(browser, argument);
   } finally {
