@@ -53,7 +53,7 @@ function drawRoutes(S) {
     const { name, pool, table } = route, requests = many(route.minute.requests, 'request');
     const target = table ? 'table ' + table : pool && poolLink(pool);
     return el('li', {}, icon(worstOf(S, (finding) => finding.route === name) || 'note'),
-      el('span', {}, name, target ? el('small', {}, ' → ', target) : null),
+      el('span', {}, name, target ? el('small', { className: 'under' }, 'to ', target) : null),
       failuresOf(route) ? end(bold(failuresText(route)), ` of ${requests} failed`) : end(requests));
   }));
 }
