@@ -12,6 +12,10 @@ use ringway_topology::{
     RingNames, Weight,
 };
 
+/// Up to this number of nodes, a whole placement costs little more than an update. Its shortlists are not worth their memory
+/// then: a proxy may have hundreds of such pools.
+const FEW_NODES: usize = 8;
+
 /// Computes desired owners from the nodes of a map. The runner retains the last placement, and the next run only
 /// updates it.
 #[derive(Debug)]
@@ -92,6 +96,9 @@ impl PlacementRunner {
             None => {
                 self.placement = Some(Placement::whole(PlacementParams::from(&*self.settings), membership))
             }
+        }
+        if let Some(placement) = self.placement.as_mut().filter(|_| membership.nodes().len() <= FEW_NODES) {
+            placement.drop_shortlists();
         }
         self.placements += 1;
         true

@@ -208,10 +208,16 @@ pub(super) fn follow_owners(state: &AdminState) {
     let placement = handlers::desired_placement(&state.sources, &map);
     let fails_over = view.backends.is_some() && state.sources.protocol.traits().fails_over;
     let mut past = state.overview.past();
-    if let Some((before, ..)) = &past.seen {
-        let moved = moved_partitions(before, &map, fails_over);
-        past.moved =
-            (past.moved.0 + moved, past.moved.1 + moved as f64 / f64::from(map.settings().partitions.get()));
+    let moved = past.seen.as_ref().map_or(0, |(before, ..)| moved_partitions(before, &map, fails_over));
+    past.moved =
+        (past.moved.0 + moved, past.moved.1 + moved as f64 / f64::from(map.settings().partitions.get()));
+    // A proxy may have hundreds of pools. The table of each is made when keys move, or when a client asks for it.
+    if moved == 0 && past.owners.is_empty() && state.sources.events.pool().is_some() {
+        past.seen = Some((map, view.ownership.orders.clone(), view.ownership.replaced.clone()));
+        return;
+    }
+    if state.sources.events.pool().is_some() {
+        past.fill_owners();
     }
     past.update(&state.sources.events, map, &view, placement.as_ref());
 }
@@ -262,6 +268,13 @@ impl Past {
                 .or_insert_with(|| Departure { since_ms: to_ms, owned_then: orders::owned(&map, &node.id) });
         }
         self.seen = Some((map, view.ownership.orders.clone(), view.ownership.replaced.clone()));
+    }
+
+    /// Makes the table of a pool from the last map, unless it exists.
+    fn fill_owners(&mut self) {
+        if let Some((map, ..)) = self.seen.as_ref().filter(|_| self.owners.is_empty()) {
+            self.owners.update(map, None);
+        }
     }
 
     fn count_arrivals(&mut self, arrived: u64) {
@@ -356,10 +369,13 @@ pub(super) async fn owners(state: &Arc<AdminState>, query: Option<&str>) -> Admi
         };
         since = Some(digest);
     }
-    // A pool that has just woken up has no table yet.
-    if state.overview.past().seen.is_none() {
+    if state.overview.past().owners.is_empty() {
         let state = Arc::clone(state);
-        let _ = tokio::task::spawn_blocking(move || follow_owners(&state)).await;
+        let make_table = move || {
+            follow_owners(&state);
+            state.overview.past().fill_owners();
+        };
+        let _ = tokio::task::spawn_blocking(make_table).await;
     }
     let view = state.overview.past().owners.view(since);
     json(&view)

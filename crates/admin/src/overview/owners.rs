@@ -49,6 +49,10 @@ impl OwnersTable {
         Self { life, ..Self::default() }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.changed_at.is_empty()
+    }
+
     pub(super) fn digest(&self) -> String {
         format!("{:x}-{}", self.life, self.version)
     }

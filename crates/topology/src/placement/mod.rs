@@ -81,7 +81,7 @@ pub struct Placement {
     params: PlacementParams,
     membership: Membership,
     shares: Shares,
-    /// `None` for the ring of another proxy, which has no rankings.
+    /// `None` for the ring of another proxy, which has no rankings, and after [`Placement::drop_shortlists`].
     lists: Option<Shortlists>,
     /// `shares.copies` owners per partition, primary first; positions in `membership`.
     owners: Vec<NodeIndex>,
@@ -222,6 +222,11 @@ impl Placement {
         PlacementDigest(self.rows().fold(0, |digest, row| {
             fmix64(row.iter().fold(digest, |digest, node| fmix64(digest ^ (u64::from(node.0) + 1))))
         }))
+    }
+
+    /// Frees the bytes that speed up the next update. That update then costs as much as [`Placement::whole`].
+    pub fn drop_shortlists(&mut self) {
+        self.lists = None;
     }
 
     /// Bytes stored to speed up the next update.
