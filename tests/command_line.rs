@@ -228,15 +228,15 @@ fn init_writes_valid_files_and_never_overwrites_existing_ones() {
 
 /// Runs the commands that `ringway init` prints, at the addresses of this test. Returns the output of the first requests.
 fn run_printed_commands(setup: &str, ports: &[u16]) -> String {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a directory");
     let (net, _claim) = free_net();
     let mut terminal = Terminal::open(dir.path());
-    let printed = text(&run(&["init", setup, "--dir", dir.path().to_str().unwrap()]).stdout);
+    let printed = text(&run(&["init", setup, "--dir", dir.path().to_str().expect("UTF-8")]).stdout);
     let commands = |text: &str| {
         let lines: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  ")).collect();
         for_this_test(&lines.join("\n"), net)
     };
-    let (start, requests) = printed.split_once("in another terminal").unwrap();
+    let (start, requests) = printed.split_once("in another terminal").expect("the second part");
     terminal.run(&format!("sed -i 's/127.0./127.{net}./' proxy.yaml"));
     terminal.run(&format!("{} > proxy.log 2>&1 &", commands(start).trim_end()));
     for port in ports {
@@ -244,7 +244,7 @@ fn run_printed_commands(setup: &str, ports: &[u16]) -> String {
     }
     terminal.run(&for_this_test("ringway status --wait", net));
     terminal.run(&format!("{{\n{}}} > responses", commands(requests)));
-    fs::read_to_string(dir.path().join("responses")).unwrap()
+    fs::read_to_string(dir.path().join("responses")).expect("the responses")
 }
 
 #[test]

@@ -37,10 +37,11 @@ fn table_in_etcd_follows_its_keys_and_survives_wrong_rows_and_outages() {
     let explained = run_ok(&["explain", FIRM, "--admin", &proxy.proxy.admin]);
     assert!(explained.contains("baker-17,west\n") && explained.contains("has no pool `west`"), "{explained}");
 
-    // The changes of an outage arrive together.
+    // The changes of an outage arrive together. The backend that is down is that of the pool `closed`.
     proxy.relay.cut();
     proxy.wait_for_metric("ringway_table_readable{table=\"firms\"} 0");
-    Targets(&[("proxy", &proxy.proxy.admin)]).assert_alerts(&["RingwayTableUnreadable"], pause);
+    Targets(&[("proxy", &proxy.proxy.admin)])
+        .assert_alerts(&["RingwayTableUnreadable", "RingwayBackendDown"], pause);
     for hundred in 0..30 {
         let rows: Vec<_> = (0..100).map(|n| row(&format!("f-{hundred}-{n}"), None)).collect();
         firms.etcd().change(&rows);
