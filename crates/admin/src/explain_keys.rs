@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::{Method, Request};
-use ringway_proxy::{RouteOptions, RoutingOptions};
+use ringway_proxy::{KeySource, RouteOptions, RoutingOptions};
 
 use crate::answer::{AdminRefusal, AdminResponse, json, json_or_refusal};
 use crate::api::{Explanation, PoolExplanationView};
@@ -55,7 +55,7 @@ pub(super) async fn one_place(
     explained.await.unwrap_or_else(AdminRefusal::into_response)
 }
 
-/// Explains a key on each route, and in each pool with a listener of its own. `only` restricts the list to one pool.
+/// Explains a key on each route that reads one, and in each pool with a listener of its own. `only` restricts the list to one pool.
 pub(super) async fn all_places(
     process: &Arc<AdminState>,
     only: Option<&str>,
@@ -67,7 +67,7 @@ pub(super) async fn all_places(
         let (options, mut all) = ((process.sources.routing)(), Vec::new());
         for route in &options.routes {
             let policy = options.policies.get(&route.name);
-            if policy.is_some_and(|policy| policy.has_answer()) {
+            if policy.is_some_and(|policy| policy.has_answer()) || matches!(route.key, KeySource::Unkeyed) {
                 continue;
             }
             // A pool whose list is not read yet has no place for the key.

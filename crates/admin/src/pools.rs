@@ -197,7 +197,7 @@ fn several_pools(names: &[String]) -> AdminRefusal {
 }
 
 /// The route of a key that was given without one: the first route whose requests go to the nodes outside pools, or the
-/// first one if there is only one pool, or if the request names one.
+/// first one if there is only one pool. If the request names a pool, `routing` has only the routes that reach it.
 ///
 /// # Errors
 /// The key could belong to several pools.
@@ -210,7 +210,9 @@ pub(super) fn default_route<'r>(
     let has_pool =
         |route: &&RouteOptions| routing.policies.get(&route.name).is_some_and(|policy| policy.pool.is_some());
     let names = state.sources.pools.as_ref().map(|pools| pools.names()).unwrap_or_default();
-    match routing.routes.iter().find(|route| !has_pool(route)) {
+    // A table may have the key in another pool than the one that was asked about.
+    let of_named_pool = pool.and_then(|_| routing.routes.iter().find(has_pool));
+    match of_named_pool.or_else(|| routing.routes.iter().find(|route| !has_pool(route))) {
         None if pool.is_none() && names.len() > 1 => Err(several_pools(&names)),
         None => Ok(routing.routes.first()),
         route => Ok(route),
