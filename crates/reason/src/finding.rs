@@ -151,7 +151,7 @@ codes! {
     /// Many requests of a route fail.
     RouteFails: "route_fails", "Requests on {} fail";
     /// Many requests to a backend fail.
-    BackendFails: "backend_fails", "{} fails requests";
+    BackendFails: "backend_fails", "{} fails";
     /// Many clients leave before their response begins.
     ClientsGiveUp: "clients_give_up", "Clients give up waiting";
     /// Requests are refused for a cause that an operator can mend.

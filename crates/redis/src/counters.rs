@@ -176,7 +176,7 @@ impl PoolCommands {
 pub(crate) fn advice(cause: &str) -> Option<Advice> {
     Some(match cause {
         CROSSSLOT => Advice::new(
-            "their keys are in several partitions (CROSSSLOT)",
+            "their keys are in several partitions, which gives CROSSSLOT",
             "give these keys the same {tag}, or name their prefix in `redis.together`",
         )
         .never_noise(),

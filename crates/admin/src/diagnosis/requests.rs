@@ -51,6 +51,8 @@ pub(crate) struct Standards<'s> {
     pub(crate) limits: FailureLimits,
     pub(crate) protocol: &'s dyn PoolProtocol,
     pub(crate) role: Role,
+    /// The routes whose table chooses the pool. Each is a service of its own, whatever the other routes get.
+    pub(crate) table_routes: &'s [&'s str],
 }
 
 /// What the process is to its requests.
@@ -228,19 +230,33 @@ impl<'j> Judge<'j> {
             .into_iter()
             .map(|(server, recent)| self.failing_server(server, &recent))
             .collect();
-        let failing_routes = failing(&routes);
-        if findings.is_empty() && (failing_routes.len() < routes.len() || !is_general) {
+        let (of_tables, others): (Vec<_>, Vec<_>) =
+            routes.iter().cloned().partition(|(route, _)| self.has_table(route));
+        let of_tables: Vec<_> =
+            of_tables.into_iter().filter(|(route, recent)| is_failing(route, recent, percent_max)).collect();
+        let failing_routes = failing(&others);
+        let are_others_fine = of_tables.len() + failing_routes.len() < routes.len();
+        // The only busy server has nothing to be compared with, but its routes have.
+        let is_alone = servers.iter().filter(|(_, recent)| recent.counts.requests > 0).count() == 1;
+        if (findings.is_empty() && !is_general) || (are_others_fine && (findings.is_empty() || is_alone)) {
             findings.extend(failing_routes.into_iter().map(|(route, recent)| Finding {
                 severity: if is_general { Severity::Problem } else { Severity::Warning },
                 ..self.failing_requests(route, &recent, &[], are_alike)
             }));
         }
+        findings.extend(
+            of_tables.into_iter().map(|(route, recent)| self.failing_requests(route, &recent, &[], false)),
+        );
         findings.extend(is_general.then(|| self.failing_requests(Subject::Pool, &all, &servers, are_alike)));
         let is_current = self.latest.at < self.history.last_failure_at + CURRENT;
         findings
             .into_iter()
             .map(|finding| (finding.subject.clone(), self.soften(finding, is_current)))
             .collect()
+    }
+
+    fn has_table(&self, route: &Subject) -> bool {
+        route_of(route).is_some_and(|name| self.standards.table_routes.contains(&name))
     }
 
     /// See [`Role`].

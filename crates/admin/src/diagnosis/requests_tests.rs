@@ -6,7 +6,12 @@ use ringway_reason::advice::REMOVED_ROW;
 use super::*;
 
 fn list_proxy() -> Standards<'static> {
-    Standards { limits: FailureLimits::default(), protocol: &HttpPool, role: Role::ListProxy }
+    Standards {
+        limits: FailureLimits::default(),
+        protocol: &HttpPool,
+        role: Role::ListProxy,
+        table_routes: &[],
+    }
 }
 
 fn warnings_of(history: &RequestHistory) -> Vec<Finding> {
@@ -219,4 +224,36 @@ fn failed_requests_are_a_problem_of_a_storage_cluster_only_while_they_go_on() {
         assert_eq!((0..30).filter(has_problem).count(), expected, "{role:?}");
         assert_eq!(history.findings().len(), 1, "{role:?}");
     }
+}
+
+/// The findings after 30 seconds in which each route gets these requests and failures in each second, all at one server.
+fn findings_of_routes(routes: &[(&str, u64, u64)], table_routes: &[&str]) -> Vec<(Subject, Severity)> {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..30 {
+        for (name, requests, failed) in routes {
+            let route = totals.routes.entry((*name).to_owned()).or_default();
+            (route.requests, route.failed) = (route.requests + requests, route.failed + failed);
+            (totals.requests, totals.failed) = (totals.requests + requests, totals.failed + failed);
+            let server = totals.nodes.entry("a".to_owned()).or_default();
+            (server.answers, server.errors) = (server.answers + requests, server.errors + failed);
+        }
+        history.add(Duration::from_secs(at), &totals, Standards { table_routes, ..list_proxy() });
+    }
+    history.findings().into_iter().map(|finding| (finding.subject, finding.severity)).collect()
+}
+
+#[test]
+fn failures_on_the_route_of_a_table_are_a_problem_beside_a_busy_route() {
+    let routes = [("firms", 10, 1), ("busy", 1000, 0)];
+    assert_eq!(findings_of_routes(&routes, &[]), []);
+    assert_eq!(
+        findings_of_routes(&routes, &["firms"]),
+        [(Subject::Route("firms".into()), Severity::Problem)]
+    );
+}
+
+#[test]
+fn failing_route_is_named_if_a_single_server_has_all_requests() {
+    let found = findings_of_routes(&[("search", 90, 90), ("home", 10, 0)], &[]);
+    assert!(found.contains(&(Subject::Route("search".into()), Severity::Problem)), "{found:?}");
 }

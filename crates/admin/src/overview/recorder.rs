@@ -134,7 +134,17 @@ fn add_traffic(state: &AdminState, now: Duration, judged: &TrafficTotals, traffi
         None if sources.member.is_some() => Role::ClusterProxy,
         None => Role::ListProxy,
     };
-    let standards = Standards { limits: (sources.routing)().failures, protocol: &*sources.protocol, role };
+    let routing = (sources.routing)();
+    // In a pool, the requests of such a route are judged like all others.
+    let by_key =
+        routing.policies.iter().filter(|(_, it)| it.pool_by_key.is_some() && sources.events.pool().is_none());
+    let table_routes: Vec<_> = by_key.map(|(name, _)| name.as_str()).collect();
+    let standards = Standards {
+        limits: routing.failures,
+        protocol: &*sources.protocol,
+        role,
+        table_routes: &table_routes,
+    };
     let mut past = state.overview.past();
     let changes = past.requests.add(now, judged, standards);
     if !sources.has_pools_only {

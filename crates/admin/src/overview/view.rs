@@ -98,7 +98,10 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
     let mut findings = views(&diagnosis.own);
     let is_own = |finding: &&FindingView| sources.has_pools_only && finding.table.is_none();
     let (failures, warnings) = findings.iter().filter(is_own).cloned().partition(FindingView::is_problem);
-    findings.extend(pools.iter().flat_map(pool_findings));
+    // Within a level, the pool that fails most requests comes first.
+    let mut ranked: Vec<_> = pools.iter().collect();
+    ranked.sort_by_key(|pool| std::cmp::Reverse(pool.minute.failed()));
+    findings.extend(ranked.into_iter().flat_map(pool_findings));
     findings.sort_by_key(|finding| finding.level);
     let (tables, routing) = (sources.tables.views(), (sources.routing)());
     let past = state.overview.past();
