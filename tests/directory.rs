@@ -148,6 +148,25 @@ fn known_keys_are_served_while_the_directory_hangs_or_is_down() {
 }
 
 #[test]
+fn directory_that_forgets_its_keys_is_a_problem_with_an_event() {
+    let photos = Photos::start("timeout: 1m, fresh: 1s");
+    photos.place("ann", "east");
+    assert_eq!(photos.send("ann", ""), "east");
+    photos.users.lock().unwrap().clear();
+    photos.wait_for_answer("ann", "404 unlisted_key");
+    let printed =
+        |command| String::from_utf8(run(&[command, "--admin", &photos.proxy.admin]).stdout).unwrap();
+    eventually("the problem", || {
+        (0..50).for_each(|_| drop(photos.send("ann", "")));
+        printed("status")
+            .lines()
+            .any(|line| line.contains("NOT OK") && line.contains("removed_row"))
+            .then_some(())
+    });
+    eventually("the event", || printed("events").contains("the directory now answers 404: 1;").then_some(()));
+}
+
+#[test]
 fn unknown_key_is_refused_until_the_directory_knows_it() {
     let photos = Photos::start("timeout: 1m");
     assert_eq!(photos.send("new", ""), "404 unlisted_key");

@@ -182,6 +182,27 @@ fn expired_certificate_is_reported_with_a_remedy() {
 }
 
 #[test]
+fn certificate_that_clients_refuse_is_reported_with_their_reason() {
+    let (server, dir) = (Server::start("web-1"), tempfile::tempdir().unwrap());
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    fs::write(dir.path().join("own.pem"), own.cert.pem()).unwrap();
+    fs::write(dir.path().join("own.key"), own.signing_key.serialize_pem()).unwrap();
+    let (shown, listed) = (dir.path().display(), plain::list(&[&server]));
+    let tls = format!("tls: [{{ certificate: {shown}/own.pem, key: {shown}/own.key }}]\n");
+    let routes = "routes: [{ key: { target: true } }]\n";
+    let proxy = plain::with_file(dir.path(), &format!("backends:\n  list:\n{listed}{tls}{routes}"));
+    let words = ["NOT OK: the TLS handshake failed on", "UnknownCA", "its whole chain"];
+    eventually("the problem", || {
+        let mut curl = Command::new("curl");
+        let output = curl.args(["--silent", "--noproxy", "*", &format!("{}/[1-10]", proxy.url)]).output();
+        assert_eq!(output.unwrap().status.code(), Some(60), "curl refuses the certificate");
+        let printed = String::from_utf8(run(&["status", "--admin", &proxy.admin]).stdout).unwrap();
+        words.iter().all(|word| printed.contains(word)).then_some(())
+    });
+    assert_event(&proxy.admin, &["the TLS handshake failed on"]);
+}
+
+#[test]
 fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
     let slow = Arc::new(|head: &str| {
         if !head.starts_with("GET /healthz ") {

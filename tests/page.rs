@@ -67,19 +67,23 @@ fn admin_page_for_plain_http_backends_shows_servers_and_not_partitions() {
 fn admin_page_shows_all_pools_with_their_servers_routes_and_tables() {
     let [one, three, web] = ["chat-1", "chat-3", "web-1"].map(Server::start);
     let dir = tempfile::tempdir().expect("a directory");
-    std::fs::write(dir.path().join("hotels.csv"), "h1,hold\nh2,web\n").expect("a file");
+    let table = dir.path().join("hotels.csv");
+    std::fs::write(&table, "h1,hold\nh2,web\n").expect("a file");
     // Nothing listens at port 1.
     let file = format!(
         "\
 pools:
   chat: {{ list: {{ chat-1: '{}', chat-2: '127.0.0.1:1', chat-3: '{}' }} }}
   web: {{ list: {{ web-1: '{}' }} }}
-tables: {{ hotels: {{ file: hotels.csv }} }}
+tables: {{ hotels: {{ file: '{}' }} }}
 routes:
   - {{ match: {{ path: '/live/**' }}, pool: chat, key: {{ query: class }} }}
   - {{ table: hotels, key: {{ query: hotel }} }}
 ",
-        one.address, three.address, web.address
+        one.address,
+        three.address,
+        web.address,
+        table.display()
     );
     let proxy = with_file(dir.path(), &file);
     browse("pools", &serde_json::json!({ "admin": proxy.admin }).to_string());

@@ -183,7 +183,7 @@ fn request_without_a_key_avoids_a_busy_server() {
 }
 
 #[test]
-fn servers_of_a_pool_without_requests_get_no_health_checks() {
+fn servers_of_a_pool_without_requests_are_checked_at_the_start() {
     let [used, unused] = ["used", "unused"].map(Server::start);
     let dir = tempfile::tempdir().unwrap();
     let text = format!(
@@ -193,16 +193,9 @@ fn servers_of_a_pool_without_requests_get_no_health_checks() {
     let proxy = with_file(dir.path(), &text);
     let client = Client::new();
     assert_eq!(answered_by(&client, &proxy, "/a"), "used");
-    let pools = |name: &str| {
-        let status = run_json(&["status", "--json", "--admin", &proxy.admin]);
-        let pools = status["pools"].as_array().unwrap().clone();
-        pools.into_iter().find(|pool| pool["name"] == name).unwrap()
-    };
-    eventually("the used pool is awake", || (pools("a")["idle"] == false).then_some(()));
-    assert_eq!(pools("b")["idle"], true);
-    assert_eq!(unused.accepted(), 0, "its health is not checked");
+    run_ok(&["status", "--wait", "--admin", &proxy.admin]);
+    eventually("a health check", || (unused.accepted() > 0).then_some(()));
     run_ok(&["status", "--pool", "b", "--admin", &proxy.admin]);
-    assert_eq!(pools("b")["idle"], false);
     let missing = run(&["status", "--pool", "c", "--admin", &proxy.admin]);
     let message = String::from_utf8_lossy(&missing.stderr).into_owned();
     assert!(message.contains("there is no pool `c`") && message.contains("a, b"), "{message}");

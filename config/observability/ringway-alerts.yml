@@ -32,7 +32,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $labels.instance }} answers {{ $value | humanize }} requests per second with 5xx, more than 1 %
+            {{ $labels.instance }} answers {{ $value | printf "%.1f" }} requests per second with 5xx, more than 1 %
             {{- with $labels.pool }} in the pool {{ . }}{{ end }}
             {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
           next: >-
@@ -71,6 +71,16 @@ groups:
             Type `ringway status`, which names the problem and the next step. If it says `ok`, ringway_findings shows
             which process has the problem.
 
+      # Refused requests, a slow pool, rows left on hold: what few clients notice, and nobody has mended.
+      - alert: RingwayWarningLasts
+        expr: max by (cluster, pool) (ringway_warnings) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}The cluster{{ end }} has had a warning for an hour"
+          next: >-
+            Type `ringway status`, which names the warning and the next step. ringway_findings shows which process has it.
+
       - alert: RingwayCopiesMissing
         expr: max by (cluster) (ringway_partitions_short_of_copies) > 0
         for: 15m
@@ -99,6 +109,8 @@ groups:
       - alert: RingwayBackendFails
         expr: >-
           (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total{status="5xx"}[10m]))
+          + sum by (cluster, pool, node) (rate(ringway_upstream_broken_responses_total[10m]))
+          + sum by (cluster, pool, node) (rate(ringway_upstream_stalled_responses_total[10m]))
           + sum by (cluster, pool, node) (rate(ringway_upstream_failures_total[10m])))
           / (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total[10m]))
           + sum by (cluster, pool, node) (rate(ringway_upstream_failures_total[10m])))
@@ -108,8 +120,7 @@ groups:
         annotations:
           summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} fails {{ $value | humanizePercentage }} of its requests"
           next: >-
-            See the log of this server. `ringway status` says whether it answers with errors or not at all. Repair it,
-            or take it out of the list.
+            See the log of this server. `ringway status` says how it fails. Repair it, or take it out of the list.
 
       - alert: RingwayBackendsUnreadable
         expr: ringway_backends_readable == 0

@@ -33,6 +33,8 @@ fn table_in_etcd_follows_its_keys_and_survives_wrong_rows_and_outages() {
     assert_eq!(proxy.server_of(FIRM), "north");
     firms.etcd().change(&[row(FIRM, Some("west"))]);
     proxy.wait_for_status("rows name the pool `west`");
+    proxy.wait_for_status("the row of `baker-17`; correct the rows, or add the pool");
+    proxy.wait_for_metric("ringway_table_readable{table=\"firms\"} 1");
     assert_eq!(proxy.server_of(FIRM), "503 pool_missing");
     let explained = run_ok(&["explain", FIRM, "--admin", &proxy.proxy.admin]);
     assert!(explained.contains("baker-17,west\n") && explained.contains("has no pool `west`"), "{explained}");

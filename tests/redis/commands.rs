@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::time::Duration;
 
 use ringway_resp::action::Action;
 use ringway_resp::command::CommandTable;
@@ -11,6 +12,7 @@ use ringway_resp::write;
 
 use super::client::assert_has;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
+use crate::support::{eventually, wait_for};
 
 /// Commands whose replies do not depend on chance or time. `@` stands for a prefix of keys.
 const COMMANDS: &str = "\
@@ -134,6 +136,23 @@ fn first_replies_of_a_pipeline_arrive_while_the_server_of_its_last_command_hangs
 }
 
 #[test]
+fn late_reply_for_a_client_that_has_left_counts_as_abandoned() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers);
+    proxy.client().fill(50);
+    let key = key_on(&servers[0]);
+    servers[0].client().call("CLIENT PAUSE 600000 WRITE");
+    proxy.client().send(&format!("SET {key} 1"));
+    eventually("the server has the command", || {
+        servers[0].client().call("INFO clients").contains("blocked_clients:1").then_some(())
+    });
+    wait_for(Duration::from_millis(1_100));
+    servers[0].client().call("CLIENT UNPAUSE");
+    let abandoned = "ringway_requests_abandoned_total{route=\"none\",pool=\"main\"}";
+    eventually("it is counted", || (proxy.metric(abandoned) == 1.0).then_some(()));
+}
+
+#[test]
 fn large_value_with_any_bytes_keeps_its_place_among_small_commands() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);
@@ -212,7 +231,7 @@ fn commands_that_would_give_wrong_results_are_refused_and_the_connection_stays()
         assert!(reply.contains(refusal) || reply.contains("unknown command 'POST'"), "{command}: {reply}");
     }
     assert_eq!(client.call("PING"), "PONG");
-    assert_eq!(proxy.metric("ringway_errors_total{reason=\"crossslot\"}"), 6.0);
+    assert_eq!(proxy.metric("ringway_errors_total{reason=\"crossslot\",pool=\"main\"}"), 6.0);
 }
 
 #[test]

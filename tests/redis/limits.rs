@@ -59,7 +59,7 @@ fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients(
         proxy.process.wait_for_output(&format!("more memory than `redis.{name}` allows"));
         assert!(std::iter::from_fn(|| slow.read_bytes()).count() < 60);
         assert_eq!(other.call("STRLEN large"), "1000001");
-        assert_eq!(proxy.metric("ringway_errors_total{reason=\"client_memory\"}"), 1.0);
+        assert_eq!(proxy.metric("ringway_errors_total{reason=\"client_memory\",pool=\"main\"}"), 1.0);
         eventually("its memory is free", || {
             (proxy.metric("ringway_redis_clients_bytes{pool=\"main\"}") == 0.0).then_some(())
         });
@@ -93,7 +93,7 @@ fn ten_thousand_clients_with_200_slow_readers_keep_the_proxy_within_its_bounds()
         slow.send(&large_reads.join(";"));
         assert_eq!(other.found(100), 100);
     }
-    let closed = proxy.metric("ringway_errors_total{reason=\"client_memory\"}");
+    let closed = proxy.metric("ringway_errors_total{reason=\"client_memory\",pool=\"main\"}");
     clients[200..].iter_mut().for_each(|client| assert_eq!(client.call("GET k7"), "7"));
     let peak = peak_memory(&proxy);
     eprintln!(

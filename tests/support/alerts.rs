@@ -16,8 +16,8 @@ use super::{Client, finish, now};
 /// Number of minutes after which the alerts are read.
 const MINUTES: u32 = 60;
 
-/// Fires beside most other alerts, so a test that expects one of those need not name it.
-const ANY_PROBLEM: &str = "RingwayProblemLasts";
+/// These fire beside most other alerts, so a test that expects one of those need not name them.
+const ANY_FINDING: [&str; 2] = ["RingwayProblemLasts", "RingwayWarningLasts"];
 
 /// The file with this name in config/observability/.
 pub fn shipped(name: &str) -> PathBuf {
@@ -73,7 +73,8 @@ impl Targets<'_> {
 
 /// Fails unless exactly these alerts fire after an hour with these time series, in promtool's notation.
 pub fn assert_firing(series: &[Value], expected: &[&str]) {
-    let ignored = if expected.is_empty() || expected.contains(&ANY_PROBLEM) { "" } else { ANY_PROBLEM };
+    let ignored = ANY_FINDING.into_iter().filter(|name| !expected.is_empty() && !expected.contains(name));
+    let ignored = ignored.collect::<Vec<_>>().join("|");
     let expected: BTreeSet<_> = expected.iter().collect();
     let samples =
         expected.iter().map(|name| json!({ "labels": format!("{{alertname=\"{name}\"}}"), "value": 1 }));
@@ -84,7 +85,7 @@ pub fn assert_firing(series: &[Value], expected: &[&str]) {
             "interval": "1m",
             "input_series": series,
             "promql_expr_test": [{
-                "expr": format!("group by (alertname) (ALERTS{{alertstate=\"firing\",alertname!=\"{ignored}\"}})"),
+                "expr": format!("group by (alertname) (ALERTS{{alertstate=\"firing\",alertname!~\"{ignored}\"}})"),
                 "eval_time": format!("{MINUTES}m"),
                 "exp_samples": samples.collect::<Vec<_>>(),
             }],

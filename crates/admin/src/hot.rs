@@ -16,7 +16,7 @@ const SHARE_MIN: f64 = 0.01;
 /// A hot partition gets at least this many times as many requests as the average partition.
 const EVEN_SHARES_MIN: f64 = 4.0;
 /// Smallest number of sampled requests for a hot partition or key. Fewer may be chance.
-const SAMPLES_MIN: u64 = 3;
+const SAMPLES_MIN: u64 = 8;
 
 /// Returns the request rates of the last minute by the hash of the key.
 pub type KeyRates = Arc<dyn Fn() -> BTreeMap<u64, KeyRate> + Send + Sync>;

@@ -5,6 +5,7 @@
 //! threads wrote the same counter, counts would be lost, but nothing worse.
 
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use crate::edge::WorkerId;
@@ -164,6 +165,8 @@ pub struct WorkerCounters {
     pub rejections: PerLabel<{ EdgeRejection::COUNT }>,
     /// TLS handshakes that failed.
     pub handshake_failures: PerLabel<{ HandshakeFailure::COUNT }>,
+    /// Why the last handshake with [`HandshakeFailure::Protocol`] failed.
+    pub handshake_error: Mutex<String>,
     /// Failed accept calls.
     pub accept_errors: Counter,
     /// Panics caught in the tasks of connections and requests.
@@ -217,6 +220,8 @@ pub struct NodeConnectionCounters {
     pub opened: Counter,
     /// Responses that broke off in the middle of the body because of the node.
     pub broken_responses: Counter,
+    /// Responses of a known length that were given up while the node sent nothing of their rest.
+    pub stalled_responses: Counter,
     /// Bytes written to the node, before encryption.
     pub sent_bytes: Counter,
     /// Bytes read from the node, after decryption.

@@ -5,6 +5,9 @@ use crate::Reason;
 /// The cause of requests whose key had a row in a table. Clients get [`Reason::UnlistedKey`].
 pub const REMOVED_ROW: &str = "removed_row";
 
+/// The label under which a protocol may have advice for slow servers.
+pub const SLOW: &str = "slow";
+
 /// The explanation of a cause of errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advice {
@@ -15,13 +18,15 @@ pub struct Advice {
     /// A few such errors deserve a warning, however many other requests succeed: they come from a misconfigured
     /// application, and not from the stray requests that every public address gets.
     pub is_never_noise: bool,
+    /// Servers make these refusals, and not the proxy.
+    pub is_of_servers: bool,
 }
 
 impl Advice {
     /// Advice for errors that count only as a share of all requests.
     #[must_use]
     pub const fn new(cause: &'static str, remedy: &'static str) -> Self {
-        Self { cause, remedy, is_never_noise: false }
+        Self { cause, remedy, is_never_noise: false, is_of_servers: false }
     }
 
     /// See [`Self::is_never_noise`].
@@ -30,11 +35,17 @@ impl Advice {
         Self { is_never_noise: true, ..self }
     }
 
+    /// See [`Self::is_of_servers`].
+    #[must_use]
+    pub const fn of_servers(self) -> Self {
+        Self { is_of_servers: true, ..self }
+    }
+
     /// The advice for the label of a [`Reason`], or for [`REMOVED_ROW`].
     #[must_use]
     pub fn of_cause(label: &str) -> Option<Self> {
         if label == REMOVED_ROW {
-            let remedy = "if the table has lost these rows by mistake, add them again; `ringway events` says when it changed";
+            let remedy = "if the table or its directory has lost these keys by mistake, restore them; `ringway events` says when";
             return Some(
                 Self::new("the rows of their keys were removed from the table", remedy).never_noise(),
             );

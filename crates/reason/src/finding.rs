@@ -152,12 +152,16 @@ codes! {
     RouteFails: "route_fails", "Requests on {} fail";
     /// Many requests to a backend fail.
     BackendFails: "backend_fails", "{} fails";
+    /// A backend answers far more requests with 4xx than the others.
+    BackendRejects: "backend_rejects", "{} rejects requests";
     /// Many clients leave before their response begins.
     ClientsGiveUp: "clients_give_up", "Clients give up waiting";
     /// Requests are refused for a cause that an operator can mend.
     Refusals: "refusals", "Requests are refused";
     /// New connections of clients are closed at once.
     ClientsRefused: "clients_refused", "Connections are refused";
+    /// Many TLS handshakes of clients fail.
+    HandshakesFail: "handshakes_fail", "TLS handshakes fail";
     /// A pool is much slower than it was, or a backend than the others.
     Slow: "slow", "{} is slow";
     /// A backend gets many more requests than the others.
@@ -166,6 +170,8 @@ codes! {
     HotKey: "hot_key", "One key is hot";
     /// The source of a table cannot be used.
     TableUnusable: "table_unusable", "The source of {} cannot be used";
+    /// Rows of a table name a pool that the proxy lacks.
+    PoolMissing: "pool_missing", "Rows of {} name an unknown pool";
     /// A row of a table is being moved.
     RowMoving: "row_moving", "A row of {} is being moved";
     /// Rows of a table were left on hold.
@@ -227,6 +233,8 @@ impl Code {
                 | Self::BackendFails
                 | Self::ClientsGiveUp
                 | Self::ClientsRefused
+                | Self::HandshakesFail
+                | Self::Refusals
         )
     }
 }

@@ -10,7 +10,7 @@ use ringway_dispatch::metrics::{
 };
 use ringway_net::counters::Counter;
 use ringway_reason::Reason;
-use ringway_reason::advice::Advice;
+use ringway_reason::advice::{Advice, SLOW};
 use ringway_resp::label::CommandLabel;
 use ringway_resp::reply::Reply;
 
@@ -194,10 +194,15 @@ pub(crate) fn advice(cause: &str) -> Option<Advice> {
             "correct the application; docs/REDIS.md lists the commands that are refused",
         ),
         NO_PERMISSION => Advice::new(
-            "the servers do not allow them to the proxy's user",
-            "give that user the rights with `ACL SETUSER`",
+            "a server does not allow them to the proxy's user",
+            "give that user the rights with `ACL SETUSER`, sent to the server itself",
         )
+        .of_servers()
         .never_noise(),
+        SLOW => Advice::new(
+            "a server is slow",
+            "`SLOWLOG GET` at the server names commands that block it; else look at its CPU and network",
+        ),
         SERVER_ERROR => {
             Advice::new("servers reply with errors", "see the other findings, and the logs of the servers")
         }

@@ -29,6 +29,8 @@ pub struct TableStatus {
     pub rows_changed: u64,
     /// Why the rows in use may differ from those of the source.
     pub problem: Option<String>,
+    /// A pool that rows in use name and this proxy lacks, with the key of one such row.
+    pub missing_pool: Option<(String, String)>,
     /// Identifies the removal of most rows, which waits for `ringway commit`.
     pub waiting: Option<String>,
     /// The rows that are on hold for a move, in words.

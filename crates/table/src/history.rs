@@ -54,6 +54,12 @@ impl TableHistory {
         }
     }
 
+    /// Notes a key that a directory has known, and knows no longer.
+    pub fn add_removed(&mut self, key: &[u8]) {
+        let summary = RowSummary { removed: 1, ..RowSummary::default() };
+        self.add(TableDifference { summary, removed: vec![hash_of(key)] });
+    }
+
     /// Whether a row for this key was removed lately.
     #[must_use]
     pub fn was_removed(&self, key: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! The rows of a table in parts of bounded size, for a copy in another process.
 
-use crate::Table;
+use crate::{Table, Target};
 
 impl Table {
     /// The key and the text of the target of each row after the first `after` rows, until they have `bytes_max` bytes.
@@ -22,6 +22,24 @@ impl Table {
             }
         });
         rows
+    }
+
+    /// The key of a row that names this pool.
+    ///
+    /// *Cost*: one pass over all rows.
+    #[must_use]
+    pub fn row_of_pool(&self, pool: &str) -> Option<&[u8]> {
+        let names_pool = |target: &Target| match target {
+            Target::Hold(Some(change)) => change.from == pool || change.to == pool,
+            other => other.pool() == Some(pool),
+        };
+        let mut found = None;
+        self.each_row(|row| {
+            if found.is_none() && self.targets().get(usize::from(row.code)).is_some_and(names_pool) {
+                found = Some(row.key);
+            }
+        });
+        found
     }
 }
 

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::findings::{FindingView, Level, ProtocolView};
 pub use self::pools::{
-    LookupView, PlaceView, PoolExplanationView, PoolView, PoolsView, RowView, TableRowsView, TableView,
-    UnlistedView,
+    LookupView, MissingPoolView, PlaceView, PoolExplanationView, PoolView, PoolsView, RowView, TableRowsView,
+    TableView, UnlistedView,
 };
 
 /// `/v1/map`: settings, nodes, and the number of partitions that each node owns.
@@ -325,7 +325,7 @@ pub struct OverviewNode {
     /// The 90th percentile of the response times.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub p90_ms: Option<f64>,
-    /// Number of attempts without a response.
+    /// Number of attempts without a response, or with 5xx.
     pub failed: u64,
     /// Why the last health check of a listed backend failed.
     #[serde(skip_serializing_if = "Option::is_none", default)]

@@ -68,6 +68,9 @@ pub struct TableView {
     /// Why the rows in use may differ from those of the source.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub problem: Option<FindingView>,
+    /// A pool that rows name and the proxy lacks.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub missing_pool: Option<MissingPoolView>,
     /// The rows that are on hold for a move, in words.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub holds: Vec<String>,
@@ -86,6 +89,15 @@ pub struct TableView {
     /// The proxies that a move waits for.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub proxies: Vec<String>,
+}
+
+/// A pool that rows of a table name and the proxy lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingPoolView {
+    /// The name in the rows.
+    pub pool: String,
+    /// The key of one such row.
+    pub key: String,
 }
 
 /// Where keys without a row go, with the names that the configuration file has.

@@ -9,7 +9,7 @@ use ringway_reason::finding::{Code, Finding, Severity, Subject};
 use super::latency::LatencyHistory;
 use super::requests::RequestHistory;
 use super::unusual::UnusualNode;
-use crate::api::{MapView, MembersView, NodeView, TableView};
+use crate::api::{MapView, MembersView, MissingPoolView, NodeView, TableView};
 use crate::hot::HotView;
 use crate::{CertificateDates, text};
 
@@ -34,6 +34,8 @@ pub struct OwnFacts<'f> {
     pub(crate) requests: &'f RequestHistory,
     pub(crate) latency: &'f LatencyHistory,
     pub(crate) unusual_nodes: &'f [UnusualNode],
+    /// What the protocol advises for slow servers.
+    pub(crate) slow_remedy: Option<&'static str>,
     pub(crate) hot: HotView,
     /// The row of a table that has the hottest key, in words.
     pub(crate) hot_row: Option<&'f str>,
@@ -61,6 +63,12 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     findings.extend(own.latency.finding(&members.protocol().unit));
     let hot_key = hot_key(own, map);
     findings.extend(own.unusual_nodes.iter().flat_map(|node| node.findings(hot_key.is_some())));
+    if let Some(remedy) = own.slow_remedy {
+        findings
+            .iter_mut()
+            .filter(|it| it.code == Code::Slow)
+            .for_each(|slow| slow.remedy = Some(remedy.to_owned()));
+    }
     findings.extend(hot_key);
     findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, members.backends.is_some())));
     findings.extend(own.view.backends.iter().flat_map(|backends| unresolved_hosts(&backends.unresolved)));
@@ -93,7 +101,7 @@ fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
 
 /// The findings about a table.
 pub(crate) fn of_table(table: &TableView) -> Vec<Finding> {
-    let TableView { name, seconds, problem, holds, rows_on_hold, first_on_hold, .. } = table;
+    let TableView { name, seconds, problem, missing_pool, holds, rows_on_hold, first_on_hold, .. } = table;
     let warning = |code, fault: &str, remedy: &str| {
         Finding::warning(code, Subject::Table(name.clone()), format!("table {name}: {fault}"), remedy)
     };
@@ -104,6 +112,12 @@ pub(crate) fn of_table(table: &TableView) -> Vec<Finding> {
         severity: if seconds.is_some() && holds.is_empty() { Severity::Warning } else { Severity::Problem },
         remedy: problem.next.clone(),
         ..warning(Code::TableUnusable, &problem.fault, "")
+    }));
+    findings.extend(missing_pool.iter().map(|MissingPoolView { pool, key }| {
+        let fault = format!(
+            "rows name the pool `{pool}`, which this proxy lacks, so their keys get 503; one is the row of `{key}`"
+        );
+        warning(Code::PoolMissing, &fault, "correct the rows, or add the pool to the file and reload")
     }));
     if *rows_on_hold > 0 {
         let keys = first_on_hold.join("`, `");

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ringway_dispatch::PoolProtocol;
+use ringway_dispatch::metrics::Handshakes;
 use ringway_proxy::FailureLimits;
 use ringway_proxy::metrics::{CauseTraffic, NO_ROUTE, NodeTraffic, TrafficTotals};
-use ringway_reason::advice::Advice;
+use ringway_reason::advice::{Advice, REMOVED_ROW};
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use crate::api::MinuteView;
@@ -24,6 +25,12 @@ const ABANDONED_WARNING_PERCENT: u64 = 10;
 const ABANDONED_PROBLEM_PERCENT: u64 = 50;
 /// For this long after the last failure, failed requests are a problem of a storage cluster.
 const CURRENT: Duration = Duration::from_secs(3);
+
+/// A server rejects unusually many requests if its share is this many times that of the others.
+const REJECTIONS_TIMES_MIN: u64 = 4;
+/// Fewer rejections may come from one client.
+const REJECTIONS_MIN: u64 = 20;
+const SHARED_CAUSE: &str = "look at what the servers share, such as a database or the network";
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Time between two samples that are kept.
@@ -82,6 +89,7 @@ struct Sample {
     at: Duration,
     all: Counts,
     refused_connections: u64,
+    handshakes: Handshakes,
     servers: BTreeMap<String, Counts>,
     routes: BTreeMap<String, Counts>,
     causes: BTreeMap<CauseKey, u64>,
@@ -93,6 +101,10 @@ struct Counts {
     requests: u64,
     /// Requests that were answered with 5xx, or whose response broke off.
     errors: u64,
+    /// The part of a server's `errors` whose bodies broke off or stalled.
+    incomplete: u64,
+    /// A server's responses with 4xx.
+    rejections: u64,
     /// Attempts without a response.
     unanswered: u64,
     /// Requests whose client left. They are no part of `requests`.
@@ -139,7 +151,7 @@ impl RequestHistory {
         let judge = Judge { history: self, latest: &latest, causes: &totals.causes, standards, unit };
         let failures = judge.failures();
         let others = judge.refused_connections().into_iter().chain(judge.abandoned()).chain(judge.refusals());
-        self.others = others.collect();
+        self.others = others.chain(judge.rejecting_servers()).chain(judge.failed_handshakes()).collect();
         self.record(latest);
         let before = std::mem::replace(&mut self.failures, failures);
         let ended = before.keys().filter(|subject| !self.failures.contains_key(subject));
@@ -248,6 +260,16 @@ impl<'j> Judge<'j> {
             of_tables.into_iter().map(|(route, recent)| self.failing_requests(route, &recent, &[], false)),
         );
         findings.extend(is_general.then(|| self.failing_requests(Subject::Pool, &all, &servers, are_alike)));
+        if are_alike && !is_general {
+            let attempts = servers.iter().map(|(_, recent)| *recent).reduce(|sum, recent| Recent {
+                counts: sum.counts.plus(recent.counts),
+                has_new_failure: sum.has_new_failure || recent.has_new_failure,
+                ..sum
+            });
+            let failing =
+                attempts.filter(|attempts| is_failing(&Subject::Pool, attempts, server_percent_max));
+            findings.extend(failing.map(|attempts| hidden_failures(&attempts)));
+        }
         let is_current = self.latest.at < self.history.last_failure_at + CURRENT;
         findings
             .into_iter()
@@ -269,10 +291,12 @@ impl<'j> Judge<'j> {
     }
 
     fn failing_server(&self, server: Subject, recent: &Recent<'_>) -> Finding {
-        let Recent { counts: Counts { requests, errors, unanswered, .. }, time, .. } = recent;
+        let Recent { counts: Counts { requests, errors, incomplete, unanswered, .. }, time, .. } = recent;
         let id = server.backend().unwrap_or_default();
         let (fault, remedy) = if unanswered > errors {
             (format!("{id} does not answer {unanswered}"), "see whether it hangs, and restart it")
+        } else if incomplete * 2 > *errors {
+            (format!("{id} breaks off or stalls its responses to {incomplete}"), "see its log and its disks")
         } else {
             (format!("{id} answers with errors (5xx) to {errors}"), "see its log")
         };
@@ -316,7 +340,7 @@ impl<'j> Judge<'j> {
                     "look at what the servers need for these requests, such as a database; if their errors are meant, \
                      write `errors_expected: true` into the route"
                 }
-                None if are_alike => "look at what the servers share, such as a database or the network",
+                None if are_alike => SHARED_CAUSE,
                 None => "the servers have made these errors, or have broken off their responses: see their logs",
             };
             (String::new(), remedy)
@@ -362,15 +386,27 @@ impl<'j> Judge<'j> {
         let is_new = self.count_since(self.history.minute_ago(self.latest.at)?, key) > 0;
         (is_new && is_share(count, requests, percent_max.into())).then(|| {
             let (unit, because) = (self.unit, self.because(key, advice));
+            let server = self.main_rejecting_server(start, count).filter(|_| advice.is_of_servers);
+            let place = server.map_or_else(String::new, |id| format!(", most of them by {id}"));
             let fault = format!(
-                "{count} of {} {unit}{on_route} were refused in {time}{because}",
+                "{count} of {} {unit}{on_route} were refused in {time}{place}{because}",
                 requests.max(count)
             );
-            (
-                count,
-                Finding::warning(Code::Refusals, Subject::Cause((*label).to_owned()), fault, advice.remedy),
-            )
+            let is_outage = *label == REMOVED_ROW && count >= REQUESTS_MIN && count * 2 >= requests;
+            let severity = if is_outage { Severity::Problem } else { Severity::Warning };
+            let finding =
+                Finding::warning(Code::Refusals, Subject::Cause((*label).to_owned()), fault, advice.remedy);
+            (count, Finding { severity, ..finding })
         })
+    }
+
+    /// The server that has made most of `count` refusals since `start`: the others have made too few 4xx for that.
+    fn main_rejecting_server(&self, start: &Sample, count: u64) -> Option<&str> {
+        let rejections = self.latest.servers.iter().map(|(id, counts)| {
+            (counts.since(start.servers.get(id).copied().unwrap_or_default()).rejections, id.as_str())
+        });
+        let ((most, id), all) = (rejections.clone().max()?, rejections.map(|(count, _)| count).sum::<u64>());
+        (most > 0 && (all - most) * 3 < count).then_some(id)
     }
 
     /// Clients with a short timeout leave before any timeout of the proxy makes their requests fail.
@@ -408,6 +444,34 @@ impl<'j> Judge<'j> {
         all.map(|all| finding((Subject::Pool, all))).into_iter().collect()
     }
 
+    /// A 4xx is no failure. But a server that is alone with many of them has a wrong version or configuration, or has lost
+    /// its data.
+    fn rejecting_servers(&self) -> Vec<Finding> {
+        let servers = if self.standards.protocol.traits().has_routes { self.servers() } else { Vec::new() };
+        let all = servers.iter().fold(Counts::default(), |sum, (_, recent)| sum.plus(recent.counts));
+        let finding = |(server, Recent { counts: own, time, .. }): (Subject, Recent<'_>)| {
+            let (others, minute_ago) = (all.since(own), self.history.minute_ago(self.latest.at)?);
+            let is_unusual = own.rejections >= REJECTIONS_MIN
+                && is_share(own.rejections, own.requests, self.standards.limits.server_percent_max.into())
+                && others.requests >= REJECTIONS_MIN
+                && own.rejections * others.requests
+                    >= REJECTIONS_TIMES_MIN * others.rejections * own.requests
+                && self.latest.counts(&server).rejections > minute_ago.counts(&server).rejections;
+            let fault = format!(
+                "{} answered {} of {} requests with 4xx in {time}, the other servers {} of {}",
+                server.backend()?,
+                own.rejections,
+                own.requests,
+                others.rejections,
+                others.requests
+            );
+            let remedy =
+                "compare its version, configuration and data with theirs; its log shows the requests";
+            is_unusual.then(|| Finding::warning(Code::BackendRejects, server, fault, remedy))
+        };
+        servers.into_iter().filter_map(finding).collect()
+    }
+
     fn refused_connections(&self) -> Option<Finding> {
         let before = self.history.minute_ago(self.latest.at)?.refused_connections;
         let fault = "new connections of clients are closed at once: as many are open as `edge.connections_max` or the \
@@ -416,6 +480,29 @@ impl<'j> Judge<'j> {
         let finding = Finding::problem(Code::ClientsRefused, Subject::Process, fault, remedy);
         let is_current = self.latest.refused_connections > self.history.latest.refused_connections;
         (self.latest.refused_connections > before).then(|| self.soften(finding, is_current))
+    }
+
+    /// Scanners fail some handshakes at every public address. So the failures must outnumber the requests to be a problem.
+    fn failed_handshakes(&self) -> Option<Finding> {
+        let (before, Handshakes { connections, failed, example }) =
+            (self.history.minute_ago(self.latest.at)?, &self.latest.handshakes);
+        let is_current = *failed > self.history.latest.handshakes.failed;
+        let failed = failed.saturating_sub(before.handshakes.failed);
+        let connections = connections.saturating_sub(before.handshakes.connections).max(failed);
+        if failed < REJECTIONS_MIN || !is_share(failed, connections, self.standards.limits.percent_max.into())
+        {
+            return None;
+        }
+        let fault = format!(
+            "the TLS handshake failed on {failed} of {connections} new connections in the last minute ({})",
+            text::printable(example)
+        );
+        let remedy =
+            "see that the clients use TLS, and that the certificate has their host name and its whole chain";
+        let is_outage = failed * 2 >= connections && failed >= self.latest.all.since(before.all).requests;
+        let severity = if is_outage { Severity::Problem } else { Severity::Warning };
+        let finding = Finding::warning(Code::HandshakesFail, Subject::Process, fault, remedy);
+        Some(self.soften(Finding { severity, ..finding }, is_current))
     }
 
     fn advice(&self, (_, label): &CauseKey) -> Option<Advice> {
@@ -467,22 +554,22 @@ impl<'j> Judge<'j> {
 
 impl Sample {
     fn new(at: Duration, totals: &TrafficTotals) -> Self {
-        let counts = |requests, errors, abandoned| Counts { requests, errors, unanswered: 0, abandoned };
+        let counts =
+            |requests, errors, abandoned| Counts { requests, errors, abandoned, ..Counts::default() };
         let routes = totals
             .routes
             .iter()
             .map(|(name, it)| (name.clone(), counts(it.requests, it.failed, it.abandoned)));
-        let servers =
-            totals.nodes.iter().map(|(id, NodeTraffic { answers, errors, failures, abandoned, .. })| {
-                (
-                    id.clone(),
-                    Counts { unanswered: *failures, ..counts(answers + failures, *errors, *abandoned) },
-                )
-            });
+        let servers = totals.nodes.iter().map(|(id, node)| {
+            let NodeTraffic { answers, errors, incomplete, rejections, failures, abandoned, .. } = *node;
+            let requests = answers + failures;
+            (id.clone(), Counts { requests, errors, incomplete, rejections, unanswered: failures, abandoned })
+        });
         Self {
             at,
             all: counts(totals.requests, totals.failed, totals.abandoned),
             refused_connections: totals.refused_connections,
+            handshakes: totals.handshakes.clone(),
             servers: servers.collect(),
             routes: routes.collect(),
             causes: totals.causes.iter().map(|(key, cause)| (key.clone(), cause.count)).collect(),
@@ -501,11 +588,21 @@ impl Sample {
 
 impl Counts {
     fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Self, with: fn(u64, u64) -> u64) -> Self {
         Self {
-            requests: self.requests.saturating_sub(earlier.requests),
-            errors: self.errors.saturating_sub(earlier.errors),
-            unanswered: self.unanswered.saturating_sub(earlier.unanswered),
-            abandoned: self.abandoned.saturating_sub(earlier.abandoned),
+            requests: with(self.requests, other.requests),
+            errors: with(self.errors, other.errors),
+            incomplete: with(self.incomplete, other.incomplete),
+            rejections: with(self.rejections, other.rejections),
+            unanswered: with(self.unanswered, other.unanswered),
+            abandoned: with(self.abandoned, other.abandoned),
         }
     }
 
@@ -518,6 +615,16 @@ impl From<Counts> for MinuteView {
     fn from(Counts { requests, errors, unanswered, .. }: Counts) -> Self {
         Self { requests, errors, unanswered }
     }
+}
+
+/// All servers fail, but their clients get no errors.
+fn hidden_failures(Recent { counts, time, .. }: &Recent<'_>) -> Finding {
+    let fault = format!(
+        "{} of {} attempts failed in {time}, at all servers alike; clients got the response to a retry, or that of the backup",
+        counts.failed(),
+        counts.requests
+    );
+    Finding::problem(Code::RequestsFail, Subject::Pool, fault, SHARED_CAUSE)
 }
 
 fn route_of(subject: &Subject) -> Option<&str> {

@@ -1,7 +1,6 @@
 //! The rules about failed, refused and abandoned requests.
 
 use ringway_proxy::HttpPool;
-use ringway_reason::advice::REMOVED_ROW;
 
 use super::*;
 
@@ -256,4 +255,45 @@ fn failures_on_the_route_of_a_table_are_a_problem_beside_a_busy_route() {
 fn failing_route_is_named_if_a_single_server_has_all_requests() {
     let found = findings_of_routes(&[("search", 90, 90), ("home", 10, 0)], &[]);
     assert!(found.contains(&(Subject::Route("search".into()), Severity::Problem)), "{found:?}");
+}
+
+/// The findings after 30 seconds in which two servers get 10 attempts a second each, and clients get no errors.
+fn findings_of_attempts(change: impl Fn(&str, &mut NodeTraffic)) -> Vec<Finding> {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..30 {
+        for id in ["a", "b"] {
+            let server = totals.nodes.entry(id.to_owned()).or_default();
+            server.answers += 10;
+            change(id, server);
+        }
+        history.add(Duration::from_secs(at), &totals, list_proxy());
+    }
+    history.findings()
+}
+
+#[test]
+fn servers_that_all_fail_are_a_problem_although_the_backup_answers() {
+    let found = findings_of_attempts(|_, server| server.errors += 10);
+    assert!(matches!(&found[..], [it] if it.code == Code::RequestsFail && !it.is_warning()), "{found:?}");
+    assert_eq!(findings_of_attempts(|_, server| server.errors += 1), []);
+}
+
+#[test]
+fn server_is_named_only_if_it_is_alone_with_its_4xx() {
+    for (of_a, of_b) in (0..=10).flat_map(|a| (0..=a).map(move |b| (a, b))) {
+        let found =
+            findings_of_attempts(|id, server| server.rejections += if id == "a" { of_a } else { of_b });
+        let named: Vec<_> = found.iter().map(|it| (it.code, it.subject.backend())).collect();
+        let expected = (of_a >= 5 && of_a >= 4 * of_b).then_some((Code::BackendRejects, Some("a")));
+        assert_eq!(named, Vec::from_iter(expected), "{of_a} and {of_b} of 10");
+    }
+}
+
+#[test]
+fn server_that_stalls_its_responses_is_not_said_to_answer_with_5xx() {
+    let found = findings_of_attempts(|id, server| {
+        let stalled = if id == "a" { 10 } else { 0 };
+        (server.errors, server.incomplete) = (server.errors + stalled, server.incomplete + stalled);
+    });
+    assert!(matches!(&found[..], [it] if it.fault.starts_with("a breaks off or stalls")), "{found:?}");
 }

@@ -11,8 +11,8 @@ const SLOW_MS_MIN: f64 = 25.0;
 /// Smallest number of responses per second of a hot node.
 const HOT_RATE_MIN: f64 = 50.0;
 
-/// Smallest number of responses per second for which the 90th percentile counts. Fewer may be chance.
-const SLOW_RATE_MIN: f64 = 5.0;
+/// Smallest number of responses for which the 90th percentile counts. Fewer may be chance.
+const SLOW_RESPONSES_MIN: f64 = 25.0;
 
 /// The traffic of each node during some seconds.
 pub(crate) type NodeLoads<'t> = BTreeMap<&'t str, NodeLoad>;
@@ -22,6 +22,8 @@ pub(crate) type NodeLoads<'t> = BTreeMap<&'t str, NodeLoad>;
 pub(crate) struct NodeLoad {
     /// Responses per second.
     pub(crate) rate: f64,
+    /// The length of the period.
+    pub(crate) seconds: f64,
     /// The 90th percentile of the response times, in milliseconds.
     pub(crate) p90_ms: f64,
     /// The node's weight: its share of the requests should be proportional to it.
@@ -35,7 +37,7 @@ impl NodeLoad {
 
     /// The 90th percentile; 0 if it comes from too few responses.
     fn steady_p90_ms(&self) -> f64 {
-        if self.rate < SLOW_RATE_MIN { 0.0 } else { self.p90_ms }
+        if self.rate * self.seconds < SLOW_RESPONSES_MIN { 0.0 } else { self.p90_ms }
     }
 }
 
@@ -121,7 +123,9 @@ mod tests {
     use super::*;
 
     fn loads(of: &[(&'static str, f64, f64, f64)]) -> NodeLoads<'static> {
-        of.iter().map(|&(id, rate, p90_ms, weight)| (id, NodeLoad { rate, p90_ms, weight })).collect()
+        of.iter()
+            .map(|&(id, rate, p90_ms, weight)| (id, NodeLoad { rate, seconds: 5.0, p90_ms, weight }))
+            .collect()
     }
 
     #[test]

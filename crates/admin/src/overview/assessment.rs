@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use ringway_control::{ClusterView, Impairment, OwnershipView};
 use ringway_member::clock::wall_generation;
+use ringway_reason::advice::SLOW;
 use ringway_reason::finding::{Finding, Subject};
 use ringway_route::HealthView;
 use ringway_topology::Map;
@@ -65,6 +66,7 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
         requests: &past.requests,
         latency: &past.latency,
         unusual_nodes: &unusual_nodes,
+        slow_remedy: sources.protocol.advice(SLOW).map(|advice| advice.remedy),
         hot,
         hot_row: hot_row.and_then(|(_, row)| row.as_deref()),
         is_unchecked: !past.has_passed_check && (sources.awaits_checks)(),

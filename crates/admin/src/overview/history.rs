@@ -15,6 +15,8 @@ pub(super) const STEP: Duration = Duration::from_secs(1);
 const ROWS_MAX: usize = 600;
 /// Number of rows over which a node's rates are averaged. One second has too few requests for a steady rate.
 const NODE_ROWS: usize = 5;
+/// Length of the periods in which nodes with few requests, or with pauses now and then, are found to be slow.
+const LONG_PERIOD: Duration = Duration::from_secs(15);
 /// Number of rows without any response after which a node counts as failing. Gossip needs a little longer to notice a
 /// crash.
 const FAILING_ROWS: usize = 2;
@@ -26,7 +28,7 @@ pub(super) struct NodeRates {
     pub(super) per_second: f64,
     /// The 90th percentile of the durations, in milliseconds.
     pub(super) p90_ms: Option<f64>,
-    /// Number of attempts without a response.
+    /// Number of attempts without a response, or with 5xx.
     pub(super) failed: u64,
     /// Whether every recent attempt failed.
     pub(super) is_failing: bool,
@@ -42,6 +44,8 @@ pub(super) struct TrafficHistory {
     unserved: VecDeque<(u64, u64)>,
     /// The totals at the end of the last rows, with their times, oldest first.
     totals: VecDeque<TimedTotals>,
+    /// The nodes' totals at the last three beginnings of a [`LONG_PERIOD`].
+    long_totals: VecDeque<TimedTotals>,
     /// The failures of each node since its last success.
     failures: BTreeMap<String, FailureStreak>,
 }
@@ -94,6 +98,11 @@ impl TrafficHistory {
             (id.clone(), self.failures.get(id).copied().unwrap_or_default().updated(now, traffic))
         };
         self.failures = totals.nodes.iter().map(streak).collect();
+        if self.long_totals.back().is_none_or(|(at, _)| now >= *at + LONG_PERIOD) {
+            self.long_totals.drain(..self.long_totals.len().saturating_sub(2));
+            self.long_totals
+                .push_back((now, TrafficTotals { nodes: totals.nodes.clone(), ..TrafficTotals::default() }));
+        }
         if self.totals.len() > 2 * NODE_ROWS {
             self.totals.pop_front();
         }
@@ -138,25 +147,19 @@ impl TrafficHistory {
         }
     }
 
-    /// The nodes that have been unusually slow, or unusually busy for their weight, for the last ten seconds.
+    /// The nodes that have been unusually slow, or unusually busy for their weight, for the last ten seconds, and those that
+    /// have been slow for two long periods.
     pub(super) fn unusual_nodes(&self, weight_of: impl Fn(&str) -> f64) -> Vec<UnusualNode> {
-        let loads = |period| {
-            let Some(((from, first), (to, last))) = self.period(period) else { return NodeLoads::new() };
-            let seconds = to.saturating_sub(*from).as_secs_f64();
-            let none = NodeTraffic::default();
-            let load = |id: &String, now: &NodeTraffic| {
-                let before = first.nodes.get(id).unwrap_or(&none);
-                let answers = now.answers.saturating_sub(before.answers) as f64;
-                let p90 = now.durations.since(&before.durations).quantile(0.9);
-                NodeLoad {
-                    rate: answers / seconds,
-                    p90_ms: p90.map_or(0.0, milliseconds),
-                    weight: weight_of(id),
-                }
-            };
-            last.nodes.iter().map(|(id, now)| (id.as_str(), load(id, now))).collect()
-        };
-        unusual_nodes(&loads(1), &loads(0))
+        let loads = |period| node_loads(period, &weight_of);
+        let mut nodes = unusual_nodes(&loads(self.period(1)), &loads(self.period(0)));
+        if self.long_totals.len() == 3 {
+            let (first, middle) = (&self.long_totals[0], &self.long_totals[1]);
+            let latest = self.totals.back().map(|last| (middle, last));
+            let mut slow = unusual_nodes(&loads(Some((first, middle))), &loads(latest));
+            slow.retain(|node| node.is_slow() && nodes.iter().all(|known| known.id != node.id));
+            nodes.extend(slow);
+        }
+        nodes
     }
 
     /// The totals at the beginning and at the end of a period of [`NODE_ROWS`] rows. Period 0 is the latest. Period 0 is
@@ -186,11 +189,26 @@ impl TrafficHistory {
                 0 => None,
                 _ => now.durations.since(&before.durations).quantile(0.9).map(milliseconds),
             },
-            failed: now.failures.saturating_sub(before.failures),
+            failed: (now.failures + now.errors).saturating_sub(before.failures + before.errors),
             is_failing: now.answers == recent.answers && now.failures > recent.failures,
             connections: now.connections,
         }
     }
+}
+
+fn node_loads<'t>(
+    period: Option<(&TimedTotals, &'t TimedTotals)>,
+    weight_of: impl Fn(&str) -> f64,
+) -> NodeLoads<'t> {
+    let Some(((from, first), (to, last))) = period else { return NodeLoads::new() };
+    let (seconds, none) = (to.saturating_sub(*from).as_secs_f64(), NodeTraffic::default());
+    let load = |id: &String, now: &NodeTraffic| {
+        let before = first.nodes.get(id).unwrap_or(&none);
+        let rate = now.answers.saturating_sub(before.answers) as f64 / seconds;
+        let p90 = now.durations.since(&before.durations).quantile(0.9);
+        NodeLoad { rate, seconds, p90_ms: p90.map_or(0.0, milliseconds), weight: weight_of(id) }
+    };
+    last.nodes.iter().map(|(id, now)| (id.as_str(), load(id, now))).collect()
 }
 
 /// Milliseconds with two digits after the point.
@@ -238,6 +256,29 @@ mod tests {
         assert!(!history.has_only_failed("n1", s(3), 10) && !history.has_only_failed("n2", s(3), 5));
         history.add(s(4), totals(0, 0, 20, 0));
         assert!(!history.has_only_failed("n1", s(9), 5), "it answers again");
+    }
+
+    #[test]
+    fn node_with_few_requests_and_recurring_pauses_stays_slow() {
+        let mut history = TrafficHistory::default();
+        let times = ["n1", "n2"].map(|id| (id, ringway_dispatch::metrics::Histogram::default()));
+        for second in 0..120 {
+            let mut totals = TrafficTotals::default();
+            for (id, times) in &times {
+                let has_paused = *id == "n2" && second % 7 < 2 && second < 60;
+                (0..3).for_each(|_| times.observe(Duration::from_millis(if has_paused { 900 } else { 2 })));
+                let durations = ringway_dispatch::metrics::Durations::sum_of([times]);
+                let node = NodeTraffic { answers: durations.count(), durations, ..NodeTraffic::default() };
+                totals.nodes.insert((*id).to_owned(), node);
+            }
+            history.add(Duration::from_secs(second), totals);
+            let slow: Vec<_> = history.unusual_nodes(|_| 1.0).into_iter().map(|node| node.id).collect();
+            match second {
+                30..60 => assert_eq!(slow, ["n2"], "{second}"),
+                90.. => assert!(slow.is_empty(), "{second}"),
+                _ => {}
+            }
+        }
     }
 
     #[test]

@@ -93,17 +93,24 @@ impl Recorder {
     }
 
     fn report_tables(&mut self, events: &EventLog, tables: &[TableView]) {
-        let read = tables.iter().filter(|table| table.seconds.is_some() && !table.is_directory);
+        let read = tables.iter().filter(|table| table.seconds.is_some() || table.is_directory);
         let counts = read.clone().map(|table| (table.name.clone(), (table.rows_changed, table.rows_removed)));
         let before = std::mem::replace(&mut self.tables, counts.collect());
-        for TableView { name, rows, rows_changed, rows_removed, .. } in read {
-            if let Some((changed, removed)) = before.get(name).filter(|(changed, _)| changed < rows_changed) {
-                let (changed, removed) = (rows_changed - changed, rows_removed.saturating_sub(*removed));
-                let text = format!(
-                    "table {name}: rows changed: {changed}, of which removed: {removed}; it has {rows}"
-                );
-                events.add("table_changed", name, text);
-            }
+        for TableView { name, rows, rows_changed, rows_removed, is_directory, .. } in read {
+            // The first rows of a file are no change. A directory has none.
+            let Some((changed, removed)) = before.get(name).or(is_directory.then_some(&(0, 0))) else {
+                continue;
+            };
+            let (changed, removed) =
+                (rows_changed.saturating_sub(*changed), rows_removed.saturating_sub(*removed));
+            let change = match is_directory {
+                true if removed > 0 => {
+                    format!("known keys for which the directory now answers 404: {removed}")
+                }
+                false if changed > 0 => format!("rows changed: {changed}, of which removed: {removed}"),
+                _ => continue,
+            };
+            events.add("table_changed", name, format!("table {name}: {change}; it has {rows}"));
         }
     }
 }
@@ -210,7 +217,7 @@ impl ReportedFindings {
         };
         let needs_event = |finding: &&Finding| match finding.code {
             RequestsFail | RouteFails | BackendFails | BrokenPath | NotChecked | RowMoving => false,
-            DiskFull | NodeImpaired => finding.is_warning(),
+            DiskFull | NodeImpaired => true,
             _ => own.contains(finding),
         };
         let subject = |finding: &Finding| {

@@ -129,8 +129,9 @@ function takeoverOf(S, node, away) {
   const rows = lastRows(S, away + 10);
   if (away > 120 || !rows.length) return text + '.';
   const waited = Math.max(...rows.map((row) => row[WAITING])), failed = total(rows, FAILED);
-  const wait = waited ? `at most ${many(waited, 'request')} had to wait` : 'no request had to wait';
-  return `${text}: ${wait}, ${failed ? num(failed) : 'none'} failed.`;
+  // Requests that were open at the node are not counted as waiting, so a count of 0 proves nothing.
+  const wait = waited ? `${many(waited, 'request')} waited at once, ` : '';
+  return `${text}: ${wait}${failed ? many(failed, 'request') : 'no request'} failed.`;
 }
 
 /* How far a leaving node is, and how long it still takes. */

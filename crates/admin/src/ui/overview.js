@@ -189,7 +189,7 @@ function waitOf(S) {
   const { moves } = S, ready = readyToMove(S);
   if (!moves.to_move) return 'partitions';
   if (moves.paused_by) return 'paused';
-  if (!ready) return 'when the node is back';
+  if (!ready) return S.nodes.some((node) => node.state !== 'alive') ? 'when the node is back' : 'all of them wait';
   return ready < moves.to_move ? `${num(moves.to_move - ready)} of them wait` : lasts(ready / moves.per_second);
 }
 

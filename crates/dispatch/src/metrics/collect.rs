@@ -105,6 +105,11 @@ const METRICS: &[Metric<Scrape>] = &[
         |scrape| scrape.per_node(|node| number(node.connections.broken_responses.value())),
     ),
     Metric::counter(
+        "upstream_stalled_responses_total",
+        "Responses of a known length that were given up after their node had sent nothing for a second, by node.",
+        |scrape| scrape.per_node(|node| number(node.connections.stalled_responses.value())),
+    ),
+    Metric::counter(
         "upstream_sent_bytes_total",
         "Bytes of requests, tunnels and commands sent to nodes, by node. Without health checks and the overhead of TLS.",
         |scrape| scrape.per_node(|node| number(node.connections.sent_bytes.value())),

@@ -85,6 +85,7 @@ impl RouteCells {
         if let Ok(mut last) = cells.example.try_lock() {
             last.clear();
             last.extend_from_slice(&example[..example.len().min(EXAMPLE_BYTES_MAX)]);
+            last.extend_from_slice(if example.len() > EXAMPLE_BYTES_MAX { b"..." } else { b"" });
         }
         cells.count.increment();
     }

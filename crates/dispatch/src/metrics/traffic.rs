@@ -22,6 +22,8 @@ pub struct TrafficTotals {
     pub refused: u64,
     /// Number of connections that were closed at once, because `connections_max` or the limit of open files was reached.
     pub refused_connections: u64,
+    /// The TLS handshakes of clients.
+    pub handshakes: Handshakes,
     /// Times from the head of a request to the head of its response.
     pub durations: Durations,
     /// Number of requests that are held at this moment, until their partition can be served.
@@ -56,7 +58,7 @@ impl TrafficTotals {
         let mut part = self.pools.get("").cloned().unwrap_or_default();
         part.routes.retain(|name, _| !has_pool(name));
         let Self { refused, refused_connections, held, .. } = *self;
-        Self { refused, refused_connections, held, ..part }
+        Self { refused, refused_connections, held, handshakes: self.handshakes.clone(), ..part }
     }
 
     /// Number of requests that were refused for a fault of their own, of which the cause is known.
@@ -95,7 +97,9 @@ impl TrafficTotals {
         let total = self.nodes.entry(id.to_owned()).or_default();
         total.answers += node.answers.iter().map(|count| count.value()).sum::<u64>();
         let errors = node.answers[StatusClass::ServerError.index()].value();
-        let broken = node.connections.broken_responses.value();
+        let broken = node.connections.broken_responses.value() + node.connections.stalled_responses.value();
+        total.incomplete += broken;
+        total.rejections += node.answers[StatusClass::ClientError.index()].value();
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
         total.failures += node.failures.value();
         total.abandoned += node.abandoned.value();
@@ -107,6 +111,17 @@ impl TrafficTotals {
     fn part(&mut self, pool: &str) -> &mut Self {
         self.pools.entry(pool.to_owned()).or_default()
     }
+}
+
+/// The TLS handshakes of clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Handshakes {
+    /// Number of accepted connections.
+    pub connections: u64,
+    /// Number of handshakes that one side refused. Clients that just leave do not count.
+    pub failed: u64,
+    /// Why one of the last handshakes failed.
+    pub example: String,
 }
 
 /// The requests of one route.
@@ -136,8 +151,12 @@ pub struct CauseTraffic {
 pub struct NodeTraffic {
     /// Number of responses.
     pub answers: u64,
-    /// Number of responses with an unexpected 5xx, or that broke off.
+    /// Number of responses with an unexpected 5xx, or that were incomplete.
     pub errors: u64,
+    /// The part of `errors` whose bodies broke off or stalled.
+    pub incomplete: u64,
+    /// Number of responses with 4xx.
+    pub rejections: u64,
     /// Number of attempts without a response.
     pub failures: u64,
     /// Number of attempts whose client left before the response began.

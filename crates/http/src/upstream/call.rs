@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Response, Version};
 use http_body::{Frame, SizeHint};
 use tokio::io::AsyncWrite as _;
+use tokio::time::Instant;
 
 use crate::body::{BoxError, UnparsedHead};
 use crate::http1::buffers::{PooledBuffer, take_front};
@@ -23,6 +24,9 @@ use crate::upstream::codec::{
 };
 use crate::upstream::upload::{UploadError, UpstreamUpload};
 use crate::upstream::{ConnectionLease, OutstandingGuard, Tunnel};
+
+/// A node that sends nothing of a body for this long has stalled. After a shorter silence, the client has left for its own reasons.
+const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// A request with its head written, ready for a connection.
 #[derive(Debug)]
@@ -222,9 +226,13 @@ impl UpstreamCall {
         };
         let mut unparsed_head = opening.map(UnparsedHead::Answer);
         let stream = match rest {
-            Some(rest) => {
-                Some(Box::new(UpstreamBodyStream { call: self, rest, idle_max, silence_max: None }))
-            }
+            Some(rest) => Some(Box::new(UpstreamBodyStream {
+                call: self,
+                rest,
+                idle_max,
+                silence_max: None,
+                silent_since: None,
+            })),
             None if end == ResponseBodyEnd::Tunnel => {
                 unparsed_head = Some(UnparsedHead::Tunnel(Box::new(Tunnel::new(self.lease, self.input))));
                 None
@@ -283,6 +291,8 @@ struct UpstreamBodyStream {
     idle_max: Duration,
     /// [`UpstreamBody::silence_max`].
     silence_max: Option<Duration>,
+    /// Since when the client waits for the node's next frame.
+    silent_since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -329,6 +339,16 @@ impl UpstreamBodyStream {
         }
     }
 
+    /// Counts a body that is dropped before its end, if the node has stalled. A body without a length may be a stream of
+    /// events, whose pauses are no fault.
+    #[cold]
+    fn count_stall(&self) {
+        let has_stalled = self.silent_since.is_some_and(|since| since.elapsed() >= STALL_TIME);
+        if has_stalled && matches!(self.rest, RemainingBody::Length(_)) && self.call.upload.is_done() {
+            self.call.lease.count_stalled_response();
+        }
+    }
+
     /// The next frame from the bytes that are already received.
     fn take_piece(&mut self) -> Result<Option<FrameAndEnd>, UpstreamResponseError> {
         let input = &mut self.call.input;
@@ -355,6 +375,15 @@ impl UpstreamBodyStream {
     }
 }
 
+impl Drop for UpstreamBody {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(stream) = &self.stream {
+            stream.count_stall();
+        }
+    }
+}
+
 impl UpstreamBody {
     /// How long the node may be silent inside the body. `None`: the listener's limit holds, or the body is complete.
     pub(crate) fn silence_max(&self) -> Option<Duration> {
@@ -374,7 +403,12 @@ impl UpstreamBody {
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         let Some(stream) = &mut self.stream else { return Poll::Ready(None) };
-        let polled = match ready!(stream.poll_piece(cx)) {
+        let Poll::Ready(piece) = stream.poll_piece(cx) else {
+            stream.silent_since.get_or_insert_with(ringway_net::clock::now);
+            return Poll::Pending;
+        };
+        stream.silent_since = None;
+        let polled = match piece {
             Ok((frame, false)) => return Poll::Ready(frame.map(Ok)),
             Ok((frame, true)) => {
                 if let Some(stream) = self.stream.take() {

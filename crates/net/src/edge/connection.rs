@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 
 use tokio::net::TcpStream;
@@ -157,10 +157,14 @@ async fn shake_hands(
         counters::count(&counters.handshake_failures, failure);
         ConnectionEnd::Handshake
     };
+    let refused = |why: String| {
+        *counters.handshake_error.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        failed(HandshakeFailure::Protocol)
+    };
     let mut first = [0];
     match timeout(tls.handshake_timeout, tcp.peek(&mut first)).await {
         Ok(Ok(1)) if is_cleartext(first[0]) => {
-            failed(HandshakeFailure::Protocol);
+            refused("the client does not use TLS".to_owned());
             return Ok((ClientStream::Plain(tcp), true));
         }
         // An error, or the end of the connection, is left for the handshake to report.
@@ -170,9 +174,7 @@ async fn shake_hands(
     let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(TlsSocket(tcp));
     match timeout(tls.handshake_timeout, handshake).await {
         Ok(Ok(stream)) => Ok((ClientStream::Tls(Box::new(stream)), false)),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            Err(failed(HandshakeFailure::Protocol))
-        }
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(refused(error.to_string())),
         Ok(Err(_)) => Err(failed(HandshakeFailure::Closed)),
         Err(_) => Err(failed(HandshakeFailure::Timeout)),
     }

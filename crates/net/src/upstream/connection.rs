@@ -179,6 +179,12 @@ impl ConnectionLease {
         }
     }
 
+    /// Counts a response that was given up while the node sent nothing.
+    #[cold]
+    pub fn count_stalled_response(&self) {
+        self.counters().stalled_responses.increment();
+    }
+
     /// Takes the connection out of its pool for good: it never returns, and no longer counts towards the node's limit.
     pub fn leave_pool(&mut self) {
         self.connection.count_guard.leave_pool();

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringway_dispatch::metrics::{self as dispatch, Metric, RegisterError, Series, TrafficTotals};
+use ringway_dispatch::metrics::{self as dispatch, Handshakes, Metric, RegisterError, Series, TrafficTotals};
 use ringway_http::counters::{
     BodyStall, ConnectionEnd, ConnectionPhase, Counter, EdgeCounters, EdgeMetrics, EdgeRejection, Gauge,
     HandshakeFailure, Label, TunnelEnd, WorkerReservation,
@@ -69,6 +69,7 @@ impl Metrics {
             totals.refused = rejected(EdgeRejection::Concurrency);
             totals.refused_connections =
                 rejected(EdgeRejection::Connections) + rejected(EdgeRejection::OpenFiles);
+            totals.handshakes = workers.handshakes();
             totals
         }
     }
@@ -140,6 +141,16 @@ struct EdgeScrape(Vec<Arc<EdgeCounters>>);
 impl EdgeScrape {
     fn count(&self, pick: impl Fn(&EdgeCounters) -> &Counter) -> u64 {
         self.0.iter().map(|worker| pick(worker).value()).sum()
+    }
+
+    fn handshakes(&self) -> Handshakes {
+        let mut errors =
+            self.0.iter().filter_map(|cells| Some(cells.worker.handshake_error.lock().ok()?.clone()));
+        Handshakes {
+            connections: self.count(|cells| &cells.worker.connections_accepted),
+            failed: self.count(|cells| &cells.worker.handshake_failures[HandshakeFailure::Protocol.index()]),
+            example: errors.find(|error| !error.is_empty()).unwrap_or_default(),
+        }
     }
 
     fn counter(&self, pick: impl Fn(&EdgeCounters) -> &Counter) -> f64 {
@@ -229,8 +240,7 @@ mod tests {
         is_shown("ringway_workers 2");
         is_shown("ringway_edge_rejections_total{reason=\"overloaded\"} 2");
         is_shown("ringway_connections{phase=\"http2\"} 6");
-        let totals = metrics.traffic()();
-        assert_eq!((totals.requests, totals.failed, totals.refused), (2, 2, 2));
+        assert_eq!(metrics.traffic()().refused, 2);
     }
 
     /// Two threads that write the same counter lose counts.

@@ -4,10 +4,10 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use ringway_table::{AnswerCache, AnswerLimits, DirectoryAnswer, Key};
+use ringway_table::{AnswerCache, AnswerLimits, DirectoryAnswer, Key, TableHistory};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -28,6 +28,8 @@ struct Answers {
     hasher: RandomState,
     origin: Instant,
     timeout: Duration,
+    /// The keys that the directory has known, and knows no longer.
+    history: RwLock<TableHistory>,
 }
 
 #[derive(Debug)]
@@ -60,8 +62,13 @@ impl Directory {
         let limits = AnswerLimits { bytes: limits.bytes / SHARDS, ..limits };
         let shard = |_| Mutex::new(Shard { cache: AnswerCache::new(limits), asked: HashMap::new() });
         let shards = (0..SHARDS).map(shard).collect();
-        let answers =
-            Arc::new(Answers { shards, hasher: RandomState::new(), origin: Instant::now(), timeout });
+        let answers = Arc::new(Answers {
+            shards,
+            hasher: RandomState::new(),
+            origin: Instant::now(),
+            timeout,
+            history: RwLock::default(),
+        });
         let (questions, receiver) = mpsc::channel(QUESTIONS_MAX);
         (Self { answers, questions }, receiver)
     }
@@ -84,6 +91,10 @@ impl Directory {
     pub(super) fn known_answer(&self, key: &[u8]) -> DirectoryAnswer {
         let (mut shard, now) = (self.answers.shard(key), self.answers.origin.elapsed());
         shard.cache.peek(key, now).cloned().unwrap_or(DirectoryAnswer::Failed)
+    }
+
+    pub(super) fn history(&self) -> &RwLock<TableHistory> {
+        &self.answers.history
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -179,8 +190,13 @@ impl DirectoryQuestion {
 
 impl Drop for DirectoryQuestion {
     fn drop(&mut self) {
-        let mut shard = self.answers.shard(&self.key);
-        shard.cache.insert(&self.key, self.answer.clone(), self.answers.origin.elapsed());
+        let (mut shard, now) = (self.answers.shard(&self.key), self.answers.origin.elapsed());
+        if self.answer == DirectoryAnswer::Unlisted
+            && matches!(shard.cache.peek(&self.key, now), Some(DirectoryAnswer::Pool(_)))
+        {
+            self.answers.history.write().unwrap_or_else(PoisonError::into_inner).add_removed(&self.key);
+        }
+        shard.cache.insert(&self.key, self.answer.clone(), now);
         shard.asked.remove(&self.key);
         self.waiting.send_replace(Some(self.answer.clone()));
     }

@@ -75,13 +75,17 @@ impl TableSource {
     /// The rows that were removed, and those that say `hold`.
     #[must_use]
     pub fn summary(&self) -> RowSummary {
-        self.0.history.read().unwrap_or_else(PoisonError::into_inner).summary().clone()
+        self.history().read().unwrap_or_else(PoisonError::into_inner).summary().clone()
     }
 
     /// Whether an earlier table had a row for this key.
     #[cold]
     pub(super) fn was_removed(&self, key: &[u8]) -> bool {
-        self.0.history.try_read().is_ok_and(|history| history.was_removed(key))
+        self.history().try_read().is_ok_and(|history| history.was_removed(key))
+    }
+
+    fn history(&self) -> &RwLock<TableHistory> {
+        self.directory().map_or(&self.0.history, Directory::history)
     }
 
     /// Counts the open requests whose keys are chosen, and ends their WebSockets and event streams. Call this after the

@@ -239,8 +239,12 @@ impl Client {
         // The places of a closed connection are gone.
         let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
         replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
-        let status =
-            self.counters.reply((command.class, command.label, command.origin), Reply(reply), elapsed);
+        let status = if elapsed.as_secs() > 0 && self.is_given_up(command, Reply(reply)) {
+            self.counters.abandoned(1);
+            StatusClass::Success
+        } else {
+            self.counters.reply((command.class, command.label, command.origin), Reply(reply), elapsed)
+        };
         if status != StatusClass::Success && self.is_interrupted.get() && reply.starts_with(b"-UNBLOCKED") {
             command.is_silent = true;
             self.must_close.set(true);
@@ -261,6 +265,13 @@ impl Client {
         if !self.holds_output(replies) {
             self.wake_for(replies);
         }
+    }
+
+    /// Whether a late reply comes too late. A client that has closed its connection looks like one that has only ended its
+    /// input and still reads, so its commands go on.
+    #[cold]
+    fn is_given_up(&self, command: &OpenCommand, reply: Reply<'_>) -> bool {
+        self.entry.has_left() && !self.entry.is_blocked() && !command.is_silent && !reply.is_error()
     }
 
     /// Marks the last command as a change of subscriptions. As at a server, `CLIENT REPLY` does not drop its reply.

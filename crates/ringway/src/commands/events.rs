@@ -97,10 +97,14 @@ fn render(events: &[EventView], json: bool) -> Result<String, Failure> {
     Ok(out)
 }
 
-/// An event as a line. The subject is left out if it stands in the text.
+/// An event as a line. The subject is left out if it stands in the text. That of an event in a pool is `POOL/SUBJECT`.
 fn line(event: &EventView) -> String {
     let EventView { at_ms, kind, subject, text, .. } = event;
-    let subject = if text.contains(subject.as_str()) { String::new() } else { format!("{subject}: ") };
+    let subject = if subject.split('/').all(|part| text.contains(part)) {
+        String::new()
+    } else {
+        format!("{subject}: ")
+    };
     printable(&format!("{}  {kind:<16}  {subject}{text}", rfc3339(*at_ms)))
 }
 
@@ -124,6 +128,9 @@ mod tests {
         assert_eq!(
             line(&event("serving", "partition 7", "served here at epoch 2")),
             "2023-11-14T22:13:20.123Z  serving           partition 7: served here at epoch 2"
+        );
+        assert!(
+            line(&event("backend_down", "web/a", "pool web: a is down")).ends_with("  pool web: a is down")
         );
         assert!(!line(&event("backend_down", "b", "answers \x1b[2J\n")).contains(['\x1b', '\n']));
     }

@@ -88,8 +88,14 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     let deadline = args.timeout.map(|timeout| Clock::now() + timeout);
     let mut last_reported = String::new();
     let mut copying = CopyProgress::default();
+    let mut rechecks = 1..ATTEMPTS_MAX;
     loop {
         let result = fetch_status(&args.admin.admin, args.wait).await;
+        // A proxy is ready a moment before the first health checks end.
+        if result.as_ref().is_ok_and(Status::has_unchecked_servers) && rechecks.next().is_some() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            continue;
+        }
         let is_waiting = args.wait && deadline.is_none_or(|deadline| Clock::now() < deadline);
         let reason = match &result {
             Ok(status) => status.problems.first().cloned().unwrap_or_default(),
@@ -170,6 +176,10 @@ async fn fetch_status(url: &str, tolerates_failures: bool) -> Result<Status, Fai
 }
 
 impl Status {
+    fn has_unchecked_servers(&self) -> bool {
+        self.findings.iter().any(|finding| Code::of_label(&finding.code) == Code::NotChecked)
+    }
+
     /// `tolerates_failures`: failed requests are only a warning. Scripts wait between two restarts, and the failures of the
     /// last minutes must not stop them.
     fn new(

@@ -464,3 +464,52 @@ impl PoolFollower {
         self.maps.send_modify(|count| *count += 1);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use ringway_config::Config;
+    use ringway_testkit::wait::until;
+
+    use super::*;
+
+    async fn skip_idle_time() {
+        tokio::time::pause();
+        tokio::time::advance(IDLE_TIME + IDLE_CHECK_INTERVAL).await;
+        tokio::time::resume();
+    }
+
+    #[tokio::test]
+    async fn unused_pool_sleeps_until_it_is_needed_unless_a_server_is_down() {
+        let (server, dir) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+        let (address, file) = (server.local_addr().unwrap(), dir.path().join("proxy.yaml"));
+        // Nothing listens at port 1.
+        let pools = format!("pools: {{ well: ['{address}'], ill: ['{address}', '127.0.0.1:1'] }}\n");
+        std::fs::write(&file, pools + "routes: [{ match: { path: /a }, pool: well }, { pool: ill }]")
+            .unwrap();
+        let Config::Proxy(config) = ringway_config::load_with_settings(&file).unwrap().0.config else {
+            panic!("not the file of a proxy")
+        };
+        let pools = Pools::new(PoolContext {
+            id: "proxy".parse().unwrap(),
+            admin: ([127, 0, 0, 1], 1).into(),
+            events: EventLog::default(),
+            data_plane: Arc::default(),
+            redis: RedisPools::default(),
+        });
+        pools.options(&config.pools);
+        first_lists_read(pools.set(config.pools)).await;
+        let awake = || pools.awake().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+        let has_down = || pools.views().iter().any(|pool| !pool.down.is_empty());
+        until("both are awake, and checked", async || awake() == ["ill", "well"] && has_down()).await;
+
+        until("one sleeps", async || {
+            skip_idle_time().await;
+            awake() == ["ill"]
+        })
+        .await;
+        until("it wakes up", async || pools.wake("well").await.is_some()).await;
+        assert_eq!(awake(), ["ill", "well"]);
+    }
+}

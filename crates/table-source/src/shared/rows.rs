@@ -207,8 +207,8 @@ impl Follower {
         });
         let problem = (rows.follow_problem().cloned())
             .or(lost_rows)
-            .or_else(|| Some(format!("{}: {}", self.origin, rows.changes.invalid_row()?)))
-            .or_else(|| self.missing_pool(&table));
+            .or_else(|| Some(format!("{}: {}", self.origin, rows.changes.invalid_row()?)));
+        let missing_pool = self.missing_pool(&table);
         self.status.send_modify(|status| {
             if let Some(problem) = problem.as_ref().filter(|_| problem != status.problem) {
                 tracing::error!(table = self.name, "the table differs from its source: {problem}");
@@ -219,19 +219,16 @@ impl Follower {
             }
             status.rows_changed += changed_rows as u64;
             status.holds = rows.held.iter().map(|(row, (change, _))| describe_hold(row, change)).collect();
-            (status.problem, status.waiting) = (problem, digest);
+            (status.problem, status.missing_pool, status.waiting) = (problem, missing_pool, digest);
         });
     }
 
-    fn missing_pool(&self, table: &Table) -> Option<String> {
+    fn missing_pool(&self, table: &Table) -> Option<(String, String)> {
         let pools = self.pools();
         // The targets are few, but rows need not have all of them.
         table.targets().iter().filter_map(Target::pool).find(|pool| !pools.contains(*pool))?;
         let missing = table.pools().into_iter().find(|pool| !pools.contains(*pool))?;
-        Some(format!(
-            "{}: rows name the pool `{missing}`, which this proxy lacks, so their keys get 503",
-            self.origin
-        ))
+        Some((missing.to_owned(), shown(table.row_of_pool(missing)?)))
     }
 }
 

@@ -241,6 +241,33 @@ fn error_responses_declared_as_expected_are_not_counted_as_failures() {
 }
 
 #[test]
+fn response_that_is_given_up_is_a_failure_only_if_its_server_has_stalled() {
+    let (sized, chunked) =
+        ("content-length: 9\r\n\r\nhalf", "transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n");
+    for (rest, is_waiting, failed) in [(sized, true, 1), (sized, false, 0), (chunked, true, 0)] {
+        run(async {
+            let server = FakeNode::start([reply(&format!("HTTP/1.1 200 OK\r\n{rest}"))]).await;
+            let cluster = Cluster::derived(&[(server.addr, Alive)]);
+            let router = cluster.router(options());
+            let mut body = router.serve(get(), info()).await.into_body();
+            http_body_util::BodyExt::frame(&mut body).await.expect("the first half").expect("no error");
+            if is_waiting {
+                let next = http_body_util::BodyExt::frame(&mut body);
+                tokio::time::timeout(Duration::ZERO, next).await.expect_err("nothing more comes");
+            }
+            skip(Duration::from_secs(2)).await;
+            drop(body);
+            let traffic = cluster.metrics.traffic()();
+            assert_eq!(
+                (traffic.failed, traffic.nodes["n0"].incomplete),
+                (failed, failed),
+                "{rest}, {is_waiting}"
+            );
+        });
+    }
+}
+
+#[test]
 fn truncated_response_is_counted_as_a_failure() {
     run(async {
         let half = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";

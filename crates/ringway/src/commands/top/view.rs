@@ -43,7 +43,7 @@ impl View {
         }
         head.extend(overview.as_ref().and_then(partitions));
         head.push(Line::default());
-        head.extend(problems(&findings));
+        head.extend(problems(&findings, columns));
         let mut table = overview.as_ref().map(|overview| table(overview, &findings)).unwrap_or_default();
         if !pools.pools.is_empty() {
             table.extend(overview.as_ref().map(|_| Line::default()));
@@ -181,13 +181,20 @@ fn moves_text(moves: &MovesView) -> String {
     text
 }
 
-fn problems(findings: &[FindingView]) -> Vec<Line> {
-    let line = |finding: &FindingView| {
-        let fault = FindingView { next: None, ..finding.clone() }.to_string();
-        let next = finding.next.as_ref().map_or_else(String::new, |next| format!("; {next}"));
-        Line::new(style(finding.level), fault).add(Style::Plain, next)
+/// The screen cuts off long lines, so the next step of a long finding has a line of its own.
+fn problems(findings: &[FindingView], columns: usize) -> Vec<Line> {
+    let lines_of = |finding: &FindingView| {
+        let fault =
+            Line::new(style(finding.level), FindingView { next: None, ..finding.clone() }.to_string());
+        match &finding.next {
+            None => vec![fault],
+            Some(next) if finding.to_string().chars().count() > columns => {
+                vec![fault, Line::new(Style::Plain, format!("  {next}"))]
+            }
+            Some(next) => vec![fault.add(Style::Plain, format!("; {next}"))],
+        }
     };
-    let mut lines: Vec<Line> = findings.iter().take(PROBLEMS_MAX).map(line).collect();
+    let mut lines: Vec<Line> = findings.iter().take(PROBLEMS_MAX).flat_map(lines_of).collect();
     if findings.len() > PROBLEMS_MAX {
         lines.push(Line::from(
             format!("{} more: see `ringway status`", findings.len() - PROBLEMS_MAX).as_str(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use ringway_admin::TableSet;
-use ringway_admin::api::{FindingView, TableView};
+use ringway_admin::api::{FindingView, MissingPoolView, TableView};
 use ringway_config::{RowSource, TableSettings};
 use ringway_proxy::{Directory, TableOptions, TableSource, Unlisted};
 use ringway_table::{LoadCounts, Lookup, RowSummary, Table, Version};
@@ -272,7 +272,7 @@ impl RunningTable {
     }
 
     fn view(&self, name: &str) -> TableView {
-        let TableStatus { read_at, problem, holds, proxies, rows_changed, .. } = self.status();
+        let TableStatus { read_at, problem, missing_pool, holds, proxies, rows_changed, .. } = self.status();
         let RowSummary { removed, on_hold, first_on_hold } = self.source().summary();
         let source = match &self.settings.rows {
             RowSource::File(path) => {
@@ -304,6 +304,7 @@ impl RunningTable {
                 next: Some(next.to_owned()),
                 ..FindingView::default()
             }),
+            missing_pool: missing_pool.map(|(pool, key)| MissingPoolView { pool, key }),
             rows_on_hold: on_hold,
             first_on_hold,
             rows_changed,
