@@ -1,7 +1,7 @@
 # A proxy that sends each tenant to the pool that a table names:
 #   ringway proxy config/table.yaml
 #   curl -H 'X-Tenant: acme' http://127.0.0.1:8080/
-# docs/TABLES.md is the manual. The path of the table is relative to the working directory.
+# docs/guide/lookup-tables.md is the manual. The path of the table is relative to the working directory.
 pools:
   # Each pool is a group of servers that holds the data of its tenants.
   north: ["127.0.0.1:3001"]

@@ -219,12 +219,12 @@ fn backend_that_returns_only_errors_is_reported_and_gets_fewer_requests() {
 
     let status = run(&["status", "--admin", &proxy.admin]);
     let printed = String::from_utf8_lossy(&status.stdout).into_owned();
-    let named = printed.contains("NOT OK: web-2 answers with errors (5xx)");
+    let named = printed.contains("NOT OK: web-2 responds with errors (5xx)");
     assert!(status.status.code() == Some(3) && named, "{printed}");
     // Scripts wait between two restarts, and failed requests must not stop them.
     run_ok(&["status", "--wait", "--timeout", "20s", "--admin", &proxy.admin]);
     assert_eq!(client.get(&format!("{}/readyz", proxy.admin)).status, 200);
-    assert!(run_ok(&["events", "--admin", &proxy.admin]).contains("web-2 answers with errors"));
+    assert!(run_ok(&["events", "--admin", &proxy.admin]).contains("web-2 responds with errors"));
 
     is_broken.store(false, Ordering::Relaxed);
     eventually("the server gets its keys back", || {

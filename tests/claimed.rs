@@ -259,7 +259,9 @@ fn status_reports_a_node_weight_that_differs_from_the_configuration_file() {
     eventually("status names both weights", || {
         let status = run(&["status", "--admin", &admin]);
         let printed = String::from_utf8_lossy(&status.stdout).into_owned();
-        printed.contains("n3 has weight 4 by an order, which overrides the 2 in its file").then_some(())
+        printed
+            .contains("n3 has weight 4 by an admin command, which overrides the 2 in its file")
+            .then_some(())
     });
 }
 

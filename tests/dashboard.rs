@@ -135,13 +135,13 @@ fn dashboard_shows_the_rate_and_errors_of_the_pools_of_a_table() {
 /// Panels of rare events show 0 without a series, so a wrong name would look like health.
 #[test]
 fn dashboard_and_alerts_use_only_documented_metrics() {
-    let page = fs::read_to_string(shipped("../../docs/METRICS.md")).unwrap();
+    let page = fs::read_to_string(shipped("../../docs/reference/metrics.md")).unwrap();
     for file in ["ringway-dashboard.json", "ringway-alerts.yml"] {
         let text = fs::read_to_string(shipped(file)).unwrap();
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         for name in words.filter(|word| word.starts_with("ringway_") || word.starts_with("process_")) {
             let row = format!("| `{}` |", name.trim_end_matches("_bucket"));
-            assert!(page.contains(&row), "{file} uses {name}, which docs/METRICS.md does not list");
+            assert!(page.contains(&row), "{file} uses {name}, which docs/reference/metrics.md does not list");
         }
     }
 }

@@ -163,7 +163,7 @@ fn directory_that_forgets_its_keys_is_a_problem_with_an_event() {
             .any(|line| line.contains("NOT OK") && line.contains("removed_row"))
             .then_some(())
     });
-    eventually("the event", || printed("events").contains("the directory now answers 404: 1;").then_some(()));
+    eventually("the event", || printed("events").contains("the directory now returns 404: 1;").then_some(()));
 }
 
 #[test]
@@ -178,7 +178,12 @@ fn unknown_key_is_refused_until_the_directory_knows_it() {
     photos.place("lost", "south");
     assert_eq!(photos.send("lost", ""), "503 directory_failed");
     eventually("the log", || {
-        photos.proxy.process.log().contains("answers `south`, which is no pool of this proxy").then_some(())
+        photos
+            .proxy
+            .process
+            .log()
+            .contains("responds with `south`, which is no pool of this proxy")
+            .then_some(())
     });
 }
 

@@ -68,7 +68,10 @@ fn dead_node_and_lost_quorum_are_reported_with_a_remedy() {
     cluster.node("n3").process.kill();
     assert_named(
         &admin,
-        &["128 of 128 partitions have fewer owners alive than a majority", "start the missing nodes"],
+        &[
+            "128 of 128 partitions have no quorum (fewer owners alive than a majority)",
+            "start the missing nodes",
+        ],
         &["n3 is down.", "128 partitions are not served.", "Start it again."],
     );
     Targets(&all).assert_alerts(&["RingwayPartitionsNotServed", "RingwayProcessDown"], wait);
@@ -292,7 +295,7 @@ fn backend_that_returns_errors_is_reported() {
     let broken = Server::answering("web-2", ([127, 0, 0, 1], 0).into(), broken);
     let dir = tempfile::tempdir().unwrap();
     let proxy = in_front_of(dir.path(), &[&one, &broken, &three], "  health: { path: /healthz }\n");
-    let (admin, fault) = (&*proxy.admin, "web-2 answers with errors (5xx) to ");
+    let (admin, fault) = (&*proxy.admin, "web-2 responds with errors (5xx) to ");
     Targets(&[("proxy", admin)]).assert_alerts(&["RingwayBackendFails", "RingwayRequestsFail"], || {
         request_keys(&proxy.url, 0..600);
     });
@@ -318,7 +321,7 @@ fn backend_that_never_responds_is_reported() {
             hanging.local_addr().unwrap()
         ),
     );
-    let (admin, fault) = (&*proxy.admin, "web-2 does not answer ");
+    let (admin, fault) = (&*proxy.admin, "web-2 does not respond to ");
     Targets(&[("proxy", admin)]).assert_alerts(
         &["RingwayBackendFails", "RingwayNodeSlow", "RingwayRequestsFail"],
         || {

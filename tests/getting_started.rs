@@ -1,11 +1,11 @@
-//! The commands of docs/GETTING_STARTED.md, in their order.
+//! The commands of docs/guide/quick-start.md, in their order.
 
 use std::fs;
 
 use crate::operating::{Terminal, for_this_test, free_net, sections_of};
 use crate::support::CLAIMED_PARTITIONS;
 
-const PAGE: &str = include_str!("../docs/GETTING_STARTED.md");
+const PAGE: &str = include_str!("../docs/guide/quick-start.md");
 
 #[test]
 fn commands_of_the_getting_started_page_succeed_without_data_loss() {

@@ -15,7 +15,7 @@ use crate::support::plain::{Server, in_front_of, ok, with_file};
 use crate::support::{Client, Cluster, TIMEOUT, addr_of, eventually, finish_with, free_port};
 
 /// The page that describes every metric, relative to the package.
-const PAGE: &str = "../../docs/METRICS.md";
+const PAGE: &str = "../../docs/reference/metrics.md";
 /// If this environment variable is set, the test writes the page instead of comparing it. `cargo xtask docs` sets it.
 const WRITE: &str = "RINGWAY_WRITE_METRICS_PAGE";
 
@@ -258,7 +258,7 @@ fn metrics_page_describes_every_scraped_metric() {
         .collect();
     assert!(
         missing.is_empty(),
-        "docs/METRICS.md lacks these; write it by `cargo xtask docs`:\n{}",
+        "docs/reference/metrics.md lacks these; write it by `cargo xtask docs`:\n{}",
         missing.join("\n")
     );
 }

@@ -1,4 +1,4 @@
-//! Eleven jobs of an operator, done by the commands that docs/OPERATING.md gives for them.
+//! Eleven jobs of an operator, done by the commands that the pages of docs/operations/ give for them.
 //!
 //! Each test runs the page's own commands in a shell: first the commands that write the files and start the cluster,
 //! then the commands of one section. Afterwards the test checks that the cluster is whole and has all its data.
@@ -20,11 +20,18 @@ use serde_json::Value;
 use crate::support::workload::{assert_all_there, keys, store_all};
 use crate::support::{CLAIMED_PARTITIONS, Client, TIMEOUT, eventually, finish, now, pause, run_json};
 
-const PAGE: &str = include_str!("../docs/OPERATING.md");
+const PAGE: &str = concat!(
+    include_str!("../docs/operations/start.md"),
+    include_str!("../docs/operations/maintain.md"),
+    include_str!("../docs/operations/upgrade.md"),
+    include_str!("../docs/operations/back-up.md"),
+    include_str!("../docs/operations/recover.md"),
+    include_str!("../docs/operations/security.md"),
+);
 /// The section whose commands write the files of the examples, and start the cluster.
-const EXAMPLE: &str = "The cluster of the examples";
+const EXAMPLE: &str = "Start a storage cluster";
 /// The section whose first block writes the script that other jobs use.
-const RESTART: &str = "Restart every node in turn";
+const RESTART: &str = "Rolling restart";
 /// Time limit of one block of commands: a block may restart every process in turn.
 const BLOCK_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
@@ -295,7 +302,7 @@ fn documented_commands_replace_a_node_by_a_new_machine() {
 
 #[test]
 fn documented_commands_recover_partitions_that_lost_their_quorum() {
-    let mut job = Job::begin("A majority is lost for good");
+    let mut job = Job::begin("Quorum is lost for good");
     for node in ["n2", "n3"] {
         job.run(&format!("kill -9 $(cat data/{node}/lock); flock data/{node}/lock true; rm -r data/{node}"));
     }

@@ -119,7 +119,7 @@ fn status_warns_of_changes_that_need_a_restart_and_of_an_invalid_file() {
     let text = fs::read_to_string(&file).unwrap();
     let other = text.replace("hold: { time: 1s }", "hold: { time: 2s }\nrouter: { zone: b }");
     fs::write(&file, other).unwrap();
-    assert_eq!(stdout_text(&reload(&proxy.admin)), "in force: hold.time\nneeds a restart: router.zone\n");
+    assert_eq!(stdout_text(&reload(&proxy.admin)), "active: hold.time\nneeds a restart: router.zone\n");
     assert_eq!(stdout_text(&reload(&proxy.admin)), "needs a restart: router.zone\n");
     let status = || stdout_text(&run(&["status", "--admin", &proxy.admin]));
     let is_warned_of = |problem: &str| {
@@ -203,7 +203,7 @@ fn reload_that_changes_the_backends_under_load_fails_no_request() {
     let request = |client: &Client| drop(owners(client, &proxy));
     let served = under_load(request, || {
         let printed = reloaded(&format!("  list:\n{}", list(&[one, two, three, four])));
-        assert_eq!(printed, "in force: backends.list.web-4\n");
+        assert_eq!(printed, "active: backends.list.web-4\n");
         let joined = owners(&client, &proxy);
         assert!(joined.iter().any(|name| name == "web-4"), "in force when the command returns");
         let misrouted = before.iter().zip(&joined).filter(|(before, now)| before != now && *now != "web-4");
@@ -237,7 +237,7 @@ fn reload_that_changes_the_backends_under_load_fails_no_request() {
             status()
         );
         assert_eq!(owners(&client, &proxy), before);
-        assert_eq!(consul(&agent), "in force: backends.consul.endpoint\n");
+        assert_eq!(consul(&agent), "active: backends.consul.endpoint\n");
         assert_eq!(owners(&client, &proxy), before);
     });
     assert!(served > 0, "there was load");

@@ -17,7 +17,7 @@ const UPLOADS: usize = 80;
 const VALUE_BYTES: usize = 4 << 20;
 /// Different values that the readers read. Together they are larger than the memory for them.
 const VALUES: usize = 24;
-/// The bounds in docs/SECURITY.md: for values that arrive, and for values that clients read.
+/// The bounds in docs/reference/limits.md: for values that arrive, and for values that clients read.
 const VALUES_MEMORY: usize = (256 << 20) + (64 << 20) + READERS * (64 << 10);
 /// Memory for the connections, the requests and the two hops of each of them.
 const OTHER_MEMORY: usize = 64 << 20;

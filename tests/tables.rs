@@ -252,7 +252,7 @@ fn status_and_explain_agree_with_the_routing_of_a_table() {
 
     assert_eq!(of("h-1"), "503 not_ready");
     let unread = explain(&["h-1"]);
-    assert!(unread.contains("has not been read yet, or gives no answer; requests get 503"), "{unread}");
+    assert!(unread.contains("has not been read yet, or gives no response; requests get 503"), "{unread}");
     let without_rows = status();
     assert!(without_rows.contains("requests that need the table get 503"), "{without_rows}");
     assert!(!without_rows.contains("last good file"), "{without_rows}");

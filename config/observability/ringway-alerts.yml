@@ -32,7 +32,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $labels.instance }} answers {{ $value | printf "%.1f" }} requests per second with 5xx, more than 1 %
+            {{ $labels.instance }} responds to {{ $value | printf "%.1f" }} requests per second with 5xx, more than 1 %
             {{- with $labels.pool }} in the pool {{ . }}{{ end }}
             {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
           next: >-
@@ -55,7 +55,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           next: >-
             If it does not run, start it; the end of its log says why it ended. If it runs, check the network
             between Prometheus and its admin listener, and the token.
@@ -71,7 +71,7 @@ groups:
             Type `ringway status`, which names the problem and the next step. If it says `ok`, ringway_findings shows
             which process has the problem.
 
-      # Refused requests, a slow pool, rows left on hold: what few clients notice, and nobody has mended.
+      # Refused requests, a slow pool, rows left on hold: what few clients notice, and no operator has mended.
       - alert: RingwayWarningLasts
         expr: max by (cluster, pool) (ringway_warnings) > 0
         for: 1h
@@ -105,7 +105,7 @@ groups:
           summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} fails the health checks of {{ $labels.instance }}"
           next: Type `ringway status`, which has the reason. Then repair the server, or take it out of the list.
 
-      # Ordinary servers only: the members of a cluster report what their partitions lack.
+      # Backends only: the members of a cluster report what their partitions lack.
       - alert: RingwayBackendFails
         expr: >-
           (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total{status="5xx"}[10m]))
@@ -151,7 +151,7 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The pool {{ $labels.pool }} at {{ $labels.instance }} needs attention: a change is not in force, keys may be lost, or commands wait"
+          summary: "The pool {{ $labels.pool }} at {{ $labels.instance }} needs attention: a change is not active, keys may be lost, or commands wait"
           next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
 
       - alert: RingwayBackendUnresolved
@@ -189,7 +189,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: An operator has paused the moves of partitions, so lost copies are not replaced
-          next: Type `ringway status`, which says who it was. `ringway resume` ends the pause.
+          next: Type `ringway status`, which names the operator. `ringway resume` ends the pause.
 
       - alert: RingwayNodeSlow
         expr: >-
@@ -199,7 +199,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} is slow: 1 of 10 responses takes longer than {{ $value | humanizeDuration }}"
-          next: Look at its disk, processor and network.
+          next: Look at its disk, CPU and network.
 
       - alert: RingwayHotKey
         expr: >-
@@ -278,7 +278,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A stored value at {{ $labels.instance }} fails its checksum, and is not served"
-          next: Replace the disk, as docs/OPERATING.md describes. The node then gets its data from the others.
+          next: Replace the disk, as docs/operations/maintain.md describes. The node then gets its data from the others.
 
       # The time within which 9 of 10 responses of a node arrive. `>= 0` leaves nodes without requests out.
       - record: ringway:node_response_seconds:p90

@@ -1,7 +1,7 @@
 //! Fuzzes HTTP/1.1 towards clients: any bytes, in any pieces, through our own server and through hyper.
 //!
 //! A strict parser must find the same requests in the bytes that our own server serves. hyper must serve these requests
-//! in the same way. Our own server may stop before hyper does, but only for a reason that docs/SECURITY.md gives under
+//! in the same way. Our own server may stop before hyper does, but only for a reason that docs/internals/http-parsing.md gives under
 //! "Hostile HTTP". The result must not depend on how the bytes are split into pieces, the strictest client must be able
 //! to read every answer, and every connection must end.
 #![no_main]

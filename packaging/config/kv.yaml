@@ -7,7 +7,7 @@
 # - cluster.replicas: 3
 # - listen: an address that the other machines reach, in place of 127.0.0.1
 # - gossip.seeds: HOST:8301 of some of the nodes
-# - gossip.keyring_file: the cluster's key; the same on each machine (docs/OPERATING.md, "Switch encryption on")
+# - gossip.keyring_file: the cluster's key; the same on each machine (docs/operations/security.md, "Switch encryption on")
 #
 # `ringway check /etc/ringway/kv.yaml` finds mistakes. All settings: reference-kv.yaml in
 # /usr/share/doc/ringway/examples.

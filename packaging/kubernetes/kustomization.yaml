@@ -1,4 +1,4 @@
-# A cluster of three storage nodes behind two proxies. docs/INSTALL.md has the commands.
+# A cluster of three storage nodes behind two proxies. docs/guide/install.md has the commands.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: ringway

@@ -69,8 +69,8 @@ spec:
             preStop:
               # The next pod may stop only when every partition has all its copies again.
               exec: { command: [ringway, status, --wait, --timeout, 120s] }
-          # The probes use the admin listener: it answers from the start, also while a large store opens. It has a place for
-          # a probe however many pages are open. The port for requests refuses connections at its limit, and Kubernetes
+          # The probes use the admin listener: it responds from the start, also while a large store opens. It has a place for
+          # a probe however many web UIs are open. The port for requests refuses connections at its limit, and Kubernetes
           # would then restart a busy process.
           livenessProbe:
             httpGet: { path: /livez, port: admin }

@@ -60,8 +60,8 @@ spec:
             - { name: admin, containerPort: 8081 }
             - { name: gossip, containerPort: 7946 }
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }
-          # The probes use the admin listener: it answers from the start, also while a large store opens. It has a place for
-          # a probe however many pages are open. The port for requests refuses connections at its limit, and Kubernetes
+          # The probes use the admin listener: it responds from the start, also while a large store opens. It has a place for
+          # a probe however many web UIs are open. The port for requests refuses connections at its limit, and Kubernetes
           # would then restart a busy process.
           livenessProbe:
             httpGet: { path: /livez, port: admin }

@@ -1,5 +1,5 @@
 # Two proxies in front of Redis or Valkey servers that run already. Clients use redis://ringway-redis:6379.
-# This file stands alone: docs/INSTALL.md has the commands.
+# This file stands alone: docs/guide/install.md has the commands.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -87,7 +87,7 @@ spec:
         - name: config
           configMap: { name: ringway-redis }
 ---
-# The admin listener takes orders, so other pods reach only the port of Redis.
+# The admin listener takes admin commands, so other pods reach only the port of Redis.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -157,9 +157,9 @@ async function useCluster(browser, { admin, proxy, nodes }) {
 
   process.kill(proxy, 'SIGKILL');
   const stopped = Date.now();
-  await page.waitForSelector('#live >> text=/Last answer/');
+  await page.waitForSelector('#live >> text=/Last response/');
   const late = Date.now() - stopped;
-  await title(page, /^No answer for/);
+  await title(page, /^No response for/);
   say(`ok: the end of the process: the header tells it after ${late} ms, the verdict after ${Date.now() - stopped} ms`);
   assert.ok(await page.locator('#why a[href^="http://127.0.0.1:"]').count() > 0, 'links to other members');
   await checkAccess(page, 'old data');
@@ -186,7 +186,7 @@ async function useRedis(browser, { admin, down }) {
 /* A proxy in front of ordinary servers: its page uses their readers' words. */
 async function useServers(browser, { admin, down, failing }) {
   const { page, faults } = await open(browser, admin + '/');
-  await page.waitForSelector(`#why >> text=${failing} answers with errors`);
+  await page.waitForSelector(`#why >> text=${failing} responds with errors`);
   await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
   const text = await page.innerText('body');
   assert.deepEqual(text.match(/.*(partition|copies|copy|primary|\bnodes?\b).*/gi), null);
@@ -280,7 +280,7 @@ async function manyPools(browser, document) {
   listener.answers['/v1/pools'] = () => [200, view];
   const { page, faults } = await open(browser, listener.url);
   await title(page, /^All is well/);
-  assert.match(await page.innerText('#why'), /600 servers answer, and nothing fails/);
+  assert.match(await page.innerText('#why'), /600 servers respond, and nothing fails/);
   assert.equal(await page.locator('.late, header a').count(), 0, 'the header is calm, and lists no pools');
   await page.fill('#pool-find', 'b299');
   assert.match(await page.innerText('#pool-rows'), /^pool-299.*b299/s);

@@ -1,4 +1,4 @@
-//! docs/MODEL_SERVERS.md.
+//! docs/guide/recipes.md.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -40,7 +40,8 @@ impl Models {
     }
 
     fn file(&self) -> String {
-        with_servers(&block("MODEL_SERVERS.md", "yaml"), 8000, &self.servers) + "edge: { workers: 4 }\n"
+        with_servers(&block("guide/recipes.md#Model servers and bounded load", "yaml"), 8000, &self.servers)
+            + "edge: { workers: 4 }\n"
     }
 
     /// Sends slow requests at once, and waits until all have arrived. Returns their number at each server.

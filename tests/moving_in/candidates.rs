@@ -1,4 +1,4 @@
-//! docs/FRONT_DOOR.md, "Another server after a failure", also for sticky cookies.
+//! docs/guide/health-checks.md, "Failover order and backup pools", also for sticky cookies.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! docs/FRONT_DOOR.md.
+//! docs/guide/headers-and-limits.md.
 
 use std::fs;
 use std::process::Command;
@@ -31,7 +31,7 @@ fn site_of_the_page_redirects_answers_and_changes_headers() {
     fs::write(path("choir.key"), generated.signing_key.serialize_pem()).unwrap();
     let [secure, plain] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let file = replaced(
-        &with_servers(&block("FRONT_DOOR.md", "yaml"), 8000, &rooms),
+        &with_servers(&block("guide/headers-and-limits.md", "yaml"), 8000, &rooms),
         &[
             ("\"0.0.0.0:443\"", &format!("\"{secure}\", admin: \"127.0.0.1:0\"")),
             ("0.0.0.0:80", &plain),
@@ -301,7 +301,7 @@ fn other_spelling_of_a_path_does_not_avoid_the_checks_of_its_route() {
         let url = format!("{}{path}", site.proxy.url);
         run_ok(&["explain", "--request", &url, "--from", "192.0.2.2", "--admin", &site.proxy.admin])
     };
-    assert_has(&(explain("/admin/x") + &explain("/other/x")), &["answer     403", "answer     404"]);
+    assert_has(&(explain("/admin/x") + &explain("/other/x")), &["response   403", "response   404"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! docs/FRONT_DOOR.md: the client, exemptions, variables, and what `ringway check` warns of.
+//! docs/guide/headers-and-limits.md: the client, exemptions, variables, and what `ringway check` warns of.
 
 use std::fs;
 use std::sync::Arc;

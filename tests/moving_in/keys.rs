@@ -1,4 +1,4 @@
-//! docs/KEYS.md.
+//! docs/guide/routing-keys.md.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +20,11 @@ fn one_clock_reaches_one_machine_in_three_places_two_spellings_and_two_ports() {
         ["a 8100", "b 8100", "c 8100"].map(Server::start),
         ["a 8101", "b 8101", "c 8101"].map(Server::start),
     );
-    let site = Site::start(&with_servers(&with_servers(&block("KEYS.md", "yaml"), 8100, &talk), 8101, &web));
+    let site = Site::start(&with_servers(
+        &with_servers(&block("guide/routing-keys.md", "yaml"), 8100, &talk),
+        8101,
+        &web,
+    ));
     let mut machines = BTreeSet::new();
     for number in 0..100 {
         let (upper, lower) = (format!("9C:4F:AA:{number:02X}"), format!("9c:4f:aa:{number:02x}"));

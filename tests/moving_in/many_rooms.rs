@@ -1,4 +1,4 @@
-//! docs/ROOMS.md, "Measured": rooms under a rolling restart, a join and a drain. The servers record for how long a room
+//! benches/recipes.md: rooms under a rolling restart, a join and a drain. The servers record for how long a room
 //! is at two of them.
 
 #![expect(clippy::print_stdout, reason = "the long run reports its figures")]

@@ -16,21 +16,13 @@ mod rooms;
 mod spellings;
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use tempfile::TempDir;
 
+use crate::support::manual::block;
 use crate::support::plain::{self, Proxy, Server, ok};
 use crate::support::{Answer, Client, eventually, run, run_ok};
-
-/// The first block of a page in this language.
-fn block(page: &str, language: &str) -> String {
-    let text =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap();
-    let (_, rest) = text.split_once(&format!("```{language}\n")).unwrap();
-    rest.split_once("```").unwrap().0.to_owned()
-}
 
 /// Replaces texts, each of which must be there.
 fn replaced(text: &str, pairs: &[(&str, &str)]) -> String {

@@ -1,4 +1,4 @@
-//! docs/ROOMS.md and docs/CACHES.md, and the files of other proxies.
+//! docs/guide/recipes.md, and the files of other proxies.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::support::raw;
 #[test]
 fn members_of_a_room_meet_at_one_server() {
     let servers = ["r1", "r2", "r3"].map(tour_server);
-    let site = Site::start(&with_servers(&block("ROOMS.md", "yaml"), 8000, &servers));
+    let site = Site::start(&with_servers(&block("guide/recipes.md#WebSocket rooms", "yaml"), 8000, &servers));
     let meeting_place = |number| {
         let server = open_websocket(&site.proxy.url, &format!("/rooms/Alto{number}/ws"));
         assert_eq!(site.server_of(&format!("/rooms/alto{number}/score"), &[]), server);
@@ -23,7 +23,7 @@ fn members_of_a_room_meet_at_one_server() {
 #[test]
 fn each_url_has_one_cache_and_the_origin_serves_without_caches() {
     let (caches, origin) = (["c1", "c2", "c3"].map(echoing), echoing("origin"));
-    let file = with_servers(&block("CACHES.md", "yaml"), 6081, &caches);
+    let file = with_servers(&block("guide/recipes.md#Sharded HTTP caches", "yaml"), 6081, &caches);
     let site = Site::start(&replaced(&file, &[("10.0.2.1:8000", &origin.address.to_string())]));
     let cache_of = |number| {
         let target = format!("/pictures/{number}.jpg?w=80");
@@ -41,11 +41,12 @@ fn each_url_has_one_cache_and_the_origin_serves_without_caches() {
 fn check_recognises_the_files_of_other_proxies_and_names_a_page() {
     let envoy = "admin: {}\nstatic_resources:\n  listeners: []\n".to_owned();
     let traefik = "http:\n  routers:\n    web: { service: web }\n".to_owned();
-    let ours = ["nginx", "HAProxy", "Caddy"].map(|name| (name, block("MOVING_IN.md", &name.to_lowercase())));
+    let ours =
+        ["nginx", "HAProxy", "Caddy"].map(|name| (name, block("guide/migrating.md", &name.to_lowercase())));
     for (name, file) in ours.into_iter().chain([("Envoy", envoy), ("Traefik", traefik)]) {
         for file in [file.clone(), format!("\u{feff}{}", file.replace('\n', "\r\n"))] {
             assert_refused(&file, &format!("this is a configuration file of {name}"));
-            assert_refused(&file, "docs/MOVING_IN.md");
+            assert_refused(&file, "docs/guide/migrating.md");
         }
     }
 }

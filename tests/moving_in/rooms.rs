@@ -1,4 +1,4 @@
-//! docs/ROOMS.md: long connections follow their key.
+//! docs/guide/recipes.md: long connections follow their key.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

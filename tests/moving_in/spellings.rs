@@ -1,4 +1,4 @@
-//! docs/FRONT_DOOR.md, "Spellings": generated requests go through a proxy to nginx, Express and Flask.
+//! docs/guide/access-rules.md, "Path normalisation": generated requests go through a proxy to nginx, Express and Flask.
 //!
 //! The servers say which of their handlers has run, so the test does not rely on the proxy's idea of them.
 

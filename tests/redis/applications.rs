@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::servers::{PATIENT, RedisProxy, config, three_servers};
 use crate::support::{Process, eventually, finish_with, free_port, wait_for};
 
-/// The keys that the libraries use together in one command or transaction. docs/REDIS.md has the same line.
+/// The keys that the libraries use together in one command or transaction. docs/guide/redis.md has the same line.
 const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "queues:*", "asgi*", "dramatiq*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
 
 fn script(name: &str) -> Command {

@@ -275,7 +275,7 @@ fn command_by_a_new_map_does_not_overtake_one_that_will_be_redirected() {
 #[test]
 fn planned_failovers_fail_no_command() {
     let (nodes, proxy) = cluster();
-    // As a former leader, this version holds its commands for seconds; see docs/REDIS.md.
+    // As a former leader, this version holds its commands for seconds; see docs/guide/redis-failover.md.
     if nodes[0].client().info("redis_version") == "6.2.6" {
         return;
     }
@@ -334,7 +334,7 @@ fn pool_names_a_server_of_the_wrong_kind_and_a_cluster_without_slots() {
     let (plain, node) = (RedisServer::start(), node());
     for (server, settings, problem) in [
         (&node, "", "needs a pool with `redis.cluster: true`"),
-        (&plain, "cluster: true", "it is a plain server"),
+        (&plain, "cluster: true", "it is a standalone Redis server"),
         (&node, "cluster: true", "no node has a slot"),
     ] {
         let proxy = RedisProxy::start_unready(&config([server], settings, ""));

@@ -41,7 +41,7 @@ fn former_primary_gets_no_commands_while_its_successor_is_frozen_or_dead() {
     first.start_again();
     assert_has(
         &proxy.wait_for_status("r1 cannot be used"),
-        &format!("{}: it does not answer", second.address),
+        &format!("{}: it does not respond", second.address),
     );
     proxy.wait_for_status(&format!("r1 has two primaries: {} is in use", second.address));
     second.process.signal("CONT");

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An independent implementation of docs/PLACEMENT.md.
+"""An independent implementation of docs/internals/placement.md.
 
 It follows the document, not the Rust code, uses the standard library only, and is plain rather than fast: it calculates
 with fractions where the Rust code multiplies integers, and keeps whole rankings where the Rust code keeps short lists. A

@@ -5,6 +5,7 @@
 pub mod alerts;
 pub mod dashboard;
 pub mod etcd;
+pub mod manual;
 pub mod plain;
 pub mod relay;
 pub mod workload;
@@ -419,6 +420,11 @@ impl Cluster {
     /// Starts a further proxy with additional lines in its file.
     pub fn proxy_with(&self, name: &str, yaml: &str) -> Proxy {
         start_proxy(self.mode, self.dir.path(), name, &self.gossip, yaml)
+    }
+
+    /// The gossip address of the first node.
+    pub fn seed(&self) -> String {
+        format!("127.0.0.1:{}", self.gossip[0])
     }
 
     pub fn node(&mut self, id: &str) -> &mut Node {

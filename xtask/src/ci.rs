@@ -21,6 +21,7 @@ pub(crate) fn run() -> Result<ExitCode> {
     let mut report = Report::default();
     // Formatting takes seconds, and is wrong most often.
     report.step("tidy", tidy::run);
+    report.step("python", python);
     report.step("test", || test::all(&mut tally));
     report.step("sweep", || sim::sweep(&[]));
     report.step("instructions", || instructions::run(&[]));
@@ -30,6 +31,27 @@ pub(crate) fn run() -> Result<ExitCode> {
     tally.print();
     let all_passed = report.steps.iter().all(|(_, _, error)| error.is_none());
     Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Lints the Python in examples/, and checks its types.
+fn python() -> Result<()> {
+    tools::install_missing(&[tools::GIT])?;
+    tools::install_missing(&tools::PYTHON_LINTERS)?;
+    let list = ["-c", tools::GIT_TRUSTS_CHECKOUT, "ls-files", "--cached", "--others", "--exclude-standard"];
+    let listing = run::capture("git", &[&list[..], &["examples/*.py", "examples/*/run"]].concat())?;
+    let files: Vec<&str> = listing.lines().collect();
+    // E402 forbids imports after code, and a script extends `sys.path` before it imports the shared module.
+    let flake8 = ["-m", "flake8", "--max-line-length=120", "--per-file-ignores=examples/*/run:E402"];
+    check(tools::SYSTEM_PYTHON, &[&flake8[..], &files[..]].concat())?;
+    // One file at a time, because mypy refuses several scripts with the same name.
+    for file in files {
+        let mut mypy = run::command(tools::SYSTEM_PYTHON, &["-m", "mypy", "--strict", file]);
+        let (folder, _) = file.rsplit_once('/').unwrap_or_default();
+        mypy.env("MYPYPATH", format!("examples:{folder}"));
+        mypy.env("MYPY_CACHE_DIR", run::target_dir().join("tools/mypy"));
+        run::check_command(mypy)?;
+    }
+    Ok(())
 }
 
 fn clippy() -> Result<()> {

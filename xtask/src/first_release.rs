@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::run::{self, check, target_dir};
 use crate::tools::{self, GIT_TRUSTS_CHECKOUT};
 
-/// The commit of the first release. Every later release opens its data, and a cluster can return to it (docs/STORE.md).
+/// The commit of the first release. Every later release opens its data, and a cluster can return to it (docs/internals/storage.md).
 const FIRST_RELEASE: &str = "d743eceb2a30b4bf549bb17010823f7b4e87ad87";
 /// The cargo profile of its shipped build.
 const FIRST_SHIPPED: &str = "release";

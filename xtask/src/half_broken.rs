@@ -2,7 +2,7 @@
 //! `cargo xtask long half-broken [FAULT] [--seconds N]`.
 //!
 //! Three storage nodes and a proxy run as real processes, each in a network namespace of its own. Every fault lasts for
-//! a while, ends, and the cluster recovers before the next one begins. docs/OWNERSHIP.md says how long clients may have
+//! a while, ends, and the cluster recovers before the next one begins. docs/internals/replication.md says how long clients may have
 //! to wait during each fault, and this run compares.
 
 mod cluster;
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_every_injected_fault_with_its_time_limit() {
-        let page = std::fs::read_to_string(run::root().join("docs/OWNERSHIP.md")).unwrap();
+        let page = std::fs::read_to_string(run::root().join("docs/internals/replication.md")).unwrap();
         for fault in &FAULTS {
             let row = page.lines().find(|line| line.starts_with(&format!("| {} |", fault.name)));
             let row = row.unwrap_or_else(|| panic!("no row for `{}`", fault.name));

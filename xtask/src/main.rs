@@ -35,8 +35,8 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 cargo xtask COMMAND
   test              install the tests' tools, and run all tests
-  ci                run every check of CI: test, sweep, instructions, clippy, rustdoc, tidy
-  docs              write config/reference-*.yaml, docs/CONFIGURATION.md and docs/METRICS.md
+  ci                run every check of CI: tidy, python, test, sweep, instructions, clippy, rustdoc
+  docs              write config/reference-*.yaml and the generated pages of docs/reference/
   dist              build the program that ships: target/dist/ringway
   deb               build the Debian package
   tidy              check formatting, dependency direction, file sizes, links and leftovers

@@ -58,7 +58,7 @@ pub(crate) fn all(tally: &mut Tally) -> Result<()> {
     cpu_bound.and(others).and(run(&[&["test", "--doc", "--no-fail-fast"], &WORKSPACE]))
 }
 
-/// Lets the test that compares docs/METRICS.md with running processes write the page.
+/// Lets the test that compares docs/reference/metrics.md with running processes write the page.
 pub(crate) fn write_metrics_page() -> Result<()> {
     const TEST_OF_PAGE: &str = "metrics::metrics_page_describes_every_scraped_metric";
     let mut command = run::command(
@@ -69,11 +69,10 @@ pub(crate) fn write_metrics_page() -> Result<()> {
     run::watch_command(command, |_| ())
 }
 
-/// Writes config/reference-*.yaml and docs/CONFIGURATION.md, by the test that otherwise compares them.
+/// Writes config/reference-*.yaml and the pages of the settings and the commands, by the tests that otherwise compare them.
 pub(crate) fn write_configuration_reference() -> Result<()> {
     const TEST: &str = "generated_reference_is_up_to_date";
-    let mut command =
-        run::command("cargo", &["test", "--locked", "--package", "ringway-config", "--lib", TEST]);
+    let mut command = run::command("cargo", &[&["test"][..], &WORKSPACE, &["--lib", TEST]].concat());
     command.env("RINGWAY_REGENERATE", "1");
     run::check_command(command)
 }

@@ -65,8 +65,16 @@ pub(crate) const NETWORK: [Program; 2] =
 /// What breaks a machine by half.
 pub(crate) const FAULTS: [Program; 4] = [NETWORK[0], NETWORK[1], C_COMPILER, FAKETIME];
 
+/// The interpreter for which Debian's packages install their modules. A version manager may hide it on the path.
+pub(crate) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+/// The linter and the type checker for the Python in examples/.
+pub(crate) const PYTHON_LINTERS: [Program; 2] = [
+    (SYSTEM_PYTHON, &["-m", "flake8", "--version"], &["python3-flake8"]),
+    (SYSTEM_PYTHON, &["-m", "mypy", "--version"], &["python3-mypy"]),
+];
+
 /// What the tests call. `test_tools` installs further programs.
-const TESTS: [Program; 15] = [
+const TESTS: [Program; 16] = [
     GIT,
     C_COMPILER,
     FAKETIME,
@@ -87,6 +95,8 @@ const TESTS: [Program; 15] = [
     // Servers that read a path in their own ways.
     ("test", &["-e", "/usr/share/nodejs/express"], &["node-express"]),
     ("/usr/bin/python3", &["-c", "import flask"], &["python3-flask"]),
+    // Checks the Compose file in examples/. The package needs no container engine.
+    ("docker-compose", &["--version"], &["docker-compose"]),
 ];
 
 /// Installs the packages of the programs that are missing.

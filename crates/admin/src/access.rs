@@ -118,7 +118,7 @@ pub(super) fn check(
         (Entrance::Network, None) if needs_certificate && !page.is_public() => Err(AdminRefusal {
             status: StatusCode::UNAUTHORIZED,
             reason: "no_certificate",
-            detail: "this admin listener answers only clients with a certificate of its authority".to_owned(),
+            detail: "this admin listener accepts only clients with a certificate of its authority".to_owned(),
             next: "name the certificate's file: `ringway --admin-certificate FILE …`, or the environment variable \
                    RINGWAY_ADMIN_CERTIFICATE"
                 .to_owned(),
@@ -139,7 +139,7 @@ fn check_token(tokens: &TokenFile, headers: &HeaderMap) -> Result<(), AdminRefus
     }
     };
     let Some(credentials) = headers.get(AUTHORIZATION) else {
-        return Err(refuse("no_token", "this admin listener answers only requests with a token"));
+        return Err(refuse("no_token", "this admin listener accepts only requests with a token"));
     };
     let (scheme, token) = credentials.as_bytes().split_at(credentials.len().min(BEARER.len()));
     if scheme.eq_ignore_ascii_case(BEARER) && tokens.accepts(token.trim_ascii()) {

@@ -108,7 +108,7 @@ impl AdminClient {
         let connection = within(TIMEOUT, address.connect())
             .await
             .with_context(|| {
-                format!("no admin listener answers at {url}; name another one with --admin URL (a proxy's or a node's)")
+                format!("no admin listener responds at {url}; name another one with --admin URL (a proxy's or a node's)")
             })
             .map_err(Failure::unreachable)?;
         Ok(Self { url: url.to_owned(), credentials, connection })
@@ -219,7 +219,7 @@ async fn within<T>(
 }
 
 fn stopped_responding(url: &str, path: &str, error: anyhow::Error) -> Failure {
-    Failure::unreachable(error.context(format!("{url} stopped answering {path}; its log says why")))
+    Failure::unreachable(error.context(format!("{url} stopped responding to {path}; its log says why")))
 }
 
 /// Where the admin listener is, for people who have named another one.
@@ -229,8 +229,8 @@ const ADMIN_ADDRESS: &str = "--admin takes the address in `listen.admin`, by def
 fn unknown_form(url: &str, path: &str, error: &serde_json::Error) -> anyhow::Error {
     if error.is_data() {
         return anyhow::anyhow!(
-            "{url}{path} answered in an unknown form: {error}. If this is an admin listener, use a `ringway` of the version \
-             of that process. {ADMIN_ADDRESS}"
+            "{url}{path} responded in an unknown form: {error}. If this is an admin listener, use a `ringway` of the \
+             version of that process. {ADMIN_ADDRESS}"
         );
     }
     anyhow::anyhow!("{url} is not an admin listener, but perhaps the one for clients. {ADMIN_ADDRESS}")
@@ -266,7 +266,7 @@ fn response_failure(url: &str, status: StatusCode, body: &[u8]) -> Failure {
             Failure::refused(format!("refused: {detail} ({reason})\n  next: {next}"))
         }
         Err(_) => Failure::from(anyhow::anyhow!(
-            "{url} answered {status}, but not like an admin listener; it may be a data listener. {ADMIN_ADDRESS}"
+            "{url} responded with {status}, but not like an admin listener; it may be a data listener. {ADMIN_ADDRESS}"
         )),
     }
 }

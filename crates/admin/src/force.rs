@@ -1,5 +1,5 @@
 //! Forces partitions that lost a majority of their copies for good: one surviving copy then serves them. This is an
-//! operator's last resort. See "When a majority is lost for good" in docs/OWNERSHIP.md.
+//! operator's last resort. See "Permanent quorum loss" in docs/internals/replication.md.
 
 use ringway_node::ownership::{Claim, ForceRefusal};
 use ringway_node::{ForceOutcome, OwnerHandle};
@@ -179,9 +179,12 @@ fn record_outcomes(sources: &AdminSources, map: &Map, outcomes: Vec<ForceOutcome
             partition,
             epoch,
             by,
-            "an operator's order: force; writes that only the lost owners had are lost"
+            "admin command: force; writes that only the lost owners had are lost"
         );
-        let text = format!("by order of {by}: served from the copy of {}, at epoch {epoch}", sources.id);
+        let text = format!(
+            "by an admin command from {by}: served from the copy of {}, at epoch {epoch}",
+            sources.id
+        );
         sources.events.add("force_ordered", format!("partition {partition}"), text);
     }
     view
@@ -214,7 +217,7 @@ fn refused_row(map: &Map, partition: Partition, refusal: &ForceRefusal) -> Refus
         ),
         ForceRefusal::Silent { owner } => (
             "not_heard_of",
-            format!("ask again in some seconds; if {0} cannot answer, stop it, so that it counts as lost", owner.node),
+            format!("ask again in some seconds; if {0} cannot respond, stop it, so that it counts as lost", owner.node),
         ),
         ForceRefusal::LongerLog { owner, .. } => (
             "longer_log",

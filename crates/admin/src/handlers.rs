@@ -418,7 +418,7 @@ fn after(query: Option<&str>) -> Result<u64, String> {
     query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).try_fold(0, |_, pair| {
         pair.strip_prefix("after=")
             .and_then(|number| number.parse::<u64>().ok())
-            .ok_or_else(|| format!("{pair}: this page takes after=NUMBER, and nothing else"))
+            .ok_or_else(|| format!("{pair}: this path takes after=NUMBER, and nothing else"))
     })
 }
 

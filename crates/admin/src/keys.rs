@@ -231,9 +231,9 @@ async fn spread_key_order(
     let KeysOrdered { version, keys, left_behind } = outcome.map_err(|refused| refusal(&refused))?;
     let left_behind_names = left_behind.join(", ");
     if left_behind.is_empty() {
-        tracing::info!(%key, version, by, "an operator's order: keys {action}");
+        tracing::info!(%key, version, by, "admin command: keys {action}");
     } else {
-        tracing::warn!(%key, version, by, left_behind = left_behind_names, "an operator's order, forced: keys {action}");
+        tracing::warn!(%key, version, by, left_behind = left_behind_names, "admin command, forced: keys {action}");
     }
     let text = match left_behind.is_empty() {
         true => format!("{action}, in version {version} of the keyring, by {by}"),
@@ -264,14 +264,14 @@ fn refusal(key_refusal: &KeyRefusal) -> AdminRefusal {
         KeyRefusal::NotReady => conflict("not_ready", "ask again once its /readyz says ready".to_owned()),
         KeyRefusal::Newer { .. } => conflict(
             "newer_keyring",
-            "look at `ringway keys`, and repeat the order if it still makes sense".to_owned(),
+            "look at `ringway keys`, and repeat the command if it still makes sense".to_owned(),
         ),
         KeyRefusal::TooMany => {
             conflict("keyring_full", "remove one that is not in use: `ringway keys remove ID`".to_owned())
         }
         KeyRefusal::Installed { id } => conflict(
             "key_installed",
-            format!("use it: `ringway keys use {id}`; `ringway keys` shows who has it"),
+            format!("use it: `ringway keys use {id}`; `ringway keys` shows which members have it"),
         ),
         KeyRefusal::SameName { .. } => {
             conflict("same_name", "make another key with `openssl rand -hex 32`".to_owned())
@@ -287,15 +287,15 @@ fn refusal(key_refusal: &KeyRefusal) -> AdminRefusal {
         KeyRefusal::KeysDiffer { .. } => conflict(
             "keys_differ",
             format!(
-                "give every member the same keys first: install theirs here (`ringway keys install --file FILE`), or send \
-                 this order to one of them; {FORCE_HINT}"
+                "give every member the same keys first: install theirs here (`ringway keys install --file FILE`), or \
+                 send this command to one of them; {FORCE_HINT}"
             ),
         ),
         KeyRefusal::NotEverywhere { .. } => conflict(
             "not_confirmed",
             format!(
-                "ask again in some seconds; `ringway keys` shows who is missing, and a member that cannot write its file \
-                 says so in its log; {FORCE_HINT}"
+                "ask again in some seconds; `ringway keys` shows which members are missing, and a member that cannot \
+                 write its file says so in its log; {FORCE_HINT}"
             ),
         ),
         KeyRefusal::StillNeeded { .. } => conflict(

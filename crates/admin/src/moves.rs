@@ -52,7 +52,7 @@ pub(super) async fn order(
 ) -> Result<RowOrderView, AdminRefusal> {
     let (table, query) = (shared_table(sources, name)?, OrderQuery::parse(query, verb)?);
     if verb != RowVerb::Check {
-        tracing::info!(table = name, order = verb.as_str(), arguments = ?query.0, by, "an operator's order");
+        tracing::info!(table = name, order = verb.as_str(), arguments = ?query.0, by, "admin command");
     }
     match verb {
         RowVerb::Check | RowVerb::Hold => {
@@ -91,7 +91,7 @@ fn shared_table(sources: &AdminSources, name: &str) -> Result<SharedTable, Admin
         AdminRefusal::conflict(
             "table_not_shared",
             format!("the rows of `{name}` are in a file or at a directory, where ringway cannot change them"),
-            "keep the table in etcd or in ringway's store; docs/TABLES.md says how",
+            "keep the table in etcd or in ringway's store; docs/guide/table-sources.md says how",
         )
     })
 }
@@ -200,7 +200,11 @@ pub fn is_of_mover_name(character: char) -> bool {
 }
 
 fn bad_query(detail: String) -> AdminRefusal {
-    AdminRefusal::bad_request("bad_query", detail, "correct the query; docs/MOVING_KEYS.md has the calls")
+    AdminRefusal::bad_request(
+        "bad_query",
+        detail,
+        "correct the query; docs/guide/moving-tenants.md has the calls",
+    )
 }
 
 impl From<MoveRefusal> for AdminRefusal {

@@ -74,7 +74,7 @@ pub(super) async fn spread_order(
     action: &str,
 ) -> Result<OrderView, AdminRefusal> {
     let Order { node, phase, weight, by, .. } = &order;
-    tracing::info!(%node, %phase, ?weight, by, "an operator's order: {action}");
+    tracing::info!(%node, %phase, ?weight, by, "admin command: {action}");
     let view = OrderView {
         node: node.to_string(),
         phase: phase.to_string(),
@@ -97,7 +97,7 @@ pub(super) async fn pause(
     by: &str,
 ) -> Result<PauseView, AdminRefusal> {
     require_claimed_ownership(sources, map)?;
-    tracing::info!(paused, by, "an operator's order: {}", if paused { "pause" } else { "resume" });
+    tracing::info!(paused, by, "admin command: {}", if paused { "pause" } else { "resume" });
     member(sources)?.pause(paused, by).await;
     Ok(PauseView { paused, by: by.to_owned() })
 }
@@ -128,7 +128,7 @@ pub(super) async fn demo(
             format!("undo that first with `ringway activate {id}`"),
         ));
     }
-    tracing::info!(node = id, by, "an operator's order: {}", verb.as_str());
+    tracing::info!(node = id, by, "admin command: {}", verb.as_str());
     demo.send_order(id, verb)
         .await
         .map_err(|(reason, detail, next)| AdminRefusal::conflict(reason, detail, next))

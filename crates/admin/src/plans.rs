@@ -133,7 +133,7 @@ pub(super) async fn commit(
     }
     let planned = orders_of(sources, map, &changes, by)?;
     if let Some(replicas) = changes.replicas {
-        tracing::info!(replicas, by, "an operator's order: copies of each key");
+        tracing::info!(replicas, by, "admin command: copies of each key");
         orders::member(sources)?.replicas(replicas, by).await;
     }
     let mut views = Vec::new();

@@ -131,7 +131,7 @@ impl PoolView {
 
     /// The same pool, whose list has not been read yet. `source`: the setting that names the list.
     pub fn unread(self, source: &str) -> Self {
-        let remedy = format!("see whether `{source}` answers; until then, the pool answers 503");
+        let remedy = format!("see whether `{source}` responds; until then, the pool responds with 503");
         let finding = Finding::problem(
             Code::NotReady,
             Subject::Pool,

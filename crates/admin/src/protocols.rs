@@ -42,7 +42,7 @@ pub(super) async fn commit(
             Err(AdminRefusal::conflict("not_committed", problem, next))
         }
         Err(CommitFailure::Incomplete(problem)) => {
-            let next = "the change may still come into force; see `ringway status`";
+            let next = "the change may still become active; see `ringway status`";
             Err(AdminRefusal::conflict("commit_incomplete", problem, next))
         }
     })
@@ -53,7 +53,9 @@ pub(super) fn no_moves(protocol: &dyn PoolProtocol) -> AdminRefusal {
     let name = protocol.traits().name;
     AdminRefusal::conflict(
         "keys_cannot_move",
-        format!("keys do not move between {name} servers, so this pool has no plans and takes no orders"),
+        format!(
+            "keys do not move between {name} servers, so this pool has no plans and takes no admin commands"
+        ),
         "change the list and run `ringway reload`; `ringway status` then has the digest for `ringway commit`",
     )
 }

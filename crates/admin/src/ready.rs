@@ -76,8 +76,8 @@ async fn no_node_reason(map: &Map) -> Option<String> {
         }
     }
     Some(format!(
-        "none of the {} storage nodes answers: start them; this process looks for them at gossip.seeds and at their last \
-         addresses",
+        "none of the {} storage nodes responds: start them; this process looks for them at gossip.seeds and at their \
+         last addresses",
         nodes.len()
     ))
 }

@@ -145,7 +145,7 @@ fn refusal(place: &PoolExplanation) -> String {
         (None, _) => "no pool fits the key; requests get 404".to_owned(),
         (Some(_), true) => "the key is on hold; requests wait, and get 503 after `hold.time`".to_owned(),
         (Some(table), false) if place.is_unread => {
-            format!("the table `{table}` has not been read yet, or gives no answer; requests get 503")
+            format!("the table `{table}` has not been read yet, or gives no response; requests get 503")
         }
         (Some(table), false) => format!("the table `{table}` has no row for the key; requests get 404"),
     }
@@ -217,7 +217,7 @@ pub(super) async fn commit(
     let (result, digest) = (sources.tables.commit(digest).await?, digest.to_owned());
     Some(match result {
         Ok(()) => {
-            tracing::info!(digest, by, "an operator's order: use the shorter table");
+            tracing::info!(digest, by, "admin command: use the shorter table");
             Ok(CommitView { digest, orders: Vec::new(), replicas: None })
         }
         Err(problem) => Err(AdminRefusal::conflict(

@@ -50,7 +50,7 @@ impl PartitionsQuery {
                     other => return Err(format!("limit={other}: takes 1 to {PAGE_MAX}")),
                 },
                 "node" => page.node = Some(value.parse().map_err(|error| format!("node: {error}"))?),
-                _ => return Err(format!("no such parameter: {name}; this page takes from, limit and node")),
+                _ => return Err(format!("no such parameter: {name}; this path takes from, limit and node")),
             }
         }
         Ok(page)

@@ -152,7 +152,7 @@ impl HealthOptions {
                 Probe::Http(probe) => probe.send_request(address, stream).await,
             }
         };
-        let timed_out = |_| format!("{address}: no answer within {} ms", self.timeout.as_millis());
+        let timed_out = |_| format!("{address}: no response within {} ms", self.timeout.as_millis());
         timeout(self.timeout, check).await.map_err(timed_out)?
     }
 }
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(check(&HealthOptions::default(), address).await, Ok(()), "a connection is enough");
         let silent = HealthOptions { timeout: Duration::from_millis(50), ..asking(HttpProbe::get("/")) };
         let problem = check(&silent, address).await.unwrap_err();
-        assert_eq!(problem, format!("{address}: no answer within 50 ms"));
+        assert_eq!(problem, format!("{address}: no response within 50 ms"));
         drop(listener);
         let problem = check(&HealthOptions::default(), address).await.unwrap_err();
         assert!(problem.contains("refused"), "{problem}");

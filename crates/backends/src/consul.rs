@@ -178,7 +178,7 @@ async fn query(options: &ConsulOptions, index: u64) -> Result<Answer, String> {
     let instances: Vec<Instance> = endpoint.parse(&body)?;
     let next = next.ok_or_else(|| {
         format!(
-            "{endpoint} answers without X-Consul-Index; check that no proxy before it removes this header"
+            "{endpoint} responds without X-Consul-Index; check that no proxy before it removes this header"
         )
     })?;
     if instances.is_empty() && may_hide_all {

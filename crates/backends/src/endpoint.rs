@@ -121,7 +121,7 @@ impl Endpoint {
     ) -> Result<T, String> {
         let result = timeout(limit, operation).await;
         result
-            .unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs())))
+            .unwrap_or_else(|_| Err(format!("no response within {} s", limit.as_secs())))
             .map_err(|problem| format!("{self}: {problem}"))
     }
 
@@ -139,7 +139,7 @@ impl Endpoint {
         serde_json::from_slice(body).map_err(|error| {
             let (system, quoted) = (self.system, quoted(body));
             format!(
-                "{self} answers `{quoted}`, which {system} would not: {error}; check the address and port"
+                "{self} responds with `{quoted}`, which {system} would not: {error}; check the address and port"
             )
         })
     }
@@ -150,12 +150,12 @@ impl Endpoint {
         if let Some(location) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
             let location = quoted(location.as_bytes());
             return format!(
-                "{self} answers {status} and points to `{location}`; write that address in the settings"
+                "{self} responds with {status} and points to `{location}`; write that address in the settings"
             );
         }
         let response = timeout(BODY_TIMEOUT, read(response, RESPONSE_BYTES_MAX)).await;
         let body = response.ok().and_then(Result::ok).unwrap_or_default().into_body();
-        format!("{self} answers {status}: {}", quoted(&body))
+        format!("{self} responds with {status}: {}", quoted(&body))
     }
 }
 
@@ -166,16 +166,16 @@ fn quoted(text: &[u8]) -> String {
 }
 
 async fn read_whole(response: Response<Incoming>, bytes_max: usize) -> Result<Response<Bytes>, String> {
-    read(response, bytes_max).await.map_err(|error| format!("the answer breaks off: {error}"))
+    read(response, bytes_max).await.map_err(|error| format!("the response breaks off: {error}"))
 }
 
 /// Describes why there is no response.
 fn explain(error: &ringway_client::Error) -> String {
     let causes = error_chain(error);
     if error.is_parse() {
-        format!("the answer is not HTTP ({causes}); check the address and port")
+        format!("the response is not HTTP ({causes}); check the address and port")
     } else if error.is_incomplete_message() {
-        "the connection was closed without an answer; check the log of the program there".to_owned()
+        "the connection was closed without a response; check the log of the program there".to_owned()
     } else {
         causes
     }

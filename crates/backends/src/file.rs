@@ -116,7 +116,7 @@ async fn read_without_timeout(
         match timeout(READ_TIMEOUT, &mut read).await {
             Ok(text) => return Some(text.expect("reading a file does not panic")),
             Err(_) => {
-                let problem = format!("{}: the file system does not answer", path.display());
+                let problem = format!("{}: the file system does not respond", path.display());
                 readings.send(Err(problem)).await.ok()?;
             }
         }
@@ -129,7 +129,7 @@ pub(crate) fn read_whole(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String>
     let problem = |error: std::io::Error| error.to_string();
     // Opening a named pipe would block until another process writes to it.
     if !std::fs::metadata(path).map_err(problem)?.is_file() {
-        return Err("is not an ordinary file".to_owned());
+        return Err("is not a regular file".to_owned());
     }
     let mut bytes = Vec::new();
     File::open(path).map_err(problem)?.take(bytes_max + 1).read_to_end(&mut bytes).map_err(problem)?;
@@ -271,7 +271,7 @@ mod tests {
         }
         fs::write(&path, b"\xef\xbb\xbfa 127.0.0.1:80").unwrap();
         assert_eq!(next(&mut reports, &[]).await.unwrap(), ["a"], "a byte order mark is no part of the text");
-        assert!(read_whole(dir.path(), 9).unwrap_err().contains("ordinary file"));
-        assert!(read_whole(Path::new("/dev/zero"), 9).unwrap_err().contains("ordinary file"));
+        assert!(read_whole(dir.path(), 9).unwrap_err().contains("regular file"));
+        assert!(read_whole(Path::new("/dev/zero"), 9).unwrap_err().contains("regular file"));
     }
 }

@@ -9,7 +9,7 @@
 //! The DNS client uses the servers and search domains in `/etc/resolv.conf`, and reads this file again every few
 //! seconds. There is no cache, because [`crate::resolve`] and [`crate::dns`] know when a name is due for its next lookup.
 //!
-//! `docs/ARCHITECTURE.md` says why no existing resolver is used.
+//! `docs/internals/architecture.md` says why no existing resolver is used.
 
 mod message;
 mod system;
@@ -241,10 +241,12 @@ impl Resolver {
                 Ok(Reply::NoSuchName) => return Ok(None),
                 Ok(Reply::Refused(error)) => {
                     failure.is_refused = true;
-                    failure.problem = format!("the DNS server {server} has no answer for `{name}`: {error}");
+                    failure.problem =
+                        format!("the DNS server {server} has no response for `{name}`: {error}");
                 }
                 Err(error) => {
-                    failure.problem = format!("the DNS server {server} has no answer for `{name}`: {error}");
+                    failure.problem =
+                        format!("the DNS server {server} has no response for `{name}`: {error}");
                 }
                 Ok(Reply::Foreign | Reply::Truncated | Reply::NoEdns) => {
                     failure.problem =
@@ -265,12 +267,12 @@ impl Resolver {
             let reply = if uses_tcp { question.by_tcp().await } else { question.by_udp().await };
             match reply {
                 Ok(Reply::Truncated) if uses_tcp => {
-                    return Err("the answer is longer than 64 KiB, which DNS cannot carry".to_owned());
+                    return Err("the response is longer than 64 KiB, which DNS cannot carry".to_owned());
                 }
                 Ok(Reply::Truncated) => uses_tcp = true,
                 Ok(Reply::NoEdns) if has_edns => has_edns = false,
                 Err(error) if uses_tcp && !self.options.tcp => {
-                    return Err(format!("the answer is too long for UDP, and TCP fails: {error}"));
+                    return Err(format!("the response is too long for UDP, and TCP fails: {error}"));
                 }
                 reply => return reply,
             }
@@ -381,7 +383,7 @@ impl Question<'_> {
 async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> Result<T, String> {
     match timeout(REPLY_TIMEOUT, operation).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", REPLY_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", REPLY_TIMEOUT.as_secs())),
     }
 }
 

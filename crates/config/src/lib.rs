@@ -9,7 +9,7 @@
 //!    A regular section is a list of rows (`row`), one for each setting.
 //!
 //! [`json_schema`] describes the same files for editors. `schema` makes it from the settings that `read` looks up.
-//! `reference` makes the reference files and docs/CONFIGURATION.md from the rows.
+//! `reference` makes the reference files and docs/reference/configuration.md from the rows.
 //!
 //! # Invariants
 //! - A file with an error gives no configuration. All its problems are reported together.

@@ -44,7 +44,7 @@ impl TableFile {
         let problem = |error: std::io::Error| error.to_string();
         // Opening a named pipe would block until another process writes to it.
         if !std::fs::metadata(&self.file).map_err(problem)?.is_file() {
-            return Err("is not an ordinary file".to_owned());
+            return Err("is not a regular file".to_owned());
         }
         let file = File::open(&self.file).map_err(problem)?;
         let metadata = file.metadata().map_err(problem)?;

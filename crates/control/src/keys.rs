@@ -66,7 +66,7 @@ pub enum KeyRefusal {
     #[error("this member still accepts unencrypted messages, and others may have no key yet")]
     AcceptsPlain,
     /// This member is not ready and may not know earlier orders.
-    #[error("this member is not ready, and may not know earlier orders")]
+    #[error("this member is not ready, and may not know earlier admin commands")]
     NotReady,
     /// A newer keyring is known and not in use here yet.
     #[error("version {version} of the keyring is newer, and not in use here yet")]
@@ -84,7 +84,7 @@ pub enum KeyRefusal {
         id: KeyId,
     },
     /// Another key has the same name.
-    #[error("another key of the keyring is named {id} too, and orders could not tell them apart")]
+    #[error("another key of the keyring is named {id} too, and admin commands could not tell them apart")]
     SameName {
         /// The name of both keys.
         id: KeyId,

@@ -27,7 +27,7 @@
 //!
 //! # Where to start reading
 //!
-//! 1. [`plane`]: the path from a datagram to a map, top-down. docs/CONTROL.md describes the same path.
+//! 1. [`plane`]: the path from a datagram to a map, top-down. docs/internals/control-plane.md describes the same path.
 //! 2. [`records`]: what members tell each other. [`readiness`]: when a member may serve. [`health`]: what membership
 //!    believes of each node. `owners`: the placement. [`view`]: what status pages, metrics and logs see.
 //! 3. For `claimed` ownership: [`bootstrap`] (how a cluster forms), `claims` (the latest claim of every partition),

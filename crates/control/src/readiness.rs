@@ -128,7 +128,7 @@ impl Gate {
                 return Ok(());
             }
             if others.is_empty() {
-                return Err("waiting for a seed to answer".to_owned());
+                return Err("waiting for a seed to respond".to_owned());
             }
             if self.earlier_process.has_started && !self.has_synced {
                 return Err("asking other members for the latest start of this store".to_owned());
@@ -146,7 +146,7 @@ impl Gate {
         match (self.kind, self.seeds_configured) {
             (MemberKind::Node, false) => Ok(()),
             (MemberKind::Router, false) if others.is_empty() => {
-                Err("no seeds are configured and nobody has joined: a router alone has nowhere to route"
+                Err("no seeds are configured and no member has joined: a router alone has nowhere to route"
                     .to_owned())
             }
             _ => Err(format!("waiting for a ready member; {}", describe_others(others))),
@@ -156,7 +156,7 @@ impl Gate {
 
 fn describe_others(others: &[&str]) -> String {
     match others {
-        [] => "no other member has answered yet".to_owned(),
+        [] => "no other member has responded yet".to_owned(),
         others => format!("known members, none of them ready: {}", names(others)),
     }
 }

@@ -122,8 +122,8 @@ impl BrokenPath {
         let Self { id, address, fault } = self;
         match fault {
             PathFault::Datagrams => format!(
-                "{id} answers by TCP or through other members only: UDP datagrams between it ({address}) and this member \
-                 are lost"
+                "{id} responds by TCP or through other members only: UDP datagrams between it ({address}) and this \
+                 member are lost"
             ),
             PathFault::OneWay => {
                 format!(

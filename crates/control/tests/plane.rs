@@ -67,13 +67,13 @@ fn isolated_member_is_not_ready_and_names_the_reason() {
     let alone = PlaneOptions { seeds_configured: false, ..router(9) };
     let bootstrapped = PlaneOptions { bootstrap: vec![node_id(1), node_id(2), node_id(3)], ..node(1) };
     let cases = [
-        (alone, "no seeds are configured and nobody has joined: a router alone has nowhere to route"),
-        (router(9), "waiting for a ready member; no other member has answered yet"),
-        (joiner(2), "waiting for a ready member; no other member has answered yet"),
+        (alone, "no seeds are configured and no member has joined: a router alone has nowhere to route"),
+        (router(9), "waiting for a ready member; no other member has responded yet"),
+        (joiner(2), "waiting for a ready member; no other member has responded yet"),
         (
             bootstrapped,
             "waiting for the bootstrap nodes n2, n3 to be seen, or for a ready member; \
-             no other member has answered yet",
+             no other member has responded yet",
         ),
     ];
     for (options, expected) in cases {
@@ -152,7 +152,7 @@ fn full_restart_with_one_node_down_keeps_the_placement() {
     let identity = Identity { generation: 2, ..again.identity.clone() };
     let n1 = world.start(PlaneOptions { identity, ..again });
     let member = world.member(n1);
-    assert_eq!(reason(&member.plane), "waiting for a seed to answer");
+    assert_eq!(reason(&member.plane), "waiting for a seed to respond");
     let elapsed =
         world.run_until("it goes on without the seeds", ms(2_000), |world| world.member(n1).is_ready());
     assert_eq!(elapsed, SEEDS_PATIENCE, "its record file has seen all bootstrap nodes");

@@ -262,7 +262,7 @@ fn node(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// The settings of the examples in docs/CONTROL.md.
+/// The settings of the examples in docs/internals/control-plane.md.
 fn documented_settings() -> ClusterSettings {
     let settings = ClusterSettings::new("shop".parse().unwrap(), PartitionCount::new(8_192).unwrap());
     ClusterSettings { replicas: 2, ownership: Ownership::Claimed, ..settings }
@@ -288,7 +288,7 @@ fn documented_binding(name: &str, zone: &str, weight: u32) -> Binding {
     }
 }
 
-/// The bytes must not change: other versions read them, and docs/CONTROL.md shows them to other programs. A change
+/// The bytes must not change: other versions read them, and docs/internals/control-plane.md shows them to other programs. A change
 /// needs a new format.
 #[test]
 fn encoded_gossip_records_match_the_documentation() {

@@ -33,7 +33,7 @@
 //! | `members`, `records`, `suspicion`, `broadcast`, `timers` | the data structures that the modules above use |
 //! | [`wire`], `seal` | the message format, and its encryption under a [`Keyring`] |
 //!
-//! `docs/GOSSIP.md` has the rules, every message byte by byte, and the deviations from the papers.
+//! `docs/internals/gossip.md` has the rules, every message byte by byte, and the deviations from the papers.
 
 mod anti_entropy;
 mod broadcast;

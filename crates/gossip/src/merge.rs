@@ -1,7 +1,7 @@
 //! How evidence changes this member's beliefs about the members of the group, and how records are merged.
 //!
 //! *Source*: SWIM, section 4.2 (suspicion, incarnations). *Additions*: the generation before the incarnation, refutable
-//! deaths and the expiry gate (see `docs/GOSSIP.md`).
+//! deaths and the expiry gate (see `docs/internals/gossip.md`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The message format, inside the envelope of `seal`. `docs/GOSSIP.md` draws every message.
+//! The message format, inside the envelope of `seal`. `docs/internals/gossip.md` draws every message.
 //!
 //! Integers are big-endian; a *varint* is LEB128; a *name* is one length byte and UTF-8. A message consists
 //! of a kind, the sender's id and generation, the body of that kind, and the piggybacked updates: members,

@@ -19,7 +19,7 @@
 //! - A connection belongs to one worker thread, in which all of its requests and bodies stay. A request takes no lock
 //!   and writes no memory that another worker writes.
 //! - No task drives a connection to a node. The task that handles the request reads and writes the socket itself.
-//! - A head that two parsers could read differently is refused. docs/SECURITY.md, "Hostile HTTP", has the table.
+//! - A head that two parsers could read differently is refused. docs/internals/http-parsing.md has the table.
 //! - The fields that a service does not inspect are forwarded unparsed ([`http1::unparsed_head`]).
 //!
 //! # Where to start reading

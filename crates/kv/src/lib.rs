@@ -1,4 +1,4 @@
-//! The reference store: keeps values in redb, an embedded B-tree database. docs/ARCHITECTURE.md explains derived and
+//! The reference store: keeps values in redb, an embedded B-tree database. docs/internals/architecture.md explains derived and
 //! claimed ownership.
 //!
 //! # Entry points
@@ -40,7 +40,7 @@
 //!
 //! # Where to start
 //! `writer.rs`, read from the top, shows the path of a write in derived ownership. `replica/mod.rs` describes claimed
-//! ownership. docs/STORE.md has the layout on disk and the reasons for the design.
+//! ownership. docs/internals/storage.md has the layout on disk and the reasons for the design.
 //!
 //! | module | contents |
 //! |---|---|

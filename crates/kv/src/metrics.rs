@@ -6,7 +6,7 @@ use ringway_node::StoreError;
 
 use crate::disk::DiskCapacity;
 
-/// Metrics of both stores. docs/STORE.md lists the names. No metric is per key or partition.
+/// Metrics of both stores. docs/reference/metrics.md lists the names. No metric is per key or partition.
 #[derive(Debug, Clone)]
 pub(crate) struct StoreMetrics {
     pub(crate) keys: IntGauge,

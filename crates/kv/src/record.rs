@@ -1,4 +1,4 @@
-//! Encoding of the records in the engine's tables. docs/STORE.md has the layout.
+//! Encoding of the records in the engine's tables. docs/internals/storage.md has the layout.
 
 use ringway_codec::{LittleEndianReader, put_short};
 use ringway_node::{ContentType, Etag, ValueMeta};

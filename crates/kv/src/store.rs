@@ -31,7 +31,7 @@ use crate::writer::{KvWriter, KvWriterCommand, ReplySender, StagedMeta, read_doo
 /// Exit code when the engine cannot continue: `EX_IOERR` of sysexits.h.
 pub const FATAL_EXIT_CODE: i32 = 74;
 
-/// The reference store for derived ownership. See docs/STORE.md.
+/// The reference store for derived ownership. See docs/internals/storage.md.
 ///
 /// Dropping the store commits all queued writes and closes the engine. [`KvStore::close`] does the same and can be
 /// awaited.

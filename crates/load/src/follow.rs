@@ -145,7 +145,7 @@ async fn follow_events(
             Ok(_) | Err(()) if warned => {}
             Ok((status, _)) => {
                 warned = true;
-                observations.note(format!("{}: /v1/events answered {status}", connection.authority));
+                observations.note(format!("{}: /v1/events responded with {status}", connection.authority));
             }
             Err(()) => {
                 warned = true;

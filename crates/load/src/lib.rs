@@ -3,7 +3,7 @@
 //! [`run()`] sends requests on a fixed schedule and checks what the service answers. The schedule is an open loop: a
 //! slow response delays no later request, and latency counts from the scheduled time. So a stall shows with its full
 //! length. Meanwhile the run follows the events of the cluster. The result is a [`Summary`], which becomes a JSON
-//! document or, with [`report`], an HTML page. `docs/LOAD.md` is the user's manual.
+//! document or, with [`report`], an HTML page. `docs/guide/load-testing.md` is the user's manual.
 //!
 //! # Invariants
 //! - One thread generates the load, so its state needs no locks. The [`audit`] runs on a second thread.

@@ -4,14 +4,14 @@
 //! [`Member::start`] binds one port for UDP and TCP, creates a [`ringway_control::Plane`] and drives it on the current
 //! tokio runtime. The driver passes received messages and due timers to the plane, sends what the plane queues, and
 //! publishes every new map through the [`SnapshotCell`](ringway_topology::SnapshotCell). [`MemberHandle`] carries
-//! claims, hints and orders to the member; [`ClaimFeed`] carries claims to the ownership engine. A program that embeds
-//! the router uses this crate directly and does not need the `ringway` binary.
+//! claims, hints and orders to the member; [`ClaimFeed`] carries claims to the ownership engine. [`Member::join`] also
+//! waits for the first map. A program that wants to send requests starts with the crate `ringway-embed`.
 //!
 //! # Example
 //! A router, which owns no data, joins a cluster and reads its map:
 //!
 //! ```no_run
-//! use ringway_member::{Member, MemberOptions, Readiness, clock};
+//! use ringway_member::{Member, MemberOptions, clock};
 //! use ringway_topology::{ClusterSettings, PartitionCount};
 //!
 //! # async fn join() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,8 +19,7 @@
 //! let settings = ClusterSettings::new("shop".parse()?, PartitionCount::new(4_096).unwrap());
 //! let mut options = MemberOptions::router(settings, "reader-1".parse()?, clock::wall_generation());
 //! options.seeds = vec!["10.0.0.1:8301".to_owned()];
-//! let member = Member::start(options).await?;
-//! member.readiness().wait_for(|state| matches!(state, Readiness::Ready)).await?;
+//! let member = Member::join(options, std::time::Duration::from_secs(10)).await?;
 //! println!("{} nodes", member.snapshot().load().nodes().len());
 //! # Ok(())
 //! # }
@@ -40,6 +39,7 @@
 //! | [`lookup`](mod@lookup) | host names, as the system's resolver knows them |
 //! | `bind` | one port for datagrams and streams |
 //! | `advertise` | the addresses that this member advertises |
+//! | `join` | waits for the first map, within a time limit |
 //! | `driver` | the loop between sockets, timers and the plane |
 //! | `streams` | framed exchanges over TCP, bounded in number, size and time |
 //! | `seeds` | resolves the seeds' names whenever the plane asks for it |
@@ -53,6 +53,7 @@ mod bind;
 pub mod clock;
 mod driver;
 mod error;
+mod join;
 mod keyring_file;
 pub mod lookup;
 mod member;
@@ -65,6 +66,7 @@ mod streams;
 
 pub use bind::advertise_ip;
 pub use error::{Fatal, StartError};
+pub use join::JoinError;
 pub use member::{Goodbye, Member, MemberOptions};
 pub use ownership::{ClaimFeed, MemberHandle};
 pub use record_file::RecordFileError;

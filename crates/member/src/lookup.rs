@@ -33,7 +33,7 @@ pub async fn lookup(target: impl Into<String>) -> io::Result<Vec<SocketAddr>> {
     }
     let found = timeout(LOOKUP_TIMEOUT, lookup_name(target)).await.map_err(|_| {
         let seconds = LOOKUP_TIMEOUT.as_secs();
-        io::Error::new(io::ErrorKind::TimedOut, format!("no DNS server answers within {seconds} s"))
+        io::Error::new(io::ErrorKind::TimedOut, format!("no DNS server responds within {seconds} s"))
     })?;
     let addresses = found.map_err(explain)?;
     if addresses.is_empty() { Err(not_found()) } else { Ok(addresses) }

@@ -188,6 +188,14 @@ impl Member {
     /// # Errors
     /// [`StartError`]. In that case, nothing was sent and nothing on disk was changed.
     pub async fn start(options: MemberOptions) -> Result<Self, StartError> {
+        Self::start_with(options, false).await
+    }
+
+    /// `expects_refusal`: the end of the member is no error for the log.
+    pub(crate) async fn start_with(
+        options: MemberOptions,
+        expects_refusal: bool,
+    ) -> Result<Self, StartError> {
         let cluster = options.settings.name.clone();
         let read = |path| record_file::read(path, cluster.as_str());
         let restored = options.record_file.as_deref().map(read).transpose()?.unwrap_or_default();
@@ -268,7 +276,7 @@ impl Member {
         tasks.extend(options.advertise.map(|host| {
             tokio::spawn(advertise::follow_host_name(host, listeners, ip, address_updates_tx)).abort_handle()
         }));
-        let supervisor = tokio::spawn(supervise(driver, fatal_tx, readiness_tx));
+        let supervisor = tokio::spawn(supervise(driver, fatal_tx, readiness_tx, expects_refusal));
         Ok(Self {
             snapshot,
             view,
@@ -439,6 +447,7 @@ async fn supervise(
     driver: JoinHandle<Result<(), Fatal>>,
     fatal: watch::Sender<Option<Fatal>>,
     readiness: watch::Sender<Readiness>,
+    expects_refusal: bool,
 ) {
     let reason = match driver.await {
         Ok(Ok(())) => {
@@ -450,7 +459,9 @@ async fn supervise(
         // The member was dropped.
         Err(_) => return,
     };
-    tracing::error!(%reason, "this member must stop");
+    if !expects_refusal {
+        tracing::error!(%reason, "this member must stop");
+    }
     readiness.send_replace(Readiness::NotReady { reason: reason.to_string() });
     fatal.send_replace(Some(reason));
 }
@@ -469,7 +480,7 @@ mod tests {
         let driver = tokio::spawn(async { panic!("a bug") });
         let (fatal_tx, fatal) = watch::channel(None);
         let (readiness_tx, readiness) = watch::channel(Readiness::Ready);
-        supervise(driver, fatal_tx, readiness_tx).await;
+        supervise(driver, fatal_tx, readiness_tx, false).await;
         assert_eq!(*fatal.borrow(), Some(Fatal::Panicked("a bug".to_owned())));
         let text = readiness.borrow().to_string();
         assert_eq!(text, "not ready: the membership driver panicked: a bug");

@@ -114,12 +114,12 @@ pub(crate) fn log(event: &PlaneEvent) {
         PlaneEvent::NoClaimHeldBack => tracing::info!("the primary of every claim is known again"),
         PlaneEvent::Ordered(order) => {
             let (weight, by) = (order.weight.map(|weight| weight.get()), &order.by);
-            tracing::info!(node = %order.node, phase = %order.phase, weight, by, "a node was given an order");
+            tracing::info!(node = %order.node, phase = %order.phase, weight, by, "a node was given an admin command");
         }
         PlaneEvent::Paused(pause) => tracing::info!(paused = pause.paused, by = pause.by, "pause of moves"),
         PlaneEvent::ReplicasOrdered(order) => {
             let (replicas, by) = (order.replicas, &order.by);
-            tracing::info!(replicas, by, "the number of copies per key was ordered");
+            tracing::info!(replicas, by, "the number of copies per key was set by an admin command");
         }
         PlaneEvent::ReplicasDiffer { file, cluster } => tracing::warn!(
             file,
@@ -134,16 +134,16 @@ pub(crate) fn log(event: &PlaneEvent) {
             tracing::error!(
                 version,
                 error,
-                "the cluster's keyring is in use but could not be written to gossip.keyring_file: a restart would begin \
-                 with the old keys, and key orders wait for this member; make the file and its directory writable for \
-                 this process; the write is repeated"
+                "the cluster's keyring is in use but could not be written to gossip.keyring_file: a restart would \
+                 begin with the old keys, and admin commands for keys wait for this member; make the file and its \
+                 directory writable for this process; the write is repeated"
             );
         }
         PlaneEvent::KeyringKept { version } => {
             tracing::info!(version, "the cluster's keyring was written to gossip.keyring_file");
         }
         PlaneEvent::EvictedReturned { id } => {
-            tracing::warn!(node = %id, "an evicted node has returned; it gets no partitions until it is ordered active");
+            tracing::warn!(node = %id, "an evicted node has returned; it gets no partitions until an admin command activates it");
         }
         PlaneEvent::Drained => tracing::info!("this node was drained: no claim names it any more"),
         PlaneEvent::Replaced { id } => {

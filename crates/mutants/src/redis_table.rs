@@ -1,5 +1,5 @@
 //! The mutants of `ringway-redis-core`. An edit names a file in `crates/redis-core/src/`; `table.rs` explains the rest.
-//! The numbers are those of the rules in docs/REDIS_DESIGN.md.
+//! The numbers are those of the rules in docs/internals/redis.md.
 
 use crate::table::{Edit, mutants};
 

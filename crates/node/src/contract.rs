@@ -1,4 +1,4 @@
-//! The headers of the node contract (docs/NODE_CONTRACT.md), and the decision where a request is served in derived
+//! The headers of the node contract (docs/reference/node-contract.md), and the decision where a request is served in derived
 //! ownership.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};

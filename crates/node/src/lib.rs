@@ -9,7 +9,7 @@
 //!    them.
 //!
 //! The ownership protocol is a pure state machine, re-exported here as [`ownership`]. This crate gives it a clock, a
-//! disk and connections to the other owners. docs/OWNERSHIP.md explains the protocol; docs/NODE_CONTRACT.md lists the
+//! disk and connections to the other owners. docs/internals/replication.md explains the protocol; docs/reference/node-contract.md lists the
 //! headers and the bytes on the wire.
 //!
 //! | to learn about | start at |

@@ -1,4 +1,4 @@
-//! A running node. Its data listener serves routers (docs/NODE_CONTRACT.md), and clients that use any node as their
+//! A running node. Its data listener serves routers (docs/reference/node-contract.md), and clients that use any node as their
 //! entry.
 
 use std::cell::{Cell, RefCell};

@@ -209,8 +209,8 @@ mod tests {
             assert_eq!((&document["partition"], &document["detail"]), (&json!(7), &json!("why")));
             assert!(labels.insert(refusal.label()));
             let row = format!("| `{}` | {} | ", refusal.label(), refusal.status().as_u16());
-            let page = include_str!("../../../docs/ERRORS.md");
-            assert_eq!(page.matches(&row).count(), 1, "docs/ERRORS.md needs one row `{row}`");
+            let page = include_str!("../../../docs/reference/errors.md");
+            assert_eq!(page.matches(&row).count(), 1, "docs/reference/errors.md needs one row `{row}`");
         }
         let shared: BTreeSet<_> = Reason::ALL.iter().map(|reason| reason.label()).collect();
         assert!(labels.is_disjoint(&shared), "a label has one meaning");

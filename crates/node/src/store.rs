@@ -185,4 +185,4 @@ pub trait Upload: Send {
     fn commit(self, condition: Precondition) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send;
 }
 
-const _: () = assert!(KEY_BYTES_MAX == 4_096, "documented in docs/NODE_CONTRACT.md");
+const _: () = assert!(KEY_BYTES_MAX == 4_096, "documented in docs/reference/node-contract.md");

@@ -197,7 +197,7 @@ impl Ownership {
 
     /// Forces a claim, from the data of this owner, for a partition that has lost a majority of its owners for good.
     /// The claim takes effect once it is durable, and [`Event::Forced`] reports it. Writes that only the lost owners
-    /// had acknowledged are lost then: see docs/OWNERSHIP.md.
+    /// had acknowledged are lost then: see docs/internals/replication.md.
     ///
     /// # Errors
     /// The reason for the refusal. Nothing was changed.

@@ -1,5 +1,5 @@
 //! Forced claims: an operator's last resort when a majority of a partition's owners is lost for good. No majority votes
-//! for such a claim. docs/OWNERSHIP.md, "When a majority is lost for good", describes the risks.
+//! for such a claim. docs/internals/replication.md, "Permanent quorum loss", describes the risks.
 //!
 //! The survivor chooses the owners as a candidate would, from the promises that it has. If one of them reports an
 //! accepted claim that ends after the survivor's own log, the owners of that claim are used, provided that its
@@ -43,13 +43,13 @@ pub enum ForceRefusal {
     #[error("the partition is not stuck: its owners serve it")]
     Served,
     /// The partition has been unserved for at least one lease, but not yet for `FORCE_AFTER_LEASES` leases.
-    #[error("a majority of the owners was in contact recently and may return: try again in {} ms", .wait.as_millis())]
+    #[error("a quorum (a majority of the owners) was in contact recently and may return: try again in {} ms", .wait.as_millis())]
     TooSoon {
         /// The remaining time.
         wait: Duration,
     },
     /// A majority is alive and can decide by itself.
-    #[error("a majority of the owners is alive ({}): they can decide without force", names(.there))]
+    #[error("a quorum (a majority of the owners) is alive ({}): they can decide without force", names(.there))]
     MajorityThere {
         /// The owners that are alive, this node included.
         there: Vec<Owner>,

@@ -4,7 +4,7 @@
 //!
 //! Every partition has a replicated log, as in Raft. A *claim* (partition, epoch, owners) names the replicas of the
 //! log; the first owner is the primary. The claim of epoch e+1 is decided by a majority of the owners of e, with
-//! single-decree Paxos, in which ballot round 0 belongs to the current primary. docs/OWNERSHIP.md describes the
+//! single-decree Paxos, in which ballot round 0 belongs to the current primary. docs/internals/replication.md describes the
 //! protocol, argues why no acknowledged write is lost, and defines the terms.
 //!
 //! # Entry points

@@ -408,7 +408,7 @@ impl Replica {
                 self.abort_move(node, "the target lags behind");
             }
             MovePhase::Copying if now >= Self::last_progress(now, planned_move, term) + copy_timeout => {
-                self.abort_move(node, "the target does not answer");
+                self.abort_move(node, "the target does not respond");
             }
             MovePhase::Fenced if now >= planned_move.since + fence_timeout => {
                 self.abort_move(node, "the target did not catch up while the partition was fenced");

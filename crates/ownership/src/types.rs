@@ -48,7 +48,7 @@ impl Op {
     }
 }
 
-/// Whether the payload of a write is a delete: its version and its kind (docs/NODE_CONTRACT.md).
+/// Whether the payload of a write is a delete: its version and its kind (docs/reference/node-contract.md).
 pub(crate) fn is_delete(payload: &[u8]) -> bool {
     payload.starts_with(&[1, 1])
 }

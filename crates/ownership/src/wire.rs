@@ -1,4 +1,4 @@
-//! The messages between owners as bytes. docs/NODE_CONTRACT.md describes every message.
+//! The messages between owners as bytes. docs/reference/node-contract.md describes every message.
 //!
 //! Integers are LEB128 *varints* unless a width is given; fixed widths are big-endian. A *name* is one length byte and
 //! ASCII. A batch contains the messages from one owner to another. The [`Head`] names both owners. The head is not

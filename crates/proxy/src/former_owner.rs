@@ -1,5 +1,5 @@
 //! Requests to the other servers that may have a key's value, for ordinary servers that keep values
-//! ([`crate::RoutingOptions::ask_former_owner`]). docs/BACKENDS.md says what clients can rely on.
+//! ([`crate::RoutingOptions::ask_former_owner`]). docs/guide/rebalancing.md says what clients can rely on.
 //!
 //! [`ringway_dispatch::owner_history`] knows which servers these are.
 //!

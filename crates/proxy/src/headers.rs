@@ -431,7 +431,7 @@ pub(crate) struct AttemptHeaders<'r> {
 /// A request as one attempt sends it.
 pub(crate) type AttemptRequest<'r> = UpstreamRequest<'r, AttemptHeaders<'r>>;
 
-/// The fields of the node contract (docs/NODE_CONTRACT.md).
+/// The fields of the node contract (docs/reference/node-contract.md).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ContractHeaders<'r> {
     pub(crate) partition: Partition,

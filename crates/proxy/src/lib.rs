@@ -75,7 +75,7 @@
 //!
 //! `serve_request` in `serve.rs` is the path of a request: find the key, call `ringway_dispatch::dispatch`, respond.
 //! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
-//! `docs/LIFE_OF_A_REQUEST.md` describes the same path in prose.
+//! `docs/internals/request-path.md` describes the same path in prose.
 
 pub mod access_log;
 /// The body type of requests and responses.

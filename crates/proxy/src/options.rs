@@ -76,7 +76,7 @@ pub struct RoutingOptions {
     pub zone: Option<ZoneName>,
     /// For ordinary servers that keep values: for how long requests may also go to servers that owned the key before.
     /// The time begins with the start, with each change of the list of nodes, and when a node was down. During that time
-    /// the owner may lack the key's value. docs/BACKENDS.md has the rules. Default: never.
+    /// the owner may lack the key's value. docs/guide/rebalancing.md has the rules. Default: never.
     pub ask_former_owner: Option<Duration>,
     /// [`PoolOptions::checks_responses`]. Default: `false`.
     pub checks_responses: bool,

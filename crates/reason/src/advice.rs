@@ -110,7 +110,7 @@ impl Reason {
                 "a table names a pool that the file lacks",
                 "add the pool and run `ringway reload`, or correct the row",
             ),
-            Self::DirectoryFailed => ("the directory gives no valid answer", "repair the directory"),
+            Self::DirectoryFailed => ("the directory gives no valid response", "repair the directory"),
             Self::NoLiveOwner => ("all servers of their keys are down", "start the servers"),
             Self::HoldExpired | Self::HoldFull => (
                 "their keys stayed unavailable for longer than requests can wait",

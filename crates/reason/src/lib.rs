@@ -241,10 +241,10 @@ mod tests {
 
     #[test]
     fn every_error_reason_is_documented_with_its_status() {
-        let page = include_str!("../../../docs/ERRORS.md");
+        let page = include_str!("../../../docs/reference/errors.md");
         for reason in Reason::ALL {
             let row = format!("| `{reason}` | {} | ", reason.status());
-            assert_eq!(page.matches(&row).count(), 1, "docs/ERRORS.md needs one row `{row}`");
+            assert_eq!(page.matches(&row).count(), 1, "docs/reference/errors.md needs one row `{row}`");
         }
     }
 

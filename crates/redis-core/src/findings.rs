@@ -87,7 +87,7 @@ pub(crate) fn of_layout(pool: &str, in_force: &Edition, wanted: &Layout, usage: 
         let count = 10_u64.pow(count.checked_ilog10().unwrap_or(0));
         changes.push(format!("a second server would make commands fail that work now: at least {count} so far, such as `{first}`"));
     }
-    let fault = format!("keys cannot move, so the servers' record stays in force: {}", changes.join("; "));
+    let fault = format!("keys cannot move, so the stored layout stays active: {}", changes.join("; "));
     Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
 }
 

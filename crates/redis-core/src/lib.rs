@@ -1,5 +1,5 @@
 //! The decisions of a proxy in front of Redis servers, without sockets and clocks. `ringway-redis` carries the bytes and
-//! the timers, and `ringway-sim` drives the same code against a model of the servers. docs/REDIS_DESIGN.md has the rules.
+//! the timers, and `ringway-sim` drives the same code against a model of the servers. docs/internals/redis.md has the rules.
 //!
 //! | machine | one for each | decides |
 //! |---|---|---|

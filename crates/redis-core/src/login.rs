@@ -50,7 +50,9 @@ pub(crate) fn check_login(hello: Reply<'_>, is_cluster: bool) -> Result<(), Stri
     let error = hello.text().unwrap_or_default();
     Err(match (hello.field("mode").and_then(Reply::text).unwrap_or_default(), is_cluster) {
         (b"standalone", false) | (b"cluster", true) => return Ok(()),
-        (b"standalone", _) => "it is a plain server, and the pool has `redis.cluster: true`".to_owned(),
+        (b"standalone", _) => {
+            "it is a standalone Redis server, and the pool has `redis.cluster: true`".to_owned()
+        }
         (b"cluster", _) => {
             "it is a node of a Redis Cluster, which needs a pool with `redis.cluster: true`".to_owned()
         }
@@ -61,6 +63,6 @@ pub(crate) fn check_login(hello: Reply<'_>, is_cluster: bool) -> Result<(), Stri
         _ if error.starts_with(b"WRONGPASS") => "it refuses `redis.user` or `redis.password`".to_owned(),
         // This error repeats the words of the command, and so the password.
         _ if error.starts_with(b"ERR unknown command") => "it is older than Redis 6".to_owned(),
-        _ => format!("it answers `{}`", write::echo(error)),
+        _ => format!("it replies `{}`", write::echo(error)),
     })
 }

@@ -151,7 +151,7 @@ impl fmt::Display for Address {
 
 /// An error of a server in words.
 pub(crate) fn refusal(command: &str, reply: Reply<'_>) -> String {
-    format!("it answers {command} with `{}`", write::echo(reply.text().unwrap_or_default()).escape_debug())
+    format!("it replies to {command} with `{}`", write::echo(reply.text().unwrap_or_default()).escape_debug())
         .replace("\\'", "'")
 }
 

@@ -191,7 +191,7 @@ pub(crate) fn advice(cause: &str) -> Option<Advice> {
         }
         REFUSED_COMMAND => Advice::new(
             "the proxy does not take them",
-            "correct the application; docs/REDIS.md lists the commands that are refused",
+            "correct the application; docs/guide/redis-commands.md lists the commands that are refused",
         ),
         NO_PERMISSION => Advice::new(
             "a server does not allow them to the proxy's user",

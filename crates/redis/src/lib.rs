@@ -1,4 +1,4 @@
-//! Serves clients of Redis and Valkey in front of several plain servers, or of a Redis Cluster. docs/REDIS.md is the manual for users.
+//! Serves clients of Redis and Valkey in front of several plain servers, or of a Redis Cluster. docs/guide/redis.md is the manual for users.
 //!
 //! ```text
 //!             each worker                                                    once for each pool

@@ -29,12 +29,12 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::gauge(
         "redis_warnings",
-        "Warnings about each pool of Redis servers, such as a changed list that is not in force.",
+        "Warnings about each pool of Redis servers, such as a changed list that is not active.",
         |pools| by_pool(pools, |service| service.findings().iter().filter(|it| it.is_warning()).count()),
     ),
     Metric::counter(
         "redis_commands_total",
-        "Commands answered, by pool, command and status class. Commands outside a fixed set count as `other`.",
+        "Replies sent, by pool, command and status class. Commands outside a fixed set count as `other`.",
         |pools| {
             by_command(pools, |totals| {
                 let CommandTotals { durations, client_errors, server_errors, .. } = totals;

@@ -6,7 +6,7 @@ use crate::number::{NumberLine, number_line, parse_integer};
 
 /// The input is no reply of RESP2 or RESP3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the answer is not in the protocol of Redis")]
+#[error("the reply is not in the protocol of Redis")]
 pub struct InvalidReply;
 
 /// Finds the end of one reply after the other. Nesting needs no stack, because only the number of missing values counts.

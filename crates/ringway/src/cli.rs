@@ -47,7 +47,7 @@ pub(crate) const ADMIN_DEFAULT: &str = "http://127.0.0.1:8081";
 /// A reverse proxy for services that keep state by key: sends each request to the server that owns its key.
 ///
 /// Exit codes: 0 done, 1 failed, 2 bad command line or configuration, 3 the cluster is not ready, does not serve some
-/// partition or lacks copies, 4 the admin listener did not answer, 5 the cluster refused (the message says why, and
+/// partition or lacks copies, 4 the admin listener did not respond, 5 the cluster refused (the message says why, and
 /// what to do), 6 a simulated run violated a rule, 74 a storage node's disk failed (the next start checks what is on
 /// the disk).
 #[derive(Debug, Parser)]
@@ -172,7 +172,7 @@ pub(crate) enum Command {
     Top(TopArgs),
     /// Show every member of the gossip group.
     Members(WatchArgs),
-    /// Show the recent events: members that came and went, moves, orders, failed health checks.
+    /// Show the recent events: members that came and went, moves, admin commands, failed health checks.
     #[command(after_help = "Examples:
   ringway events --last 20
   ringway events --follow")]
@@ -205,7 +205,7 @@ pub(crate) enum Command {
     Evict(OrderArgs),
     /// Undo a drain or an eviction.
     Activate(OrderArgs),
-    /// Last resort, loses data: serve partitions from one surviving copy after a majority of copies is lost for good.
+    /// Last resort, loses data: serve partitions from one surviving copy after the quorum is lost for good.
     Force(ForceArgs),
     /// Start no more moves of partitions. Moves in flight and failovers continue.
     Pause(AdminArgs),
@@ -640,7 +640,7 @@ pub(crate) struct OrderArgs {
 /// Arguments of `force`.
 ///
 /// Writes that only the lost owners had are lost, even if clients were told that they succeeded. Name the admin
-/// listener of a surviving owner with --admin. The cluster refuses while a majority of the owners is alive.
+/// listener of a surviving owner with --admin. The cluster refuses while a quorum (a majority of the owners) is alive.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("which").args(["partition", "all_stuck"]).required(true))]
 pub(crate) struct ForceArgs {

@@ -29,7 +29,7 @@ texts! {
         Linearizable = "no sequential order explains what clients saw of a key",
         DiskContract = "the protocol submitted a change that the contract of its disk forbids",
         Alarm = "the protocol itself detected an inconsistency",
-        EveryWriteAnswered = "an accepted write was never answered, or was answered twice",
+        EveryWriteAnswered = "an accepted write got no response, or got two",
         Convergence = "after the last fault the cluster did not come to rest within the bound",
         Progress = "events repeat without end while virtual time stands still",
         OnePrimary = "two nodes acknowledged writes of one partition at one epoch",
@@ -39,7 +39,7 @@ texts! {
         FalseDeath = "a healthy member's map shows a node as dead that has also been healthy for a while",
         Untold = "a healthy member's map does not show that a node is dead",
         RoomIsUsed = "a primary with a full disk refused a write while most owners had space",
-        Unserved = "a partition was not served for long although one of its owners reached a majority of them",
+        Unserved = "a partition was not served for long although one of its owners reached a quorum",
         Assertion = "an assertion in the code failed",
     }
 }

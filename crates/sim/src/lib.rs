@@ -3,7 +3,7 @@
 //!
 //! A run is determined by its scenario, its seed and its number of nodes. The simulator drives the pure crates that
 //! ship (`ringway-control`, `ringway-gossip`, `ringway-ownership`, `ringway-redis-core`, `ringway-route`), and replaces
-//! sockets, disks and clocks by models. `docs/SIMULATOR.md` describes the scenarios, the rules and the reports.
+//! sockets, disks and clocks by models. `docs/internals/simulator.md` describes the scenarios, the rules and the reports.
 //!
 //! # Entry points
 //! - [`play`] runs any scenario by name and returns one report for all kinds. `ringway sim` is built on it.

@@ -96,7 +96,8 @@ impl Asker {
             true => timeout_at(question.deadline(), self.ask(question.key())).await.ok(),
             false => None,
         };
-        let answer = answer.unwrap_or_else(|| Err(format!("{}: no answer within {timeout:?}", url.endpoint)));
+        let answer =
+            answer.unwrap_or_else(|| Err(format!("{}: no response within {timeout:?}", url.endpoint)));
         self.record(answer.as_ref().err());
         question.answer(answer.unwrap_or(DirectoryAnswer::Failed));
     }
@@ -125,7 +126,7 @@ impl Asker {
         if status.problem.replace(problem.clone()).is_none() {
             tracing::warn!(
                 table = self.table,
-                "the directory fails, and earlier answers stay in use: {problem}"
+                "the directory fails, and earlier responses stay in use: {problem}"
             );
         }
     }
@@ -138,10 +139,10 @@ fn answer_of(response: &Response<Bytes>, pools: &BTreeSet<String>) -> Result<Dir
         StatusCode::OK => {
             match std::str::from_utf8(body).ok().and_then(|text| pools.get(text.trim_matches('"'))) {
                 Some(name) => Ok(DirectoryAnswer::Pool(name.as_str().into())),
-                None => Err(format!("answers `{}`, which is no pool of this proxy", shown(body))),
+                None => Err(format!("responds with `{}`, which is no pool of this proxy", shown(body))),
             }
         }
-        status => Err(format!("answers {status}; only 200 and 404 are answers")),
+        status => Err(format!("responds with {status}; only 200 and 404 are valid")),
     }
 }
 

@@ -12,9 +12,9 @@
 //! crates/control/tests/documents.rs checks that a test reads every block, and that hex examples stand in blocks only.
 
 /// The protocol that a storage node speaks.
-pub const NODE_CONTRACT: Document = Document { path: "docs/NODE_CONTRACT.md" };
+pub const NODE_CONTRACT: Document = Document { path: "docs/reference/node-contract.md" };
 /// The records that gossip carries.
-pub const CONTROL: Document = Document { path: "docs/CONTROL.md" };
+pub const CONTROL: Document = Document { path: "docs/internals/control-plane.md" };
 
 /// The first line of a block of examples begins with this; the block's name follows.
 const OPENING: &str = "```text example ";

@@ -52,7 +52,7 @@
 //!
 //! # Invariants
 //! - The same membership and settings give the same placement on every platform and in every language.
-//!   `docs/PLACEMENT.md` is the contract.
+//!   `docs/internals/placement.md` is the contract.
 //! - Health never changes owners. It only changes which owner a request tries first.
 //! - A [`Map`] never changes once it is published.
 //!

@@ -137,7 +137,7 @@ impl Algorithm {
     }
 }
 
-/// A consistent hash ring of another proxy; `docs/PLACEMENT.md` has the rules.
+/// A consistent hash ring of another proxy; `docs/internals/placement.md` has the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProxyRing {
     /// nginx, `hash … consistent`.
@@ -245,6 +245,27 @@ impl ClusterSettings {
         (name == "replicas").then(|| Self { replicas, ..self.clone() })
     }
 
+    /// The settings of another member, from these settings and the [`differences`](Self::differences) to its terms. `None`
+    /// if that member has a setting or a value that this version lacks.
+    #[must_use]
+    pub fn with_differences(&self, differences: &[(String, String, String)]) -> Option<Self> {
+        let mut theirs = self.clone();
+        for (name, _, value) in differences {
+            match name.as_str() {
+                "name" => theirs.name = value.parse().ok()?,
+                "partitions" => theirs.partitions = PartitionCount::new(value.parse().ok()?)?,
+                "replicas" => theirs.replicas = value.parse().ok()?,
+                "hash_seed" => theirs.hash_seed = value.parse().ok()?,
+                "epsilon_ppm" => theirs.epsilon_ppm = value.parse().ok()?,
+                "placement" => theirs.algorithm = value.parse().ok()?,
+                "ownership" if value == "claimed" => theirs.ownership = Ownership::Claimed,
+                "ownership" if value == "derived" => theirs.ownership = Ownership::Derived,
+                _ => return None,
+            }
+        }
+        (1..=REPLICAS_MAX as u8).contains(&theirs.replicas).then_some(theirs)
+    }
+
     /// The settings that differ in `theirs`, the terms of another member, as `(name, ours, theirs)`.
     ///
     /// A value that one side lacks is shown as `(none)`. `theirs` comes from the network and may contain any bytes.
@@ -330,6 +351,29 @@ mod tests {
         assert_eq!(ours.with_replicas_of(ours.terms().as_bytes()), None);
         let differences = ours.differences(b"\xff=\n").len();
         assert_eq!(differences, 9, "foreign bytes differ in everything, and do not panic");
+    }
+
+    #[test]
+    fn settings_of_another_member_follow_from_the_differences() {
+        let ours = settings();
+        let theirs = ClusterSettings {
+            name: "other".parse().unwrap(),
+            partitions: PartitionCount::new(64).unwrap(),
+            replicas: 3,
+            hash_seed: u64::MAX,
+            epsilon_ppm: 7,
+            algorithm: Algorithm::Tokens(9),
+            ownership: Ownership::Claimed,
+        };
+        let learned =
+            |ours: &ClusterSettings, terms: &str| ours.with_differences(&ours.differences(terms.as_bytes()));
+        assert_eq!(learned(&ours, &theirs.terms()).as_ref(), Some(&theirs));
+        assert_eq!(learned(&theirs, &ours.terms()).as_ref(), Some(&ours));
+        for (good, bad) in
+            [("contract=", "contract=9"), ("replicas=3", "replicas=0"), ("=64", "=65"), ("name", "nome")]
+        {
+            assert_eq!(learned(&ours, &theirs.terms().replace(good, bad)), None, "{bad}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The known differences between hyper and our own server. Each rule here is a line of the tables in docs/SECURITY.md,
+//! The known differences between hyper and our own server. Each rule here is a line of the tables in docs/internals/http-parsing.md,
 //! "Hostile HTTP". A difference that no rule explains is a finding.
 
 use crate::plan::Kind;

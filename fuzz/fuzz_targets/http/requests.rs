@@ -1,4 +1,4 @@
-//! A parser of requests that is as strict as docs/SECURITY.md says of our own server. It shares no code with that
+//! A parser of requests that is as strict as docs/internals/http-parsing.md says of our own server. It shares no code with that
 //! server, and does not depend on hyper's view of the bytes.
 
 use http::Version;

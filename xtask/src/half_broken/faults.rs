@@ -24,7 +24,7 @@ while kill -STOP \"$1\"; do sleep 0.285; kill -CONT \"$1\"; sleep 0.015; done";
 
 /// A fault of the node `n1`, which leads a third of the partitions.
 pub(super) struct Fault {
-    /// The name, also in the table of docs/OWNERSHIP.md.
+    /// The name, also in the table of docs/internals/replication.md.
     pub(super) name: &'static str,
     /// How long a client may wait for an answer.
     pub(super) wait_max: Duration,
@@ -60,7 +60,7 @@ pub(super) const FAULTS: [Fault; 12] = [
     fault("node is not reached by another node", 5, FaultKind::LinkFrom("n2")),
     fault("node does not reach the proxy", 10, FaultKind::LinkTo("proxy")),
     fault("node is not reached by the proxy", 10, FaultKind::LinkFrom("proxy")),
-    fault("a twentieth of the processor time", 5, FaultKind::Starved),
+    fault("a twentieth of the CPU time", 5, FaultKind::Starved),
     fault("disk takes 0.8 s for each sync", 10, FaultKind::SlowDisk),
     fault("clock jumps ahead by a day, and back", 5, FaultKind::ClockJumps),
     fault("crash every 5 s", 10, FaultKind::CrashLoop),

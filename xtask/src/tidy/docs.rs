@@ -15,7 +15,7 @@ const CHECKED_FOLDERS: [&str; 9] =
 /// The changelog may name files that no longer exist.
 const HISTORY: &str = "CHANGELOG.md";
 
-const METRICS_PAGE: &str = "docs/METRICS.md";
+const METRICS_PAGE: &str = "docs/reference/metrics.md";
 /// Prefixes that the code adds to the names of metrics.
 const METRIC_PREFIXES: [&str; 2] = ["ringway_", "process_"];
 

@@ -161,7 +161,7 @@ pub(super) fn report_findings(nodes: &NodeFacts<'_>, map: &MapView) -> Vec<Findi
     findings.extend(lagging_nodes(reports, map).into_iter().filter(is_lasting));
     if lagging.is_none() {
         findings.extend(reports.unreachable.iter().map(|id| {
-            let fault = format!("the admin listener of {id} does not answer from here");
+            let fault = format!("the admin listener of {id} does not respond from here");
             Finding::problem(Code::AdminUnreachable, of_node(id), fault, "").without_remedy()
         }));
         findings.extend(unknown_disks(reports, map));
@@ -188,13 +188,13 @@ fn partition_findings(service: &ServiceView, map: &MapView) -> Vec<Finding> {
     add_problem(
         Code::QuorumLost,
         *majority_lost,
-        "have lost the disks of a majority of their owners: they are not served, and waiting does not help",
+        "have lost the disks of a quorum of their owners: they are not served, and waiting does not help",
         "start every node that still has its disk; if all these nodes run, `ringway force` serves the data of a survivor",
     );
     add_problem(
         Code::NoQuorum,
         *no_majority,
-        "have fewer owners alive than a majority: they take no writes",
+        "have no quorum (fewer owners alive than a majority): they take no writes",
         "start the missing nodes",
     );
     if map.claims.is_some() {

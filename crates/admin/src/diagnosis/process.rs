@@ -146,7 +146,7 @@ fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
     let relief = if map.claims.is_some() && map.cluster.replicas > 1 {
         "keep its value in the clients, or read it from all copies (`reads: any`)"
     } else {
-        "slow down the client that sends them, or keep the answers in the clients"
+        "slow down the client that sends them, or cache the responses in the clients"
     };
     let (fault, remedy) = match own.hot_row {
         Some(row) => {

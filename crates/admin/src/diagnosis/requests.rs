@@ -294,11 +294,11 @@ impl<'j> Judge<'j> {
         let Recent { counts: Counts { requests, errors, incomplete, unanswered, .. }, time, .. } = recent;
         let id = server.backend().unwrap_or_default();
         let (fault, remedy) = if unanswered > errors {
-            (format!("{id} does not answer {unanswered}"), "see whether it hangs, and restart it")
+            (format!("{id} does not respond to {unanswered}"), "see whether it hangs, and restart it")
         } else if incomplete * 2 > *errors {
             (format!("{id} breaks off or stalls its responses to {incomplete}"), "see its log and its disks")
         } else {
-            (format!("{id} answers with errors (5xx) to {errors}"), "see its log")
+            (format!("{id} responds with errors (5xx) to {errors}"), "see its log")
         };
         let fault = format!("{fault} of {requests} {} in {time}", self.unit);
         // Without failover, a restart or a removal can lose keys.
@@ -458,7 +458,7 @@ impl<'j> Judge<'j> {
                     >= REJECTIONS_TIMES_MIN * others.rejections * own.requests
                 && self.latest.counts(&server).rejections > minute_ago.counts(&server).rejections;
             let fault = format!(
-                "{} answered {} of {} requests with 4xx in {time}, the other servers {} of {}",
+                "{} responded to {} of {} requests with 4xx in {time}, the other servers {} of {}",
                 server.backend()?,
                 own.rejections,
                 own.requests,

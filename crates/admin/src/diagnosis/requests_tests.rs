@@ -61,7 +61,7 @@ fn failing_server_is_reported_until_it_recovers() {
         if at == 119 {
             let faults = faults(&history);
             assert!(
-                faults.len() == 1 && faults[0].starts_with("b answers with errors (5xx) to "),
+                faults.len() == 1 && faults[0].starts_with("b responds with errors (5xx) to "),
                 "{faults:?}"
             );
         }
@@ -80,7 +80,7 @@ fn fewer_than_five_failed_requests_of_a_server_are_not_reported() {
     }
     assert!(faults(&history).is_empty(), "four failures");
     second(&mut history, &mut totals, 60, &[("a", 0, 0, 1)]);
-    assert_eq!(faults(&history), ["a answers with errors (5xx) to 4 of 5 requests in the last ten minutes"]);
+    assert_eq!(faults(&history), ["a responds with errors (5xx) to 4 of 5 requests in the last ten minutes"]);
 }
 
 #[test]

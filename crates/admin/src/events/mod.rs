@@ -197,14 +197,14 @@ fn plane_event(event: &PlaneEvent) -> Option<EventText> {
         PlaneEvent::MemberUp { id, address, generation } => {
             entry("member_up", id, format!("{id} is alive at {address}, with generation {generation}"))
         }
-        PlaneEvent::MemberSuspect { id } => entry("member_suspect", id, format!("{id} does not answer")),
+        PlaneEvent::MemberSuspect { id } => entry("member_suspect", id, format!("{id} does not respond")),
         PlaneEvent::MemberDead { id, .. } => entry("member_dead", id, format!("{id} is dead")),
         PlaneEvent::PathBroken(broken) => entry("path_broken", &broken.id, broken.to_string()),
         PlaneEvent::PathMended { id } => entry("path_mended", id, format!("{id} is fully reachable again")),
         PlaneEvent::MemberLeft { id } => entry("member_left", id, format!("{id} has left the cluster")),
         PlaneEvent::MemberForgotten { id } => entry("member_forgotten", id, format!("{id} is forgotten")),
         PlaneEvent::Isolated(true) => entry("isolated", &"", "no other member can be reached".to_owned()),
-        PlaneEvent::Isolated(false) => entry("connected", &"", "other members answer again".to_owned()),
+        PlaneEvent::Isolated(false) => entry("connected", &"", "other members respond again".to_owned()),
         PlaneEvent::Conflict { id, here, there } => {
             entry("id_conflict", id, format!("{there} has the id of the member at {here}"))
         }
@@ -238,7 +238,10 @@ fn plane_event(event: &PlaneEvent) -> Option<EventText> {
             entry(
                 "ordered",
                 &order.node,
-                format!("{} was ordered to be {}{weight}, by {}", order.node, order.phase, order.by),
+                format!(
+                    "{} was set to {}{weight} by an admin command from {}",
+                    order.node, order.phase, order.by
+                ),
             )
         }
         PlaneEvent::Paused(pause) if pause.paused => {
@@ -349,7 +352,7 @@ fn owner_event(event: &Event) -> Option<EventText> {
         Event::Forced(claim) => {
             let owners: Vec<&str> = claim.owners.iter().map(|owner| owner.node.as_str()).collect();
             let text = format!(
-                "forced without a majority at epoch {}, owned by {}: what only the lost owners had is lost",
+                "forced without a quorum at epoch {}, owned by {}: what only the lost owners had is lost",
                 claim.epoch,
                 owners.join(", ")
             );

@@ -364,7 +364,7 @@ pub(super) async fn owners(state: &Arc<AdminState>, query: Option<&str>) -> Admi
     let mut since = None;
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let Some(digest) = pair.strip_prefix("since=") else {
-            let detail = format!("{pair}: this page takes since=DIGEST, and nothing else");
+            let detail = format!("{pair}: this path takes since=DIGEST, and nothing else");
             return problem(StatusCode::BAD_REQUEST, "bad_query", detail);
         };
         since = Some(digest);

@@ -105,7 +105,7 @@ impl Recorder {
                 (rows_changed.saturating_sub(*changed), rows_removed.saturating_sub(*removed));
             let change = match is_directory {
                 true if removed > 0 => {
-                    format!("known keys for which the directory now answers 404: {removed}")
+                    format!("known keys for which the directory now returns 404: {removed}")
                 }
                 false if changed > 0 => format!("rows changed: {changed}, of which removed: {removed}"),
                 _ => continue,

@@ -219,9 +219,7 @@ fn fewer_copies(before: u8, after: u8) -> Option<String> {
     let consequence = match after {
         _ if after >= before => return None,
         1 => "a lost disk loses its keys, and requests for the keys of a node that is down get 503",
-        2 => {
-            "a majority is both copies: a key can be neither read nor written while one of its nodes is down"
-        }
+        2 => "a quorum is both copies: a key can be neither read nor written while one of its nodes is down",
         _ => return None,
     };
     Some(format!("with {} of each key, {consequence}", text::copies(after)))

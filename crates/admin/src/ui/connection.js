@@ -25,7 +25,7 @@ forget();
 /* An answer that is an error. `reason`, `detail` and `next` come from the listener. */
 class Refusal extends Error {
   constructor(status, body) {
-    super(body.detail || `the answer was an error (${status})`);
+    super(body.detail || `the response was an error (${status})`);
     Object.assign(this, { status, reason: body.reason || '', next: body.next || '' });
   }
   /* Whether a login is needed before anything else is answered. */
@@ -34,7 +34,7 @@ class Refusal extends Error {
 
 /* An error for people: the listener's own words, if it has answered. */
 function errorText(error) {
-  return error instanceof Refusal ? `${sentence(error.message)} ${sentence(error.next)}` : 'There was no answer.';
+  return error instanceof Refusal ? `${sentence(error.message)} ${sentence(error.next)}` : 'There was no response.';
 }
 
 /* Sends a request to the listener, and returns the JSON of the answer. A request with a body, or with `order`, is a
@@ -48,10 +48,10 @@ async function ask(path, { body, order = false, wait = ANSWER_MS } = {}) {
     signal: AbortSignal.timeout(wait),
   });
   // A proxy in front of the listener may require a login, and then redirects to its login page.
-  if (answer.type === 'opaqueredirect') throw new Refusal(401, { detail: 'the answer was a redirect to another page' });
+  if (answer.type === 'opaqueredirect') throw new Refusal(401, { detail: 'the response was a redirect to another page' });
   const json = await answer.json().catch((error) => {
     if (error.name === 'TimeoutError') throw error;
-    return answer.ok ? Promise.reject(new Refusal(502, { detail: 'the answer was not from ringway' })) : {};
+    return answer.ok ? Promise.reject(new Refusal(502, { detail: 'the response was not from ringway' })) : {};
   });
   if (!answer.ok) throw new Refusal(answer.status, json);
   return json;

@@ -5,7 +5,7 @@
 /* The states of a partition, from calm to bad. */
 const WELL = 0, TO_MOVE = 1, SHORT = 2, UNSERVED = 3;
 const STATE_NAMES = ['All copies', 'To move', 'A copy is missing', 'Not served'];
-const STATE_WORDS = { alive: 'Up', suspect: 'Not answering', failing: 'Not answering', errors: 'Errors', dead: 'Down',
+const STATE_WORDS = { alive: 'Up', suspect: 'Not responding', failing: 'Not responding', errors: 'Errors', dead: 'Down',
   left: 'Stopped', unknown: 'Not seen yet' };
 const DISK_WORDS = { disk_full: 'disk full', disk_slow: 'disk slow', store_fails: 'disk fails' };
 /* The icon and colour for each level of the listener. */

@@ -77,7 +77,7 @@ const AWAITED_WORDS = {
   disk_slow: 'its disk is slow; find the cause, or replace it',
   store_fails: 'its disk fails; replace it',
   not_ready: 'it is not ready yet',
-  suspect: 'it does not answer',
+  suspect: 'it does not respond',
   unknown: 'it is not ready yet',
 };
 function drawMoves(S, mayOrder) {
@@ -127,7 +127,7 @@ async function explain(key) {
     const text = `${zone}, ${(STATE_WORDS[health] || health).toLowerCase()}`;
     return el('li', {}, icon(level), bold(id), text, end(role));
   });
-  const goal = answer.choice ? [', and goes to ', bold(answer.choice), '.'] : ['. No owner answers at present.'];
+  const goal = answer.choice ? [', and goes to ', bold(answer.choice), '.'] : ['. No owner responds at present.'];
   show('answer', el('p', {}, el('code', {}, key), ' belongs to partition ', bold(num(answer.partition)), ...goal),
     el('ol', {}, ...owners),
     el('p', { className: 'soft' }, `Why: ${answer.why}. Hash `, el('code', {}, answer.hash), '. Circled on the map.'));

@@ -21,7 +21,7 @@ function render() {
   $('page').classList.toggle('old', unusual != null);
   $('page').classList.toggle('late', unusual != null || silence > LATE_MS);
   const from = known.overview ? `, as ${known.overview.asked} sees it` : '';
-  say($('live'), unusual ? 'Not live' : silence > LATE_MS ? `Last answer ${age} s ago` : 'Live' + from);
+  say($('live'), unusual ? 'Not live' : silence > LATE_MS ? `Last response ${age} s ago` : 'Live' + from);
   if (unusual) drawVerdict(unusual);
   drawHeader(S);
   if (S) {
@@ -50,18 +50,18 @@ function unusualState(silence) {
   if (hasStopped) return unauthorised(trouble, then);
   if (!overview && !trouble) return { level: 'note', title: 'Connecting …', points: [] };
   if (trouble instanceof Refusal && (!overview || silence > LATE_MS)) {
-    const title = trouble.reason === 'starting' ? 'The process is starting.' : 'The answer was an error.';
+    const title = trouble.reason === 'starting' ? 'The process is starting.' : 'The response was an error.';
     const text = `${sentence(trouble.message)} ${sentence(trouble.next)}`;
     return { level: trouble.reason === 'starting' ? 'busy' : 'bad', title, points: [point('note', text), ...then] };
   }
   if (!overview) {
-    const text = 'The admin listener does not answer. This page keeps trying.';
-    return { level: 'bad', title: 'No answer.', points: [point('bad', text)] };
+    const text = 'The admin listener does not respond. The web UI keeps trying.';
+    return { level: 'bad', title: 'No response.', points: [point('bad', text)] };
   }
   if (silence > OLD_MS) {
     const text = `This is about ${overview.asked} and the way to it; the cluster may be well. `;
-    const title = `No answer for ${Math.round((Date.now() - known.heard) / 1000)} s.`;
-    const points = [...then, said(), point('note', text, ...otherMembers()), point('note', 'This page keeps trying.')];
+    const title = `No response for ${Math.round((Date.now() - known.heard) / 1000)} s.`;
+    const points = [...then, said(), point('note', text, ...otherMembers()), point('note', 'The web UI keeps trying.')];
     return { level: 'bad', title, points };
   }
   if (overview.isolated_seconds != null) {
@@ -91,11 +91,11 @@ function otherMembers() {
 function unauthorised(trouble, then) {
   if (trouble.reason === 'no_token') {
     const setting = el('code', {}, 'admin.token_file');
-    const text = ['This listener asks for the token in its ', setting, '. The page forgets it when you close it.'];
+    const text = ['This listener asks for the token in its ', setting, '. The web UI forgets it when you close it.'];
     return { level: 'note', title: 'Please sign in.', points: [point('note', ...text), ...then] };
   }
   if (trouble.reason === 'wrong_token') return { level: 'warn', title: 'This is not the right token.', points: then };
-  const retry = point('note', 'The page has stopped asking. ', button('Try again', 'retry', '', { className: 'link' }));
+  const retry = point('note', 'The web UI has stopped asking. ', button('Try again', 'retry', '', { className: 'link' }));
   const text = `${sentence(trouble.message)} ${sentence(trouble.next)}`;
   return { level: 'bad', title: 'You may not see this.', points: [point('bad', text), retry, ...then] };
 }

@@ -171,7 +171,7 @@ function describeMap(S, top) {
   $('scale').hidden = map.tint === 'state';
   const usual = S.usual[map.tint];
   say($('th'), !top ? `${S.asked} has sent no requests lately.` : map.tint === 'p90_ms'
-    ? `Full colour: 9 of 10 answers take ${millis(top)} or more. Usual: ${millis(usual)}`
+    ? `Full colour: 9 of 10 responses take ${millis(top)} or more. Usual: ${millis(usual)}`
     : `Full colour: ${num(Math.round(top))} requests a second or more. Usual: ${num(Math.round(usual))}`);
   const counts = names.map((name, state) => `${name.toLowerCase()} ${amount(S.count[state])}`).join(', ');
   const one = S.isList ? 'server' : 'node', all = S.isList ? '' : `, ${num(S.partitions)} partitions`;

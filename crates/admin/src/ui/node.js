@@ -64,7 +64,7 @@ function mayStop(S, node) {
   const { critical, primaries, id } = node, yes = (text) => point('fine', bold('Yes. '), text);
   if (!node.takesPart) return yes('It owns nothing.');
   const back = S.isClaimed ? ' It catches up by itself.' : '';
-  if (!node.up) return point('note', 'It does not answer. Start it again.' + back);
+  if (!node.up) return point('note', 'It does not respond. Start it again.' + back);
   if (critical) {
     const text = `${many(critical, 'partition has', 'partitions have')} too few other live copies, and would not be `
       + `served until ${id} is back.`;
@@ -174,6 +174,6 @@ async function keep(id) {
 function refuse(id, error) {
   if (dialog.id !== id) return;
   const [note, next] = error instanceof Refusal ? [sentence(error.message, [id]), sentence(error.next, [id])]
-    : ['There was no answer.', 'Look at the state of the node before you try again.'];
+    : ['There was no response.', 'Look at the state of the node before you try again.'];
   setDialog({ stage: 'refused', plan: null, note, next });
 }

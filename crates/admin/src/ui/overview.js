@@ -104,14 +104,14 @@ const isLossless = (S) =>
 function summaryOf(S) {
   if (S.isList) {
     const asleep = S.pools.filter((pool) => pool.idle).length;
-    return `${many(S.upCount, 'server answers', 'servers answer')}${isLossless(S) ? ', and nothing fails' : ''}. `
+    return `${many(S.upCount, 'server responds', 'servers respond')}${isLossless(S) ? ', and nothing fails' : ''}. `
       + (asleep ? `${many(asleep, 'pool is', 'pools are')} asleep: without requests, servers are not checked.` : '')
       + (S.pools.length ? '' : `The list comes from ${S.backends.source}.`);
   }
   const has = S.isClaimed ? `every partition has its ${copies(S.cluster.replicas)}` : 'every partition has an owner';
   const toMove = S.moves?.to_move;
   const moving = toMove ? many(toMove, 'partition is on its way', 'partitions are on their way') : 'nothing moves';
-  return `${many(S.upCount, 'node answers', 'nodes answer')}, ${has}, and ${moving}.`;
+  return `${many(S.upCount, 'node responds', 'nodes respond')}, ${has}, and ${moving}.`;
 }
 
 function pastLosses(S) {
@@ -166,7 +166,7 @@ function drawFacts(S) {
     : [up, fact('Connections', num(sumOf(S.nodes, (node) => node.connections || 0)), 'to the servers')];
   show('facts', ...state, ...traffic);
   $('scope').hidden = !last;
-  say($('scope'), `${capital(S.unit)} are those that ${S.asked} has answered; the lines show the last `
+  say($('scope'), `${capital(S.unit)} are those to which ${S.asked} has responded; the lines show the last `
     + historyLength(S) + '.');
 }
 

@@ -8,7 +8,7 @@ const SHARE_NAMES = ['Served by their server', 'To move', 'Their server is down,
 
 /* The headings, which say “Nodes” and “Copies” for a storage cluster. */
 function drawHeadings({ isList, protocol, pools }) {
-  say($('h-map'), isList ? 'Shares of the keys' : 'Who owns what');
+  say($('h-map'), isList ? 'Shares of the keys' : 'Partition owners');
   say($('tint-state'), isList ? 'Keys' : 'Copies');
   say($('h-nodes'), !isList ? 'Nodes' : pools.length ? 'Servers outside pools' : 'Servers');
   $('q').placeholder = pools.length || protocol?.has_routes ? 'Key, path or URL' : 'Key, as clients send it';
@@ -69,7 +69,7 @@ async function explainToReader(S, text) {
     : { explanation: await ask('v1/explain', { body: { key: text } }) };
   const start = [el('code', {}, text), ...(route ? [' takes the route ', bold(route)] : []),
     ...(pool ? [' to the pool ', poolLink(pool)] : [])];
-  if (status) return [el('p', {}, ...start, `. The proxy itself answers with ${status}.`)];
+  if (status) return [el('p', {}, ...start, `. The proxy itself responds with ${status}.`)];
   if (!explanation) return [el('p', {}, ...start, '. It has no key, so any server may get it.')];
   const { choice, key, owners, why, place } = explanation;
   if ((isRequest ? pool : place ? place.pool : S.pool) === S.pool) map.partition = explanation.partition;

@@ -120,7 +120,7 @@ pub(super) fn decode_reply(bytes: &[u8], id: u16, name: &str, kind: RecordType) 
     let packet = match Packet::parse(bytes) {
         Ok(packet) => packet,
         Err(_) if is_truncated => return Ok(Reply::Truncated),
-        Err(error) => return Err(format!("the answer cannot be read: {error}")),
+        Err(error) => return Err(format!("the response cannot be read: {error}")),
     };
     if !packet.has_flags(PacketFlag::RESPONSE) {
         return Ok(Reply::Foreign);
@@ -136,13 +136,13 @@ pub(super) fn decode_reply(bytes: &[u8], id: u16, name: &str, kind: RecordType) 
     let refused = |reason: &str| Ok(Reply::Refused(reason.to_owned()));
     match packet.rcode() {
         RCODE::NoError if is_truncated => Ok(Reply::Truncated),
-        RCODE::NoError if question.is_none() => refused("it left the question out of its answer"),
+        RCODE::NoError if question.is_none() => refused("it left the question out of its response"),
         RCODE::NoError => Ok(Reply::Records(records(&packet, normalized_text(name), kind))),
         RCODE::NameError => Ok(Reply::NoSuchName),
         RCODE::FormatError | RCODE::NotImplemented | RCODE::BADVERS => Ok(Reply::NoEdns),
         RCODE::ServerFailure => refused("it failed to find out (SERVFAIL)"),
-        RCODE::Refused => refused("it refuses to answer (REFUSED)"),
-        other => refused(&format!("it answered with the error {other:?}")),
+        RCODE::Refused => refused("it refuses the query (REFUSED)"),
+        other => refused(&format!("it responded with the error {other:?}")),
     }
 }
 

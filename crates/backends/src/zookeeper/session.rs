@@ -131,15 +131,15 @@ impl Session {
                 let mut answer = Reader(&frame);
                 let milliseconds = answer.int().and(answer.int()).and_then(|time| u64::try_from(time).ok());
                 let milliseconds =
-                    milliseconds.ok_or_else(|| self.problem("the first answer is damaged".to_owned()))?;
+                    milliseconds.ok_or_else(|| self.problem("the first response is damaged".to_owned()))?;
                 self.ping_interval = Duration::from_millis(milliseconds) / 4;
                 Ok(())
             }
-            Ok(None) => Err(self.problem(format!("no answer within {} s", ANSWER_TIMEOUT.as_secs()))),
+            Ok(None) => Err(self.problem(format!("no response within {} s", ANSWER_TIMEOUT.as_secs()))),
             Err(FrameError::Closed) => {
                 self.last_change.store(0, Ordering::Relaxed);
                 Err(self.problem(
-                    "the server closes new connections: its ensemble has no majority, the server is still starting, or \
+                    "the server closes new connections: its ensemble has no quorum, the server is still starting, or \
                      this port needs `tls`"
                         .to_owned(),
                 ))
@@ -244,14 +244,14 @@ impl Session {
             let frame = match self.frame(deadline).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => {
-                    return Err(self.problem(format!("no answer within {} s", ANSWER_TIMEOUT.as_secs())));
+                    return Err(self.problem(format!("no response within {} s", ANSWER_TIMEOUT.as_secs())));
                 }
                 Err(error) => return Err(self.lost(error)),
             };
             match self.read(&frame)? {
                 Some(answer) if answer.request == request => return Ok(answer),
                 Some(answer) => {
-                    let problem = format!("an answer to request {} instead of {request}", answer.request);
+                    let problem = format!("a response to request {} instead of {request}", answer.request);
                     return Err(self.problem(problem));
                 }
                 None => {}
@@ -434,7 +434,7 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_response_of_a_zookeeper_server_is_reported_with_its_cause() {
-        assert!(problem(b"").await.contains("has no majority"));
+        assert!(problem(b"").await.contains("has no quorum"));
         assert!(
             problem(b"HTTP/1.1 400 Bad Request\r\n\r\n")
                 .await

@@ -170,5 +170,5 @@ async fn zookeeper_server_without_a_quorum_is_reported() {
     let lonely = |id: u8| format!("server.{id}=127.0.0.1:{}:{}\n", free_port(), free_port());
     let more = format!("initLimit=5\nsyncLimit=2\n{}{}{}", lonely(1), lonely(2), lonely(3));
     let server = ZooKeeper::start(&more).await;
-    server.follow("/web").failure("no majority").await;
+    server.follow("/web").failure("no quorum").await;
 }

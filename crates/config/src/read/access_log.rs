@@ -23,15 +23,15 @@ pub(super) fn rows() -> Row<()> {
             .example("/var/log/ringway/access.log"),
     ];
     R::section("access_log", rows)
-        .doc("One line for each request, written when the answer has ended or the client has gone. Requests never \
+        .doc("One line for each request, written when the response has ended or the client has gone. Requests never \
               wait for the log: when its disk is slow or full, lines are dropped and counted. SIGHUP opens the file \
               anew, for rotation by renaming. The log contains request targets, and so keys; a new file has mode \
-              640. The fields: docs/LIFE_OF_A_REQUEST.md, section 5. Default none: off.")
+              640. The fields: docs/reference/access-log.md. Default none: off.")
         .node_doc("One line for each request that this node forwarded to the owner of its key, written when the \
-                   answer has ended or the client has gone. Requests that the node answers from its own store are \
+                   response has ended or the client has gone. Requests that the node serves from its own store are \
                    not logged. Requests never wait for the log: when its disk is slow or full, lines are dropped and \
                    counted. SIGHUP opens the file anew, for rotation by renaming. The log contains request targets, \
-                   and so keys; a new file has mode 640. The fields: docs/LIFE_OF_A_REQUEST.md, section 5. Default \
+                   and so keys; a new file has mode 640. The fields: docs/reference/access-log.md. Default \
                    none: off.")
         .commented_out()
 }

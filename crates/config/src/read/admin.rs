@@ -73,7 +73,7 @@ pub(super) fn read(root: &Section<'_>) -> AdminSettings {
 fn token_file(field: &Field<'_>) -> Option<PathBuf> {
     let path = field.path()?;
     let accepted = "one token per line, of 16 to 1024 letters, digits and `-._~+/=`; `#` starts a comment";
-    let text = secret_file(field, path, accepted, "whoever has the token can move and drop data")?;
+    let text = secret_file(field, path, accepted, "any client with the token can move and drop data")?;
     match parse_admin_tokens(&text) {
         Ok(_) => Some(path.to_owned()),
         Err(problem) => {
@@ -91,7 +91,7 @@ fn certificates(field: &Field<'_>) -> Option<AdminTls> {
     let section = field.section(&tls_rows().keys(Role::Proxy))?;
     let (accepted, because) = (
         "a PEM file with the certificate of the authority for operators and members",
-        "whoever has a certificate of this authority may use the admin listener",
+        "any client with a certificate of this authority may use the admin listener",
     );
     let ca = section.required("ca", accepted, because);
     let ca = ca.and_then(|field| pem_file(&field, accepted, tls::check_authorities));

@@ -127,7 +127,7 @@ pub(super) fn check(
     if cluster.ownership == Ownership::Claimed {
         root.refuse_in("cluster", "ownership", "`claimed` does not work with `backends`")
             .accepted("derived, which is the default with `backends`")
-            .because("ordinary servers cannot copy data to each other before keys change hands")
+            .because("backends cannot copy data to each other before keys change hands")
             .remedy("take the line out");
     }
     check_servers(root, ("backends", "cluster"), cluster, network, settings);
@@ -212,7 +212,7 @@ fn check_ring_names(parent: &Section<'_>, place: &str, ring: ProxyRing, settings
             ))
             .because("this text determines the server's place on the ring")
             .remedy(
-                "write it as `{ address: …, ring_name: … }`; docs/PLACEMENT.md says what each proxy hashes",
+                "write it as `{ address: …, ring_name: … }`; docs/guide/migrating.md says what each proxy hashes",
             );
         return;
     }
@@ -313,7 +313,7 @@ pub(super) fn read_list(field: &Field<'_>) -> Vec<ListedBackend> {
         field
             .refuse("the list names no server")
             .accepted("one or more `NAME: ADDRESS`")
-            .because("without a server every request is answered 503")
+            .because("without a server every request gets 503")
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
     }
     let mut addresses: BTreeMap<BackendAddress, NodeId> = BTreeMap::new();
@@ -474,11 +474,10 @@ fn health(backends: &Section<'_>) -> Option<HealthOptions> {
         "port",
         &mut port,
         1..=u16::MAX.into(),
-        "some services answer checks on a port of their own",
+        "some services respond to checks on a port of their own",
     );
     health.port = (port != 0).then_some(port);
-    let because =
-        "checks speak TLS where requests do; some services answer them in the clear, on a port of their own";
+    let because = "checks speak TLS where requests do; some services respond to them in the clear, on a port of their own";
     section.flag("tls", &mut health.tls, because);
     let because = "`http` requests a path, `tcp` opens a connection, `none` treats every server as alive";
     let checks = [("http", Check::Http), ("tcp", Check::Tcp), ("none", Check::None)];
@@ -520,13 +519,13 @@ fn http_probe(section: &Section<'_>) -> HttpProbe {
             section
                 .refuse("path", format!("`{}` is not a path", echo(path)))
                 .accepted("a path like `/healthz`")
-                .because("healthy servers answer requests for it")
+                .because("healthy servers respond to requests for it")
                 .remedy(
                     "write it with a `/` in front, and percent-encode characters that a URL cannot contain",
                 );
         }
     }
-    let because = "some services answer checks by one method only";
+    let because = "some services respond to checks by one method only";
     if let Some(method) = section.parsed("method", "a method like `GET` or `HEAD`", because) {
         probe.method = method;
     }
@@ -545,7 +544,7 @@ fn http_probe(section: &Section<'_>) -> HttpProbe {
     }
     if let Some(field) = section.field("statuses") {
         let ranges: Vec<_> = field
-            .non_empty_items(STATUSES_MAX, "a server without an accepted answer would never be healthy")
+            .non_empty_items(STATUSES_MAX, "a server without an accepted status would never be healthy")
             .iter()
             .filter_map(statuses)
             .collect();
@@ -568,7 +567,7 @@ fn statuses(field: &Field<'_>) -> Option<RangeInclusive<u16>> {
             field
                 .refuse(format!("`{}` is no status", echo(text)))
                 .accepted("a status like `200`, or a range like `200-299`")
-                .because("a healthy server answers with one of these")
+                .because("a healthy server responds with one of these")
                 .remedy("write `[200-299]`");
             None
         }

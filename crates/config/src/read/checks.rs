@@ -87,19 +87,19 @@ fn exposure(root: &Section<'_>, network: &Network, admin: &AdminSettings) {
     if is_off_loopback(listen.gossip) && !is_encrypted {
         root.warn_in("listen", "gossip", format!("`{}` is not loopback, and {unencrypted_reason}", listen.gossip))
             .accepted("a keyring, or a loopback address")
-            .because("whoever can send packets there can join the cluster and see its members")
+            .because("any host that can send packets there can join the cluster and see its members")
             .remedy("make a key with `openssl rand -hex 32`, put it into a file on every member and name the file in `gossip.keyring_file`");
     }
     if let Some(peer) = listen.peer.filter(|peer| is_off_loopback(*peer) && !is_encrypted) {
         root.refuse_in("listen", "peer", format!("`{peer}` is not loopback, and {unencrypted_reason}"))
             .accepted("a keyring, or a loopback address")
-            .because("whoever can connect there could read and replace the node's data")
+            .because("any client that can connect there could read and replace the node's data")
             .remedy("make a key with `openssl rand -hex 32`, put it into a file on every member and name the file in `gossip.keyring_file`");
     }
     if is_off_loopback(listen.admin) && admin.token_file.is_none() && admin.tls.is_none() {
         root.warn_in("listen", "admin", format!("`{}` is not loopback, and there is no `admin.token_file`", listen.admin))
             .accepted("a file with a token, or a loopback address")
-            .because("whoever can connect there can move and drop data")
+            .because("any client that can connect there can move and drop data")
             .remedy("make a token with `openssl rand -hex 32`, put it into a file on every member and name the file in `admin.token_file`");
     }
     loopback_with_foreign_seeds(root, network);
@@ -116,7 +116,7 @@ fn loopback_with_foreign_seeds(root: &Section<'_>, network: &Network) {
             "gossip",
             format!("`{}` is loopback, and the seed {seed} is not", network.listen.gossip),
         )
-        .accepted("an address that the seeds can answer to")
+        .accepted("an address that the seeds can respond to")
         .because("packets that leave from a loopback address reach no other machine")
         .remedy("listen on 0.0.0.0, or on this machine's address");
     }
@@ -140,7 +140,7 @@ fn check_timeouts(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptio
             format!("{total} is shorter than `hold.time`, {}", show_duration(routing.hold.time)),
         )
         .accepted("more than `hold.time`")
-        .because("a held request is answered 504 before its hold ends")
+        .because("a held request gets 504 before its hold ends")
         .remedy("make `hold.time` shorter or `total_timeout` longer");
     }
     if upstream.idle_timeout >= edge.idle_timeout {
@@ -160,9 +160,7 @@ pub(super) fn proxy(root: &Section<'_>, network: &Network, routing: &RoutingOpti
     if routing.upstream.tls.is_some() {
         root.warn_in("upstream", "tls", "is set, and the servers are found by gossip")
             .accepted("`backends` in place of `gossip`, or nodes of your own that speak TLS")
-            .because(
-                "nodes that `ringway kv` runs speak in the clear, and every request to one is answered 502",
-            )
+            .because("nodes that `ringway kv` runs speak in the clear, and every request to one gets 502")
             .remedy("take `tls` out if the nodes are ringway's");
     }
     if network.gossip.seeds.is_empty() {
@@ -199,14 +197,14 @@ fn check_derived_ownership(root: &Section<'_>, cluster: &ClusterSettings) {
         root
             .refuse_in("cluster", "replicas", format!("`{}` does not work with the kv store in `derived` ownership", cluster.replicas))
             .accepted("1")
-            .because("nothing copies data to replicas in derived ownership: after a failover they would answer 404 for keys that are stored")
+            .because("nothing copies data to replicas in derived ownership: after a failover they would respond with 404 for keys that are stored")
             .remedy("write `ownership: claimed`, which copies data, or `replicas: 1`");
         return;
     }
     root
         .warn_in("cluster", "ownership", "`derived` moves keys without their data")
         .accepted("claimed, in which the data moves first")
-        .because("when a node joins or leaves, the keys of some partitions get a new owner, which answers 404 for them until they are written again")
+        .because("when a node joins or leaves, the keys of some partitions get a new owner, which responds with 404 for them until they are written again")
         .remedy("write `ownership: claimed`, `replicas: 3` and `listen.peer`; or preview each change with `ringway plan`, and write the moved keys again after it");
 }
 

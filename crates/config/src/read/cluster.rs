@@ -60,14 +60,15 @@ pub(super) fn rows() -> Row<PlacementNumbers> {
             .example("shop"),
         R::read_by_caller("partitions")
             .doc("Number of partitions (equal arcs of the hash ring), fixed for the life of the cluster. A power of \
-                  two from 1 to 1048576. Choose at least 256 for each node that the cluster will ever have. Default \
-                  16384, which suits up to 64 nodes.")
+                  two from 1 to 1048576, in `claimed` ownership to 65536. Choose at least 256 for each node that the \
+                  cluster will ever have. Default 16384, which suits up to 64 nodes.")
             .example("16384"),
         R::read_by_caller("replicas")
             .doc("Owners per partition, 1 to 7. In `claimed` ownership every key has that many copies, and writes \
-                  need a majority of the copies. With 3 copies one node may be down, with 5 copies two. The kv store \
-                  in `derived` ownership needs 1. Required. In `claimed` ownership the number in the file counts \
-                  only when the cluster is founded. Later, `ringway plan --replicas 5 --commit` changes it.")
+                  need a quorum (a majority of the copies). With 3 copies one node may be down, with 5 copies two. \
+                  The kv store in `derived` ownership needs 1. Required. In `claimed` ownership the number in the \
+                  file counts only when the cluster is founded. Later, `ringway plan --replicas 5 --commit` changes \
+                  it.")
             .example("3"),
         R::count("hash_seed", |o| &mut o.hash_seed, 0..=u64::MAX)
             .doc("Seed of the key hash. Keep it secret if clients choose keys: a client that knows the seed can \
@@ -81,7 +82,7 @@ pub(super) fn rows() -> Row<PlacementNumbers> {
             .doc("Algorithm that chooses the owners: `balanced` (weighted rendezvous hashing) or `tokens` (a ring of \
                   tokens). Default balanced. If ringway replaces another proxy, the ring of that proxy keeps the \
                   keys on their servers: `nginx`, `haproxy`, `ketama` (twemproxy) or `envoy-ring`. These rings need \
-                  `ownership: derived`; `partitions` is then 1048576 by default. docs/PLACEMENT.md has the steps.")
+                  `ownership: derived`; `partitions` is then 1048576 by default. docs/guide/migrating.md has the steps.")
             .example("balanced"),
         // At the upper limit, a node of weight 1,000 has 4 million tokens.
         R::count("tokens", |o| &mut o.tokens, 1..=4_096)
@@ -89,9 +90,9 @@ pub(super) fn rows() -> Row<PlacementNumbers> {
             .because("more tokens spread the load more evenly and make every change of membership more expensive")
             .commented_out(),
         R::read_by_caller("ownership")
-            .doc("How a partition moves. `claimed`: its data is copied first, then a majority of its owners agrees; \
-                  writes are acknowledged when a majority has them. `derived`: at once, when a node joins or leaves, \
-                  and without its data. Fixed for the life of the cluster. Required.")
+            .doc("How a partition moves. `claimed`: its data is copied first, then a quorum (a majority of its \
+                  owners) agrees; writes are acknowledged when a quorum has them. `derived`: at once, when a node \
+                  joins or leaves, and without its data. Fixed for the life of the cluster. Required.")
             .example("claimed"),
     ];
     R::section("cluster", rows).doc(
@@ -167,7 +168,7 @@ fn partitions(section: &Section<'_>, algorithm: Algorithm) -> Option<PartitionCo
 }
 
 fn algorithm(section: &Section<'_>, per_weight: u16) -> Algorithm {
-    let because = "it decides who owns what; members must agree on it";
+    let because = "it decides which node owns each partition; members must agree on it";
     let own_algorithms = [("balanced", Algorithm::Balanced), ("tokens", Algorithm::Tokens(per_weight))];
     let rings = ProxyRing::ALL.map(|ring| (ring.name(), Algorithm::Ring(ring)));
     let choices: Vec<(&str, Algorithm)> = own_algorithms.into_iter().chain(rings).collect();

@@ -28,16 +28,16 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .because("one thread each, with its own listening socket; 0 means one per core"),
         R::custom("health_path", health_path)
             .doc("Path for health checks on this listener, for load balancers that check the port to which they send \
-                  requests. The answer is 200 or 503, whatever the method, host and version of HTTP. Requests for \
+                  requests. The response is 200 or 503, whatever the method, host and version of HTTP. Requests for \
                   this path reach no route. Default: /readyz, unless a route takes it.")
             .node_doc("Path for health checks on this listener, for load balancers that check the port to which they \
-                       send requests. The answer is 200 or 503, whatever the method, host and version of HTTP. \
+                       send requests. The response is 200 or 503, whatever the method, host and version of HTTP. \
                        Default /readyz.")
             .example("/readyz")
             .commented_out(),
         R::flag("abort_on_close", |o| &mut o.abort_on_close)
             .doc("`true`: an HTTP/1.1 client that closes its sending side counts as gone. Its request is dropped at \
-                  once, also at the node. `false`: such a client still gets its answer, as `nc -N` expects, and its \
+                  once, also at the node. `false`: such a client still gets its response, as `nc -N` expects, and its \
                   request is dropped only when it has left. HTTP/2 clients reset the stream instead.")
             .because("nodes can stop work for clients that are gone; clients that only close their sending side get \
                       no response"),
@@ -51,10 +51,10 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .because("a connection without a request costs memory"),
         R::time("body_idle_timeout", |o| &mut o.body_idle_timeout, MS..=DAY)
             .doc("Longest pause of a client inside a body, sending or reading. If you set this, it also limits the \
-                  pauses of a node inside an answer; otherwise that limit is 5m. `timeouts.idle` of a route takes \
+                  pauses of a node inside a response; otherwise that limit is 5m. `timeouts.idle` of a route takes \
                   precedence over both limits.")
             .node_doc("Longest pause of a client inside a body, sending or reading. If you set this, it also limits \
-                       the pauses of another owner inside an answer that this node passes on; otherwise that limit \
+                       the pauses of another owner inside a response that this node passes on; otherwise that limit \
                        is 5m.")
             .because("a client that pauses for longer within a body is cut off; the limit also applies to nodes, \
                       which have 5m if it is not set")
@@ -67,15 +67,15 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .because("one HTTP/2 connection must not use up the capacity of its worker"),
         R::size("header_bytes_max", |o| &mut o.header_bytes_max, 8 << 10..=1 << 20)
             .doc("Bytes of a request's head; 431 above.")
-            .because("a larger head is answered 431; a key of 4,096 bytes takes 12 KiB percent-encoded"),
+            .because("a larger head gets 431; a key of 4,096 bytes takes 12 KiB percent-encoded"),
         R::count("headers_max", |o| &mut o.headers_max, 1..=24_576)
             .doc("Header fields of a request; 431 above.")
             .node_doc("Header fields of a client's request; 431 above. Fields that a router adds (at most 16, with 4 \
                        KiB) do not count.")
-            .because("more header fields are answered 431; more than 116 cost an allocation per request"),
+            .because("more header fields get 431; more than 116 cost an allocation per request"),
         R::count("concurrency_max", |o| &mut o.concurrency_max, 1..=1 << 20)
             .doc("Requests one worker works on; 503 above.")
-            .because("further requests of a worker are answered 503 at once instead of making all of them slow"),
+            .because("further requests of a worker get 503 at once instead of making all of them slow"),
         R::time("drain_time", |o| &mut o.drain_time, Duration::ZERO..=HOUR)
             .doc("Requests under way get this long to finish at shutdown.")
             .because("requests under way get this long to finish at shutdown; 0s cuts them off"),

@@ -32,17 +32,17 @@ pub(super) fn rows() -> Row<GossipSettings> {
             .example("./keyring")
             .commented_out(),
         R::custom("accept_plain", accept_plain)
-            .doc("Also accepts unencrypted packets, and answers them unencrypted. Use this only while the members of \
-                  a running cluster get their first keyring (docs/GOSSIP.md, \"Switching encryption on\"). Default \
+            .doc("Also accepts unencrypted packets, and responds to them unencrypted. Use this only while the members \
+                  of a running cluster get their first keyring (docs/operations/security.md). Default \
                   false.")
             .example("false"),
         R::time("probe_interval", |o| &mut o.config.probe_interval, MS * 10..=MINUTE)
             .doc("Time between two probes. A crash is noticed after a few probes.")
             .because("a crash is noticed within a few of these; shorter costs packets, longer costs time"),
         R::time("probe_timeout", |o| &mut o.config.probe_timeout, MS..=MINUTE)
-            .doc("If a member does not answer a probe within this time, other members are asked to probe it, too. \
+            .doc("If a member does not respond to a probe within this time, other members are asked to probe it, too. \
                   Must be shorter than `probe_interval`.")
-            .because("a member that is slower to answer is probed through others"),
+            .because("a member that is slower to respond is probed through others"),
         R::count("indirect_probes", |o| &mut o.config.indirect_probes, 0..=16)
             .doc("Number of other members that are asked to probe.")
             .because("other members check whether the member has failed, or only the path to it"),
@@ -78,7 +78,7 @@ pub(super) fn rows() -> Row<GossipSettings> {
         R::time("isolation_after", |o| &mut o.config.isolation_after, MS * 10..=HOUR)
             .doc("After this time without a message from any member, this process considers itself cut off. At least \
                   `probe_interval`.")
-            .because("when no other member answers for this long, this process counts as cut off"),
+            .because("when no other member responds for this long, this process counts as cut off"),
     ];
     R::section("gossip", rows).doc("How the process joins the group. All members should run the same timers.")
 }
@@ -132,7 +132,7 @@ fn accept_plain(section: &Section<'_>, settings: &mut GossipSettings) {
     section
         .warn("accept_plain", "messages in the clear are accepted")
         .accepted("`true` only until every member has a keyring")
-        .because("whoever reaches the gossip port can join the cluster")
+        .because("any host that reaches the gossip port can join the cluster")
         .remedy(
             "when every member runs with this file's keys, take the line out and restart one after the other",
         );
@@ -167,7 +167,7 @@ fn seed(field: &Field<'_>) -> Option<String> {
 /// Reads a keyring file. No message may contain a key.
 fn keyring(field: &Field<'_>, settings: &mut GossipSettings) {
     let Some(path) = field.path() else { return };
-    let because = "whoever has the key can join the cluster";
+    let because = "any process with the key can join the cluster";
     let accepted = "one 32-byte key per line, in hex or base64";
     let Some(text) = secret_file(field, path, accepted, because) else { return };
     match KeyringFile::parse(&text) {

@@ -286,7 +286,7 @@ fn segment(key: &Section<'_>, matching: Option<&RouteMatch>) -> Option<String> {
     };
     key.refuse("path", message)
         .accepted("the name of a `{segment}` of `match.path`")
-        .because("every request of this route would be answered 400: no key")
+        .because("every request of this route would get 400: no key")
         .remedy(remedy);
     None
 }

@@ -36,8 +36,8 @@ fn proxy_of_line(line: &str) -> Option<(&'static str, &'static str)> {
         ["static_resources:" | "dynamic_resources:"] | ["\"static_resources\":", ..] => "Envoy",
         ["entryPoints:" | "routers:" | "[entryPoints]"] => "Traefik",
         [table] if table.starts_with("[http.") => "Traefik",
-        ["distribution:", _] => return Some(("twemproxy", "REDIS.md")),
+        ["distribution:", _] => return Some(("twemproxy", "guide/redis-layout.md")),
         _ => return None,
     };
-    Some((proxy, "MOVING_IN.md"))
+    Some((proxy, "guide/migrating.md"))
 }

@@ -35,7 +35,7 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
         };
         route
             .refuse(setting, "cannot be used in this route")
-            .accepted("a route with one pool of ordinary servers")
+            .accepted("a route with one pool of backends")
             .because(because)
             .remedy("take it out");
     }

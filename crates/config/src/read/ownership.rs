@@ -37,8 +37,7 @@ pub(super) fn rows() -> Row<(Timing, ImportSettings)> {
     type R = Row<(Timing, ImportSettings)>;
     let log_because = "an owner that has missed no more than the log retains catches up from the log, and otherwise \
         copies the whole partition; the log of each partition costs memory";
-    let pending_because =
-        "writes of a partition beyond it are answered 503 at once instead of waiting without end";
+    let pending_because = "writes of a partition beyond it get 503 at once instead of waiting without end";
     let rows = [
         R::time("lease", |(o, _)| &mut o.lease, MS * 200..=MINUTE)
             .doc("How long the other owners let a primary serve reads. A crashed primary is replaced after this \
@@ -69,7 +68,7 @@ pub(super) fn rows() -> Row<(Timing, ImportSettings)> {
             .because("a random time of up to this much is added to the wait before a takeover"),
         R::time("fence_timeout", |(o, _)| &mut o.fence_timeout, MS * 10..=MINUTE)
             .doc("Longest time for which a move may keep requests waiting. Then the move is given up and tried \
-                  again.")
+                  again, with up to four times this time.")
             .because("requests of the partition are held while it is fenced; a fence that takes longer is lifted, \
                       and the move tried again"),
         R::time("copy_timeout", |(o, _)| &mut o.copy_timeout, MS * 100..=HOUR)
@@ -111,10 +110,10 @@ pub(super) fn rows() -> Row<(Timing, ImportSettings)> {
                   owners have.")
             .because(log_because),
         R::count("pending_entries_max", |(o, _)| &mut o.pending_entries_max, 1..=1 << 20)
-            .doc("Writes of a partition that wait for their majority; 503 above.")
+            .doc("Writes of a partition that wait for their quorum; 503 above.")
             .because(pending_because),
         R::size("pending_bytes_max", |(o, _)| &mut o.pending_bytes_max, 64 * KIB..=GIB)
-            .doc("Bytes of a partition's writes that wait for their majority; 503 above.")
+            .doc("Bytes of a partition's writes that wait for their quorum; 503 above.")
             .because(pending_because),
     ];
     R::section("ownership", rows)
@@ -223,11 +222,11 @@ fn replicas(root: &Section<'_>, replicas: u8) {
     let (message, because) = match replicas {
         1 => (
             "`1` keeps a single copy of every key",
-            "while a node is away its keys answer 503, and a disk that is lost takes them with it",
+            "while a node is away requests for its keys get 503, and a disk that is lost takes them with it",
         ),
         2 => (
-            "with `2`, one lost store leaves no majority",
-            "a majority of two is both: while either owner is away nothing is written, and when one store is lost the other can decide nothing any more",
+            "with `2`, one lost store leaves no quorum",
+            "a quorum of two owners is both: while either owner is away nothing is written, and when one store is lost the other can decide nothing any more",
         ),
         _ => return,
     };
@@ -343,7 +342,7 @@ fn check_hold_time(root: &Section<'_>, routing: &RoutingOptions, timing: &Timing
             ),
         )
         .accepted(format!("at least {}", show_duration(takeover)))
-        .because("when a node crashes, requests for the partitions it led are answered 503 before another owner serves them")
+        .because("when a node crashes, requests for the partitions it led get 503 before another owner serves them")
         .remedy("make `hold.time` longer or `ownership.lease` shorter");
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn node_idle_timeout(root: &Section<'_>, edge: &EdgeOptions) -> Durat
 /// Reads a route's policy. Returns `None` if the route sets none of these settings.
 pub(super) fn read(route: &Section<'_>, upstream: &UpstreamOptions) -> Option<RoutePolicy> {
     let mut policy = RoutePolicy::default();
-    let because = "requests that only read may be answered by any owner that `reads` allows, and are repeated when an answer is lost";
+    let because = "requests that only read may be served by any owner that `reads` allows, and are repeated when a response is lost";
     let choices = [("method", false), ("read", true)];
     policy.only_reads = route.choice("access", &choices, because).unwrap_or_default();
     if let Some(section) = route.section("timeouts", &["total", "head", "idle"]) {
@@ -38,14 +38,14 @@ pub(super) fn read(route: &Section<'_>, upstream: &UpstreamOptions) -> Option<Ro
             section.time(key, &mut limit, Duration::ZERO..=LIMIT_MAX, because);
             section.field(key).map(|_| limit)
         };
-        let because = "a request is answered 504 when its time is over; 0s is no limit";
+        let because = "a request gets 504 when its time is over; 0s is no limit";
         policy.total_timeout = limit("total", upstream.total_timeout, because);
-        let because = "an attempt that has no answer by then is given up; 0s is no limit";
+        let because = "an attempt that has no response by then is given up; 0s is no limit";
         policy.head_timeout = limit("head", policy.total_timeout.unwrap_or(upstream.head_timeout), because);
         let because = "a body in which nothing moves for longer is cut off; 0s is no limit";
         policy.idle_timeout = limit("idle", upstream.body_idle_timeout.unwrap_or_default(), because);
     }
-    let because = "`true` says that answers with 5xx are meant, so that they do not count as failures";
+    let because = "`true` says that responses with 5xx are meant, so that they do not count as failures";
     route.flag("errors_expected", &mut policy.errors_expected, because);
     policy.session_cookie = cookie_name(route, "session_cookie", "seen");
     (policy != RoutePolicy::default()).then_some(policy)

@@ -40,7 +40,7 @@ pub(super) fn read(
         general.outlier.dead_percent_max = 100;
     }
     let entries = field.entries(POOLS_MAX, POOL_LINES);
-    let because = "routes, metrics and status pages name the pool";
+    let because = "routes, metrics and the web UI name the pool";
     let pools = entries.iter().filter_map(|entry| {
         let name: ClusterName = cluster::name(&entry.name, because)?;
         let mut pool = pool(&entry.value, &general, network)?;
@@ -101,14 +101,14 @@ fn may_wait(routing: &RoutingOptions) -> bool {
 /// The remedy for a setting of a gossip cluster.
 fn foreign_to_pool(key: &str) -> Option<&'static str> {
     matches!(key, "gossip" | "ownership" | "cluster").then_some(
-        "a pool has ordinary servers; a proxy can follow one gossip cluster, with `cluster` and `gossip` at the top of the \
+        "a pool has backends; a proxy can follow one gossip cluster, with `cluster` and `gossip` at the top of the \
          file and routes without `pool`",
     )
 }
 
 /// Reads `["10.0.0.11:8080", "10.0.0.12:8080"]`. Each server is named after its address.
 fn addresses(field: &Field<'_>) -> Vec<ListedBackend> {
-    let because = "without a server every request is answered 503";
+    let because = "without a server every request gets 503";
     let items = field.non_empty_items(ADDRESSES_MAX, because);
     let mut list: Vec<ListedBackend> = Vec::new();
     for item in &items {

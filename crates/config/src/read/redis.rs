@@ -76,8 +76,8 @@ fn refuse_beside_cluster(section: &Section<'_>, keys: &[&str]) {
     for key in keys.iter().filter(|key| section.has("", key)) {
         section
             .refuse(key, "has no effect beside `redis.cluster: true`")
-            .accepted("the settings that docs/REDIS.md names for a Redis Cluster")
-            .because("the cluster places the keys and chooses its leaders")
+            .accepted("the settings that docs/guide/redis-failover.md names for a Redis Cluster")
+            .because("the cluster places the keys and chooses its primaries")
             .remedy("take the line out");
     }
 }
@@ -157,8 +157,12 @@ fn password(field: &Field<'_>) -> Option<Password> {
         false => field.text()?.to_owned(),
         true => {
             let file = field.section(&["file"])?.required("file", accepted, "it holds the password")?;
-            let text =
-                super::secrets::secret_file(&file, file.path()?, accepted, "whoever reads it can log in")?;
+            let text = super::secrets::secret_file(
+                &file,
+                file.path()?,
+                accepted,
+                "any user that can read it can log in",
+            )?;
             text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
         }
     };
@@ -224,7 +228,7 @@ fn pattern(field: &Field<'_>) -> Option<String> {
 fn leaders(section: &Section<'_>, options: &mut RedisOptions) {
     let addresses = |field: &Field<'_>| -> Vec<BackendAddress> {
         field
-            .non_empty_items(ITEMS_MAX, "they are asked for the leader")
+            .non_empty_items(ITEMS_MAX, "they are asked for the primary")
             .iter()
             .filter_map(backends::address)
             .collect()
@@ -240,7 +244,7 @@ fn leaders(section: &Section<'_>, options: &mut RedisOptions) {
         section
             .refuse("replicas", "has no effect beside `sentinels`")
             .accepted("one of `replicas` and `sentinels`")
-            .because("the sentinels name the leaders")
+            .because("the sentinels name the primaries")
             .remedy("take `replicas` out");
     }
 }
@@ -263,7 +267,7 @@ pub(super) fn fit_pool(
         ["replicas", "misses", "outlier", "retry_budget", "health", "hold_removed"].into_iter().filter(is_set)
     {
         pool.refuse(key, "has no effect beside `redis`")
-            .accepted("the settings that docs/REDIS.md names")
+            .accepted("the settings that config/redis.yaml names")
             .because("each key has one server, which speaks the protocol of Redis; no other server stands in for it")
             .remedy(if key == "replicas" { "take the line out; replicas of servers go into `redis.replicas`" } else { "take the line out" });
     }

@@ -26,7 +26,7 @@ pub(super) type FormerProxy<'p> = &'p dyn Fn(Option<&str>) -> Option<ProxyRing>;
 
 /// Reads the routes. A proxy needs at least one.
 pub(super) fn routes(root: &Section<'_>, options: &mut RoutingOptions, former_proxy: FormerProxy<'_>) {
-    let because = "without a route every request is answered 404";
+    let because = "without a route every request gets 404";
     let Some(field) = root.required("routes", "a list of at least one route", because) else { return };
     let items = field.non_empty_items(ROUTES_MAX, because);
     let routes: Vec<Option<RouteOptions>> =
@@ -103,7 +103,7 @@ fn route(
         section
             .refuse(setting, "has no effect beside `answer`")
             .accepted("one of the two")
-            .because("the proxy answers all requests of the route itself")
+            .because("the proxy responds to all requests of the route itself")
             .remedy("take it out");
     }
     let pool = policy.as_ref().and_then(|policy| policy.pool.as_deref());
@@ -149,13 +149,18 @@ fn reads(route: &Section<'_>, has_backends: bool) -> ReadConsistency {
             .warn("reads", "`any` sends the reads of one key to several servers")
             .accepted("`reads: primary`")
             .because("the servers in `backends` do not copy their values to each other")
-            .remedy("take the line out, unless every server can answer every read");
+            .remedy("take the line out, unless every server can serve every read");
     }
     if route.field("max_lag").is_none() {
         return reads;
     }
     let mut lag = Duration::ZERO;
-    route.time("max_lag", &mut lag, Duration::ZERO..=LAG_MAX, "owners that are further behind do not answer");
+    route.time(
+        "max_lag",
+        &mut lag,
+        Duration::ZERO..=LAG_MAX,
+        "owners that are further behind do not serve reads",
+    );
     if !reads.is_any() {
         route
             .refuse("max_lag", "goes with `reads: any` only")
@@ -271,7 +276,7 @@ fn refuse_list(matching: &Section<'_>, key: &str) -> bool {
 fn method(matching: &Section<'_>, method: Method) -> Option<Method> {
     if method == Method::CONNECT {
         matching
-            .refuse("method", "the proxy answers every `CONNECT` with 501")
+            .refuse("method", "the proxy responds to every `CONNECT` with 501")
             .accepted("any other method")
             .because("no request would take the route")
             .remedy("take the route out");

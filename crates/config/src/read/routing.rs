@@ -70,7 +70,7 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .because("a node that takes longer to accept a connection counts as failed"),
         R::time("total_timeout", |o| &mut o.total_timeout, MS..=HOUR)
             .doc("Longest time for a whole request, attempts and holds included; 504 after it.")
-            .because("a request is answered 504 when its time is over, attempts and holds included"),
+            .because("a request gets 504 when its time is over, attempts and holds included"),
         R::time("head_timeout", |o| &mut o.head_timeout, MS..=HOUR)
             .doc("Longest wait for the head of one attempt's response.")
             .because("a single attempt must leave time for retries"),
@@ -168,7 +168,7 @@ pub(super) fn hold_rows() -> Row<HoldOptions> {
             ),
         R::count("requests", |o| &mut o.limits.requests, 0..=1_000_000)
             .doc("Requests that wait at the same time.")
-            .because("requests beyond it are answered 503 at once"),
+            .because("requests beyond it get 503 at once"),
         R::size("bytes", |o| &mut o.limits.bytes, 0..=16 << 30)
             .doc("Bytes of the bodies of all waiting requests.")
             .because("bodies of waiting requests are kept in memory for the repeat"),
@@ -200,8 +200,8 @@ pub(super) fn outlier_rows() -> Row<OutlierOptions> {
     ];
     R::section("outlier", rows)
         .doc("A node that keeps failing is left out of `any` reads for a while; never the last owner, never for \
-              writes. An ordinary server that only fails is left out of all requests while another one answers \
-              (docs/BACKENDS.md).")
+              writes. A backend that only fails is left out of all requests while another one responds \
+              (docs/guide/health-checks.md).")
         .only(Role::Proxy)
 }
 
@@ -221,12 +221,12 @@ pub(super) fn headers_rows() -> Row<HeaderOptions> {
     type R = Row<HeaderOptions>;
     let rows = [
         R::flag("via", |o| &mut o.via)
-            .doc("Adds `Via`, by which routing loops are detected. nginx and IIS do not compress answers to requests \
+            .doc("Adds `Via`, by which routing loops are detected. nginx and IIS do not compress responses to requests \
                   with `Via`.")
             .because("loops are found by it, and some servers compress nothing for a request that has it"),
         R::flag("forwarded", |o| &mut o.forwarded)
-            .doc("`Forwarded` (RFC 7239): tells nodes who the client is. Fields from `trusted` peers are kept, those \
-                  from others replaced.")
+            .doc("`Forwarded` (RFC 7239): tells nodes the client's address. Fields from `trusted` peers are kept, \
+                  those from others replaced.")
             .because("it tells nodes where a request came from"),
         R::flag("x_forwarded", |o| &mut o.x_forwarded)
             .doc("The same in `X-Forwarded-For`, `-Proto` and `-Host`.")
@@ -237,7 +237,7 @@ pub(super) fn headers_rows() -> Row<HeaderOptions> {
             .example("X-Forwarded-For")
             .commented_out(),
         R::flag("server_timing", |o| &mut o.server_timing)
-            .doc("`Server-Timing` in answers.")
+            .doc("`Server-Timing` in responses.")
             .because("it tells clients where the time went"),
         R::custom("pseudonym", pseudonym)
             .doc("Name of this process in `Via` and `Proxy-Status`: letters, digits, `-`, `.`, `_`. No other proxy \

@@ -98,7 +98,7 @@ pub(super) fn certificate_pair(
     let because = "a certificate is worth nothing without its key";
     let key = section.required("key", accepted, because).and_then(|field| {
         let path = pem_file(&field, accepted, tls::check_private_key)?;
-        warn_of_readers(&field, &path, "whoever has the key can pose as this server");
+        warn_of_readers(&field, &path, "any process with the key can pose as this server");
         Some(path)
     });
     let files = CertificateFiles { certificate: certificate?, key: key? };

@@ -34,7 +34,7 @@ pub(super) fn file(field: &Field<'_>) -> Option<Source> {
         field
             .warn(format!("the list in `{}` cannot be used: {problem}", echo(&path.to_string_lossy())))
             .accepted("a file with `NAME: ADDRESS` lines")
-            .because("a proxy that starts without a list answers every request 503 until the file has one")
+            .because("a proxy that starts without a list responds to every request with 503 until the file has one")
             .remedy("check the name and the permissions; `ringway check` also takes the list itself");
     }
     Some(Source::File(options))
@@ -91,7 +91,7 @@ pub(super) fn dns(field: &Field<'_>) -> Option<Source> {
             .servers
             .extend(server.parsed::<SocketAddr>("an address like `127.0.0.1:53`", SOURCE_BECAUSE));
     }
-    section.flag("tcp", &mut resolver.tcp, "some servers shorten answers by UDP without saying so");
+    section.flag("tcp", &mut resolver.tcp, "some servers shorten responses by UDP without saying so");
     let mut port = 0_u16;
     section.count("port", &mut port, 1..=u16::MAX.into(), "address records name no port");
     let text = |key: &str| section.text(key).map(|(text, _)| text.to_owned());

@@ -34,20 +34,20 @@ pub(super) fn rows() -> Row<Store> {
             .commented_out(),
         R::size("value_bytes_max", |o| &mut o.options.value_bytes_max, 1..=GIB)
             .doc("Longest value; 413 above. In `claimed` ownership never more than 4MiB.")
-            .because("a longer value is answered 413; values are streamed, so their length costs disk space and not \
+            .because("a longer value gets 413; values are streamed, so their length costs disk space and not \
                       memory"),
         R::size("cache_bytes", |o| &mut o.options.cache_bytes, MIB..=1 << 40)
             .doc("Memory for the engine's page cache.")
             .because("pages that do not fit are read from disk again"),
         R::count("queue_max", |o| &mut o.options.queue_max, 1..=65_536)
             .doc("Writes that may wait; 503 above.")
-            .because("writes beyond it are answered 503 at once instead of waiting without end"),
+            .because("writes beyond it get 503 at once instead of waiting without end"),
         R::count("group_max", |o| &mut o.options.group_max, 1..=65_536)
             .doc("Writes committed by one fsync. At most `queue_max`.")
             .because("one fsync pays for all writes of its group; a larger group makes each of them wait longer"),
         R::size("free_bytes_min", |o| &mut o.options.free_bytes_min, 0..=1 << 50)
-            .doc("Free disk space below which writes are answered 507.")
-            .because("below it writes are answered 507, so that there is space left to delete and to recover"),
+            .doc("Free disk space below which writes get 507.")
+            .because("below it writes get 507, so that there is space left to delete and to recover"),
         R::size("ballast_bytes", |o| &mut o.options.ballast_bytes, MIB..=GIB)
             .doc("Disk space that the store reserves. The store releases it if the disk is full in spite of \
                   `free_bytes_min`, so that writes in progress can finish.")

@@ -35,7 +35,7 @@ const KEY_MISSING: &str = "requests whose keys have no row go there";
 pub(super) fn read(root: &Section<'_>) -> BTreeMap<String, TableSettings> {
     let Some(field) = root.field("tables") else { return BTreeMap::new() };
     let entries = field.entries(TABLES_MAX, TABLE_LINES);
-    let because = "routes, metrics and status pages name the table";
+    let because = "routes, metrics and the web UI name the table";
     let tables = entries.iter().filter_map(|entry| {
         let name: ClusterName = cluster::name(&entry.name, because)?;
         Some((name.to_string(), table(&entry.value, root)?))
@@ -119,31 +119,31 @@ fn directory(field: &Field<'_>, table: &Section<'_>) -> Option<DirectoryOptions>
     const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
     let accepted = "a URL like `\"http://10.4.0.5:8080/where/{key}\"`";
-    let url: HttpUrl = field.parsed(accepted, "the directory answers with the name of the key's pool")?;
+    let url: HttpUrl = field.parsed(accepted, "the directory responds with the name of the key's pool")?;
     if !url.has_key() {
         field
             .refuse("has no `{key}`")
             .accepted(accepted)
-            .because("all keys would get the same answer")
+            .because("all keys would get the same response")
             .remedy("write `{key}` where the directory expects the key");
         return None;
     }
     let tls = client_tls::read(table, url.endpoint.has_tls());
     let mut options = DirectoryOptions::new(url, tls);
     let (limits, short) = (&mut options.limits, Duration::from_millis(10));
-    table.time("keep", &mut limits.keep, Duration::from_secs(1)..=YEAR, "an older answer is not used");
+    table.time("keep", &mut limits.keep, Duration::from_secs(1)..=YEAR, "an older response is not used");
     limits.fresh = limits.fresh.min(limits.keep);
     table.time(
         "fresh",
         &mut limits.fresh,
         short..=limits.keep,
-        "an older answer is renewed until `keep` is over",
+        "an older response is renewed until `keep` is over",
     );
     table.size(
         "memory",
         &mut limits.bytes,
         16 << 20..=64 << 30,
-        "the answers for the least used keys are dropped",
+        "the responses for the least used keys are dropped",
     );
     table.time("timeout", &mut options.timeout, short..=Duration::from_secs(60), "new keys wait for so long");
     Some(options)
@@ -328,7 +328,9 @@ fn check_file(table: &Field<'_>, settings: &TableFile, pools: &BTreeSet<String>)
         table
             .refuse(format!("`{file}`: {problem}"))
             .accepted(accepted)
-            .because("a proxy that starts with the file answers 503, and a running one keeps its last rows")
+            .because(
+                "a proxy that starts with the file responds with 503, and a running one keeps its last rows",
+            )
             .remedy("correct the file");
     }
 }

@@ -1,4 +1,4 @@
-//! Writes config/reference-*.yaml and docs/CONFIGURATION.md, and tests that they are up to date.
+//! Writes config/reference-*.yaml and docs/reference/configuration.md, and tests that they are up to date.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +13,8 @@ const LINE_CHARS_MAX: usize = 120;
 const PROXY_INTRODUCTION: &str = "\
 Every setting of a proxy (`ringway proxy FILE`), with its default where it has one. A setting left out keeps its \
 default; the short file to start from is config/proxy.yaml. Check any file with `ringway check FILE`.
-`ringway reload` applies changes of routes, upstream, retry_budget, hold, outlier, headers (except the pseudonym), \
-trusted, tls and backends to a running proxy. Changes of other settings need a restart, and the command names them.";
+`ringway reload` applies changes of routes, front_door, pools, tables, upstream, retry_budget, hold, outlier, \
+headers (except the pseudonym), trusted, tls and backends to a running proxy. Changes of other settings need a restart, and the command names them.";
 
 const NODE_INTRODUCTION: &str = "\
 Every setting of a storage node (`ringway kv FILE`), with its default where it has one. A setting left out keeps its \
@@ -24,8 +24,9 @@ const PAGE_INTRODUCTION: &str = "\
 # Configuration
 
 Every setting of a proxy (`ringway proxy FILE`) and of a storage node (`ringway kv FILE`). The same text stands as comments in
-[config/reference-proxy.yaml](../config/reference-proxy.yaml), [config/reference-kv.yaml](../config/reference-kv.yaml) and
-[config/backends.yaml](../config/backends.yaml). `cargo xtask docs` writes this page. `ringway check FILE` checks a file.";
+[config/reference-proxy.yaml](../../config/reference-proxy.yaml), [config/reference-kv.yaml](../../config/reference-kv.yaml) and
+[config/backends.yaml](../../config/backends.yaml). The settings of Redis pools are in
+[config/redis.yaml](../../config/redis.yaml). `cargo xtask docs` writes this page. `ringway check FILE` checks a file.";
 
 const SYNTAX: &str = "\
 Relative paths are relative to the working directory of the process.
@@ -40,7 +41,7 @@ fn generated_reference_is_up_to_date() {
     for (name, text) in [
         ("config/reference-proxy.yaml", yaml_file(Role::Proxy, PROXY_INTRODUCTION)),
         ("config/reference-kv.yaml", yaml_file(Role::Node, NODE_INTRODUCTION)),
-        ("docs/CONFIGURATION.md", page()),
+        ("docs/reference/configuration.md", page()),
     ] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
         if std::env::var_os("RINGWAY_REGENERATE").is_some() {
@@ -117,7 +118,7 @@ fn page() -> String {
         let rows = settings.iter().filter(|s| section_of(s) == section && s.path != section);
         for (index, Setting { path, value, .. }) in rows.enumerate() {
             if index == 0 {
-                page += "| setting | value in the file | meaning |\n|---|---|---|\n";
+                page += "| setting | example | meaning |\n|---|---|---|\n";
             }
             let value = if value.is_empty() { String::new() } else { format!("`{value}`") };
             page += &format!("| `{path}` | {} | {} |\n", cell(&value), cell(&meaning(path)));

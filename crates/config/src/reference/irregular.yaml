@@ -1,4 +1,4 @@
-# For a proxy in front of ordinary servers, write `backends` in place of `gossip`. `cluster` may then be left out.
+# For a proxy in front of backends, write `backends` in place of `gossip`. `cluster` may then be left out.
 # `cluster.replicas`, 3 by default, is the number of servers that can serve a key: if the first one fails, the next one
 # gets the key's requests. config/backends.yaml shows the settings of this section.
 # backends: { list: { web-1: "10.0.0.11:8080" } }
@@ -14,9 +14,9 @@
 # Tables say in which pool a key lives, up to 64. `file` has lines like `shop-812,web`, and is read again when it changes.
 # `unlisted` decides about keys without a row: `refuse` (404), a pool, `{ hash: [POOL, …] }` or `{ table: NAME }`. Default
 # refuse. With `key: { mod: 1024 }`, the rows name shards: the key's number modulo 1024. `hash: murmur2` beside `mod` makes
-# a number of any key, as Kafka does. With `order: bytes`, a row has all keys up to the next row's. docs/TABLES.md has
+# a number of any key, as Kafka does. With `order: bytes`, a row has all keys up to the next row's. docs/guide/lookup-tables.md has
 # examples. In place of `file`, the rows can be in `etcd` (as in `backends`), or in a value of ringway's store (`store: URL`);
-# `ringway move` needs one of these two. With `ask: "http://HOST/where/{key}"`, a directory is asked for each key. Its answers
+# `ringway move` needs one of these two. With `ask: "http://HOST/where/{key}"`, a directory is asked for each key. Its responses
 # are renewed after `fresh` (default 10m), used until `keep` (24h), awaited for `timeout` (900ms), and take `memory` (256MiB).
 # `tls` has the certificates for `store` and `ask`.
 # tables: { shops: { file: /etc/ringway/shops.csv, unlisted: refuse } }
@@ -51,16 +51,16 @@ routes:
     #   client: true   the client's address; behind a proxy in `trusted`, the one that it names
     #   token: CLAIM   a claim of the bearer token, which is not verified
     #   sticky_cookie: NAME   a cookie that the proxy makes, for servers that keep sessions in memory
-    # Or a list of up to 8 of them: the first one that the request has is its key. docs/KEYS.md has `any`, `join`,
-    # `pattern` and `lower`. Required.
+    # Or a list of up to 8 of them: the first one that the request has is its key. docs/guide/routing-keys.md has `any`, `join`,
+    # `pattern` and `lower`. Required, unless the route has `answer` or names its `pool`.
     key: { path: key }
     # A request without a key gets 400 (`refuse`), or goes to any healthy node (`any`). Default refuse. If the key can
-    # come from a cookie, the default is any, because a client has no cookie before the first answer sets it.
+    # come from a cookie, the default is any, because a client has no cookie before the first response sets it.
     without_key: refuse
-    # How fresh answers to reads must be. `primary`: an answer has every write that was acknowledged before the read.
+    # How fresh responses to reads must be. `primary`: a response has every write that was acknowledged before the read.
     # This depends on clocks. `confirmed`: the same, also after a virtual machine has stood still together with its
     # clock (snapshot, live migration). This costs one more round trip between nodes, and needs `claimed` ownership.
-    # `any`: any owner answers, and the answer may be stale. A request can override this setting with the header
+    # `any`: any owner responds, and the response may be stale. A request can override this setting with the header
     # `Ringway-Reads`: `confirmed`, `any` or `any;max_lag=500` (milliseconds). Default primary.
     reads: primary
   - name: blobs
@@ -83,23 +83,23 @@ routes:
   - name: status
     match: { path: "/status/{service}" }
     key: { path: service }
-    # `true`: answers with 5xx are a usual result on this route. They then count as failures neither of the requests nor
+    # `true`: responses with 5xx are a usual result on this route. They then count as failures neither of the requests nor
     # of the servers. Default false.
     errors_expected: true
     # The pool that gets the requests. A route with a pool needs no key: then the server with the fewest open requests
-    # answers. With `{key}` in its name, as in `pod-{key}`, the key of a request chooses among the pools that fit. Default:
+    # responds. With `{key}` in its name, as in `pod-{key}`, the key of a request chooses among the pools that fit. Default:
     # the nodes of `gossip` or `backends`.
     # pool: web
     # The table that says in which pool a key lives, in place of `pool`. Default: none.
     # table: shops
-    # For ordinary servers: new keys avoid a server with more than `above` (1 to 10) times its share of the open requests,
+    # For backends: new keys avoid a server with more than `above` (1 to 10) times its share of the open requests,
     # and stay at their server for `remember` (0s to 24h) after a request. Default: keys go to their owners.
     # busy: { above: 1.25, remember: 10m }
-    # For ordinary servers: statuses after which a request that may be repeated goes to the next server. Default none.
+    # For backends: statuses after which a request that may be repeated goes to the next server. Default none.
     # retry_on: [502, 503]
-    # The pool that gets a request if the route's ordinary servers are down, and a read as its last retry. Default none.
+    # The pool that gets a request if the route's backends are down, and a read as its last retry. Default none.
     # backup: spare
-    # `true`: ordinary servers get `Ringway-Partition`, and after a move `Ringway-Former-Owner`. Default false.
+    # `true`: backends get `Ringway-Partition`, and after a move `Ringway-Former-Owner`. Default false.
     # owner_headers: false
     # The proxy's own response to all requests of the route, which then needs no key. A route can also have the settings
     # of `front_door`. Default none.
@@ -115,10 +115,10 @@ routes:
     # `part` cannot be used if `key` is a list. Default: the whole key.
     key: { header: X-Tenant, part: { until: ":" } }
     reads: any
-    # With `reads: any`: owners that are further behind do not answer, 0s to 1h. Default: no bound.
+    # With `reads: any`: owners that are further behind do not respond, 0s to 1h. Default: no bound.
     max_lag: 1s
     # Name of a cookie that records which writes a client has seen. The client then reads its own writes, and never an
-    # older state than before, whichever owner answers. In `claimed` ownership only. A client can use the header
+    # older state than before, whichever owner responds. In `claimed` ownership only. A client can use the header
     # `Ringway-Session` instead. Default: no cookie.
     session_cookie: seen
   - name: sessions
@@ -127,13 +127,13 @@ routes:
   - name: shop
     match: { path: "/shop/**" }
     key:
-      # A cookie that the proxy makes for each client without another key. The client stays at the server that answered
-      # its first request, while that server is listed and answers. Only the last place of a list can be a sticky
+      # A cookie that the proxy makes for each client without another key. The client stays at the server that served
+      # its first request, while that server is listed and responds. Only the last place of a list can be a sticky
       # cookie. `sticky_cookie: NAME` is enough if the other settings keep their defaults.
       sticky_cookie:
         # A name that no server uses for its own cookies. Required.
         name: visit
-        # How long a browser keeps the cookie after an answer, 0s to 9600h. 0s: until the browser is closed. Default 0s.
+        # How long a browser keeps the cookie after a response, 0s to 9600h. 0s: until the browser is closed. Default 0s.
         max_age: 0s
         # On which requests from other sites browsers send the cookie: `lax` (links), `strict` (none) or `none` (all, and
         # over TLS only). Default lax.
@@ -164,7 +164,7 @@ routes:
   - name: by-host
     key: { host: true }
 
-# What the proxy does itself for all routes. docs/FRONT_DOOR.md is the manual. Default: nothing.
+# What the proxy does itself for all routes. docs/guide/headers-and-limits.md is the manual. Default: nothing.
 # front_door:
 #   # Headers of requests to `remove`, `set` and `add`. Default none.
 #   request: { set: { X-Real-IP: "{client}" } }

@@ -2,7 +2,7 @@
 //! described by the comments in `irregular.yaml` and config/backends.yaml.
 //!
 //! The JSON Schema takes its descriptions from here. The test in `files` writes config/reference-*.yaml and
-//! docs/CONFIGURATION.md.
+//! docs/reference/configuration.md.
 
 mod comments;
 #[cfg(test)]

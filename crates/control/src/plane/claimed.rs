@@ -358,7 +358,7 @@ impl Plane {
     /// Spreads an operator's order, which replaces the previous record of its key.
     pub(super) fn spread_order(&mut self, now: Duration, key: String, value: Vec<u8>) {
         if !self.readiness.is_ready() {
-            let error = "this member is not ready, and may not know earlier orders".to_owned();
+            let error = "this member is not ready, and may not know earlier admin commands".to_owned();
             return self.emit(PlaneEvent::RecordNotSpread { key, error });
         }
         let version = self.gossip.record(&key).map_or(1, |record| record.version.saturating_add(1));

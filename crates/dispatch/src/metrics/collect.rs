@@ -21,7 +21,7 @@ const METRICS: &[Metric<Scrape>] = &[
     }),
     Metric::counter(
         "requests_total",
-        "Requests answered, by route, method class and status class. Requests that belong to a pool have its name.",
+        "Responses sent, by route, method class and status class. Requests that belong to a pool have its name.",
         Scrape::requests,
     ),
     Metric::histogram(
@@ -31,7 +31,7 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::counter(
         "errors_total",
-        "Requests that this process answered with an error of its own making, by reason. Requests that belong to a pool have its name.",
+        "Requests to which this process responded with an error of its own making, by reason. Requests that belong to a pool have its name.",
         Scrape::errors,
     ),
     Metric::counter(

@@ -225,7 +225,7 @@ pub enum UpstreamResponseError {
     /// An HTTP/2 client treats any successful response to its extended `CONNECT` as the start of the tunnel, and this
     /// response does not start one.
     #[error(
-        "the node answered the request for a WebSocket with success instead of switching protocols (101)"
+        "the node responded to the request for a WebSocket with success instead of switching protocols (101)"
     )]
     NotSwitched,
     /// More interim responses than `INTERIM_RESPONSES_MAX`.

@@ -6,7 +6,7 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts};
 use super::batch::Counts;
 use crate::metrics::StoreMetrics;
 
-/// Metrics of the store. docs/STORE.md lists the names. No metric is per partition.
+/// Metrics of the store. docs/reference/metrics.md lists the names. No metric is per partition.
 #[derive(Debug, Clone)]
 pub(super) struct ReplicaMetrics {
     pub(super) store: StoreMetrics,
@@ -72,7 +72,7 @@ impl ReplicaMetrics {
             applied: counter("ringway_store_applied_total", "Log entries applied.")?,
             repeats: counter(
                 "ringway_store_repeated_requests_total",
-                "Applied entries that repeat a request: answered with the first result, without effect.",
+                "Applied entries that repeat a request: they get the first result, and have no effect.",
             )?,
             too_old: counter(
                 "ringway_store_forgotten_requests_total",

@@ -1,4 +1,4 @@
-//! Encoding of the records in the replicated tables. docs/STORE.md has the layout.
+//! Encoding of the records in the replicated tables. docs/internals/storage.md has the layout.
 //!
 //! Every record ends in a checksum that is seeded with its table key. This detects a record in a wrong place, and an
 //! old record of another generation.

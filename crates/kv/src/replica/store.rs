@@ -42,7 +42,7 @@ use crate::snapshot::{READ_ATTEMPTS_MAX, read_latest};
 use crate::store::FATAL_EXIT_CODE;
 use crate::value::KvValue;
 
-/// The reference store for claimed ownership. See docs/STORE.md.
+/// The reference store for claimed ownership. See docs/internals/storage.md.
 ///
 /// Dropping the store writes all queued batches and closes the engine. [`ReplicatedStore::close`] does the same and can
 /// be awaited.

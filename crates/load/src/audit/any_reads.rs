@@ -110,7 +110,7 @@ pub(crate) fn check(
         write.invoked > value_answered && fresh_until.is_some_and(|until| write.answered < until)
     };
     if let Some(write) = writes.acknowledged.iter().find(replaced) {
-        return Some(format!("older than the answer says: value {} had replaced it by then", write.number));
+        return Some(format!("older than the response says: value {} had replaced it by then", write.number));
     }
     let session = session?;
     match session.seen.get(&key) {

@@ -532,8 +532,8 @@ impl<S: ReplicaStore> Engine<S> {
                  lower `store.free_bytes_min`"
             ),
             Some(Impairment::DiskSlow) => tracing::warn!(
-                "other owners lead this node's partitions, because it is much slower than they are, or cannot be reached: \
-                 find out what slows down its disk, takes its processor time or blocks its data port"
+                "other owners lead this node's partitions, because it is much slower than they are, or cannot be \
+                 reached: find out what slows down its disk, takes its CPU time or blocks its data port"
             ),
             Some(Impairment::StoreFails) => tracing::warn!(
                 "the store keeps failing requests: other owners lead this node's partitions; replace the disk, \

@@ -14,7 +14,7 @@
 //! A node that starts in standby (`stands_by`) sends no messages to its peers, refuses their requests and writes
 //! nothing to its store until [`OwnerHandle::take_part`]. It still forwards clients' requests to the owners.
 //!
-//! Every queue is bounded; docs/NODE_CONTRACT.md says what happens to requests and messages beyond the bounds.
+//! Every queue is bounded; docs/reference/node-contract.md says what happens to requests and messages beyond the bounds.
 
 mod disk_watch;
 pub(crate) mod engine;

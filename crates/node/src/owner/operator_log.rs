@@ -52,7 +52,7 @@ impl OperatorLog {
                     %epoch,
                     ?owners,
                     ?end,
-                    "an operator forced this claim without a majority: writes that only the lost owners had are gone"
+                    "an operator forced this claim without a quorum: writes that only the lost owners had are gone"
                 );
             }
             Event::StoreSetBack { owner, .. } => tracing::error!(
@@ -84,7 +84,7 @@ impl OperatorLog {
     /// Logs the sums since the last call.
     pub(crate) fn write(&mut self) {
         if let Some(PartitionTally { count, partition }) = self.taken_over.take() {
-            tracing::info!(count, %partition, "taking over partitions whose primary does not answer");
+            tracing::info!(count, %partition, "taking over partitions whose primary does not respond");
         }
         for (why, PartitionTally { count, partition }) in std::mem::take(&mut self.aborted_moves) {
             tracing::warn!(count, %partition, why, "partition moves were aborted and will be retried");

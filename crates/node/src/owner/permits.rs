@@ -11,7 +11,7 @@ use ringway_topology::{Epoch, Partition, PartitionCount};
 
 /// The read permit of every partition, in memory that all threads share.
 ///
-/// *Why checking the table is as good as asking the engine.* By docs/OWNERSHIP.md a read may be served if at some
+/// *Why checking the table is as good as asking the engine.* By docs/internals/replication.md a read may be served if at some
 /// moment after its arrival this node was the serving primary of the requested epoch, neither fenced nor sealed, and
 /// held leases of a majority. The engine may give up this right by a fence, a promise, an acceptance, a proposal, or by
 /// following a higher claim. It revokes the permit here *before* it sends or writes anything about that, and so before

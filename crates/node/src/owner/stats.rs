@@ -290,7 +290,7 @@ const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
     ),
     Metric::counter(
         "claims_forced_total",
-        "Claims an operator forced at this node without a majority.",
+        "Claims an operator forced at this node without a quorum.",
         |(counters, _)| Series::single(counters.forced.get()),
     ),
     Metric::counter("peer_messages_total", "Messages of the ownership protocol.", |(counters, _)| {
@@ -362,9 +362,11 @@ const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
     Metric::gauge("writes_waiting", "Writes that wait for their outcome.", |(_, gauges)| {
         Series::single(gauges.writes_waiting)
     }),
-    Metric::counter("writes_unknown_total", "Writes answered with an unknown outcome.", |(counters, _)| {
-        Series::single(counters.writes_unknown.get())
-    }),
+    Metric::counter(
+        "writes_unknown_total",
+        "Writes whose response reports an unknown outcome.",
+        |(counters, _)| Series::single(counters.writes_unknown.get()),
+    ),
     Metric::counter(
         "uploads_refused_total",
         "Values above 64 KiB refused because the log had no capacity in time.",

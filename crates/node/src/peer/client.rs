@@ -34,7 +34,7 @@ pub(crate) enum PeerError {
     #[error("{0}: no response in time")]
     Timeout(SocketAddr),
     /// The peer refused the request.
-    #[error("{addr} answered {status}: {text}")]
+    #[error("{addr} responded with {status}: {text}")]
     Refused {
         /// The peer's address.
         addr: SocketAddr,

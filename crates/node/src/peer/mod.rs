@@ -1,5 +1,5 @@
 //! Traffic between storage nodes besides gossip: messages of the ownership protocol, and copies of partitions.
-//! docs/NODE_CONTRACT.md shows the bytes.
+//! docs/reference/node-contract.md shows the bytes.
 //!
 //! | module | content |
 //! |---|---|

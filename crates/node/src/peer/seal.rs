@@ -332,7 +332,7 @@ fn random<const N: usize>() -> Result<[u8; N], getrandom::Error> {
     Ok(bytes)
 }
 
-const _: () = assert!(NONCE_BYTES == 24, "drawn above and in docs/NODE_CONTRACT.md");
+const _: () = assert!(NONCE_BYTES == 24, "drawn above and in docs/reference/node-contract.md");
 
 #[cfg(test)]
 mod tests {
@@ -467,7 +467,7 @@ mod tests {
         assert!((0..3).all(|turn| theirs.open(Purpose::Messages, &sealed_with_offset(turn)).is_err()));
     }
 
-    /// The keyring of the examples in docs/NODE_CONTRACT.md, their sender `n1` and their receiver `n4`.
+    /// The keyring of the examples in docs/reference/node-contract.md, their sender `n1` and their receiver `n4`.
     fn documented() -> (Keyring, Owner, Owner) {
         let ring = Keyring::parse(NODE_CONTRACT.value("sealing", "key")).unwrap();
         (ring, owner("n1", 0x3f9c << 112), owner("n4", 0x09aa << 112))

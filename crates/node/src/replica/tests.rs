@@ -217,7 +217,7 @@ fn write_or_export_frame_over_its_size_limits_is_refused() {
     }
 }
 
-/// The entity tag of the example write in docs/NODE_CONTRACT.md, which is log entry 301.
+/// The entity tag of the example write in docs/reference/node-contract.md, which is log entry 301.
 fn documented_etag() -> Etag {
     Etag { version: 301, checksum: xxh3_64(b"hello") }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn send_batches(cluster: &Cluster, batches: &[Vec<u8>]) -> Whol
     post(cluster, MESSAGES_PATH, framed(batches)).await
 }
 
-/// A second implementation of the stream of batches in docs/NODE_CONTRACT.md, to check the first one.
+/// A second implementation of the stream of batches in docs/reference/node-contract.md, to check the first one.
 fn framed(batches: &[Vec<u8>]) -> Vec<u8> {
     let frames = batches.iter().map(|batch| [&(batch.len() as u32).to_be_bytes(), batch.as_slice()].concat());
     frames.collect::<Vec<_>>().concat()
@@ -133,7 +133,7 @@ async fn peer_request_without_length_or_with_an_excessive_one_is_refused() {
     assert!(response.starts_with("HTTP/1.1 405 "), "{response}");
 }
 
-/// A second implementation of the encryption in docs/NODE_CONTRACT.md, to check the first one.
+/// A second implementation of the encryption in docs/reference/node-contract.md, to check the first one.
 pub(crate) fn sealed(cluster: &Cluster, purpose: &[u8], head: Vec<u8>, text: &[u8]) -> Vec<u8> {
     let keys = cluster.keyring.derive(b"ringway peers v1");
     let clear = [head, vec![1]].concat();

@@ -309,7 +309,7 @@ fn long_error_text_of_a_failed_copy_is_truncated_at_a_character_boundary() {
     assert_eq!(*why, "ä".repeat(WHY_BYTES_MAX / 2));
 }
 
-/// The owners of the examples in docs/NODE_CONTRACT.md.
+/// The owners of the examples in docs/reference/node-contract.md.
 fn n1() -> Owner {
     node("n1", 0x3f9c << 112)
 }
@@ -337,7 +337,7 @@ fn encoded_ownership_messages_equal_the_documented_example_bytes() {
     NODE_CONTRACT.shows("messages", &made.collect::<Vec<_>>());
 }
 
-/// The examples of docs/NODE_CONTRACT.md: `n1` leads partition 4,711 at epoch 8, `n4` follows and takes over.
+/// The examples of docs/reference/node-contract.md: `n1` leads partition 4,711 at epoch 8, `n4` follows and takes over.
 fn documented() -> Vec<(&'static str, Message)> {
     let (partition, epoch, next) = (Partition(4_711), Epoch(8), Epoch(9));
     let at = |epoch, seq| Position { epoch: Epoch(epoch), seq };

@@ -34,7 +34,7 @@ enum Step {
     Dots,
 }
 
-/// The steps of each server, in their order. docs/FRONT_DOOR.md has the same table.
+/// The steps of each server, in their order. docs/guide/access-rules.md has the same table.
 const READINGS: [&[Step]; 14] = {
     use Step::{
         Authority, Backslashes, Dots, EmptySegments, EncodedBackslashes, EncodedSlashes, Parameters,

@@ -110,7 +110,7 @@ impl Visit {
         &self.variables.host
     }
 
-    /// The guards in the order of docs/FRONT_DOOR.md. A request that one refuses uses up no rate limit.
+    /// The guards in the order of docs/guide/headers-and-limits.md. A request that one refuses uses up no rate limit.
     fn check(
         &mut self,
         core: &RouterCore,

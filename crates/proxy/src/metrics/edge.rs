@@ -180,7 +180,7 @@ const EDGE_METRICS: &[Metric<EdgeScrape>] = &[
     }),
     Metric::counter(
         "edge_rejections_total",
-        "Connections closed at once and requests answered 503 because a bound of the edge was reached.",
+        "Connections closed at once and requests rejected with 503 because a bound of the edge was reached.",
         |edge| {
             by_label("reason", EdgeRejection::ALL, |at| edge.counter(|cells| &cells.worker.rejections[at]))
         },

@@ -258,7 +258,7 @@ impl Commit {
                 (_, Some(Outcome::Refused(problem))) | (Write::Offer, Some(Outcome::Unknown(problem))) => {
                     return Err(fail(&problem));
                 }
-                _ if is_late => return Err(fail("it does not answer")),
+                _ if is_late => return Err(fail("it does not respond")),
                 _ if *is_sent || !watcher.is_idle() => break,
                 _ => {
                     let job = next_job(keeper, io.now, watcher, write, (record, self.change));
@@ -282,7 +282,7 @@ impl Commit {
             None if is_late => {
                 let sources = keeper.unfenced_sources(watchers).join(", ");
                 incomplete(format!(
-                    "the commit is accepted, and comes into force when these servers answer: {sources}"
+                    "the commit is accepted, and becomes active when these servers reply: {sources}"
                 ))
             }
             None => Ok(None),

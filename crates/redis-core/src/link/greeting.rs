@@ -124,7 +124,7 @@ impl Greeting {
             let failed = replies.iter().map(|reply| Reply(reply)).find(|reply| reply.is_server_error());
             let needed = [reply(info)?, reply(select.unwrap_or(info))?];
             if let Some(error) = failed.or(needed.into_iter().find(|reply| reply.is_error())) {
-                return Err(format!("it answers `{}`", write::echo(error.text().unwrap_or_default())));
+                return Err(format!("it replies `{}`", write::echo(error.text().unwrap_or_default())));
             }
             let text = String::from_utf8_lossy(needed[0].text().unwrap_or_default());
             if !["", info_field(&text, "run_id").unwrap_or_default()].contains(&self.server.process.as_str())
@@ -152,6 +152,6 @@ impl Greeting {
             replies.is_empty() || self.record_starts.iter().any(|start| text.starts_with(start.as_bytes()));
         is_expected
             .then_some(())
-            .ok_or_else(|| "it does not show the record in force; see `ringway status`".to_owned())
+            .ok_or_else(|| "it does not show the active layout; see `ringway status`".to_owned())
     }
 }

@@ -136,7 +136,7 @@ impl Supervisor {
     pub(super) fn first_placement_finding(&self) -> Option<Finding> {
         if let Some((name, problem)) = self.unusable_member() {
             let fault = format!(
-                "keys are placed when all servers have answered once, and {name} cannot be used: {problem}"
+                "keys are placed when all servers have replied once, and {name} cannot be used: {problem}"
             );
             let remedy = "start it, or correct its address or the login";
             return Some(Finding::problem(Code::NotPlaced, findings::backend(name), fault, remedy));

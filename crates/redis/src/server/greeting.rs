@@ -35,7 +35,7 @@ pub(super) async fn connect(
     })?;
     lease.leave_pool();
     let replies = timeout(GREETING_TIME_MAX, exchange(&mut lease, &greeting.commands)).await;
-    let replies = replies.map_err(|_| (Reason::UpstreamTimeout, "it does not answer".to_owned()))?;
+    let replies = replies.map_err(|_| (Reason::UpstreamTimeout, "it does not respond".to_owned()))?;
     let greeted = replies.and_then(|replies| greeting.check(&replies, &view.shared.abandoned));
     Ok((lease, greeted.map_err(|problem| (Reason::NoLiveOwner, problem))?))
 }
@@ -50,7 +50,7 @@ async fn exchange(lease: &mut ConnectionLease, commands: &[Vec<u8>]) -> Result<V
         if let Some(length) = scanner.scan(&input).map_err(|error| error.to_string())? {
             replies.push(input.split_to(length).to_vec());
         } else if input.len() > REPLY_BYTES_MAX {
-            return Err("its answer does not end".to_owned());
+            return Err("its reply does not end".to_owned());
         } else if !matches!(poll_fn(|cx| lease.poll_receive(cx, &mut input)).await, Ok(1..)) {
             break;
         }

@@ -58,7 +58,7 @@ impl Connection {
     ) -> Result<Result<Vec<Vec<u8>>, AskFailure>, AskFailure> {
         let mut replies = Vec::new();
         let result = timeout(REPLY_TIME_MAX, send(&mut stream, commands, &mut replies)).await;
-        Ok(match (result.map_err(|_| "it does not answer")?, replies.first()) {
+        Ok(match (result.map_err(|_| "it does not respond")?, replies.first()) {
             (Ok(()), _) => {
                 self.stream = Some(stream);
                 Ok(replies)
@@ -106,7 +106,7 @@ async fn send(
         if let Some(length) = scanner.scan(&input).map_err(|error| error.to_string())? {
             replies.push(input.drain(..length).collect());
         } else if input.len() > REPLY_BYTES_MAX {
-            return Err("its answer does not end".to_owned());
+            return Err("its reply does not end".to_owned());
         } else if stream.read_buf(&mut input).await.map_err(broken)? == 0 {
             return Err("it closes the connection".to_owned());
         }

@@ -58,7 +58,7 @@ impl Scanner<'_> {
             let replies = self.connection.ask(self.connector, ask).await?.replies;
             if let Some(error) = replies[1..].iter().map(|reply| Reply(reply)).find(|reply| reply.is_error())
             {
-                return Err(format!("it answers `{}`", write::echo(error.text().unwrap_or_default())));
+                return Err(format!("it replies `{}`", write::echo(error.text().unwrap_or_default())));
             }
             let mut items = Reply(&replies[2]).items();
             cursor = write::echo(items.next().and_then(Reply::text).unwrap_or(b"0"));

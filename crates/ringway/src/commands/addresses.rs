@@ -43,7 +43,7 @@ pub(crate) fn server(text: &str) -> Result<BackendAddress, String> {
     }
     if text.starts_with("https://") {
         return Err(
-            "servers with TLS need a file with `upstream: { tls: {} }`; docs/BACKENDS.md has an example"
+            "servers with TLS need a file with `upstream: { tls: {} }`; docs/guide/tls.md has an example"
                 .to_owned(),
         );
     }

@@ -66,7 +66,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
             .map(|pool| format!("backup     {pool}, if no server of the route can be reached\n")),
     );
     match (result.own_status, &result.key_from, &result.explanation) {
-        (Some(status), ..) => _ = writeln!(out, "answer     {status}, by the proxy itself"),
+        (Some(status), ..) => _ = writeln!(out, "response   {status}, by the proxy itself"),
         (None, Some(key_source), Some(explanation)) => {
             let _ = write!(out, "key from   {key_source}\n{}", render(explanation));
         }
@@ -151,7 +151,7 @@ async fn pending_move(admin: &mut AdminClient, partition: u32) -> Option<String>
         }
         Ok(_) => "the move has not begun".to_owned(),
         Err(_) => {
-            format!("the admin listener of {primary}, which knows the progress, does not answer from here")
+            format!("the admin listener of {primary}, which knows the progress, does not respond from here")
         }
     };
     Some(format!("to {}: {state}", desired.join(", ")))

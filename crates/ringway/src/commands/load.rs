@@ -1,4 +1,4 @@
-//! `ringway load`: an open-loop load generator that checks consistency. See docs/LOAD.md.
+//! `ringway load`: an open-loop load generator that checks consistency. See docs/guide/load-testing.md.
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

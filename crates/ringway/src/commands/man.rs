@@ -97,6 +97,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn generated_reference_is_up_to_date() {
+        let mut page = "# Command line\n\nEvery command with its flags, as `ringway COMMAND --help` prints them. `cargo xtask docs` \
+                        writes this page.\n[Exit codes and signals](exit-codes.md) have a page of their own.\n"
+            .to_owned();
+        let mut cli = Cli::command().disable_help_subcommand(true).term_width(116);
+        cli.build();
+        for (position, command) in shown_commands(&cli).into_iter().enumerate() {
+            // The flags that all commands have stand once. The environment of this test stands nowhere.
+            let mut command = command.clone().mut_args(|flag| {
+                let is_repeated = position > 0 && (flag.is_global_set() || flag.get_id() == "help");
+                let is_hidden = is_repeated || flag.is_hide_set();
+                flag.hide(is_hidden).hide_env_values(true)
+            });
+            let help = command.render_long_help().to_string();
+            let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+            let name = command.get_bin_name().unwrap_or("ringway");
+            page += &format!("\n## `{name}`\n\n```text\n{}\n```\n", lines.join("\n").trim_end());
+        }
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
+        if std::env::var_os("RINGWAY_REGENERATE").is_some() {
+            fs::write(path, &page).unwrap();
+        }
+        assert!(fs::read_to_string(path).unwrap() == page, "cli.md is outdated: run `cargo xtask docs`");
+    }
+
+    #[test]
     fn man_pages_have_no_blank_and_no_long_lines() {
         assert_eq!(in_good_style(".TP\na\n\nb \n.br\n\n.br\nc\n"), ".TP\na\n.sp\nb\n.br\nc\n");
         let long = "x".repeat(LINE_BYTES_MAX);

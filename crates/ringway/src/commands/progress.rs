@@ -104,7 +104,9 @@ pub(super) async fn wait_for(admin: &mut AdminClient, goal: &Goal, is_quiet: boo
         if goal.is_overridden(&map) {
             let since = *overridden_since.get_or_insert_with(Clock::now);
             if Clock::now() > since + ORDERS_KNOWN_AFTER {
-                return Err(Failure::refused("another order has replaced this one; see `ringway events`"));
+                return Err(Failure::refused(
+                    "another admin command has replaced this one; see `ringway events`",
+                ));
             }
         } else {
             overridden_since = None;

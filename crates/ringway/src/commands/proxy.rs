@@ -88,10 +88,10 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
         KeyPlace::Named(..) => String::new(),
     };
     format!(
-        "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  page     {admin}\n\n\
-         Open the page in a browser to watch the servers. Send a request:\n\n  \
-         curl {request}\n{explain}  ringway status{admin_option}\n\n\
-         Ctrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
+        "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  web UI   {admin}\n\\
+         nOpen the web UI in a browser to watch the servers. Send a request:\n\n  \
+         curl {request}\n{explain}  ringway status{admin_option}\n\\
+         nCtrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
     )
 }
 
@@ -101,9 +101,9 @@ fn redis_greeting(url: &str, admin: &str, servers: usize) -> String {
     let (servers, admin_option) = (count_of_servers(servers), admin_option(&admin));
     format!(
         "The proxy runs, in front of {servers}.\nDatabase 0 is spread over the servers. Each other database lives on one.\n\n  \
-         clients  {url}\n  page     {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
-         ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\n\
-         Ctrl-C ends the proxy. `ringway init redis` writes a file for all other settings.\n"
+         clients  {url}\n  web UI   {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
+         ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\\
+         nCtrl-C ends the proxy. `ringway init redis` writes a file for all other settings.\n"
     )
 }
 

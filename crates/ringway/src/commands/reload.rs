@@ -31,7 +31,7 @@ fn render(view: &ReloadView) -> String {
         let _ = writeln!(out, "{warning}");
     }
     for change in &view.changed {
-        let _ = writeln!(out, "in force: {change}");
+        let _ = writeln!(out, "active: {change}");
     }
     for setting in &view.needs_restart {
         let _ = writeln!(out, "needs a restart: {setting}");

@@ -1,4 +1,4 @@
-//! `ringway sim`: runs one scenario of the simulator with one seed. See docs/SIMULATOR.md.
+//! `ringway sim`: runs one scenario of the simulator with one seed. See docs/internals/simulator.md.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -355,15 +355,22 @@ mod tests {
 
     #[test]
     fn simulator_documentation_names_every_scenario_and_every_rule() {
-        let page = include_str!("../../../../docs/SIMULATOR.md");
+        let page = include_str!("../../../../docs/internals/simulator.md");
         for scenario in scenarios() {
             // In the documentation, a single row stands for all scenarios of slow members.
             let name = scenario.name.as_str();
             let matrix = name.starts_with("slow-") && name.contains('x');
-            assert!(matrix || page.contains(&format!("`{name}`")), "docs/SIMULATOR.md lacks `{name}`");
+            assert!(
+                matrix || page.contains(&format!("`{name}`")),
+                "docs/internals/simulator.md lacks `{name}`"
+            );
         }
         for rule in rules() {
-            assert!(page.contains(&format!("`{}`", rule.rule)), "docs/SIMULATOR.md lacks `{}`", rule.rule);
+            assert!(
+                page.contains(&format!("`{}`", rule.rule)),
+                "docs/internals/simulator.md lacks `{}`",
+                rule.rule
+            );
         }
     }
 }

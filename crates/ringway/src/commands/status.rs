@@ -332,7 +332,7 @@ fn render_nodes(members: &MembersView, map: &MapView) -> String {
     for NodeView { id, weight, file_weight, .. } in &map.nodes {
         if let Some(own) = file_weight {
             out.push_str(&format!(
-                "\n{id} has weight {weight} by an order, which overrides the {own} in its file (`node.weight`); \
+                "\n{id} has weight {weight} by an admin command, which overrides the {own} in its file (`node.weight`); \
                  `ringway plan --weight {id}={own} --commit` restores the weight in the file\n"
             ));
         }

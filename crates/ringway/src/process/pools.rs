@@ -453,7 +453,7 @@ impl PoolFollower {
     /// What it means that a new list cannot be read.
     fn with_consequence(&self, problem: &str) -> String {
         let consequence = match self.snapshot.load().nodes().is_empty() {
-            true => "until then, the pool answers 503",
+            true => "until then, the pool responds with 503",
             false => "its last list stays in use",
         };
         format!("{problem}; {consequence}")

@@ -14,11 +14,9 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const START_FIELD: usize = 22 - 3;
 
 const METRICS: &[Metric<Usage>] = &[
-    Metric::counter(
-        "process_cpu_seconds_total",
-        "User and system processor time, in seconds.",
-        |usage: &Usage| vec![Series::new(usage.cpu_seconds)],
-    )
+    Metric::counter("process_cpu_seconds_total", "User and system CPU time, in seconds.", |usage: &Usage| {
+        vec![Series::new(usage.cpu_seconds)]
+    })
     .without_prefix(),
     Metric::gauge("process_resident_memory_bytes", "Resident memory, in bytes.", |usage: &Usage| {
         vec![Series::new(usage.resident_bytes)]

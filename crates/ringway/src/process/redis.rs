@@ -45,7 +45,7 @@ pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
     let list = first_list
         .ok()
         .flatten()
-        .unwrap_or_else(|| Observation::Failed("its source does not answer".to_owned()));
+        .unwrap_or_else(|| Observation::Failed("its source does not respond".to_owned()));
     Some(ringway_redis::survey(name, redis, pool.cluster.clone(), connector, list).await)
 }
 

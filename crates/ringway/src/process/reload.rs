@@ -144,12 +144,12 @@ impl Reloader {
         let differing = current.changed(&settings);
         let deferred = match has_pools_only == self.parts.has_pools_only {
             true if self.parts.pools.redis().need_restart(&pools) => DeferredSections::all(
-                "a pool of Redis servers is new or gone, or has another placement, `listen`, `tls` or `cache`: nothing of \
-                 the file is in force before a restart",
+                "a pool of Redis servers is new or gone, or has another placement, `listen`, `tls` or `cache`: \
+                 nothing of the file is active before a restart",
             ),
             true => self.deferred_sections(cluster.algorithm, backends.as_ref(), proxy.edge.tls.is_some()),
             false => DeferredSections::all(
-                "servers outside `pools` were added or taken out: nothing of it is in force before a restart",
+                "servers outside `pools` were added or taken out: nothing of it is active before a restart",
             ),
         };
         let is_deferred = |name: &str| deferred.sections.contains(&FileSettings::section(name));
@@ -230,7 +230,7 @@ impl Reloader {
         if backends.is_some() != self.parts.backends.is_some() {
             // The file's routes are written for its servers, but the old servers stay in use until the restart.
             return DeferredSections::all(
-                "the file changes from `backends` to `gossip` or back: none of it is in force before a restart",
+                "the file changes from `backends` to `gossip` or back: none of it is active before a restart",
             );
         }
         let mut deferred = DeferredSections { sections: Vec::new(), why: None };

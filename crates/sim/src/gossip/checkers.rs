@@ -14,7 +14,7 @@ texts! {
     pub enum MembershipRule, about {
         FalseDeath = "a healthy member is declared dead",
         Untold = "a healthy member still considers a crashed member alive after the time limit",
-        Disagreement = "the members disagree on who is alive, or on the state, too long after the last fault",
+        Disagreement = "the members disagree on which are alive, or on the state, too long after the last fault",
         Overflow = "a queue passed its maximum, or a bound inside a member was hit",
         Backwards = "a member's evidence about another member decreased",
         Keys = "a member does not have the latest keys when the time limit for agreement has passed",

@@ -24,7 +24,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(4);
 const BLIND_FENCES_TIME: Duration = Duration::from_secs(6);
 
 texts! {
-    /// What must hold. The numbers are those of docs/REDIS_DESIGN.md.
+    /// What must hold. The numbers are those of docs/internals/redis.md.
     pub enum Invariant, text {
         History = "1: no acknowledged write is lost, and each client's order holds",
         Once = "2: no command takes effect twice, after a refusal, or after a later write",

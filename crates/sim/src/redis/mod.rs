@@ -2,7 +2,7 @@
 //!
 //! The proxies run the supervisor and the links of `ringway-redis-core`. [`model`] stands in for the servers, `proxy` for
 //! the sockets and sessions of `ringway-redis`, and `old_proxy` for a proxy of commit 8f475c30. `audit` checks the
-//! invariants of docs/REDIS_DESIGN.md at each command that a server executes and at each reply that a client gets.
+//! invariants of docs/internals/redis.md at each command that a server executes and at each reply that a client gets.
 
 mod audit;
 mod clients;

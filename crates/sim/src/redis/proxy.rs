@@ -224,7 +224,7 @@ impl World {
             Some(it) if is_broken && !it.is_on_new_connection && !it.ask.needs_same_connection => {
                 self.ask(proxy, it.ask)
             }
-            Some(_) => self.tell(proxy, Input::Replies(channel, Err("it does not answer".to_owned()))),
+            Some(_) => self.tell(proxy, Input::Replies(channel, Err("it does not respond".to_owned()))),
             None => {}
         }
     }

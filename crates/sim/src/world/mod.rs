@@ -502,7 +502,7 @@ impl World {
                     let (found, seen) = node.disk.store().read(ask.partition, key);
                     if self.now < node.lease_in_doubt_until {
                         // A plain read at the primary may return a stale state here, but a read that a majority
-                        // confirms may not (docs/OWNERSHIP.md).
+                        // confirms may not (docs/internals/replication.md).
                         let is_stale = seen.seq < self.checkers.acknowledged_by(ask.partition, ask.began);
                         self.tally.count(if is_stale { "stale read in doubt" } else { "read in doubt" });
                         let (partition, epoch, token) = (ask.partition, ask.epoch, node.token());

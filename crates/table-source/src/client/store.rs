@@ -154,6 +154,6 @@ impl StoreRows {
     }
 
     fn refusal(&self, response: &Response<Bytes>) -> String {
-        format!("{} answers {}: {}", self.url, response.status(), shown(response.body().trim_ascii()))
+        format!("{} responds with {}: {}", self.url, response.status(), shown(response.body().trim_ascii()))
     }
 }

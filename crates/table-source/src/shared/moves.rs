@@ -228,7 +228,7 @@ impl Follower {
     }
 }
 
-const SILENT: &str = "the source of the table does not answer";
+const SILENT: &str = "the source of the table does not respond";
 
 impl MoveRefusal {
     fn new(reason: &'static str, detail: impl Into<String>, next: impl Into<String>) -> Self {
@@ -291,7 +291,7 @@ impl MoveRefusal {
             MoveError::NoRow => Self::new(
                 "no_row",
                 format!("{row} has no row that names a pool"),
-                "write a row with its present pool first; docs/TABLES.md says how",
+                "write a row with its present pool first; docs/guide/table-sources.md says how",
             ),
             MoveError::OnHold(change) => Self::on_hold(&order.row, change),
             MoveError::AlreadyThere => {
@@ -321,7 +321,7 @@ impl MoveRefusal {
             MoveError::NoAnswer(proxies) => Self::new(
                 "proxy_silent",
                 format!(
-                    "no answer of the proxy {} within {limit:?}; no request has waited",
+                    "no response from the proxy {} within {limit:?}; no request has waited",
                     proxies.join(", ")
                 ),
                 format!(
@@ -338,7 +338,7 @@ impl MoveRefusal {
                         "the move was given up after {limit:?}, and {row} stays where it is: {}",
                         states.join("; ")
                     ),
-                    "try again when the old server has answered, or allow more time",
+                    "try again when the old server has responded, or allow more time",
                 )
             }
             MoveError::SourceSilent => Self::of_source(source_problem.as_deref().unwrap_or(SILENT)),
@@ -350,8 +350,8 @@ fn busy_state(proxy: &str, open: Option<OpenRequestCount>) -> String {
     match open {
         None => format!("the proxy {proxy} has not reported the hold"),
         Some(OpenRequestCount { waiting, abandoned }) => format!(
-            "the old pool has not answered the proxy {proxy} (open requests: {waiting}, writes that timed out or lost \
-             their client: {abandoned})"
+            "the old pool has not responded to the proxy {proxy} (open requests: {waiting}, writes that timed out or \
+             lost their client: {abandoned})"
         ),
     }
 }

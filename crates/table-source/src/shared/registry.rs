@@ -184,12 +184,12 @@ impl Follower {
             }
         };
         let problem = match timeout(wait_max, quiet).await {
-            Err(_) => "servers have not answered all of its requests".to_owned(),
+            Err(_) => "servers have not responded to all of its requests".to_owned(),
             Ok(()) if self.leave_through_successor().await => return,
             Ok(()) => match timeout(LEAVE_TIMEOUT, self.replace_record(&self.proxy, None)).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(problem)) => problem,
-                Err(_) => format!("{} does not answer", self.origin),
+                Err(_) => format!("{} does not respond", self.origin),
             },
         };
         let (table, proxy) = (&self.name, &self.proxy);

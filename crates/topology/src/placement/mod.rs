@@ -1,7 +1,7 @@
 //! The placement: a pure function from the membership to the desired owners of every partition, in integers only.
 //!
 //! The same set of nodes gives the same owners on every platform, in whatever order the nodes became known, and whether
-//! the placement was built [whole](Placement::whole) or [updated](Placement::update) node by node. `docs/PLACEMENT.md`
+//! the placement was built [whole](Placement::whole) or [updated](Placement::update) node by node. `docs/internals/placement.md`
 //! has the rules in full, for implementations in other languages. `tests/reference/placement.py` is such an
 //! implementation, and a test compares its results with those of this module.
 //!

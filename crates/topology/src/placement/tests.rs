@@ -227,7 +227,7 @@ fn node_holds_copies_in_proportion_to_its_weight() {
 
 #[test]
 fn placement_digests_match_the_documented_values() {
-    // The same numbers as in docs/PLACEMENT.md.
+    // The same numbers as in docs/internals/placement.md.
     let membership = Membership::new([node(1, 1, 1), node(2, 2, 2), node(3, 3, 1), node(4, 1, 1)]);
     let params = params(1_024, 3);
     let tokens = PlacementParams { algorithm: Algorithm::Tokens(256), ..params };

@@ -5,7 +5,7 @@
 //! read differently. `body` is a request's body as the service reads it. `interim_queue` and `response` write
 //! responses. `half_closed` finds out whether a client has left. `tunnel` takes over after a 101.
 //!
-//! This implementation is strict where others are lenient; docs/SECURITY.md, "Hostile HTTP", has the table.
+//! This implementation is strict where others are lenient; docs/internals/http-parsing.md has the table.
 
 mod body;
 mod half_closed;

@@ -112,7 +112,7 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> GracefulConnection for H
     fn poll_end(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
         let this = &mut *self;
         if this.keep_alive.poll_lost(&this.clock, &this.wire, cx).is_ready() {
-            tracing::debug!("a client did not answer a ping");
+            tracing::debug!("a client did not respond to a ping");
             return Poll::Ready(ConnectionEnd::Broken);
         }
         this.wire.begin_turn();

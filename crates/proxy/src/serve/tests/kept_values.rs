@@ -117,7 +117,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Debug, Clone, PartialEq)]
 enum Expected {
     Value(Option<String>),
-    /// The key was written or deleted while a server was down, or the outcome is unknown (docs/BACKENDS.md).
+    /// The key was written or deleted while a server was down, or the outcome is unknown (docs/guide/rebalancing.md).
     Open,
 }
 
@@ -221,7 +221,7 @@ impl World {
         self.expected.insert(key, after);
     }
 
-    /// Reads every key, and compares those whose value docs/BACKENDS.md promises.
+    /// Reads every key, and compares those whose value docs/guide/rebalancing.md promises.
     async fn check(&mut self, after: &Step) {
         for key in 0..KEYS {
             let expected = self.expected[&key].clone();

@@ -200,7 +200,7 @@ fn is_temporary(status: StatusCode) -> bool {
 
 async fn connect(authority: &str) -> anyhow::Result<Connection> {
     let stream = TcpStream::connect(authority).await.with_context(|| {
-        format!("no server answers at {authority}; name a proxy or a storage node with --target")
+        format!("no server responds at {authority}; name a proxy or a storage node with --target")
     })?;
     Ok(Connection::new(stream, authority).await?)
 }

@@ -40,7 +40,7 @@ const METRICS: &[Metric<Vec<Scraped>>] = &[
     }),
     Metric::counter(
         "table_questions_failed_total",
-        "Questions to each directory without a valid answer.",
+        "Questions to each directory without a valid response.",
         |all| by_table(all, |table| table.status.failed_questions),
     ),
 ];

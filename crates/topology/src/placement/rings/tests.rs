@@ -42,7 +42,7 @@ fn hasher(ring: ProxyRing) -> KeyHasher {
 }
 
 /// Recorded from nginx 1.22.1, HAProxy 2.6.12, twemproxy 0.5.0 and Envoy 1.40.0: the server of each of the keys
-/// `0/profile` to `63/profile`. docs/PLACEMENT.md lists the first ten choices.
+/// `0/profile` to `63/profile`. docs/internals/placement.md lists the first ten choices.
 #[test]
 fn keys_get_the_same_server_as_in_nginx_haproxy_twemproxy_and_envoy() {
     let addresses = [("10.0.0.1:8080", 1), ("10.0.0.2:8080", 2), ("10.0.0.3:8080", 4)];
@@ -106,7 +106,7 @@ proptest! {
     }
 }
 
-/// Checks the figures for Q = 2^20 in the module's documentation, docs/PLACEMENT.md and docs/COMPARISON.md.
+/// Checks the figures for Q = 2^20 in the module's documentation and benches/placement.md.
 #[test]
 fn division_of_a_hash_ring_into_partitions_changes_the_server_of_few_keys() {
     const SAMPLES: u64 = 500_000;
