@@ -164,6 +164,27 @@ fn directory_that_forgets_its_keys_is_a_problem_with_an_event() {
             .then_some(())
     });
     eventually("the event", || printed("events").contains("the directory now returns 404: 1;").then_some(()));
+    eventually("the log line", || photos.proxy.process.log().contains("(refusals; ").then_some(()));
+    assert!(
+        printed("status").contains("`ann`") && !photos.proxy.process.log().contains("`ann`"),
+        "keys are private"
+    );
+}
+
+#[test]
+fn repair_of_the_directory_is_noticed_without_a_request() {
+    let photos = Photos::start("timeout: 1m");
+    let wait_for_metric = |value: u8| {
+        let line = format!("ringway_table_readable{{table=\"users\"}} {value}");
+        eventually(&line, || {
+            photos.client.get(&format!("{}/metrics", photos.proxy.admin)).text().contains(&line).then_some(())
+        });
+    };
+    photos.place("ann", "nowhere");
+    assert!(photos.send("ann", "").starts_with("503"));
+    wait_for_metric(0);
+    photos.place("ann", "east");
+    wait_for_metric(1);
 }
 
 #[test]

@@ -117,6 +117,11 @@ fn backend_that_fails_most_of_its_requests_raises_one_alert() {
     assert_firing(&series(30, 1).into_iter().chain(in_pool).collect::<Vec<_>>(), &["RingwayBackendFails"]);
     assert_firing(&series(90, 1), &["RingwayBackendFails"]);
     assert_firing(&series(90, 0), &["RingwayBackendDown"]);
+    for name in ["broken", "stalled"] {
+        let bodies = format!("ringway_upstream_{name}_responses_total{{node=\"web-1\"}}");
+        let bodies = serde_json::json!({ "series": bodies, "values": "0+40x60" });
+        assert_firing(&[series(0, 1), vec![bodies]].concat(), &["RingwayBackendFails"]);
+    }
 }
 
 /// Series of one proxy for promtool: each with its labels, its first value and its growth per second.

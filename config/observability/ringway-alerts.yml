@@ -25,14 +25,15 @@ groups:
       - alert: RingwayRequestsFail
         expr: >-
           sum by (cluster, instance, pool, route) (
-            rate(ringway_requests_total{status="5xx"}[5m]) or -rate(ringway_requests_expected_errors_total[5m]))
+            rate(ringway_requests_total{status="5xx"}[5m]) or -rate(ringway_requests_expected_errors_total[5m])
+            or label_replace(rate(ringway_requests_incomplete_total[5m]), "status", "incomplete", "", ""))
           > 0.01 * sum by (cluster, instance, pool, route) (rate(ringway_requests_total[5m]))
           unless on (pool, route) ringway_requests_total{pool="", route="none"}
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $labels.instance }} responds to {{ $value | printf "%.1f" }} requests per second with 5xx, more than 1 %
+            {{ $labels.instance }} fails {{ $value | printf "%.1f" }} requests per second, more than 1 %
             {{- with $labels.pool }} in the pool {{ . }}{{ end }}
             {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
           next: >-
@@ -66,7 +67,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}The cluster{{ end }} has had a problem for 15 minutes"
+          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}ringway{{ end }} has had a problem for 15 minutes"
           next: >-
             Type `ringway status`, which names the problem and the next step. If it says `ok`, ringway_findings shows
             which process has the problem.
@@ -77,7 +78,7 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}The cluster{{ end }} has had a warning for an hour"
+          summary: "{{ with $labels.pool }}The pool {{ . }}{{ else }}ringway{{ end }} has had a warning for an hour"
           next: >-
             Type `ringway status`, which names the warning and the next step. ringway_findings shows which process has it.
 
@@ -94,7 +95,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full, slow or failing, so other nodes lead its partitions"
+          summary: "The disk of {{ $labels.instance }} is full, slow or failing"
           next: Type `ringway status`, which says what is wrong with the disk.
 
       - alert: RingwayBackendDown
@@ -108,9 +109,9 @@ groups:
       # Backends only: the members of a cluster report what their partitions lack.
       - alert: RingwayBackendFails
         expr: >-
-          (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total{status="5xx"}[10m]))
-          + sum by (cluster, pool, node) (rate(ringway_upstream_broken_responses_total[10m]))
-          + sum by (cluster, pool, node) (rate(ringway_upstream_stalled_responses_total[10m]))
+          (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total{status="5xx"}[10m])
+            or label_replace(rate(ringway_upstream_broken_responses_total[10m]), "status", "broken", "", "")
+            or label_replace(rate(ringway_upstream_stalled_responses_total[10m]), "status", "stalled", "", ""))
           + sum by (cluster, pool, node) (rate(ringway_upstream_failures_total[10m])))
           / (sum by (cluster, pool, node) (rate(ringway_upstream_answers_total[10m]))
           + sum by (cluster, pool, node) (rate(ringway_upstream_failures_total[10m])))

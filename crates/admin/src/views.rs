@@ -367,11 +367,14 @@ pub(super) fn partition(map: &Map, partition: Partition, context: &PartitionCont
         shown.into_iter().map(ToString::to_string).collect()
     });
     let report = context.reports.get(&partition);
+    // The map knows only that enough owners are alive.
+    let is_only_elected = service.state == ServiceState::Served
+        && report.is_some_and(|report| report.status.role == Role::TakingOffice);
     PartitionView {
         partition: partition.0,
         epoch: map.epoch(partition).0,
         owners: owners.iter().map(|node| node.id.to_string()).collect(),
-        state: service.state.as_str().to_owned(),
+        state: if is_only_elected { "no_primary" } else { service.state.as_str() }.to_owned(),
         copies: service.copies,
         desired,
         role: report.map(|report| text::role(report.status.role).to_owned()),

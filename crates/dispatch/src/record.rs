@@ -83,6 +83,9 @@ pub fn record_failure(
     let outcome = match failure {
         AttemptFailure::Refused { status, refusal } => {
             node.metrics.answer(status, elapsed);
+            if matches!(refusal, NodeRefusal::Misdirected(_) | NodeRefusal::Behind) {
+                node.metrics.turned_away();
+            }
             match refusal {
                 NodeRefusal::Misdirected(claim) => handle_misdirected(dispatcher, request, target, claim),
                 NodeRefusal::Behind => AttemptOutcome::Behind,

@@ -239,6 +239,11 @@ impl Drop for Exchange<'_> {
 }
 
 impl<'r> Exchange<'r> {
+    /// The request for operators. The query is left out, because it may have secrets.
+    pub(crate) fn method_and_path(&self) -> String {
+        format!("{} {}", self.parts.method, self.parts.uri.path())
+    }
+
     /// Screens and routes a request.
     ///
     /// *Errors*: what is wrong with the request. Nothing has been forwarded.

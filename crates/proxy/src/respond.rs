@@ -8,10 +8,10 @@ use std::time::Duration;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{TunnelTerms, UpstreamBody, UpstreamResponseError};
+use ringway_http::upstream::{IncompleteCounter, TunnelTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
-use ringway_route::reason::advice::REMOVED_ROW;
+use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
 use ringway_topology::Partition;
 
 use crate::error::{Problem, put_request_id};
@@ -19,7 +19,7 @@ use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
 use crate::front_door;
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
-use crate::metrics::UnknownOutcome;
+use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, RouteMetrics, StatusClass, UnknownOutcome};
 use crate::rooms::{self, LongConnection, MOVE_SPREAD};
 use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
@@ -79,6 +79,16 @@ fn open_body(exchange: &Exchange<'_>, body: &UpstreamBody) -> Option<OpenBody> {
     }
 }
 
+/// A response is counted when its head arrives. If its body does not, the request counts as failed after all.
+#[derive(Debug)]
+struct IncompleteOfRoute(RouteMetrics);
+
+impl IncompleteCounter for IncompleteOfRoute {
+    fn count(&self) {
+        self.0.incomplete();
+    }
+}
+
 impl RouterCore {
     /// Passes a node's response on to the client.
     pub(crate) fn respond(
@@ -97,6 +107,14 @@ impl RouterCore {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Resolved);
         }
         node_response.body_mut().set_silence_max(exchange.limits.node_idle);
+        let is_failure = node_response.status().is_server_error();
+        if is_failure || node_response.status() == StatusCode::MISDIRECTED_REQUEST {
+            self.note_example(exchange, node_response.status());
+        }
+        node_response.body_mut().set_incomplete_counter(|| {
+            let route = self.matched_route_metrics(&exchange.facts).filter(|_| !is_failure)?;
+            Some(Box::new(IncompleteOfRoute(route.clone())))
+        });
         let session = exchange.facts.session.take();
         let session_fields = session
             .map(|session| session.response_fields(node_response.headers(), exchange.routed.partition));
@@ -326,12 +344,30 @@ impl RouterCore {
         }
     }
 
+    /// Keeps the request behind a server's error for the diagnosis.
+    #[cold]
+    fn note_example(&self, exchange: &Exchange<'_>, status: StatusCode) {
+        let (route, request) = (self.route_metrics(&exchange.facts), exchange.method_and_path());
+        if status == StatusCode::MISDIRECTED_REQUEST {
+            route.cause(WRONG_PLACE, StatusClass::ClientError, request.as_bytes());
+        } else if !exchange.limits.errors_expected {
+            let example = format!("{} for {request}", status.as_u16());
+            route.cause(EXAMPLE_OF_ERROR, StatusClass::ServerError, example.as_bytes());
+        }
+    }
+
     /// Counts a request whose client has left before the response began.
     #[cold]
     pub(crate) fn count_abandoned(&self, exchange: &Exchange<'_>) {
         // On such a route, clients may end long polls themselves.
         if !exchange.limits.errors_expected {
-            self.route_metrics(&exchange.facts).abandoned(1);
+            let route = self.route_metrics(&exchange.facts);
+            route.abandoned(1);
+            route.cause(
+                EXAMPLE_OF_ABANDONED,
+                StatusClass::ServerError,
+                exchange.method_and_path().as_bytes(),
+            );
             exchange.routed.progress.node.iter().for_each(|node| node.count_abandoned());
         }
     }

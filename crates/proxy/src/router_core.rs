@@ -209,20 +209,23 @@ impl RouterCore {
     /// that its route names.
     #[inline]
     pub(crate) fn route_metrics(&self, facts: &RequestFacts) -> &RouteCells {
-        let Some(route) = facts.route.and_then(|at| self.routes.get(at)) else {
-            return self.dispatcher.metrics.no_route();
-        };
+        self.matched_route_metrics(facts).map_or_else(|| self.dispatcher.metrics.no_route(), |cells| cells)
+    }
+
+    #[inline]
+    pub(crate) fn matched_route_metrics(&self, facts: &RequestFacts) -> Option<&RouteMetrics> {
+        let route = self.routes.get(facts.route?)?;
         let (pool, cell) = match facts.pool {
             Some(pool) if pool != route.pool => (pool, &self.other_metrics(route)[pool]),
             _ => (route.pool, &route.metrics),
         };
-        cell.get_or_init(|| {
+        Some(cell.get_or_init(|| {
             let metrics = &self.dispatcher.metrics;
             match &self.dispatcher.pools[pool].name {
                 Some(pool) => metrics.pool_metrics(pool, Some(&route.name)),
                 None => metrics.route_metrics(&route.name),
             }
-        })
+        }))
     }
 
     fn other_metrics<'r>(&self, route: &'r RouteInUse) -> &'r [OnceCell<RouteMetrics>] {

@@ -5,6 +5,12 @@ use crate::Reason;
 /// The cause of requests whose key had a row in a table. Clients get [`Reason::UnlistedKey`].
 pub const REMOVED_ROW: &str = "removed_row";
 
+/// The cause of failures whose response began well, and whose body broke off or stalled.
+pub const INCOMPLETE_RESPONSE: &str = "incomplete_response";
+
+/// The cause of requests to which a backend has responded with 421.
+pub const WRONG_PLACE: &str = "wrong_place";
+
 /// The label under which a protocol may have advice for slow servers.
 pub const SLOW: &str = "slow";
 
@@ -41,13 +47,23 @@ impl Advice {
         Self { is_of_servers: true, ..self }
     }
 
-    /// The advice for the label of a [`Reason`], or for [`REMOVED_ROW`].
+    /// The advice for the label of a [`Reason`], or for one of the causes above.
     #[must_use]
     pub fn of_cause(label: &str) -> Option<Self> {
         if label == REMOVED_ROW {
             let remedy = "if the table or its directory has lost these keys by mistake, restore them; `ringway events` says when";
             return Some(
                 Self::new("the rows of their keys were removed from the table", remedy).never_noise(),
+            );
+        }
+        if label == INCOMPLETE_RESPONSE {
+            let remedy = "see the logs of the servers for crashes and timeouts";
+            return Some(Self::new("their responses broke off or stalled in the body", remedy));
+        }
+        if label == WRONG_PLACE {
+            let remedy = "`ringway explain` shows why this request goes there; correct its row, its route or the server";
+            return Some(
+                Self::new("a server says with 421 that their keys are not its own", remedy).never_noise(),
             );
         }
         Reason::ALL.into_iter().find(|reason| reason.label() == label).map(Reason::advice)
@@ -117,8 +133,8 @@ impl Reason {
                 "end the hold of the row, or start the servers that are down",
             ),
             Self::Misdirected | Self::Behind | Self::Superseded => (
-                "their keys were changing their server",
-                "wait for the change to end; if it lasts, check that the servers reach each other",
+                "no server accepted their keys as its own",
+                "during a move or failover, wait; if it lasts, see the other findings, and that the servers reach each other",
             ),
             Self::Overloaded => (
                 "as many requests are in progress as edge.concurrency_max allows",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -10,13 +11,15 @@ use ringway_backends::HttpConnection;
 use ringway_proxy::{Directory, DirectoryQuestion, TableSource};
 use ringway_table::{DirectoryAnswer, shown};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::TableStatus;
 use crate::options::{DirectoryOptions, KEY};
 
 /// Largest number of questions that the directory gets at the same time.
 const CONNECTIONS_MAX: usize = 64;
+/// Time without questions after which one that has failed is repeated.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Largest body of an answer that is read. An error page may be longer than the name of a pool.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -36,6 +39,8 @@ struct Asker {
     pools: Mutex<Arc<BTreeSet<String>>>,
     idle: Mutex<Vec<HttpConnection>>,
     status: Mutex<TableStatus>,
+    /// The key of the last question, if that has failed.
+    failed_key: Mutex<Option<Vec<u8>>>,
 }
 
 impl AskedTable {
@@ -49,6 +54,7 @@ impl AskedTable {
             pools: Mutex::new(pools),
             idle: Mutex::default(),
             status: Mutex::default(),
+            failed_key: Mutex::default(),
         });
         tokio::spawn(Arc::clone(&asker).run(questions));
         Self { source: TableSource::of_directory(directory), asker }
@@ -76,13 +82,33 @@ impl Asker {
     async fn run(self: Arc<Self>, mut questions: mpsc::Receiver<DirectoryQuestion>) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         while let Ok(place) = Arc::clone(&places).acquire_owned().await
-            && let Some(question) = questions.recv().await
+            && let Some(question) = self.next_question(&mut questions).await
         {
             let asker = Arc::clone(&self);
             tokio::spawn(async move {
                 asker.answer(question).await;
                 drop(place);
             });
+        }
+    }
+
+    /// While no request needs the directory, repeats the question that has failed. Otherwise a repair would go unnoticed.
+    async fn next_question(
+        &self,
+        questions: &mut mpsc::Receiver<DirectoryQuestion>,
+    ) -> Option<DirectoryQuestion> {
+        let recheck = async {
+            loop {
+                sleep(RECHECK_INTERVAL).await;
+                let Some(key) = lock(&self.failed_key).clone() else { continue };
+                if let Ok(Ok(_)) = timeout(self.options.timeout, self.ask(&key)).await {
+                    self.record(&key, None);
+                }
+            }
+        };
+        tokio::select! {
+            question = questions.recv() => question,
+            never = recheck => never,
         }
     }
 
@@ -98,7 +124,7 @@ impl Asker {
         };
         let answer =
             answer.unwrap_or_else(|| Err(format!("{}: no response within {timeout:?}", url.endpoint)));
-        self.record(answer.as_ref().err());
+        self.record(question.key(), answer.as_ref().err());
         question.answer(answer.unwrap_or(DirectoryAnswer::Failed));
     }
 
@@ -114,7 +140,8 @@ impl Asker {
         answer_of(&response, &lock(&self.pools)).map_err(|problem| format!("{} {problem}", url.endpoint))
     }
 
-    fn record(&self, problem: Option<&String>) {
+    fn record(&self, key: &[u8], problem: Option<&String>) {
+        *lock(&self.failed_key) = problem.map(|_| key.to_vec());
         let mut status = lock(&self.status);
         status.questions += 1;
         status.failed_questions += u64::from(problem.is_some());

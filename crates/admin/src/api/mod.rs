@@ -594,7 +594,8 @@ pub struct PartitionView {
     pub epoch: u64,
     /// Owner ids, primary first.
     pub owners: Vec<String>,
-    /// `served`, `no_majority`, `majority_lost`, `no_live_owner` or `unowned`.
+    /// `served`, `no_majority`, `majority_lost`, `no_live_owner` or `unowned`; `no_primary` at a node that is elected and
+    /// does not serve yet.
     pub state: String,
     /// The number of copies: owners that still have their disks. Some copies may lag behind.
     #[serde(default)]

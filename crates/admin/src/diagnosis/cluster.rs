@@ -59,9 +59,10 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
     let (fault, remedy) = if members.backends.is_some() {
         (
             format!(
-                "{dead} of {nodes} servers fail the health checks of {asked}, which therefore tries all servers"
+                "{dead} of {nodes} servers fail the health checks of {asked}, which therefore tries all servers, unless \
+                 a route has a `backup` that works"
             ),
-            "start them; if they run, correct `backends.health`, or check the network",
+            "start them; if they run, correct `health` in `backends` or in the pool, or check the network",
         )
     } else {
         let fault = format!(

@@ -6,7 +6,9 @@ use std::time::Duration;
 use ringway_dispatch::PoolProtocol;
 use ringway_dispatch::metrics::Handshakes;
 use ringway_proxy::FailureLimits;
-use ringway_proxy::metrics::{CauseTraffic, NO_ROUTE, NodeTraffic, TrafficTotals};
+use ringway_proxy::metrics::{
+    CauseTraffic, EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, NO_ROUTE, NodeTraffic, TrafficTotals,
+};
 use ringway_reason::advice::{Advice, REMOVED_ROW};
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
@@ -223,9 +225,12 @@ impl<'j> Judge<'j> {
         let Some(all) = self.recent(&Subject::Pool) else { return BTreeMap::new() };
         let FailureLimits { percent_max, server_percent_max } = self.standards.limits;
         let is_failing = |subject: &Subject, recent: &Recent<'_>, percent_max: u32| {
-            // A finding begins with a failure, and not because successes have left the time that is judged.
-            (recent.has_new_failure || self.history.failures.contains_key(subject))
-                && is_share(recent.counts.failed(), recent.counts.requests, percent_max.into())
+            // A finding begins with a failure, and not because successes have left the time that is judged. It ends
+            // clearly below its limit, or it would flap.
+            let has_begun = self.history.failures.contains_key(subject);
+            let percent = if has_begun { percent_max - percent_max / 4 } else { percent_max };
+            (recent.has_new_failure || has_begun)
+                && is_share(recent.counts.failed(), recent.counts.requests, percent.into())
         };
         let failing = |all: &[(Subject, Recent<'j>)]| -> Vec<(Subject, Recent<'j>)> {
             all.iter()
@@ -341,9 +346,9 @@ impl<'j> Judge<'j> {
                      write `errors_expected: true` into the route"
                 }
                 None if are_alike => SHARED_CAUSE,
-                None => "the servers have made these errors, or have broken off their responses: see their logs",
+                None => "the servers have responded with 5xx themselves: see their logs",
             };
-            (String::new(), remedy)
+            (self.example(EXAMPLE_OF_ERROR, route, recent), remedy)
         });
         let code = if route.is_some() { Code::RouteFails } else { Code::RequestsFail };
         Finding::problem(code, subject, format!("{fault}{place}{cause}"), remedy)
@@ -352,7 +357,8 @@ impl<'j> Judge<'j> {
     /// The known cause of most failures, as the end of a sentence, and its remedy. `None`: the servers have made most errors.
     fn main_cause(&self, route: Option<&str>, recent: &Recent<'_>) -> Option<(String, &'static str)> {
         let is_relevant = |(key, cause): &(&CauseKey, &CauseTraffic)| {
-            !cause.is_refusal && route.is_none_or(|route| route == key.0)
+            let is_example = [EXAMPLE_OF_ERROR, EXAMPLE_OF_ABANDONED].contains(&key.1);
+            !cause.is_refusal && !is_example && route.is_none_or(|route| route == key.0)
         };
         let counts =
             self.causes.iter().filter(is_relevant).map(|(key, _)| (self.count_since(recent.start, key), key));
@@ -392,7 +398,10 @@ impl<'j> Judge<'j> {
                 "{count} of {} {unit}{on_route} were refused in {time}{place}{because}",
                 requests.max(count)
             );
-            let is_outage = *label == REMOVED_ROW && count >= REQUESTS_MIN && count * 2 >= requests;
+            // No client can avoid a refusal that a server makes of the proxy.
+            let is_outage = (*label == REMOVED_ROW && count >= REQUESTS_MIN && count * 2 >= requests)
+                || (advice.is_of_servers
+                    && is_share(count, requests, self.standards.limits.percent_max.into()));
             let severity = if is_outage { Severity::Problem } else { Severity::Warning };
             let finding =
                 Finding::warning(Code::Refusals, Subject::Cause((*label).to_owned()), fault, advice.remedy);
@@ -425,8 +434,17 @@ impl<'j> Judge<'j> {
                 ),
             };
             let (all, unit, time) = (requests + abandoned, self.unit, recent.time);
-            let fault =
-                format!("clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}");
+            let of_route = |name: &&String| {
+                let route = Subject::Route((*name).clone());
+                self.latest.counts(&route).since(recent.start.counts(&route)).abandoned * 3 > abandoned * 2
+            };
+            let route = self.latest.routes.keys().find(of_route).filter(|_| self.latest.routes.len() > 1);
+            let place = route.map_or_else(String::new, |name| format!(", most of them on route {name}"));
+            let example = self.example(EXAMPLE_OF_ABANDONED, None, &recent);
+            let fault = format!(
+                "clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}{place}{example}, and \
+                 response times leave these out"
+            );
             let finding = match is_above(&recent, ABANDONED_PROBLEM_PERCENT) {
                 true => Finding::problem(Code::ClientsGiveUp, subject, fault, remedy),
                 false => Finding::warning(Code::ClientsGiveUp, subject, fault, remedy),
@@ -447,7 +465,9 @@ impl<'j> Judge<'j> {
     /// A 4xx is no failure. But a server that is alone with many of them has a wrong version or configuration, or has lost
     /// its data.
     fn rejecting_servers(&self) -> Vec<Finding> {
-        let servers = if self.standards.protocol.traits().has_routes { self.servers() } else { Vec::new() };
+        let is_judged =
+            self.standards.protocol.traits().has_routes && !matches!(self.standards.role, Role::Node);
+        let servers = if is_judged { self.each(&self.latest.servers, Subject::Backend) } else { Vec::new() };
         let all = servers.iter().fold(Counts::default(), |sum, (_, recent)| sum.plus(recent.counts));
         let finding = |(server, Recent { counts: own, time, .. }): (Subject, Recent<'_>)| {
             let (others, minute_ago) = (all.since(own), self.history.minute_ago(self.latest.at)?);
@@ -514,6 +534,16 @@ impl<'j> Judge<'j> {
             self.causes.get(key).map(|cause| cause.example.trim()).filter(|example| !example.is_empty());
         let example = example.map_or_else(String::new, |example| format!(": {}", text::printable(example)));
         format!(", because {} ({}{example})", advice.cause, key.1)
+    }
+
+    /// The last request with this label on the route that has most of them, as a part of a sentence.
+    fn example(&self, label: &str, route: Option<&str>, recent: &Recent<'_>) -> String {
+        let relevant =
+            self.causes.iter().filter(|((name, own), _)| *own == label && route.is_none_or(|it| it == name));
+        match relevant.map(|(key, cause)| (self.count_since(recent.start, key), &cause.example)).max() {
+            Some((1.., example)) => format!(" (for example {})", text::printable(example)),
+            _ => String::new(),
+        }
     }
 
     fn count_since(&self, start: &Sample, key: &CauseKey) -> u64 {

@@ -279,6 +279,29 @@ fn servers_that_all_fail_are_a_problem_although_the_backup_answers() {
 }
 
 #[test]
+fn share_that_swings_around_the_limit_makes_one_finding() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    let changes = (0..600).flat_map(|at| {
+        let errors = if at / 70 % 2 == 0 { 11 } else { 9 };
+        second(&mut history, &mut totals, at, &[("a", 400, 0, 0), ("b", 20 - errors, errors, 0)])
+    });
+    let changes: Vec<_> = changes.collect();
+    assert!(matches!(changes[..], [FailureChange::Began(_)]), "{changes:?}");
+}
+
+#[test]
+fn errors_of_servers_are_shown_with_a_request() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    for at in 0..30 {
+        let cause = totals.causes.entry(("all".to_owned(), EXAMPLE_OF_ERROR)).or_default();
+        (cause.count, cause.example) = (cause.count + 4, "500 for POST /cart".to_owned());
+        second(&mut history, &mut totals, at, &[("a", 8, 2, 0), ("b", 8, 2, 0)]);
+    }
+    let faults = faults(&history);
+    assert!(matches!(&faults[..], [it] if it.ends_with("(for example 500 for POST /cart)")), "{faults:?}");
+}
+
+#[test]
 fn server_is_named_only_if_it_is_alone_with_its_4xx() {
     for (of_a, of_b) in (0..=10).flat_map(|a| (0..=a).map(move |b| (a, b))) {
         let found =

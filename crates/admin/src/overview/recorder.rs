@@ -198,15 +198,25 @@ fn report_failures(events: &EventLog, change: FailureChange) {
     };
     match change {
         FailureChange::Began(finding) => {
-            tracing::warn!(pool = events.pool(), "{finding}");
+            tracing::warn!(pool = events.pool(), "{}", for_log(&finding));
             events.add("requests_fail", name(&finding.subject), finding.fault);
         }
         FailureChange::Ended(subject) => {
-            let text = format!("{}: few requests fail now", name(&subject));
+            let text = format!("{}: the share of failed requests is below its limit again", name(&subject));
             tracing::info!(pool = events.pool(), "{text}");
             events.add("requests_succeed", name(&subject), text);
         }
     }
+}
+
+/// A finding about requests has an example, which may show a key. The log has no keys of requests.
+fn for_log(finding: &Finding) -> String {
+    if !finding.code.is_of_past_requests() {
+        return finding.to_string();
+    }
+    let fault =
+        format!("{} ({}; `ringway events` has the details)", finding.headline(), finding.code.label());
+    Finding { fault, ..finding.clone() }.to_string()
 }
 
 impl ReportedFindings {
@@ -235,16 +245,15 @@ impl ReportedFindings {
                 .insert((finding.code, finding.subject.clone()), (now, finding.clone()))
                 .is_none()
             {
-                tracing::warn!(pool = events.pool(), "{finding}");
+                tracing::warn!(pool = events.pool(), "{}", for_log(finding));
                 events.add(kinds(finding).0, subject(finding), finding.to_string());
             }
         }
         self.announced.retain(|_, (last_seen, finding)| {
             let is_present = now < *last_seen + FINDING_PAUSE_MAX;
             if !is_present {
-                let text = format!("over: {}", finding.fault);
-                tracing::info!(pool = events.pool(), "{text}");
-                events.add(kinds(finding).1, subject(finding), text);
+                tracing::info!(pool = events.pool(), "over: {}", finding.headline());
+                events.add(kinds(finding).1, subject(finding), format!("over: {}", finding.fault));
             }
             is_present
         });

@@ -40,6 +40,11 @@ const METRICS: &[Metric<Scrape>] = &[
         |scrape| scrape.per_route(|cells| &cells.abandoned),
     ),
     Metric::counter(
+        "requests_incomplete_total",
+        "Requests without 5xx whose response broke off or stalled in its body, by route and pool.",
+        |scrape| scrape.per_route(|cells| &cells.incomplete),
+    ),
+    Metric::counter(
         "requests_expected_errors_total",
         "Responses with 5xx that their route declares as usual, by route and pool. The alert on failed requests ignores them.",
         |scrape| scrape.per_route(|cells| &cells.expected_errors),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use ringway_net::counters::{Counter, Label as _};
+use ringway_reason::advice::INCOMPLETE_RESPONSE;
 
 use super::cells::{Histogram, MetricsTable};
 use super::named::{NamedCells, NamedHandle};
@@ -30,6 +31,8 @@ pub struct RouteCells {
     /// Responses with 5xx that are a usual result on this route.
     pub(crate) expected_errors: Counter,
     pub(crate) abandoned: Counter,
+    /// Responses without 5xx whose bodies broke off or stalled.
+    pub(crate) incomplete: Counter,
     /// Empty until the first error.
     causes: OnceLock<MetricsTable<CauseCells>>,
     pool: OnceLock<NamedHandle<PoolCells>>,
@@ -76,6 +79,12 @@ impl RouteCells {
         self.abandoned.add(count);
     }
 
+    /// Marks a response that was counted as one whose body broke off or stalled.
+    pub fn incomplete(&self) {
+        self.incomplete.increment();
+        self.cause(INCOMPLETE_RESPONSE, StatusClass::ServerError, b"");
+    }
+
     /// Notes the cause of an error for the diagnosis, but for no metric. `example` describes the request for operators.
     #[cold]
     pub fn cause(&self, cause: &'static str, status: StatusClass, example: &[u8]) {
@@ -120,6 +129,7 @@ impl NamedCells for RouteCells {
             total.duration.iter().zip(&self.duration).for_each(|(sum, times)| sum.add(times));
             total.expected_errors.add(self.expected_errors.value());
             total.abandoned.add(self.abandoned.value());
+            total.incomplete.add(self.incomplete.value());
         }
     }
 }

@@ -83,7 +83,8 @@ impl TrafficTotals {
         if let Some(route) = route {
             let total = self.routes.entry(route.to_owned()).or_default();
             total.requests += sum.requests;
-            total.failed += sum.failed;
+            // The total has the incomplete responses from the counters of the nodes.
+            total.failed += sum.failed + cells.incomplete.value();
             total.abandoned += sum.abandoned;
         }
         for (name, cause) in cells.causes() {
@@ -95,11 +96,14 @@ impl TrafficTotals {
 
     fn add_attempts(&mut self, id: &str, node: &NodeCells) {
         let total = self.nodes.entry(id.to_owned()).or_default();
-        total.answers += node.answers.iter().map(|count| count.value()).sum::<u64>();
+        let turned_away = node.turned_away.value();
+        total.answers +=
+            node.answers.iter().map(|count| count.value()).sum::<u64>().saturating_sub(turned_away);
         let errors = node.answers[StatusClass::ServerError.index()].value();
         let broken = node.connections.broken_responses.value() + node.connections.stalled_responses.value();
         total.incomplete += broken;
-        total.rejections += node.answers[StatusClass::ClientError.index()].value();
+        total.rejections +=
+            node.answers[StatusClass::ClientError.index()].value().saturating_sub(turned_away);
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
         total.failures += node.failures.value();
         total.abandoned += node.abandoned.value();
@@ -129,7 +133,7 @@ pub struct Handshakes {
 pub struct RouteTraffic {
     /// Number of answered requests.
     pub requests: u64,
-    /// The part of `requests` that was answered with an unexpected 5xx.
+    /// The part of `requests` that got an unexpected 5xx, or an incomplete response.
     pub failed: u64,
     /// Number of requests whose client left before the response began.
     pub abandoned: u64,
@@ -149,7 +153,7 @@ pub struct CauseTraffic {
 /// The attempts of a process at one node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeTraffic {
-    /// Number of responses.
+    /// Number of responses, without those that told the router to ask again: a held request causes many of them.
     pub answers: u64,
     /// Number of responses with an unexpected 5xx, or that were incomplete.
     pub errors: u64,
@@ -237,6 +241,16 @@ mod tests {
         metrics.worker(0).request(RouteLabel(0), RequestClass::Read, StatusClass::Success, hour);
         let added = traffic().durations.since(&first.durations);
         assert_eq!(added.quantile(0.5), Some(hour), "beyond the highest bound");
+    }
+
+    #[test]
+    fn responses_that_turn_the_router_away_are_neither_load_nor_rejections() {
+        let metrics = Metrics::new("1.0.0", Vec::new()).unwrap();
+        let node = metrics.worker(0).node("n1");
+        (0..3).for_each(|_| node.answer(StatusClass::ClientError, Duration::ZERO));
+        (0..2).for_each(|_| node.turned_away());
+        let totals = metrics.traffic()();
+        assert_eq!((totals.nodes["n1"].answers, totals.nodes["n1"].rejections), (1, 1));
     }
 
     #[tokio::test(start_paused = true)]

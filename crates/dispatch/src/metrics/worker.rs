@@ -200,6 +200,8 @@ pub(crate) struct NodeCells {
     pub(crate) answers: [Counter; StatusClass::COUNT],
     /// The part of the 5xx in `answers` that was expected on its route.
     pub(crate) expected_errors: Counter,
+    /// The part of the 4xx in `answers` that told the router to ask again, or elsewhere.
+    pub(crate) turned_away: Counter,
     pub(crate) failures: Counter,
     /// Attempts whose client left before the response began.
     pub(crate) abandoned: Counter,
@@ -425,6 +427,11 @@ impl NodeMetrics {
     #[cold]
     pub(crate) fn expected_error(&self) {
         self.0.expected_errors.increment();
+    }
+
+    /// Marks a response that was counted as one that no client gets: the router asks again, or elsewhere.
+    pub(crate) fn turned_away(&self) {
+        self.0.turned_away.increment();
     }
 
     /// Counts an attempt without a response.

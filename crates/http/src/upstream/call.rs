@@ -232,6 +232,7 @@ impl UpstreamCall {
                 idle_max,
                 silence_max: None,
                 silent_since: None,
+                on_incomplete: None,
             })),
             None if end == ResponseBodyEnd::Tunnel => {
                 unparsed_head = Some(UnparsedHead::Tunnel(Box::new(Tunnel::new(self.lease, self.input))));
@@ -293,6 +294,13 @@ struct UpstreamBodyStream {
     silence_max: Option<Duration>,
     /// Since when the client waits for the node's next frame.
     silent_since: Option<Instant>,
+    on_incomplete: Option<Box<dyn IncompleteCounter>>,
+}
+
+/// Counts a response whose body broke off or stalled, beside the counters of its node.
+pub trait IncompleteCounter: std::fmt::Debug {
+    /// Called at most once for a response.
+    fn count(&self);
 }
 
 #[derive(Debug)]
@@ -346,6 +354,7 @@ impl UpstreamBodyStream {
         let has_stalled = self.silent_since.is_some_and(|since| since.elapsed() >= STALL_TIME);
         if has_stalled && matches!(self.rest, RemainingBody::Length(_)) && self.call.upload.is_done() {
             self.call.lease.count_stalled_response();
+            self.on_incomplete.iter().for_each(|counter| counter.count());
         }
     }
 
@@ -397,6 +406,14 @@ impl UpstreamBody {
         }
     }
 
+    /// Sets a further counter for a body that does not arrive whole. `counter` is not called if the body is here already.
+    #[inline]
+    pub fn set_incomplete_counter(&mut self, counter: impl FnOnce() -> Option<Box<dyn IncompleteCounter>>) {
+        if let Some(stream) = &mut self.stream {
+            stream.on_incomplete = counter();
+        }
+    }
+
     /// The next frame.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if let Some(data) = self.frame.take() {
@@ -420,6 +437,7 @@ impl UpstreamBody {
                 // The request's body is the client's.
                 if !matches!(error, UpstreamBodyError::RequestBody) {
                     stream.call.lease.count_broken_response();
+                    stream.on_incomplete.iter().for_each(|counter| counter.count());
                 }
                 Err(error)
             }

@@ -13,7 +13,7 @@ mod codec;
 mod tunnel;
 mod upload;
 
-pub use call::{PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError};
+pub use call::{IncompleteCounter, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError};
 pub use codec::{AddedFields, UpstreamRequest, UpstreamResponseError, UpstreamResponseHead};
 pub use ringway_net::upstream::*;
 pub use tunnel::{Tunnel, TunnelCapacity, TunnelPermit, TunnelTerms, Withdrawal};

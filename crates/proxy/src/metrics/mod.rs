@@ -8,6 +8,11 @@ pub use ringway_dispatch::metrics::*;
 
 pub use edge::{Metrics, WorkerMetrics};
 
+/// The label under which a route keeps the last request to which a server responded with 5xx. It explains nothing.
+pub const EXAMPLE_OF_ERROR: &str = "example_of_error";
+/// The label under which a route keeps the last request whose client left. It explains nothing.
+pub const EXAMPLE_OF_ABANDONED: &str = "example_of_abandoned";
+
 /// Methods, grouped by their effect on a key (RFC 9110 §9.2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MethodClass {

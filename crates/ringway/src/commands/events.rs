@@ -100,11 +100,8 @@ fn render(events: &[EventView], json: bool) -> Result<String, Failure> {
 /// An event as a line. The subject is left out if it stands in the text. That of an event in a pool is `POOL/SUBJECT`.
 fn line(event: &EventView) -> String {
     let EventView { at_ms, kind, subject, text, .. } = event;
-    let subject = if subject.split('/').all(|part| text.contains(part)) {
-        String::new()
-    } else {
-        format!("{subject}: ")
-    };
+    let missing: Vec<&str> = subject.split('/').filter(|part| !text.contains(part)).collect();
+    let subject = if missing.is_empty() { String::new() } else { missing.join("/") + ": " };
     printable(&format!("{}  {kind:<16}  {subject}{text}", rfc3339(*at_ms)))
 }
 

@@ -416,7 +416,7 @@ pub(super) fn waits_for(row: &WaitingView) -> String {
             "paused" => "until `ringway resume` lets moves start".to_owned(),
             "failed" => format!("for the next attempt, because the last move failed: {detail}"),
             "new_primary" => "for a moment, because its primary is new".to_owned(),
-            "queued" => "for other moves; `ownership.copies_max` limits how many run at once".to_owned(),
+            "queued" => "for other moves before a copy or the primary can change; `ownership.copies_max` limits how many run at once".to_owned(),
             "no_successor" => "for an owner that can lead it, because its primary is stopping".to_owned(),
             why => format!("({why})"),
         };

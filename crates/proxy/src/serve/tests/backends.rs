@@ -17,6 +17,8 @@ fn ordinary_http_backend_gets_no_ringway_headers_and_its_421_is_forwarded() {
         let router = cluster.router(options);
         assert_eq!(call(&router, get()).await, (421, "wrong".to_owned()));
         assert_eq!(call(&router, put("v")).await, (421, "wrong".to_owned()));
+        let ((_, label), cause) = cluster.metrics.traffic()().causes.pop_first().unwrap();
+        assert_eq!((label, cause.count, &cause.example[..5]), ("wrong_place", 2, "PUT /"));
         let heads = node.heads();
         assert!(heads.len() == 2 && heads.iter().all(|head| !head.contains("ringway-")), "{heads:?}");
         assert!(heads[0].contains("\r\nvia: 1.1 me\r\n"), "{heads:?}");
@@ -278,6 +280,7 @@ fn truncated_response_is_counted_as_a_failure() {
         http_body_util::BodyExt::collect(response.into_body()).await.expect_err("the body is too short");
         let traffic = cluster.metrics.traffic()();
         assert_eq!((traffic.failed, traffic.nodes["n0"].errors), (1, 1));
+        assert_eq!(traffic.routes.values().map(|route| route.failed).sum::<u64>(), 1);
         assert!(cluster.counted("ringway_upstream_broken_responses_total{node=\"n0\"} 1"));
     });
 }
