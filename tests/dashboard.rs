@@ -133,6 +133,16 @@ fn dashboard_shows_the_rate_and_errors_of_the_pools_of_a_table() {
 }
 
 /// Panels of rare events show 0 without a series, so a wrong name would look like health.
+/// People link to panels by their numbers, and tools that read them do not look into collapsed rows.
+#[test]
+fn released_panels_keep_their_numbers_outside_collapsed_rows() {
+    let text = fs::read_to_string(shipped("ringway-dashboard.json")).unwrap();
+    let dashboard: serde_json::Value = serde_json::from_str(&text).unwrap();
+    for id in 1..=32 {
+        assert!(dashboard["panels"].as_array().unwrap().iter().any(|panel| panel["id"] == id), "panel {id}");
+    }
+}
+
 #[test]
 fn dashboard_and_alerts_use_only_documented_metrics() {
     let page = fs::read_to_string(shipped("../../docs/reference/metrics.md")).unwrap();

@@ -143,7 +143,7 @@ fn dashboard_shows_the_rate_and_errors_of_redis_commands() {
     assert!(["2xx", "4xx", "5xx"].iter().all(|status| counts.of_status(status) > 0), "{counts:?}");
     let commands = dashboard.totals("Commands", "main", window);
     assert_eq!([commands["main get"].round(), commands["main incr"].round()], [43.0, 5.0], "{commands:?}");
-    dashboard.assert_filled(window, &["Redis"]);
+    dashboard.assert_filled(window, &["Redis", "Redis commands"]);
 }
 
 #[test]

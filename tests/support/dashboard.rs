@@ -12,6 +12,8 @@ use tempfile::TempDir;
 use super::alerts::shipped;
 use super::{Client, Process, encode, eventually, free_port};
 
+/// The name of the line that a panel has if no process has its metric.
+const NOT_IN_USE: &str = "not in use";
 /// The value of a variable for which `All` is chosen.
 const ALL: &str = ".*";
 /// Largest relative difference between a panel and the clients. `rate()` extrapolates to the ends of its window.
@@ -131,13 +133,20 @@ impl Dashboard {
         Window::between(&first, &self.next_scrapes(admins))
     }
 
-    /// Fails if a query has no data, in the panels that are visible at first or in these collapsed rows.
-    pub fn assert_filled(&self, window: Window, opened_rows: &[&str]) {
-        let panels = panels(|row| opened_rows.contains(&row));
-        let is_empty =
-            |target: &Value| !self.lines(target, ALL, window).values().any(|value| value.is_finite());
-        let empty =
-            panels.iter().filter(|panel| panel["targets"].as_array().into_iter().flatten().any(is_empty));
+    /// Fails if a query has no data, in the panels that are visible at first or in these rows. In these rows, a line that
+    /// only says [`NOT_IN_USE`] is no data.
+    pub fn assert_filled(&self, window: Window, used_rows: &[&str]) {
+        let mut is_used = false;
+        let empty = panels(|row| used_rows.contains(&row)).into_iter().filter(|panel| {
+            if panel["type"] == "row" {
+                is_used = used_rows.contains(&panel["title"].as_str().unwrap());
+            }
+            let is_data = |(legend, value): (String, f64)| {
+                value.is_finite() && !(is_used && legend.contains(NOT_IN_USE))
+            };
+            let mut targets = panel["targets"].as_array().into_iter().flatten();
+            targets.any(|target| !self.lines(target, ALL, window).into_iter().any(is_data))
+        });
         let titles: Vec<_> = empty.map(|panel| panel["title"].to_string()).collect();
         assert!(titles.is_empty(), "these panels are empty: {}", titles.join(", "));
     }
@@ -250,8 +259,11 @@ fn panels(is_opened: impl Fn(&str) -> bool) -> Vec<Value> {
     let text = fs::read_to_string(shipped("ringway-dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&text).unwrap();
     let visible = dashboard["panels"].as_array().unwrap();
-    let opened = visible.iter().filter(|row| is_opened(row["title"].as_str().unwrap()));
-    visible.iter().chain(opened.filter_map(|row| row["panels"].as_array()).flatten()).cloned().collect()
+    let with_inner = |panel: &Value| {
+        let inner = panel["panels"].as_array().filter(|_| is_opened(panel["title"].as_str().unwrap()));
+        std::iter::once(panel).chain(inner.into_iter().flatten()).cloned().collect::<Vec<_>>()
+    };
+    visible.iter().flat_map(with_inner).collect()
 }
 
 fn instance(admin: &str) -> &str {
