@@ -1,7 +1,5 @@
 //! The library: docs/guide/library.md.
 
-#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
-
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;

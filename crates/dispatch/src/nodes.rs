@@ -185,6 +185,7 @@ impl Nodes {
         let now = now();
         if outlier.failed(now, &self.outlier) {
             self.metrics.ejection(EJECTED_FAILING);
+            node.metrics.ejection();
             if self.are_plain {
                 tracing::warn!(node = %node.pool.name(), "server keeps failing: its keys' next owners get its requests meanwhile");
             } else {

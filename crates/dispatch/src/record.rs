@@ -76,8 +76,9 @@ pub fn record_failure(
     let has_answered = matches!(failure, AttemptFailure::Refused { .. });
     let elapsed = record_end(dispatcher, request, target, was_sent, has_answered);
     let (node, nodes) = (&target.node, &request.pool.nodes);
-    let record_lost = || {
+    let record_lost = |reason: Reason| {
         node.metrics.failure(elapsed);
+        node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
         nodes.report(node, || dispatcher.now(), false);
     };
     let outcome = match failure {
@@ -96,12 +97,12 @@ pub fn record_failure(
         // The client's fault, so it does not count against the node.
         AttemptFailure::RequestFailed(reason) => AttemptOutcome::RequestBody(reason),
         AttemptFailure::NotSent(reason) => {
-            record_lost();
+            record_lost(reason);
             AttemptOutcome::NotSent(reason)
         }
         AttemptFailure::Lost(reason) | AttemptFailure::GivenUp(reason) => {
             let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
-            record_lost();
+            record_lost(reason);
             node.silence.set(Some(request.page.filter(|_| is_only_page)));
             match reason {
                 Reason::Deadline => AttemptOutcome::Deadline,

@@ -28,8 +28,7 @@ use crate::table::{OpenBody, OpenRequest, follow_response};
 const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
 
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
-const NO_PRIMARY: &str =
-    "no node serves the partition: it is moving, or too few of its owners are alive for a quorum";
+const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";
 
 /// Turns an error into the refusal that another router expects from a node: it holds the request, and sends it again.
 #[cold]

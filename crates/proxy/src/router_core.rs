@@ -209,7 +209,10 @@ impl RouterCore {
     /// that its route names.
     #[inline]
     pub(crate) fn route_metrics(&self, facts: &RequestFacts) -> &RouteCells {
-        self.matched_route_metrics(facts).map_or_else(|| self.dispatcher.metrics.no_route(), |cells| cells)
+        match self.matched_route_metrics(facts) {
+            Some(cells) => cells,
+            None => self.dispatcher.metrics.no_route(),
+        }
     }
 
     #[inline]

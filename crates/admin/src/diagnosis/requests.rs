@@ -1,5 +1,7 @@
 //! What clients get: the requests that fail, are refused or are given up, of all requests, at each backend and on each route.
 
+mod unseen;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -21,17 +23,9 @@ const FAILURES_MIN: u64 = 5;
 const REQUESTS_MIN: u64 = 100;
 /// Servers fail alike if none of them fails more than this many times as often as another.
 const ALIKE_TIMES_MAX: u64 = 3;
-/// Share of the requests, in percent, whose clients may leave without a warning. Browsers cancel some.
-const ABANDONED_WARNING_PERCENT: u64 = 10;
-/// The same for a problem.
-const ABANDONED_PROBLEM_PERCENT: u64 = 50;
 /// For this long after the last failure, failed requests are a problem of a storage cluster.
 const CURRENT: Duration = Duration::from_secs(3);
 
-/// A server rejects unusually many requests if its share is this many times that of the others.
-const REJECTIONS_TIMES_MIN: u64 = 4;
-/// Fewer rejections may come from one client.
-const REJECTIONS_MIN: u64 = 20;
 const SHARED_CAUSE: &str = "look at what the servers share, such as a database or the network";
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -109,6 +103,8 @@ struct Counts {
     rejections: u64,
     /// Attempts without a response.
     unanswered: u64,
+    /// How often outlier detection has begun to bypass a server.
+    ejections: u64,
     /// Requests whose client left. They are no part of `requests`.
     abandoned: u64,
 }
@@ -152,8 +148,15 @@ impl RequestHistory {
         let unit = standards.protocol.traits().unit;
         let judge = Judge { history: self, latest: &latest, causes: &totals.causes, standards, unit };
         let failures = judge.failures();
+        let bypassed =
+            totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
+        let bypassed = bypassed.filter(|finding| !failures.contains_key(&finding.subject));
         let others = judge.refused_connections().into_iter().chain(judge.abandoned()).chain(judge.refusals());
-        self.others = others.chain(judge.rejecting_servers()).chain(judge.failed_handshakes()).collect();
+        self.others = others
+            .chain(judge.rejecting_servers())
+            .chain(judge.failed_handshakes())
+            .chain(bypassed)
+            .collect();
         self.record(latest);
         let before = std::mem::replace(&mut self.failures, failures);
         let ended = before.keys().filter(|subject| !self.failures.contains_key(subject));
@@ -306,15 +309,16 @@ impl<'j> Judge<'j> {
             (format!("{id} responds with errors (5xx) to {errors}"), "see its log")
         };
         let fault = format!("{fault} of {requests} {} in {time}", self.unit);
+        // The causes are those of the whole pool. Errors of other servers do not explain the silence of this one.
+        let cause = self.main_cause(None, recent).filter(|_| unanswered <= errors);
         // Without failover, a restart or a removal can lose keys.
-        let (fault, remedy) =
-            match (self.standards.protocol.traits().fails_over, self.main_cause(None, recent)) {
-                (true, _) => (fault, format!("{remedy}, or take it out of the list")),
-                (false, Some((cause, _))) => {
-                    (fault + &cause, "see its log, and the other findings about it".to_owned())
-                }
-                (false, None) => (fault, "see its log, and that of the proxy".to_owned()),
-            };
+        let (fault, remedy) = match (self.standards.protocol.traits().fails_over, cause) {
+            (true, _) => (fault, format!("{remedy}, or take it out of the list")),
+            (false, Some((cause, _))) => {
+                (fault + &cause, "see its log, and the other findings about it".to_owned())
+            }
+            (false, None) => (fault, "see its log, and that of the proxy".to_owned()),
+        };
         Finding::problem(Code::BackendFails, server, fault, remedy)
     }
 
@@ -418,113 +422,6 @@ impl<'j> Judge<'j> {
         (most > 0 && (all - most) * 3 < count).then_some(id)
     }
 
-    /// Clients with a short timeout leave before any timeout of the proxy makes their requests fail.
-    fn abandoned(&self) -> Vec<Finding> {
-        let is_above = |Recent { counts, has_new_abandoned, .. }: &Recent<'_>, percent| {
-            *has_new_abandoned && is_share(counts.abandoned, counts.requests + counts.abandoned, percent)
-        };
-        let finding = |(subject, recent): (Subject, Recent<'_>)| {
-            let Counts { requests, abandoned, .. } = recent.counts;
-            let (whom, remedy) = match subject.backend() {
-                Some(id) => (id, "see whether it hangs or is overloaded"),
-                None => (
-                    "a response",
-                    "find out why the servers are slow; if clients end long polls themselves, write \
-                     `errors_expected: true` into their route",
-                ),
-            };
-            let (all, unit, time) = (requests + abandoned, self.unit, recent.time);
-            let of_route = |name: &&String| {
-                let route = Subject::Route((*name).clone());
-                self.latest.counts(&route).since(recent.start.counts(&route)).abandoned * 3 > abandoned * 2
-            };
-            let route = self.latest.routes.keys().find(of_route).filter(|_| self.latest.routes.len() > 1);
-            let place = route.map_or_else(String::new, |name| format!(", most of them on route {name}"));
-            let example = self.example(EXAMPLE_OF_ABANDONED, None, &recent);
-            let fault = format!(
-                "clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}{place}{example}, and \
-                 response times leave these out"
-            );
-            let finding = match is_above(&recent, ABANDONED_PROBLEM_PERCENT) {
-                true => Finding::problem(Code::ClientsGiveUp, subject, fault, remedy),
-                false => Finding::warning(Code::ClientsGiveUp, subject, fault, remedy),
-            };
-            self.soften(finding, self.latest.all.abandoned > self.history.latest.all.abandoned)
-        };
-        let (hanging, others): (Vec<_>, Vec<_>) =
-            self.servers().into_iter().partition(|(_, recent)| is_above(recent, ABANDONED_PROBLEM_PERCENT));
-        if !hanging.is_empty()
-            && others.iter().any(|(_, recent)| recent.counts.requests > recent.counts.abandoned)
-        {
-            return hanging.into_iter().map(finding).collect();
-        }
-        let all = self.recent(&Subject::Pool).filter(|all| is_above(all, ABANDONED_WARNING_PERCENT));
-        all.map(|all| finding((Subject::Pool, all))).into_iter().collect()
-    }
-
-    /// A 4xx is no failure. But a server that is alone with many of them has a wrong version or configuration, or has lost
-    /// its data.
-    fn rejecting_servers(&self) -> Vec<Finding> {
-        let is_judged =
-            self.standards.protocol.traits().has_routes && !matches!(self.standards.role, Role::Node);
-        let servers = if is_judged { self.each(&self.latest.servers, Subject::Backend) } else { Vec::new() };
-        let all = servers.iter().fold(Counts::default(), |sum, (_, recent)| sum.plus(recent.counts));
-        let finding = |(server, Recent { counts: own, time, .. }): (Subject, Recent<'_>)| {
-            let (others, minute_ago) = (all.since(own), self.history.minute_ago(self.latest.at)?);
-            let is_unusual = own.rejections >= REJECTIONS_MIN
-                && is_share(own.rejections, own.requests, self.standards.limits.server_percent_max.into())
-                && others.requests >= REJECTIONS_MIN
-                && own.rejections * others.requests
-                    >= REJECTIONS_TIMES_MIN * others.rejections * own.requests
-                && self.latest.counts(&server).rejections > minute_ago.counts(&server).rejections;
-            let fault = format!(
-                "{} responded to {} of {} requests with 4xx in {time}, the other servers {} of {}",
-                server.backend()?,
-                own.rejections,
-                own.requests,
-                others.rejections,
-                others.requests
-            );
-            let remedy =
-                "compare its version, configuration and data with theirs; its log shows the requests";
-            is_unusual.then(|| Finding::warning(Code::BackendRejects, server, fault, remedy))
-        };
-        servers.into_iter().filter_map(finding).collect()
-    }
-
-    fn refused_connections(&self) -> Option<Finding> {
-        let before = self.history.minute_ago(self.latest.at)?.refused_connections;
-        let fault = "new connections of clients are closed at once: as many are open as `edge.connections_max` or the \
-                     limit of open files allows";
-        let remedy = "`ss -tn` on this machine shows which client has them: stop it, or raise the limit";
-        let finding = Finding::problem(Code::ClientsRefused, Subject::Process, fault, remedy);
-        let is_current = self.latest.refused_connections > self.history.latest.refused_connections;
-        (self.latest.refused_connections > before).then(|| self.soften(finding, is_current))
-    }
-
-    /// Scanners fail some handshakes at every public address. So the failures must outnumber the requests to be a problem.
-    fn failed_handshakes(&self) -> Option<Finding> {
-        let (before, Handshakes { connections, failed, example }) =
-            (self.history.minute_ago(self.latest.at)?, &self.latest.handshakes);
-        let is_current = *failed > self.history.latest.handshakes.failed;
-        let failed = failed.saturating_sub(before.handshakes.failed);
-        let connections = connections.saturating_sub(before.handshakes.connections).max(failed);
-        if failed < REJECTIONS_MIN || !is_share(failed, connections, self.standards.limits.percent_max.into())
-        {
-            return None;
-        }
-        let fault = format!(
-            "the TLS handshake failed on {failed} of {connections} new connections in the last minute ({})",
-            text::printable(example)
-        );
-        let remedy =
-            "see that the clients use TLS, and that the certificate has their host name and its whole chain";
-        let is_outage = failed * 2 >= connections && failed >= self.latest.all.since(before.all).requests;
-        let severity = if is_outage { Severity::Problem } else { Severity::Warning };
-        let finding = Finding::warning(Code::HandshakesFail, Subject::Process, fault, remedy);
-        Some(self.soften(Finding { severity, ..finding }, is_current))
-    }
-
     fn advice(&self, (_, label): &CauseKey) -> Option<Advice> {
         self.standards.protocol.advice(label).or_else(|| Advice::of_cause(label))
     }
@@ -591,9 +488,22 @@ impl Sample {
             .iter()
             .map(|(name, it)| (name.clone(), counts(it.requests, it.failed, it.abandoned)));
         let servers = totals.nodes.iter().map(|(id, node)| {
-            let NodeTraffic { answers, errors, incomplete, rejections, failures, abandoned, .. } = *node;
+            let NodeTraffic {
+                answers, errors, incomplete, rejections, failures, ejections, abandoned, ..
+            } = *node;
             let requests = answers + failures;
-            (id.clone(), Counts { requests, errors, incomplete, rejections, unanswered: failures, abandoned })
+            (
+                id.clone(),
+                Counts {
+                    requests,
+                    errors,
+                    incomplete,
+                    rejections,
+                    unanswered: failures,
+                    ejections,
+                    abandoned,
+                },
+            )
         });
         Self {
             at,
@@ -632,6 +542,7 @@ impl Counts {
             incomplete: with(self.incomplete, other.incomplete),
             rejections: with(self.rejections, other.rejections),
             unanswered: with(self.unanswered, other.unanswered),
+            ejections: with(self.ejections, other.ejections),
             abandoned: with(self.abandoned, other.abandoned),
         }
     }

@@ -302,12 +302,47 @@ fn errors_of_servers_are_shown_with_a_request() {
 }
 
 #[test]
+fn server_that_alone_hangs_on_a_part_of_its_requests_is_named() {
+    for (of_a, of_b, is_named) in [(1, 0, false), (2, 0, true), (5, 1, true), (3, 2, false)] {
+        let found =
+            findings_of_attempts(|id, server| server.abandoned += if id == "a" { of_a } else { of_b });
+        let named: Vec<_> = found.iter().map(|it| (it.code, it.subject.backend())).collect();
+        assert_eq!(
+            named,
+            Vec::from_iter(is_named.then_some((Code::ClientsGiveUp, Some("a")))),
+            "{of_a}, {of_b}"
+        );
+    }
+}
+
+#[test]
+fn bypassed_server_is_named_until_it_succeeds() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    let is_named = |at: &u64| {
+        let is_probed = (100..300).contains(at) && at.is_multiple_of(30);
+        let (well, failed) = (if (100..300).contains(at) { 0 } else { 100 }, u64::from(is_probed));
+        let server = totals.nodes.entry("b".to_owned()).or_default();
+        (server.ejections, server.last_failure) = (server.ejections + failed, "wrong certificate");
+        second(&mut history, &mut totals, *at, &[("a", 100, 0, 0), ("b", well, 0, failed)]);
+        history
+            .findings()
+            .iter()
+            .any(|it| it.fault.starts_with("b is bypassed") && it.fault.contains("wrong certificate"))
+    };
+    let named: Vec<u64> = (0..400).filter(is_named).collect();
+    assert!(
+        named.contains(&130) && named.contains(&200) && named.iter().all(|at| (120..300).contains(at)),
+        "{named:?}"
+    );
+}
+
+#[test]
 fn server_is_named_only_if_it_is_alone_with_its_4xx() {
     for (of_a, of_b) in (0..=10).flat_map(|a| (0..=a).map(move |b| (a, b))) {
         let found =
             findings_of_attempts(|id, server| server.rejections += if id == "a" { of_a } else { of_b });
         let named: Vec<_> = found.iter().map(|it| (it.code, it.subject.backend())).collect();
-        let expected = (of_a >= 5 && of_a >= 4 * of_b).then_some((Code::BackendRejects, Some("a")));
+        let expected = (of_a >= 2 && of_a >= 4 * of_b).then_some((Code::BackendRejects, Some("a")));
         assert_eq!(named, Vec::from_iter(expected), "{of_a} and {of_b} of 10");
     }
 }

@@ -226,7 +226,9 @@ impl ReportedFindings {
             BackendFails, BrokenPath, DiskFull, NodeImpaired, NotChecked, RequestsFail, RouteFails, RowMoving,
         };
         let needs_event = |finding: &&Finding| match finding.code {
-            RequestsFail | RouteFails | BackendFails | BrokenPath | NotChecked | RowMoving => false,
+            // Failures have events of their own, but a server that is only bypassed has none.
+            BackendFails => finding.is_warning() && own.contains(finding),
+            RequestsFail | RouteFails | BrokenPath | NotChecked | RowMoving => false,
             DiskFull | NodeImpaired => true,
             _ => own.contains(finding),
         };

@@ -106,6 +106,8 @@ impl TrafficTotals {
             node.answers[StatusClass::ClientError.index()].value().saturating_sub(turned_away);
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
         total.failures += node.failures.value();
+        total.ejections += node.ejections.value();
+        total.last_failure = total.last_failure.max(node.last_failure.lock().map_or("", |why| *why));
         total.abandoned += node.abandoned.value();
         total.connections += u64::try_from(node.connections.open.value()).unwrap_or(0);
         total.durations.add(&node.duration);
@@ -163,6 +165,10 @@ pub struct NodeTraffic {
     pub rejections: u64,
     /// Number of attempts without a response.
     pub failures: u64,
+    /// Why one of the last attempts got no response. Empty if none has failed.
+    pub last_failure: &'static str,
+    /// How often outlier detection has begun to bypass the node.
+    pub ejections: u64,
     /// Number of attempts whose client left before the response began.
     pub abandoned: u64,
     /// Number of open connections.

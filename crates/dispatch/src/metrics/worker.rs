@@ -1,6 +1,7 @@
 //! The counters of one worker, and the handles through which its code counts.
 
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -203,6 +204,10 @@ pub(crate) struct NodeCells {
     /// The part of the 4xx in `answers` that told the router to ask again, or elsewhere.
     pub(crate) turned_away: Counter,
     pub(crate) failures: Counter,
+    /// Why the last attempt without a response has failed.
+    pub(crate) last_failure: Mutex<&'static str>,
+    /// How often outlier detection has begun to bypass the node.
+    pub(crate) ejections: Counter,
     /// Attempts whose client left before the response began.
     pub(crate) abandoned: Counter,
     pub(crate) duration: Histogram,
@@ -432,6 +437,18 @@ impl NodeMetrics {
     /// Marks a response that was counted as one that no client gets: the router asks again, or elsewhere.
     pub(crate) fn turned_away(&self) {
         self.0.turned_away.increment();
+    }
+
+    /// Notes why an attempt got no response, for the diagnosis.
+    pub(crate) fn note_failure(&self, why: &'static str) {
+        if let Ok(mut last) = self.0.last_failure.try_lock() {
+            *last = why;
+        }
+    }
+
+    /// Counts that outlier detection begins to bypass the node.
+    pub(crate) fn ejection(&self) {
+        self.0.ejections.increment();
     }
 
     /// Counts an attempt without a response.
