@@ -134,7 +134,15 @@ fn nodes_with_a_wrong_clock_gossip_key_or_advertised_address_are_reported() {
     stranger.wait_for_output("not ready yet");
     let words = ["127.0.0.1 sends gossip that the keyring of n1 does not decrypt", "gossip.keyring_file"];
     assert_named(admin, &words, &["does not decrypt", "gossip.keyring_file"]);
-    Targets(&[("n1", admin)]).assert_alerts(&["RingwayOtherKeyring"], || wait_for(Duration::from_secs(6)));
+    // The pauses between the stranger's attempts grow.
+    let dropped = || {
+        let metrics = Client::new().get(&format!("{admin}/metrics")).text();
+        metrics.lines().filter(|line| line.contains("event=\"dropped_key\"")).collect::<String>()
+    };
+    Targets(&[("n1", admin)]).assert_alerts(&["RingwayOtherKeyring"], || {
+        let before = dropped();
+        eventually("a further packet is dropped", || (dropped() != before).then_some(()));
+    });
     stranger.kill();
 
     keyring_file(dir, "n4", KEY);

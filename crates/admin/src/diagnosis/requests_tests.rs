@@ -303,7 +303,7 @@ fn errors_of_servers_are_shown_with_a_request() {
 
 #[test]
 fn server_that_alone_hangs_on_a_part_of_its_requests_is_named() {
-    for (of_a, of_b, is_named) in [(1, 0, false), (2, 0, true), (5, 1, true), (3, 2, false)] {
+    for (of_a, of_b, is_named) in [(1, 0, false), (2, 0, true), (6, 1, true), (5, 1, false)] {
         let found =
             findings_of_attempts(|id, server| server.abandoned += if id == "a" { of_a } else { of_b });
         let named: Vec<_> = found.iter().map(|it| (it.code, it.subject.backend())).collect();
