@@ -164,7 +164,7 @@ fn directory_that_forgets_its_keys_is_a_problem_with_an_event() {
             .then_some(())
     });
     eventually("the event", || printed("events").contains("the directory now returns 404: 1;").then_some(()));
-    eventually("the log line", || photos.proxy.process.log().contains("(refusals; ").then_some(()));
+    eventually("the log line", || photos.proxy.process.log().contains("restore them").then_some(()));
     assert!(
         printed("status").contains("`ann`") && !photos.proxy.process.log().contains("`ann`"),
         "keys are private"
