@@ -29,15 +29,16 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use ringway_topology::{Weight, ZoneName};
+use ringway_topology::{NodeId, Weight};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::endpoint::{ClientTls, Endpoint};
 use crate::list::{BackendAddress, ListedBackend};
-use crate::names::node_id;
-use crate::resolve::{Listing, Reading};
+use crate::listing::{Listing, Reading};
+use crate::names::{node_id, zone_name};
 use crate::resolver::ResolverOptions;
 use crate::retry::{Backoff, READ_INTERVAL_MIN};
 
@@ -175,7 +176,11 @@ async fn query(options: &ConsulOptions, index: u64) -> Result<Answer, String> {
             "{endpoint} leaves out instances that `token` may not read; allow it `node:read` and `service:read`"
         ));
     }
-    let instances: Vec<Instance> = endpoint.parse(&body)?;
+    let instances: Vec<Value> = endpoint.parse(&body)?;
+    if !instances.iter().any(|instance| instance.get("Service").is_some()) {
+        // A list of other things comes from another program, and this error says so.
+        endpoint.parse::<Vec<Instance>>(&body)?;
+    }
     let next = next.ok_or_else(|| {
         format!(
             "{endpoint} responds without X-Consul-Index; check that no proxy before it removes this header"
@@ -188,7 +193,7 @@ async fn query(options: &ConsulOptions, index: u64) -> Result<Answer, String> {
             options.service
         ));
     }
-    Ok(Answer { reading: listing(&options.service, instances), index: next, may_hide })
+    Ok(Answer { reading: listing(&options.service, &instances), index: next, may_hide })
 }
 
 fn target(options: &ConsulOptions, index: u64) -> String {
@@ -223,15 +228,12 @@ struct Instance {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Node {
-    node: String,
     address: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ServiceInstance {
-    #[serde(rename = "ID")]
-    id: String,
     #[serde(default)]
     address: String,
     port: u32,
@@ -258,34 +260,67 @@ impl Check {
     }
 }
 
-fn listing(service: &str, instances: Vec<Instance>) -> Reading {
-    if instances.is_empty() {
-        return Err(format!("Consul knows no instance of `{service}`"));
+fn listing(service: &str, instances: &[Value]) -> Reading {
+    let mut listing = Listing::default();
+    for json in instances {
+        // The names are read apart from the rest, because an invalid instance must be named, too.
+        let (node, instance) = (json["Node"]["Node"].as_str(), json["Service"]["ID"].as_str());
+        let id = match (node, instance) {
+            (Some(node), Some(instance)) if instance == service => node_id(node),
+            (Some(node), Some(instance)) => node_id(&format!("{node}.{instance}")),
+            _ => Err("the name of its node or its id is missing".to_owned()),
+        };
+        let place = format!("the instance `{}` on node `{}`", instance.unwrap_or("?"), node.unwrap_or("?"));
+        listing.add(place, id.clone().ok(), id.and_then(|id| backend(id, json)));
     }
-    let backends = instances.into_iter().map(|instance| backend(service, instance));
-    Ok(Listing::from(backends.collect::<Result<Vec<_>, String>>()?))
+    listing.into_reading(|| format!("Consul knows no instance of `{service}`"))
 }
 
-fn backend(name: &str, instance: Instance) -> Result<ListedBackend, String> {
-    let Instance { node, service, checks } = instance;
-    let id = if service.id == name { node.node.clone() } else { format!("{}.{}", node.node, service.id) };
-    let problem = |problem: &dyn fmt::Display| {
-        format!("the instance `{}` on node `{}`: {problem}", service.id, node.node)
-    };
+fn backend(id: NodeId, json: &Value) -> Result<ListedBackend, String> {
+    let Instance { node, service, checks } =
+        Instance::deserialize(json).map_err(|error| format!("it cannot be read: {error}"))?;
     let host = if service.address.is_empty() { &node.address } else { &service.address };
     let text = match host.parse::<std::net::Ipv6Addr>() {
         Ok(ip) => format!("[{ip}]:{}", service.port),
         Err(_) => format!("{host}:{}", service.port),
     };
     let address: BackendAddress =
-        text.parse().map_err(|error| problem(&format!("`{text}` is not an address: {error}")))?;
+        text.parse().map_err(|error| format!("`{text}` is not an address: {error}"))?;
     let metadata = service.meta.unwrap_or_default();
-    let zone =
-        metadata.get("zone").map(|zone| ZoneName::new(zone)).transpose().map_err(|error| problem(&error))?;
+    let zone = metadata.get("zone").and_then(|zone| zone_name(zone));
     let weight = service.weights.map_or(1, |weights| weights.passing.clamp(1, Weight::MAX));
     let drain = checks.iter().any(Check::is_maintenance);
-    let mut backend = ListedBackend::new(node_id(&id).map_err(|error| problem(&error))?, address);
+    let mut backend = ListedBackend::new(id, address);
     backend.weight = Weight::new(weight).unwrap_or(Weight::ONE);
     (backend.zone, backend.drain, backend.metadata) = (zone, drain, metadata);
     Ok(backend)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn invalid_consul_instances_are_named_beside_the_valid_ones() {
+        let instance = |node: &str, port: Value, zone: &str| {
+            let service = json!({ "ID": "web", "Address": "", "Port": port, "Meta": { "zone": zone } });
+            json!({ "Node": { "Node": node, "Address": "127.0.0.1" }, "Service": service })
+        };
+        let instances = [
+            instance("n1", json!(80), "AZ1"),
+            instance("n2", json!(81), "az2"),
+            instance("n3", json!(0), "a"),
+            instance("n4", json!("http"), "a"),
+            json!(7),
+        ];
+        let Listing { backends, invalid, .. } = listing("web", &instances).unwrap();
+        let zones: Vec<_> = backends.iter().map(|it| it.zone.as_ref().unwrap().as_str()).collect();
+        assert_eq!(zones, ["az1", "az2"]);
+        let ids: Vec<_> = invalid.iter().map(|(_, entry)| entry.id.as_ref().map(NodeId::as_str)).collect();
+        assert_eq!(ids, [Some("n3"), Some("n4"), None]);
+        let problem = listing("web", &instances[2..]).unwrap_err();
+        assert!(problem.starts_with("the instance `web` on node `n3`: `127.0.0.1:0` is not"), "{problem}");
+    }
 }

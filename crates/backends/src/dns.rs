@@ -11,23 +11,32 @@
 //!
 //! *Ids of backends.* With SRV records, the id is the first label of the target: `cache-0` for
 //! `cache-0.cache.prod.svc.cluster.local`. If two targets share the first label, the id has more labels. If a host has
-//! several ports, the id also contains the port. With A and AAAA records, the id is the address. A server that returns
-//! with another address therefore gets other keys, so use these records only for services without state.
+//! several ports, the id also contains the port. So a new record can rename another target, which is reported for an
+//! hour. With [`DnsRecords::SrvByHostAndPort`], the id is always the whole host and the port. With A and AAAA records,
+//! the id is the address. A server that returns with another address therefore gets other keys, so use these records
+//! only for services without state.
 //!
 //! *SRV records.* Only the records with the lowest priority value are used (RFC 2782). The other records name spare
 //! servers. The weights are ignored, because CoreDNS changes all weights whenever a server comes or goes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use ringway_control::backends::RenamedBackend;
+use ringway_topology::NodeId;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::list::{BackendAddress, ListedBackend};
+use crate::listing::{Listing, Reading};
 use crate::names::node_id;
 use crate::reachable::one_family;
-use crate::resolve::{Listing, Reading, lookup_interval};
+use crate::resolve::lookup_interval;
 use crate::resolver::{LookupError, Resolver, ResolverOptions, ServiceTarget, SrvRecords};
 use crate::retry::{Backoff, random_up_to};
+
+/// For this long, a change of a target's name is reported.
+const RENAME_SHOWN: Duration = Duration::from_secs(3_600);
 
 /// The records that list the backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +44,11 @@ pub enum DnsRecords {
     /// SRV records: `_http._tcp.cache.prod.svc.cluster.local.`
     Srv {
         /// The name that has the SRV records. A final dot avoids queries for search domains.
+        name: String,
+    },
+    /// SRV records whose backends are named by whole host and port, so that no record changes the name of another.
+    SrvByHostAndPort {
+        /// The name that has the SRV records.
         name: String,
     },
     /// A records, or AAAA records if there are no A records or this machine has only IPv6.
@@ -60,9 +74,11 @@ pub(crate) async fn follow_records(options: DnsOptions, readings: mpsc::Sender<R
     let DnsOptions { records, resolver } = options;
     let resolver = Resolver::new(resolver);
     let mut backoff = Backoff::default();
+    let mut renames = Renames::default();
     loop {
         let (reading, pause) = match query(&resolver, &records).await {
-            Ok((listing, ttl)) => {
+            Ok((mut listing, ttl)) => {
+                listing.renamed = renames.update(Instant::now(), &listing.backends);
                 backoff = Backoff::default();
                 // The jitter of a tenth spreads the queries of proxies that started together.
                 (Ok(listing), ttl - random_up_to(ttl / 10))
@@ -76,12 +92,13 @@ pub(crate) async fn follow_records(options: DnsOptions, readings: mpsc::Sender<R
     }
 }
 
-async fn query(resolver: &Resolver, records: &DnsRecords) -> Result<(Listing, std::time::Duration), String> {
+async fn query(resolver: &Resolver, records: &DnsRecords) -> Result<(Listing, Duration), String> {
     match records {
-        DnsRecords::Srv { name } => {
+        DnsRecords::Srv { name } | DnsRecords::SrvByHostAndPort { name } => {
+            let names = if matches!(records, DnsRecords::Srv { .. }) { short_names } else { full_names };
             let service = resolver.service(name).await.map_err(LookupError::into_text)?;
             let ttl = lookup_interval(service.ttl);
-            Ok((listing(name, service)?, ttl))
+            Ok((listing(name, service, names)?, ttl))
         }
         DnsRecords::Addresses { host, port } => {
             let records = resolver.addresses(host).await.map_err(LookupError::into_text)?;
@@ -97,32 +114,40 @@ async fn query(resolver: &Resolver, records: &DnsRecords) -> Result<(Listing, st
     }
 }
 
-/// The backends in SRV records.
-fn listing(name: &str, service: SrvRecords) -> Result<Listing, String> {
+/// The backends in SRV records. An invalid record changes neither the priority in use nor the name of another target.
+fn listing(name: &str, service: SrvRecords, names: fn(&[ServiceTarget]) -> Vec<String>) -> Reading {
     let SrvRecords { mut targets, addresses, .. } = service;
     // The target `.` means that the service does not exist (RFC 2782).
     targets.retain(|target| !target.host.is_empty());
-    let priority = targets.iter().map(|target| target.priority).min();
-    targets.retain(|target| Some(target.priority) == priority);
+    let valid = targets.iter().filter(|target| address(target).is_ok());
+    let priority = valid.map(|target| target.priority).min().unwrap_or(u16::MAX);
+    targets.retain(|target| target.priority <= priority);
     targets.sort_unstable();
     targets.dedup();
-    if targets.is_empty() {
-        return Err(format!("the SRV record of `{name}` says that there is no such service"));
+    let (valid, invalid): (Vec<_>, Vec<_>) = targets.into_iter().partition(|target| address(target).is_ok());
+    let named = valid.iter().zip(names(&valid)).chain(invalid.iter().zip(full_names(&invalid)));
+    let mut listing = Listing::default();
+    listing.addresses = addresses;
+    for (target, id) in named {
+        let backend = address(target).and_then(|address| Ok(ListedBackend::new(node_id(&id)?, address)));
+        listing.add(format!("the SRV record for `{}`", target.host), None, backend);
     }
-    let names = names(&targets);
-    let backend = |(target, id): (&ServiceTarget, String)| {
-        let text = format!("{}:{}", target.host, target.port);
-        let address =
-            text.parse().map_err(|problem| format!("an SRV record of `{name}` names `{text}`: {problem}"))?;
-        Ok(ListedBackend::new(node_id(&id)?, address))
-    };
-    let backends = targets.iter().zip(names).map(backend).collect::<Result<Vec<_>, String>>()?;
-    Ok(Listing { backends, addresses })
+    listing.into_reading(|| format!("the SRV record of `{name}` says that there is no such service"))
+}
+
+fn address(target: &ServiceTarget) -> Result<BackendAddress, String> {
+    let text = format!("{}:{}", target.host, target.port);
+    text.parse().map_err(|problem| format!("`{text}` is not an address: {problem}"))
+}
+
+/// The whole host and the port of every target.
+fn full_names(targets: &[ServiceTarget]) -> Vec<String> {
+    targets.iter().map(|target| format!("{}-{}", target.host, target.port)).collect()
 }
 
 /// A distinct name for every target: as few labels of its host as possible, and also the port if the host has several
 /// ports.
-fn names(targets: &[ServiceTarget]) -> Vec<String> {
+fn short_names(targets: &[ServiceTarget]) -> Vec<String> {
     let mut ports: BTreeMap<&str, usize> = BTreeMap::new();
     for target in targets {
         *ports.entry(&target.host).or_default() += 1;
@@ -148,10 +173,37 @@ fn names(targets: &[ServiceTarget]) -> Vec<String> {
     targets.iter().map(name).collect()
 }
 
+/// Notices targets that stay listed and get another name.
+#[derive(Default)]
+struct Renames {
+    ids: BTreeMap<BackendAddress, NodeId>,
+    /// The last change of each listed target, and its time.
+    recent: BTreeMap<BackendAddress, (Instant, RenamedBackend)>,
+}
+
+impl Renames {
+    /// Compares a list with the previous one, and returns the changes of the last [`RENAME_SHOWN`].
+    fn update(&mut self, now: Instant, backends: &[ListedBackend]) -> Vec<RenamedBackend> {
+        let ids: BTreeMap<_, _> = backends.iter().map(|it| (it.address.clone(), it.id.clone())).collect();
+        for (address, to) in &ids {
+            let Some(from) = self.ids.remove(address).filter(|from| from != to) else { continue };
+            tracing::warn!(
+                %from,
+                %to,
+                "another SRV record has changed the name of a backend, and its keys move; `names: host_and_port` in \
+                 `dns` prevents that"
+            );
+            self.recent.insert(address.clone(), (now, RenamedBackend { from, to: to.clone() }));
+        }
+        self.recent.retain(|address, (at, _)| now < *at + RENAME_SHOWN && ids.contains_key(address));
+        self.ids = ids;
+        self.recent.values().map(|(_, renamed)| renamed.clone()).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
-    use std::time::Duration;
 
     use super::*;
 
@@ -166,7 +218,7 @@ mod tests {
     }
 
     fn listed(targets: &[(u16, &str, u16)]) -> Vec<(String, String)> {
-        let list = listing("_http._tcp.x", service(targets)).unwrap().backends;
+        let list = listing("_http._tcp.x", service(targets), short_names).unwrap().backends;
         list.into_iter().map(|backend| (backend.id.to_string(), backend.address.to_string())).collect()
     }
 
@@ -192,7 +244,7 @@ mod tests {
     #[test]
     fn only_srv_targets_with_the_lowest_priority_number_are_used() {
         assert_eq!(ids(&[(10, "spare.x", 80), (0, "a.x", 80), (0, "a.x", 80)]), ["a"]);
-        let error = listing("_http._tcp.x", service(&[(0, "", 0)])).unwrap_err();
+        let error = listing("_http._tcp.x", service(&[(0, "", 0)]), short_names).unwrap_err();
         assert!(error.contains("no such service"), "{error}");
     }
 
@@ -200,6 +252,30 @@ mod tests {
     fn backend_gets_the_address_that_the_srv_response_contains() {
         let mut service = service(&[(0, "a.x", 80)]);
         service.addresses.insert("a.x".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
-        assert_eq!(listing("x", service).unwrap().addresses.len(), 1);
+        assert_eq!(listing("x", service, short_names).unwrap().addresses.len(), 1);
+    }
+
+    #[test]
+    fn invalid_srv_record_is_named_and_changes_no_other_backend() {
+        let targets = [(0, "a b.x", 80), (5, "a.x", 0), (5, "a.x", 80), (9, "spare.x", 0)];
+        assert_eq!(ids(&targets), ["a"]);
+        assert_eq!(listing("x", service(&targets), short_names).unwrap().invalid.len(), 2);
+    }
+
+    #[test]
+    fn second_srv_port_renames_a_backend_only_under_short_names_and_is_reported_for_an_hour() {
+        let (start, targets) = (Instant::now(), [(0, "a.x", 80), (0, "b.x", 80), (0, "a.x", 81)]);
+        let list = |count: usize, names| listing("x", service(&targets[..count]), names).unwrap().backends;
+        let mut renames = Renames::default();
+        assert_eq!(renames.update(start, &list(2, short_names)), []);
+        let renamed = [RenamedBackend { from: "a".parse().unwrap(), to: "a-80".parse().unwrap() }];
+        assert_eq!(renames.update(start, &list(3, short_names)), renamed);
+        assert_eq!(renames.update(start + RENAME_SHOWN / 2, &list(3, short_names)), renamed);
+        assert_eq!(renames.update(start + RENAME_SHOWN, &list(3, short_names)), []);
+        let mut renames = Renames::default();
+        for count in [2, 3, 1] {
+            assert_eq!(renames.update(start, &list(count, full_names)), []);
+        }
+        assert_eq!(list(1, full_names)[0].id.as_str(), "a.x-80", "keys belong to this name");
     }
 }

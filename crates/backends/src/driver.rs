@@ -18,7 +18,7 @@ use tracing::Instrument;
 
 use crate::check::{CheckConnector, HealthOptions};
 use crate::report;
-use crate::resolve::{ListAdditions, UnresolvedBackends};
+use crate::resolve::{ListAdditions, ListFaults};
 use crate::ring_name::RingNamePattern;
 use crate::source::Source;
 
@@ -114,6 +114,7 @@ impl Backends {
     pub fn start_filtered(section: String, options: BackendsOptions, filter: Option<ListFilter>) -> Self {
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
         let BackendSettings { source, ring_name, hold_removed, health } = backends.clone();
+        let ring = settings.algorithm.ring();
         let snapshot = SnapshotCell::new(Map::empty(Arc::new(settings.clone())));
         let plane = BackendPlaneOptions {
             settings,
@@ -136,7 +137,7 @@ impl Backends {
         let (failure_sender, failure) = watch::channel(None);
         let (changes_sender, changes) = mpsc::channel(1);
         let (settings_sender, settings) = watch::channel(backends);
-        let additions = ListAdditions { ring_name, ..ListAdditions::default() };
+        let additions = ListAdditions { ring_name, ring, ..ListAdditions::default() };
         let driver = Driver {
             plane,
             section,
@@ -276,7 +277,7 @@ fn follow(
     filter: Option<&ListFilter>,
 ) -> mpsc::Receiver<Observation> {
     let (sender, observations) = mpsc::channel(OBSERVATIONS_MAX);
-    tokio::spawn(source.run_with(additions.clone(), sender));
+    tokio::spawn(source.run_with(additions.clone(), sender).in_current_span());
     let Some(filter) = filter else { return observations };
     let (sender, filtered) = mpsc::channel(OBSERVATIONS_MAX);
     filter(observations, sender);
@@ -367,7 +368,7 @@ impl Driver {
         if has_other_source {
             self.plane.set_source(now, source.setting_in(&self.section), source.is_fixed());
             // The task of the previous source may still write its own.
-            self.additions.unresolved = UnresolvedBackends::default();
+            self.additions.faults = ListFaults::default();
             self.additions.ring_name = ring_name;
             self.observations = follow(source, &self.additions, self.filter.as_ref());
         }
@@ -430,7 +431,10 @@ impl Driver {
     fn publish_view(&mut self, now: Duration) {
         let mut view = self.plane.view(now);
         if let Some(backends) = &mut view.backends {
-            backends.unresolved = self.additions.unresolved.get();
+            let ListFaults { unresolved, unusable, renamed } = &self.additions.faults;
+            backends.unresolved = unresolved.get();
+            backends.unusable = unusable.get();
+            backends.renamed = renamed.get();
         }
         self.views.send_replace(Arc::new(view));
         (self.viewed_at, self.is_view_stale) = (now, false);

@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::endpoint::{ClientTls, Endpoint};
+use crate::listing::Reading;
 use crate::members::{FollowEnd, Member, follow_members};
-use crate::resolve::Reading;
 use crate::resolver::ResolverOptions;
 
 mod gateway;

@@ -9,9 +9,9 @@
 //! | `parse` | parses the file's text, which has the syntax of `backends.list` |
 //! | `resolver` | the DNS settings for host names in the list |
 //!
-//! If the file is missing, empty, invalid or longer than [`FILE_BYTES_MAX`], the problem is reported and the last list
-//! stays in use. A changed text counts only after two reads in a row have returned it, because a half-written file may
-//! be a valid list of fewer backends.
+//! If the file is missing, empty, no list or longer than [`FILE_BYTES_MAX`], the problem is reported and the last list
+//! stays in use. With [`TolerantFileOptions`], an invalid entry does not stop the others. A changed text counts only
+//! after two reads in a row have returned it, because a half-written file may be a valid list of fewer backends.
 
 use std::fmt;
 use std::fs::File;
@@ -20,11 +20,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_control::backends::UnusableEntry;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::list::ListedBackend;
-use crate::resolve::{Listing, Reading};
+use crate::listing::{Listing, Reading};
+use crate::names::node_id;
 use crate::resolver::ResolverOptions;
 
 /// Largest accepted file, in bytes. A list of 4,096 backends (the maximum) takes less than 1 MiB.
@@ -76,9 +78,73 @@ impl PartialEq for FileOptions {
 
 impl Eq for FileOptions {}
 
+/// Parses a file's text entry by entry. An error concerns the whole file, and names the cause and the line.
+pub type ParseEntries = Arc<dyn Fn(&str) -> Result<Vec<FileEntry>, String> + Send + Sync>;
+
+/// An entry of a list file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FileEntry {
+    /// A backend.
+    Valid(ListedBackend),
+    /// An entry that lists no backend.
+    Invalid {
+        /// The name as it is written. The backend of this name keeps its last valid form.
+        name: String,
+        /// The cause, the line and the entry, for people.
+        problem: String,
+    },
+}
+
+/// A file that lists backends, and whose invalid entries do not stop the others.
+#[derive(Clone)]
+pub struct TolerantFileOptions {
+    /// The file, or a symbolic link to it.
+    pub path: PathBuf,
+    /// The parser for the file's text.
+    pub parse: ParseEntries,
+    /// The DNS settings for host names in the list.
+    pub resolver: ResolverOptions,
+}
+
+impl TolerantFileOptions {
+    /// Reads the entries once. Blocks the thread.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is no list. The message names the cause, but not the path.
+    pub fn read(&self) -> Result<Vec<FileEntry>, String> {
+        (self.parse)(&decode_text(read_whole(&self.path, FILE_BYTES_MAX)?)?)
+    }
+}
+
+impl From<FileOptions> for TolerantFileOptions {
+    fn from(FileOptions { path, parse, resolver }: FileOptions) -> Self {
+        let parse = move |text: &str| Ok(parse(text)?.into_iter().map(FileEntry::Valid).collect());
+        Self { path, parse: Arc::new(parse), resolver }
+    }
+}
+
+impl fmt::Debug for TolerantFileOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, parse: _, resolver } = self;
+        f.debug_struct("TolerantFileOptions")
+            .field("path", path)
+            .field("resolver", resolver)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Ignores `parse` in comparisons, because all files have the same syntax.
+impl PartialEq for TolerantFileOptions {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path && self.resolver == other.resolver
+    }
+}
+
+impl Eq for TolerantFileOptions {}
+
 /// Reads the file every second, until the receiver is dropped.
-pub(crate) async fn follow_file(options: FileOptions, readings: mpsc::Sender<Reading>) {
-    let FileOptions { path, parse, resolver: _ } = options;
+pub(crate) async fn follow_file(options: TolerantFileOptions, readings: mpsc::Sender<Reading>) {
+    let TolerantFileOptions { path, parse, resolver: _ } = options;
     let mut unconfirmed = None;
     let mut accepted = None;
     loop {
@@ -93,7 +159,7 @@ pub(crate) async fn follow_file(options: FileOptions, readings: mpsc::Sender<Rea
         }
         if is_new {
             let list = text.as_ref().map_err(String::clone).and_then(|text| parse(text));
-            let reading = list.map(Listing::from).map_err(|problem| format!("{}: {problem}", path.display()));
+            let reading = list.and_then(listing).map_err(|problem| format!("{}: {problem}", path.display()));
             accepted = Some((text, reading));
         }
         let reading = accepted.as_ref().map(|(_, reading)| reading.clone()).expect("read above");
@@ -102,6 +168,20 @@ pub(crate) async fn follow_file(options: FileOptions, readings: mpsc::Sender<Rea
         }
         sleep(READ_INTERVAL).await;
     }
+}
+
+fn listing(entries: Vec<FileEntry>) -> Reading {
+    let mut listing = Listing::default();
+    for entry in entries {
+        match entry {
+            FileEntry::Valid(backend) => listing.backends.push(backend),
+            FileEntry::Invalid { name, problem } => {
+                let entry = UnusableEntry::new(node_id(&name).ok(), &problem);
+                listing.invalid.push((name, entry));
+            }
+        }
+    }
+    listing.into_reading(|| "names no server".to_owned())
 }
 
 /// Reads the file once and waits however long that takes, because a second try would block another thread. Returns
@@ -233,7 +313,7 @@ mod tests {
         let path = dir.path().join("list");
         fs::write(&path, "a 127.0.0.1:80\nb 127.0.0.2:80\n").unwrap();
         let (sender, mut readings) = mpsc::channel(1);
-        tokio::spawn(follow_file(options(path.clone()), sender));
+        tokio::spawn(follow_file(options(path.clone()).into(), sender));
         let ids =
             |reading: Reading| reading.unwrap().backends.iter().map(|b| b.id.to_string()).collect::<String>();
         assert_eq!(ids(readings.recv().await.unwrap()), "ab");
@@ -273,5 +353,13 @@ mod tests {
         assert_eq!(next(&mut reports, &[]).await.unwrap(), ["a"], "a byte order mark is no part of the text");
         assert!(read_whole(dir.path(), 9).unwrap_err().contains("regular file"));
         assert!(read_whole(Path::new("/dev/zero"), 9).unwrap_err().contains("regular file"));
+    }
+
+    #[test]
+    fn invalid_file_entry_has_the_id_that_its_name_suggests() {
+        let invalid = FileEntry::Invalid { name: "Web_2".to_owned(), problem: "line 2: typo".to_owned() };
+        let valid = FileEntry::Valid(parse("a 127.0.0.1:80").unwrap().remove(0));
+        assert_eq!(listing(vec![valid, invalid.clone()]).unwrap().invalid[0].1.id, "web-2".parse().ok());
+        assert_eq!(listing(vec![invalid]), Err("line 2: typo".to_owned()));
     }
 }

@@ -14,7 +14,7 @@
 //! - A [`Source`] runs as a task, which ends when its receiver is dropped. It sends the list, or the reason why the
 //!   list cannot be read, as an [`Observation`].
 //! - Sources and health checks decide nothing. The pure code in [`ringway_control::backends`] decides what an empty
-//!   list, a missing backend or a failed check means.
+//!   list, an unusable entry, a missing backend or a failed check means.
 //! - Only the driver publishes maps.
 //!
 //! | source | reads |
@@ -61,6 +61,7 @@ mod endpoint;
 pub mod etcd;
 pub mod file;
 mod list;
+mod listing;
 mod members;
 mod names;
 mod reachable;
@@ -79,13 +80,13 @@ pub use dns::{DnsOptions, DnsRecords};
 pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListFilter};
 pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
-pub use file::{FileOptions, ParseList};
+pub use file::{FileEntry, FileOptions, ParseEntries, ParseList, TolerantFileOptions};
 pub use list::{BackendAddress, ListedBackend};
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{
     Backend, BackendEvent, BackendStatus, BackendsView, CheckOrder, CheckRules, HOLD_REMOVED_DEFAULT,
-    Observation, RING_NAME_LABEL,
+    Observation, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
 };
 pub use source::Source;
 pub use zookeeper::{Ensemble, ZooKeeperOptions};

@@ -3,7 +3,7 @@
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::resolve::Reading;
+use crate::listing::Reading;
 use crate::retry::{Backoff, READ_INTERVAL_MIN};
 
 /// Why following a member has ended.
@@ -77,7 +77,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::resolve::Listing;
+    use crate::listing::Listing;
 
     /// A member that works from a given time on.
     struct Restarting {

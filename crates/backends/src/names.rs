@@ -1,9 +1,9 @@
-//! Makes ids of backends from their names in other systems.
+//! Makes ids and zones of backends from their names in other systems.
 //!
 //! The placement depends on these ids. So the same name must give the same id in every proxy, and after every restart
 //! and upgrade.
 
-use ringway_topology::NodeId;
+use ringway_topology::{NodeId, ZoneName};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of bytes kept of a name that is too long. `-` and 16 hex digits follow them.
@@ -25,6 +25,16 @@ pub(crate) fn node_id(text: &str) -> Result<NodeId, String> {
     let id = NodeId::new(name)
         .or_else(|error| if name.len() > PREFIX_BYTES { NodeId::new(&shortened()) } else { Err(error) });
     id.map_err(|_| format!("`{}` holds no letter or digit that a name could be made of", text.escape_debug()))
+}
+
+/// Makes a zone of `text`, as [`node_id`] makes an id. A text without a Latin letter or a digit gives a hash, and a blank
+/// text gives no zone.
+pub(crate) fn zone_name(text: &str) -> Option<ZoneName> {
+    if text.trim().is_empty() {
+        return None;
+    }
+    let hashed = |_| format!("zone-{:016x}", xxh3_64(text.as_bytes()));
+    ZoneName::new(&node_id(text).map_or_else(hashed, |id| id.to_string())).ok()
 }
 
 fn trim(name: &str) -> &str {
@@ -56,5 +66,18 @@ mod tests {
             "nomad-task-6f1c-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-80d382765390199a",
             "keys belong to it"
         );
+    }
+
+    #[test]
+    fn zones_from_registries_are_converted_and_valid_ones_stay() {
+        let zone = |text: &str| zone_name(text).map(|zone| zone.to_string());
+        let longest = "a".repeat(63);
+        for (text, name) in
+            [("AZ1", "az1"), ("eu_west", "eu-west"), ("a--1.b", "a--1.b"), (&longest, &longest)]
+        {
+            assert_eq!(zone(text).as_deref(), Some(name));
+        }
+        assert_eq!(zone(" "), None);
+        assert!(zone("東京").is_some() && zone("東京") != zone("大阪"));
     }
 }

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use ringway_control::backends::RING_NAME_LABEL;
-use ringway_topology::{NodeId, Weight, ZoneName};
+use ringway_topology::{NodeId, Weight};
 use serde::Deserialize;
 
 use crate::list::{BackendAddress, ListedBackend};
+use crate::names::zone_name;
 
 /// Longest part of an invalid value that a message quotes.
 const QUOTED_CHARS_MAX: usize = 60;
@@ -42,7 +43,7 @@ pub(crate) fn registered_backend(id: NodeId, value: &[u8]) -> Result<ListedBacke
         };
         backend.weight = Weight::new(weight).ok_or_else(weight_error)?;
     }
-    backend.zone = zone(value.zone.as_deref())?;
+    backend.zone = value.zone.as_deref().and_then(zone_name);
     (backend.drain, backend.metadata) = (value.drain, value.metadata);
     backend.metadata.extend(value.ring_name.map(|name| (RING_NAME_LABEL.to_owned(), name)));
     Ok(backend)
@@ -54,9 +55,4 @@ pub(crate) fn address(text: &str) -> Result<BackendAddress, String> {
         let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
         format!("`{}` is not an address: {reason}; write HOST:PORT", quoted.escape_debug())
     })
-}
-
-/// Parses the failure zone in a value.
-pub(crate) fn zone(name: Option<&str>) -> Result<Option<ZoneName>, String> {
-    name.map(ZoneName::new).transpose().map_err(|error| error.to_string())
 }

@@ -1,6 +1,15 @@
 //! Writes the events of backends to the log.
 
-use ringway_control::backends::BackendEvent;
+use ringway_control::backends::{BackendEvent, UnusableEntry};
+
+/// Logs an entry that has become unusable.
+pub(crate) fn log_unusable(UnusableEntry { problem, keeps_previous, .. }: &UnusableEntry) {
+    if *keeps_previous {
+        tracing::warn!(problem, "an entry of the list is unusable; its last valid form stays in use");
+    } else {
+        tracing::warn!(problem, "an entry of the list is unusable, and is left out");
+    }
+}
 
 /// Logs an event.
 pub(crate) fn log(event: &BackendEvent) {

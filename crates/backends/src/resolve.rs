@@ -9,19 +9,26 @@
 //! | never had an address | the list waits up to [`FIRST_ADDRESS_TIMEOUT`], and is then used without that backend |
 //! | gets a new address | the backend keeps its keys, which depend on its id and not on its address |
 //! | was in the list of the previous source | its old address stays in use until the first lookup |
+//!
+//! Conflicts between entries are resolved here, too, because two host names may have one address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, Observation, UnresolvedBackend};
+use ringway_control::backends::{
+    Backend, Observation, RenamedBackend, UnresolvedBackend, UnusableEntry, UsableList, resolve_conflicts,
+};
+use ringway_topology::ProxyRing;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::list::{BackendAddress, ListedBackend};
+use crate::listing::{Listing, Reading};
 use crate::reachable::{one_family, reachable_addresses};
+use crate::report;
 use crate::resolver::{Addresses, LookupError, Resolver, ResolverOptions, has_route};
 use crate::retry::Backoff;
 use crate::ring_name::RingNamePattern;
@@ -40,23 +47,6 @@ pub(crate) const TTL_MAX: Duration = Duration::from_secs(60);
 const LOOKUP_GAP: Duration = Duration::from_millis(20);
 /// Time after which an unchanged list is reported again, to confirm that the source can still be read.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The result of reading a source: a list, or the reason why there is none.
-pub(crate) type Reading = Result<Listing, String>;
-
-/// A list of backends that may contain host names.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Listing {
-    pub(crate) backends: Vec<ListedBackend>,
-    /// Addresses that the source itself has given, by host. These hosts are not looked up.
-    pub(crate) addresses: BTreeMap<String, Vec<IpAddr>>,
-}
-
-impl From<Vec<ListedBackend>> for Listing {
-    fn from(backends: Vec<ListedBackend>) -> Self {
-        Self { backends, addresses: BTreeMap::new() }
-    }
-}
 
 /// The time until the next lookup, for a record with this time to live.
 pub(crate) fn lookup_interval(ttl: Duration) -> Duration {
@@ -78,18 +68,26 @@ impl LastAddresses {
     }
 }
 
-/// The backends in the last list whose host names do not resolve. Clones share them.
+/// A value that the task of a source writes and other tasks read. Clones share the value.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct UnresolvedBackends(Arc<Mutex<Vec<UnresolvedBackend>>>);
+pub(crate) struct SharedValue<T>(Arc<Mutex<T>>);
 
-impl UnresolvedBackends {
-    pub(crate) fn get(&self) -> Vec<UnresolvedBackend> {
+impl<T: Clone> SharedValue<T> {
+    pub(crate) fn get(&self) -> T {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn replace(&self, backends: Vec<UnresolvedBackend>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = backends;
+    fn replace(&self, value: T) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = value;
     }
+}
+
+/// The faults of the last list, for status pages.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ListFaults {
+    pub(crate) unresolved: SharedValue<Vec<UnresolvedBackend>>,
+    pub(crate) unusable: SharedValue<Vec<UnusableEntry>>,
+    pub(crate) renamed: SharedValue<Vec<RenamedBackend>>,
 }
 
 /// Data that is added to every list, whatever its source, and the place for what is missing in it.
@@ -99,7 +97,11 @@ pub(crate) struct ListAdditions {
     pub(crate) last_addresses: LastAddresses,
     /// The pattern for the ring names of backends whose list entry sets none.
     pub(crate) ring_name: Option<RingNamePattern>,
-    pub(crate) unresolved: UnresolvedBackends,
+    /// The ring of another proxy by which backends are placed, if one is configured.
+    pub(crate) ring: Option<ProxyRing>,
+    /// The last usable list. It outlasts a reload, so that an unusable entry moves no keys then either.
+    pub(crate) last_backends: SharedValue<Vec<Backend>>,
+    pub(crate) faults: ListFaults,
 }
 
 /// Runs a source. `read` reads the source and sends lists with host names. `observations` receives these lists with IP
@@ -170,6 +172,8 @@ struct Hosts {
     resolver: Resolver,
     additions: ListAdditions,
     listing: Listing,
+    /// The last valid forms of the invalid entries. Their hosts are still looked up.
+    last_valid: Vec<ListedBackend>,
     hosts: BTreeMap<String, Host>,
     lookups: JoinSet<(String, Result<Addresses, LookupError>)>,
     /// Why the source cannot be read.
@@ -178,7 +182,7 @@ struct Hosts {
     is_changed: bool,
     /// Whether the source or a DNS server has answered since the last report.
     is_confirmed: bool,
-    /// The last reported list, with IP addresses. It is an error if no backend in the list has an address.
+    /// The last reported list, with IP addresses. It is an error if no entry of the list can be used.
     list: Option<Result<Vec<Backend>, String>>,
     reported_problem: Option<String>,
     reported_at: Instant,
@@ -190,6 +194,7 @@ impl Hosts {
             resolver,
             additions,
             listing: Listing::default(),
+            last_valid: Vec::new(),
             hosts: BTreeMap::new(),
             lookups: JoinSet::new(),
             source_problem: None,
@@ -209,7 +214,7 @@ impl Hosts {
         loop {
             let now = Instant::now();
             self.begin_lookups(now);
-            self.additions.unresolved.replace(self.unresolved());
+            self.additions.faults.unresolved.replace(self.unresolved());
             for observation in self.due_observations(now) {
                 if observations.send(observation).await.is_err() {
                     return;
@@ -244,12 +249,17 @@ impl Hosts {
         if let Some(pattern) = &self.additions.ring_name {
             listing.backends.iter_mut().for_each(|backend| pattern.name(backend));
         }
+        listing.inherit_ids(&self.listing);
         if listing == self.listing {
             return;
         }
         self.is_changed = true;
+        self.additions.faults.renamed.replace(listing.renamed.clone());
+        let mut invalid: BTreeSet<_> = listing.invalid.iter().filter_map(|(_, it)| it.id.as_ref()).collect();
+        let known = self.listing.backends.iter().chain(&self.last_valid);
+        self.last_valid = known.filter(|backend| invalid.remove(&backend.id)).cloned().collect();
         let mut previous = std::mem::take(&mut self.hosts);
-        for backend in &listing.backends {
+        for backend in listing.backends.iter().chain(&self.last_valid) {
             let BackendAddress::Host(name, _) = &backend.address else { continue };
             let existing = previous.remove(name).or_else(|| self.hosts.remove(name));
             let mut host =
@@ -274,6 +284,7 @@ impl Hosts {
             .listing
             .backends
             .iter()
+            .chain(&self.last_valid)
             .filter_map(|backend| match &backend.address {
                 BackendAddress::Host(name, port) => Some((name.as_str(), *port)),
                 BackendAddress::Ip(_) => None,
@@ -358,7 +369,7 @@ impl Hosts {
             self.is_changed = false;
             let address = |(name, host): (&String, &Host)| Some((name.clone(), host.address?));
             self.additions.last_addresses.replace(self.hosts.iter().filter_map(address).collect());
-            let list = Some(self.resolved());
+            let list = Some(self.usable_list().map(|usable| self.accept(usable)));
             is_new = list != self.list;
             self.list = list;
         }
@@ -398,21 +409,42 @@ impl Hosts {
         self.listing.backends.iter().filter_map(to_unresolved).collect()
     }
 
-    /// The list without the backends that have no address. It is an error if no backend is left.
-    fn resolved(&self) -> Result<Vec<Backend>, String> {
-        let to_backend = |backend: &ListedBackend| match &backend.address {
+    /// The list without the backends that have no address, and without conflicts. It is an error if no backend is left.
+    fn usable_list(&self) -> Result<UsableList, String> {
+        let listed: Vec<Backend> = self.listing.backends.iter().filter_map(|it| self.resolved(it)).collect();
+        if listed.is_empty() {
+            let problem = self.hosts.values().find_map(|host| host.problem.clone());
+            return Err(problem.unwrap_or_else(|| "no host in the list has an address".to_owned()));
+        }
+        let mut previous = self.additions.last_backends.get();
+        // The last valid form of an invalid entry follows the address of its host.
+        for current in self.last_valid.iter().filter_map(|backend| self.resolved(backend)) {
+            let Ok(at) = previous.binary_search_by(|backend| backend.id.cmp(&current.id)) else { continue };
+            if current.host.is_some() && current.host == previous[at].host {
+                previous[at].address.set_ip(current.address.ip());
+            }
+        }
+        let invalid = self.listing.invalid.iter().map(|(_, entry)| entry.clone()).collect();
+        resolve_conflicts(self.additions.ring, &previous, listed, invalid)
+    }
+
+    fn resolved(&self, backend: &ListedBackend) -> Option<Backend> {
+        match &backend.address {
             BackendAddress::Ip(address) => Some(backend.backend_at(*address)),
             BackendAddress::Host(name, port) => {
                 let address = self.hosts.get(name)?.address?;
                 Some(backend.backend_at(SocketAddr::from((address, *port))))
             }
-        };
-        let list: Vec<Backend> = self.listing.backends.iter().filter_map(to_backend).collect();
-        if list.is_empty() {
-            let problem = self.hosts.values().find_map(|host| host.problem.clone());
-            return Err(problem.unwrap_or_else(|| "no host in the list has an address".to_owned()));
         }
-        Ok(list)
+    }
+
+    /// Remembers a list, logs its new unusable entries, and returns its backends.
+    fn accept(&self, UsableList { backends, unusable }: UsableList) -> Vec<Backend> {
+        let logged: BTreeSet<UnusableEntry> = self.additions.faults.unusable.get().into_iter().collect();
+        unusable.iter().filter(|entry| !logged.contains(entry)).for_each(report::log_unusable);
+        self.additions.faults.unusable.replace(unusable);
+        self.additions.last_backends.replace(backends.clone());
+        backends
     }
 }
 
@@ -540,5 +572,43 @@ mod tests {
         finish_lookup(&mut after, now, "a.x", Ok([127, 0, 0, 9]));
         assert_eq!(observations(&mut after, now), "a=127.0.0.9 c=127.0.0.3");
         assert_eq!(last.get("b.x"), None, "what is not in the list is forgotten");
+    }
+
+    #[test]
+    fn entry_that_turns_invalid_keeps_its_last_form_and_follows_its_host() {
+        let now = Instant::now();
+        let mut hosts = hosts(&LastAddresses::default());
+        let with_node = |entry: Result<ListedBackend, String>, others: &[(&str, &str)]| {
+            let mut list = listing(others);
+            list.add("the node".to_owned(), None, entry);
+            Ok(list)
+        };
+        let valid = listing(&[("a", "a.x:1")]).backends.remove(0);
+        hosts.handle_reading(now, with_node(Ok(valid.clone()), &[("b", "127.0.0.2:1")]));
+        finish_lookup(&mut hosts, now, "a.x", Ok([127, 0, 0, 1]));
+        assert_eq!(observations(&mut hosts, now), "a=127.0.0.1 b=127.0.0.2");
+        for other in ["c", "d"] {
+            hosts.handle_reading(now, with_node(Err("typo".to_owned()), &[(other, "127.0.0.3:1")]));
+            assert_eq!(observations(&mut hosts, now), format!("a=127.0.0.1 {other}=127.0.0.3"));
+        }
+        let named = hosts.additions.faults.unusable.get();
+        assert_eq!((named[0].problem.as_str(), named[0].keeps_previous), ("the node: typo", true));
+        finish_lookup(&mut hosts, now, "a.x", Ok([127, 0, 0, 9]));
+        assert_eq!(observations(&mut hosts, now), "a=127.0.0.9 d=127.0.0.3");
+        hosts.handle_reading(now, with_node(Ok(valid), &[]));
+        assert_eq!(observations(&mut hosts, now), "a=127.0.0.9");
+        assert_eq!(hosts.additions.faults.unusable.get(), []);
+    }
+
+    #[test]
+    fn host_that_resolves_to_the_address_of_another_backend_is_left_out_also_after_a_reload() {
+        let now = Instant::now();
+        let mut before = hosts(&LastAddresses::default());
+        before.handle_reading(now, Ok(listing(&[("b", "127.0.0.1:1")])));
+        assert_eq!(observations(&mut before, now), "b=127.0.0.1");
+        let mut after = Hosts::new(Resolver::new(ResolverOptions::default()), before.additions.clone());
+        after.handle_reading(now, Ok(listing(&[("a", "a.x:1"), ("b", "127.0.0.1:1"), ("c", "127.0.0.3:1")])));
+        finish_lookup(&mut after, now, "a.x", Ok([127, 0, 0, 1]));
+        assert_eq!(observations(&mut after, now), "b=127.0.0.1 c=127.0.0.3");
     }
 }

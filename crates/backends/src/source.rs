@@ -6,10 +6,12 @@ use ringway_control::backends::Observation;
 use tokio::sync::mpsc;
 
 use crate::list::{BackendAddress, ListedBackend};
-use crate::resolve::{self, ListAdditions, Listing, Reading};
+use crate::listing::{Listing, Reading};
+use crate::resolve::{self, ListAdditions};
 use crate::resolver::ResolverOptions;
 use crate::{
-    ConsulOptions, DnsOptions, EtcdOptions, FileOptions, ZooKeeperOptions, consul, dns, etcd, file, zookeeper,
+    ConsulOptions, DnsOptions, EtcdOptions, FileOptions, TolerantFileOptions, ZooKeeperOptions, consul, dns,
+    etcd, file, zookeeper,
 };
 
 /// The source of the list of backends.
@@ -17,8 +19,10 @@ use crate::{
 pub enum Source {
     /// The configuration file or the command line.
     List(Vec<ListedBackend>),
-    /// A separate file, which is read again every second.
+    /// A separate file, which is read again every second. One invalid entry makes the whole file unusable.
     File(FileOptions),
+    /// Like [`Self::File`], but an invalid entry does not stop the others.
+    TolerantFile(TolerantFileOptions),
     /// DNS records.
     Dns(DnsOptions),
     /// Keys in etcd.
@@ -34,7 +38,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::List(_) => "backends.list",
-            Self::File(_) => "backends.file",
+            Self::File(_) | Self::TolerantFile(_) => "backends.file",
             Self::Dns(_) => "backends.dns",
             Self::Etcd(_) => "backends.etcd",
             Self::Consul(_) => "backends.consul",
@@ -68,6 +72,7 @@ impl Source {
         let resolver = match &self {
             Self::List(_) => ResolverOptions::default(),
             Self::File(options) => options.resolver.clone(),
+            Self::TolerantFile(options) => options.resolver.clone(),
             Self::Dns(options) => options.resolver.clone(),
             Self::Etcd(options) => options.resolver.clone(),
             Self::Consul(options) => options.resolver.clone(),
@@ -84,7 +89,8 @@ impl Source {
                     std::future::pending::<()>().await;
                 }
             }
-            Self::File(options) => file::follow_file(options, readings).await,
+            Self::File(options) => file::follow_file(options.into(), readings).await,
+            Self::TolerantFile(options) => file::follow_file(options, readings).await,
             Self::Dns(options) => dns::follow_records(options, readings).await,
             Self::Etcd(options) => etcd::follow_prefix(options, readings).await,
             Self::Consul(options) => consul::follow_service(options, readings).await,

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::endpoint::ClientTls;
 use crate::list::BackendAddress;
+use crate::listing::Reading;
 use crate::members::{FollowEnd, Member, follow_members};
-use crate::resolve::Reading;
 use crate::resolver::ResolverOptions;
 use crate::retry::READ_INTERVAL_MIN;
 

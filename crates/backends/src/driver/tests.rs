@@ -103,3 +103,20 @@ async fn backend_list_reload_keeps_the_health_of_backends_that_stay_in_the_list(
     assert_eq!(reloader.reload(unchecked).await, Ok(()));
     assert_eq!(health(), expected_health(&[("web-1", Health::Alive), ("web-2", Health::Alive)]));
 }
+
+#[tokio::test]
+async fn unusable_entry_is_in_the_view_and_does_not_reach_the_filter() {
+    let addresses = [1, 1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let mut options = options(&addresses);
+    options.backends.health = None;
+    let (sender, mut channels) = mpsc::unbounded_channel();
+    let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
+    let backends = Backends::start_filtered("pools.cache".to_owned(), options, Some(filter));
+    let (mut listed, _placed) = channels.recv().await.unwrap();
+    let Some(Observation::Backends(list)) = listed.recv().await else { panic!("a list was awaited") };
+    assert_eq!(list.iter().map(|backend| backend.id.as_str()).collect::<Vec<_>>(), ["web-1", "web-3"]);
+    let mut views = backends.views();
+    let view = views.wait_for(|view| !view.backends.as_ref().unwrap().unusable.is_empty()).await.unwrap();
+    let problem = &view.backends.as_ref().unwrap().unusable[0].problem;
+    assert!(problem.starts_with("web-2 has the address 127.0.0.1:1, as web-1 does"), "{problem}");
+}

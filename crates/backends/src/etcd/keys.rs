@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::gateway::KeyChange;
+use crate::listing::{Listing, Reading};
 use crate::names::node_id;
 use crate::registered::registered_backend;
-use crate::resolve::{Listing, Reading};
 
 /// The keys with a prefix, and the values of these keys.
 pub(super) struct Keys {
@@ -27,18 +27,16 @@ impl Keys {
         }
     }
 
-    /// The list of backends. The error names the first invalid key.
+    /// The list of backends. It is an error if no key is valid.
     pub(super) fn listing(&self) -> Reading {
-        if self.pairs.is_empty() {
-            return Err(format!("etcd has no key that begins with `{}`", self.prefix));
-        }
-        let backend = |(key, value): (&Vec<u8>, &Vec<u8>)| {
+        let mut listing = Listing::default();
+        for (key, value) in &self.pairs {
             let key = String::from_utf8_lossy(key);
-            node_id(key.strip_prefix(&self.prefix).unwrap_or(&key))
-                .and_then(|id| registered_backend(id, value))
-                .map_err(|problem| format!("the etcd key `{}`: {problem}", key.escape_debug()))
-        };
-        Ok(Listing::from(self.pairs.iter().map(backend).collect::<Result<Vec<_>, String>>()?))
+            let id = node_id(key.strip_prefix(&self.prefix).unwrap_or(&key));
+            let backend = id.clone().and_then(|id| registered_backend(id, value));
+            listing.add(format!("the etcd key `{}`", key.escape_debug()), id.ok(), backend);
+        }
+        listing.into_reading(|| format!("etcd has no key that begins with `{}`", self.prefix))
     }
 }
 
@@ -75,7 +73,6 @@ mod tests {
             ("", "HOST:PORT"),
             (r#"{"address":"a:1","wieght":2}"#, "wieght"),
             (r#"{"address":"a:1","weight":0}"#, "drain"),
-            (r#"{"address":"a:1","zone":"A B"}"#, "not a name"),
             (r#"{"adress":"a:1"}"#, "adress"),
             ("{", "EOF"),
         ];
@@ -96,5 +93,15 @@ mod tests {
         assert_eq!(keys.listing().unwrap().backends[0].id.as_str(), "b");
         keys.change(vec![change("/b", None)]);
         assert!(keys.listing().unwrap_err().contains("no key"));
+    }
+
+    #[test]
+    fn invalid_etcd_keys_are_named_beside_the_valid_ones() {
+        let pairs = [("/web/", ""), ("/web/a", r#"{"address":"a:1","zone":"AZ1"}"#), ("/web/b", "nonsense")];
+        let listing =
+            Keys::new("/web/", pairs.map(|(key, value)| (key.into(), value.into())).into()).listing();
+        let Listing { backends, invalid, .. } = listing.unwrap();
+        assert_eq!((backends.len(), backends[0].zone.as_ref().unwrap().as_str()), (1, "az1"));
+        assert_eq!(invalid.iter().map(|(_, it)| it.id.clone()).collect::<Vec<_>>(), [None, "b".parse().ok()]);
     }
 }

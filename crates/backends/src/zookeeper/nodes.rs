@@ -18,9 +18,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::list::{BackendAddress, ListedBackend};
-use crate::names::node_id;
-use crate::registered::{address, registered_backend, zone};
-use crate::resolve::{Listing, Reading};
+use crate::listing::{Listing, Reading};
+use crate::names::{node_id, zone_name};
+use crate::registered::{address, registered_backend};
 
 /// Beginning of the names under which serversets keep weights.
 const SERVERSET_WEIGHTS: &str = "vector_";
@@ -55,18 +55,15 @@ struct ServiceEndpoint {
     port: u16,
 }
 
-/// The list in the children of `path`, which are given by name. The error names the first invalid node.
+/// The list in the children of `path`, which are given by name. It is an error if no node is valid.
 pub(super) fn listing(path: &str, nodes: &BTreeMap<String, Vec<u8>>) -> Reading {
-    let servers = nodes.iter().filter(|(name, _)| !name.starts_with(SERVERSET_WEIGHTS));
-    let to_backend = |(name, data): (&String, &Vec<u8>)| {
-        backend(name, data)
-            .map_err(|problem| format!("the ZooKeeper node `{path}/{}`: {problem}", name.escape_debug()))
-    };
-    let backends = servers.map(to_backend).collect::<Result<Vec<_>, String>>()?;
-    if backends.is_empty() {
-        return Err(format!("the ZooKeeper node `{path}` has no children, so no server is registered"));
+    let mut listing = Listing::default();
+    for (name, data) in nodes.iter().filter(|(name, _)| !name.starts_with(SERVERSET_WEIGHTS)) {
+        let place = format!("the ZooKeeper node `{path}/{}`", name.escape_debug());
+        listing.add(place, node_id(name).ok(), backend(name, data));
     }
-    Ok(Listing::from(backends))
+    listing
+        .into_reading(|| format!("the ZooKeeper node `{path}` has no children, so no server is registered"))
 }
 
 fn backend(name: &str, data: &[u8]) -> Result<ListedBackend, String> {
@@ -105,7 +102,7 @@ fn curator_instance(json: Value) -> Result<ListedBackend, String> {
     let labels = payload.as_ref().and_then(|payload| payload.get("metadata")?.as_object());
     let label = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
     backend.metadata = labels.into_iter().flatten().filter_map(label).collect();
-    backend.zone = zone(backend.metadata.get("zone").map(String::as_str))?;
+    backend.zone = backend.metadata.get("zone").and_then(|zone| zone_name(zone));
     Ok(backend)
 }
 
@@ -207,5 +204,20 @@ mod tests {
         }
         assert!(read("vector_0000000001", "{}").unwrap_err().contains("has no children"));
         assert!(listing("/web", &BTreeMap::new()).unwrap_err().contains("has no children"));
+    }
+
+    #[test]
+    fn server_with_an_old_and_a_new_node_is_one_backend_and_an_invalid_node_is_named() {
+        let uuids = ["c9af8710-2ba6-4ac3-9272-9775d18eb9de", "d9af8710-2ba6-4ac3-9272-9775d18eb9de"];
+        let mut nodes = BTreeMap::from(uuids.map(|id| (id.to_owned(), curator(id, "").into_bytes())));
+        nodes.insert("locks".to_owned(), Vec::new());
+        let Listing { backends, invalid, .. } = listing("/web", &nodes).unwrap();
+        let resolved = |it: &ListedBackend| it.backend_at(it.address.to_string().parse().unwrap());
+        let (listed, invalid) = (backends.iter().map(resolved), invalid.into_iter().map(|(_, entry)| entry));
+        let usable =
+            ringway_control::backends::resolve_conflicts(None, &[], listed.collect(), invalid.collect());
+        let usable = usable.unwrap();
+        assert_eq!((usable.backends.len(), usable.unusable.len()), (1, 1), "{usable:?}");
+        assert!(usable.unusable[0].problem.contains("`/web/locks`: it has no data"), "{usable:?}");
     }
 }

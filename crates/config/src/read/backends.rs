@@ -358,7 +358,7 @@ fn refuse_servers_without_names(field: &Field<'_>) {
 }
 
 /// Reads `web-1: "10.0.0.11:8080"` or `web-1: { address: …, weight: 2 }`.
-fn backend(entry: &NamedEntry<'_>) -> Option<ListedBackend> {
+pub(super) fn backend(entry: &NamedEntry<'_>) -> Option<ListedBackend> {
     if entry.name.refuse_missing_colon(|_| true) {
         return None;
     }

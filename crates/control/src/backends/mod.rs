@@ -6,16 +6,19 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | `conflicts` | which entries of a reading are used if some are invalid or contradict each other |
 //! | `list` | which backends are in use: identity by name, delayed removal, unusable lists |
 //! | `ring` | the names that another proxy's ring hashes for backends |
 //! | `checks` | health checks: their schedule, and what results mean |
 //! | `plane` | the state machine: placement, maps, events |
 //! | `view` | the status of listed backends |
 //!
-//! *Invariants.* Health never changes who owns a key. An empty, failed or contradictory reading changes nothing. Equal
-//! lists give equal maps in every proxy, whatever the earlier lists were, once missing backends have been removed.
+//! *Invariants.* Health never changes who owns a key. An empty or failed reading changes nothing. Equal lists without
+//! unusable entries give equal maps in every proxy, whatever the earlier lists were, once missing backends have been
+//! removed.
 
 mod checks;
+mod conflicts;
 mod fixed_partitions;
 mod list;
 mod plane;
@@ -28,6 +31,7 @@ use std::net::{IpAddr, SocketAddr};
 use ringway_topology::{NodeId, Weight, ZoneName};
 
 pub use checks::{CheckOrder, CheckRules};
+pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
@@ -61,6 +65,15 @@ pub enum Observation {
     /// The source could not be read, with the reason for people. The last list stays in use. The source reports its
     /// list again as soon as it can be read, even if the list is unchanged.
     Failed(String),
+}
+
+/// A server whose name has changed because of other entries, so that its keys have moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenamedBackend {
+    /// The name before the change.
+    pub from: NodeId,
+    /// The present name.
+    pub to: NodeId,
 }
 
 /// A listed backend whose host name does not resolve.

@@ -339,6 +339,8 @@ impl BackendPlane {
                 is_former_list: self.is_former_list,
                 problem: self.problem.clone(),
                 unresolved: Vec::new(),
+                unusable: Vec::new(),
+                renamed: Vec::new(),
                 read_at: self.read_at,
                 backends: backends.collect(),
             }),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringway_topology::NodeId;
 
-use super::UnresolvedBackend;
+use super::{RenamedBackend, UnresolvedBackend, UnusableEntry};
 
 /// The source of the list, and the status of each backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,10 @@ pub struct BackendsView {
     pub problem: Option<String>,
     /// The listed backends whose host names do not resolve. The process that looks the names up adds them.
     pub unresolved: Vec<UnresolvedBackend>,
+    /// The entries that are not used as they are listed. The process that reads the source adds them.
+    pub unusable: Vec<UnusableEntry>,
+    /// The SRV targets whose names have changed lately. The process that reads the source adds them.
+    pub renamed: Vec<RenamedBackend>,
     /// When the list was last read; `None` before the first time.
     pub read_at: Option<Duration>,
     /// The backends in use, ascending by name.
