@@ -32,6 +32,7 @@ use crate::retry::READ_INTERVAL_MIN;
 mod nodes;
 mod session;
 
+use nodes::NodeData;
 use session::Session;
 
 /// The port of a server without one, as in ZooKeeper's own clients.
@@ -146,7 +147,7 @@ impl Member for Server {
     ) -> Result<(), FollowEnd> {
         let (tls, login) = (self.tls.as_ref(), self.login.as_ref());
         let mut session = Session::open(&self.server, tls, login, Arc::clone(&self.last_change)).await?;
-        let mut nodes: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+        let mut nodes: BTreeMap<String, NodeData> = BTreeMap::new();
         loop {
             let read_at = Instant::now();
             let reading = match session.children(&self.path).await? {
@@ -154,7 +155,8 @@ impl Member for Server {
                     Err(format!("the ZooKeeper node `{}` has more than {CHILDREN_MAX} children", self.path))
                 }
                 Some(children) => {
-                    nodes.retain(|name, _| children.contains(name));
+                    // ZooKeeper reports no change of an ACL, so unreadable children are asked for again.
+                    nodes.retain(|name, data| data.is_ok() && children.contains(name));
                     let new = children.into_iter().filter(|name| !nodes.contains_key(name)).collect();
                     nodes.extend(session.data(&self.path, new).await?);
                     nodes::listing(&self.path, &nodes)

@@ -29,6 +29,9 @@ const SEQUENCE_DIGITS: usize = 10;
 /// The lengths of a UUID's parts.
 const UUID_PARTS: [usize; 5] = [8, 4, 4, 4, 12];
 
+/// The data of a node, or why this proxy may not read it.
+pub(super) type NodeData = Result<Vec<u8>, String>;
+
 /// An instance in Curator's service discovery.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,11 +59,15 @@ struct ServiceEndpoint {
 }
 
 /// The list in the children of `path`, which are given by name. It is an error if no node is valid.
-pub(super) fn listing(path: &str, nodes: &BTreeMap<String, Vec<u8>>) -> Reading {
+pub(super) fn listing(path: &str, nodes: &BTreeMap<String, NodeData>) -> Reading {
     let mut listing = Listing::default();
     for (name, data) in nodes.iter().filter(|(name, _)| !name.starts_with(SERVERSET_WEIGHTS)) {
         let place = format!("the ZooKeeper node `{path}/{}`", name.escape_debug());
-        listing.add(place, node_id(name).ok(), backend(name, data));
+        listing.add(
+            place,
+            node_id(name).ok(),
+            data.as_ref().map_err(String::clone).and_then(|data| backend(name, data)),
+        );
     }
     listing
         .into_reading(|| format!("the ZooKeeper node `{path}` has no children, so no server is registered"))
@@ -145,7 +152,7 @@ mod tests {
 
     /// `ID ADDRESS` of the backend in a node.
     fn read(name: &str, data: &str) -> Result<String, String> {
-        let nodes = BTreeMap::from([(name.to_owned(), data.as_bytes().to_vec())]);
+        let nodes = BTreeMap::from([(name.to_owned(), Ok(data.as_bytes().to_vec()))]);
         let backend = listing("/web", &nodes)?.backends.remove(0);
         Ok(format!("{} {}{}", backend.id, backend.address, if backend.drain { " drained" } else { "" }))
     }
@@ -171,7 +178,7 @@ mod tests {
         assert_eq!(read("member_0000000012", &member("ALIVE")), listed("1-80 [::1]:80"));
         assert_eq!(read("member_0000000012", &member("STOPPING")), listed("1-80 [::1]:80 drained"));
         assert_eq!(read("10.0.0.5:8983_solr", ""), listed("10.0.0.5-8983-solr 10.0.0.5:8983"));
-        let nodes = BTreeMap::from([("web-1".to_owned(), curator("web-1", "").into_bytes())]);
+        let nodes = BTreeMap::from([("web-1".to_owned(), Ok(curator("web-1", "").into_bytes()))]);
         assert_eq!(listing("/web", &nodes).unwrap().backends[0].zone.as_ref().unwrap().as_str(), "a");
     }
 
@@ -209,15 +216,16 @@ mod tests {
     #[test]
     fn server_with_an_old_and_a_new_node_is_one_backend_and_an_invalid_node_is_named() {
         let uuids = ["c9af8710-2ba6-4ac3-9272-9775d18eb9de", "d9af8710-2ba6-4ac3-9272-9775d18eb9de"];
-        let mut nodes = BTreeMap::from(uuids.map(|id| (id.to_owned(), curator(id, "").into_bytes())));
-        nodes.insert("locks".to_owned(), Vec::new());
+        let mut nodes = BTreeMap::from(uuids.map(|id| (id.to_owned(), Ok(curator(id, "").into_bytes()))));
+        nodes.insert("locks".to_owned(), Ok(Vec::new()));
+        nodes.insert("secret".to_owned(), Err("its ACL refuses".to_owned()));
         let Listing { backends, invalid, .. } = listing("/web", &nodes).unwrap();
         let resolved = |it: &ListedBackend| it.backend_at(it.address.to_string().parse().unwrap());
         let (listed, invalid) = (backends.iter().map(resolved), invalid.into_iter().map(|(_, entry)| entry));
         let usable =
             ringway_control::backends::resolve_conflicts(None, &[], listed.collect(), invalid.collect());
         let usable = usable.unwrap();
-        assert_eq!((usable.backends.len(), usable.unusable.len()), (1, 1), "{usable:?}");
+        assert_eq!((usable.backends.len(), usable.unusable.len()), (1, 2), "{usable:?}");
         assert!(usable.unusable[0].problem.contains("`/web/locks`: it has no data"), "{usable:?}");
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::nodes::NodeData;
 use crate::endpoint::ClientTls;
 use crate::reachable::connect;
 
@@ -165,12 +166,13 @@ impl Session {
         names.map(Some).ok_or_else(|| self.problem("a list of children is damaged".to_owned()))
     }
 
-    /// The data of some children of `path`. Children that have ended meanwhile are left out.
+    /// The data of some children of `path`. Children that have ended meanwhile are left out. A child whose ACL
+    /// refuses this proxy has the reason in place of data, and is not watched.
     pub(super) async fn data(
         &mut self,
         path: &str,
         names: Vec<String>,
-    ) -> Result<Vec<(String, Vec<u8>)>, String> {
+    ) -> Result<Vec<(String, NodeData)>, String> {
         let mut nodes = Vec::new();
         for names in names.chunks(REQUESTS_AT_ONCE) {
             let paths: Vec<String> = names.iter().map(|name| format!("{path}/{name}")).collect();
@@ -183,11 +185,15 @@ impl Session {
                 if answer.error == NO_NODE {
                     continue;
                 }
+                if answer.error == NO_PERMISSION {
+                    nodes.push((name.clone(), Err(no_permission(path))));
+                    continue;
+                }
                 self.check(path, &answer)?;
                 let data = Reader(&answer.body).bytes().map(<[u8]>::to_vec);
                 nodes.push((
                     name.clone(),
-                    data.ok_or_else(|| self.problem(format!("the data of `{path}` is damaged")))?,
+                    Ok(data.ok_or_else(|| self.problem(format!("the data of `{path}` is damaged")))?),
                 ));
             }
         }
@@ -309,10 +315,7 @@ impl Session {
     fn check(&self, path: &str, answer: &Answer) -> Result<(), String> {
         match answer.error {
             0 => Ok(()),
-            NO_PERMISSION => Err(self.problem(format!(
-                "the ACL of the node `{path}` does not let this proxy read it; set `user` and `password` of a user who \
-                 may, or allow `r` to `world:anyone`"
-            ))),
+            NO_PERMISSION => Err(self.problem(no_permission(path))),
             code => Err(self.problem(format!("reading the node `{path}` fails with error {code}"))),
         }
     }
@@ -327,6 +330,13 @@ impl Session {
     fn problem(&self, problem: String) -> String {
         format!("ZooKeeper at {}: {problem}", self.server)
     }
+}
+
+fn no_permission(path: &str) -> String {
+    format!(
+        "the ACL of the node `{path}` does not let this proxy read it; set `user` and `password` of a user who may, or \
+         allow `r` to `world:anyone`"
+    )
 }
 
 /// Why there is no frame.

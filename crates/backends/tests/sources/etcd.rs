@@ -160,6 +160,9 @@ async fn backends_follow_etcd_keys_that_are_set_deleted_or_expire() {
     reports.list("web-1 127.0.0.1:80").await;
     server.put("/web/web-1", "nonsense").await;
     reports.failure("`/web/web-1`: `nonsense` is not an address").await;
+    // Beside a valid key, the invalid one keeps its last valid form.
+    server.put("/web/web-4", "127.0.0.4:80").await;
+    reports.list("web-1 127.0.0.1:80, web-4 127.0.0.4:80").await;
 }
 
 #[tokio::test]

@@ -163,6 +163,8 @@ async fn zookeeper_node_with_an_acl_needs_the_right_login() {
     let right = ZooKeeperOptions { login: login("secret"), ..server.options("/web") };
     assert!(!format!("{right:?}").contains("secret"));
     follow(right).list("web-1 127.0.0.1:80").await;
+    shell.run("create /web/web-2 127.0.0.2:80");
+    server.follow("/web").list("web-2 127.0.0.2:80").await;
 }
 
 #[tokio::test]
