@@ -423,6 +423,11 @@ fn drained_backend_and_invalid_backend_list_are_reported() {
     Targets(&[("proxy", admin)]).assert_alerts(&["RingwayBackendDrained"], wait);
 
     fs::write(&file, format!("{good}web-2: {{ adress: '{}' }}\n", two.address)).unwrap();
+    let words = ["warning: backends.file has an entry that cannot be used", "did you mean `address`?"];
+    assert_named(admin, &words, &["has an entry that cannot be used", "did you mean `address`?"]);
+    assert_event(admin, &["has an entry that cannot be used", "did you mean `address`?"]);
+
+    fs::write(&file, format!("web-2: {{ adress: '{}' }}\n", two.address)).unwrap();
     let words =
         ["warning: backends.file cannot be used", "there is no setting `adress`; did you mean `address`?"];
     assert_named(admin, &words, &["backends.file cannot be used", "did you mean `address`?"]);

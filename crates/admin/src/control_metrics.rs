@@ -143,6 +143,16 @@ const LIST_METRICS: &[Metric<Vec<ObservedList>>] = &[
         })
     }),
     Metric::gauge(
+        "backends_unusable_entries",
+        "Entries of the list of backends that are invalid or contradict others; `ringway status` names them.",
+        |lists| {
+            by_list(lists, |list| {
+                let count = list.view.backends.as_ref().map_or(0, |listed| listed.unusable.len());
+                vec![Series::of_count(count as u64).label("pool", list.pool.as_deref().unwrap_or_default())]
+            })
+        },
+    ),
+    Metric::gauge(
         "backends_readable",
         "Whether the last read of the list of backends succeeded: 1 or 0. ringway_map_age_seconds is the list's age.",
         |lists| {

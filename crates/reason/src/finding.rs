@@ -144,6 +144,10 @@ codes! {
     ListOutdated: "list_outdated", "The list of servers is not followed";
     /// The host names of backends do not resolve.
     HostUnresolved: "host_unresolved", "Host names do not resolve";
+    /// Entries of the list are invalid, or contradict other entries.
+    EntryUnusable: "entry_unusable", "Entries of the list cannot be used";
+    /// A new or removed SRV record has changed the names of other backends.
+    BackendRenamed: "backend_renamed", "Servers have got other names";
     /// A backend or node is drained.
     Drained: "drained", "{} is drained";
     /// Many of all requests fail.

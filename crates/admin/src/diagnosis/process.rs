@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use ringway_control::ClusterView;
-use ringway_control::backends::UnresolvedBackend;
+use ringway_control::backends::{RenamedBackend, UnresolvedBackend, UnusableEntry};
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use super::latency::LatencyHistory;
@@ -20,6 +20,8 @@ const UNDECRYPTED_SHOWN: Duration = Duration::from_secs(60);
 const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(7 * 86_400);
 /// Largest number of backends that one warning names.
 const UNRESOLVED_NAMED_MAX: usize = 8;
+/// Largest number of unusable entries or renamed backends that one warning describes.
+const ENTRIES_NAMED_MAX: usize = 5;
 
 /// Smallest share of all requests for which a key is named.
 const HOT_SHARE_MIN: f64 = 0.2;
@@ -71,7 +73,11 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     }
     findings.extend(hot_key);
     findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, members.backends.is_some())));
-    findings.extend(own.view.backends.iter().flat_map(|backends| unresolved_hosts(&backends.unresolved)));
+    if let Some(backends) = &own.view.backends {
+        findings.extend(unresolved_hosts(&backends.unresolved));
+        findings.extend(unusable_entries(&backends.source, &backends.unusable));
+        findings.extend(renamed_backends(&backends.source, &backends.renamed));
+    }
     findings.extend(own.certificates.iter().filter_map(|dates| certificate(dates, own.now)));
     let undecrypted =
         own.view.last_undecrypted.filter(|last| own.view.taken_at < last.at + UNDECRYPTED_SHOWN);
@@ -201,6 +207,40 @@ fn unresolved_hosts(unresolved: &[UnresolvedBackend]) -> Vec<Finding> {
     left_out.into_iter().chain(resolved_before).collect()
 }
 
+/// The warnings about unusable entries: those that are left out, and those that a restart would leave out.
+fn unusable_entries(source: &str, unusable: &[UnusableEntry]) -> Vec<Finding> {
+    let (kept, left_out): (Vec<_>, Vec<_>) = unusable.iter().partition(|entry| entry.keeps_previous);
+    let warning = |entries: &[&UnusableEntry], consequence: &str, remedy: &str| {
+        let count = match entries.len() {
+            0 => return None,
+            1 => "an entry".to_owned(),
+            count => format!("{count} entries"),
+        };
+        let problems = first_few(entries.iter().map(|entry| entry.problem.clone()), " | ");
+        let fault = format!("{source} has {count} that cannot be used, {consequence}: {problems}");
+        Some(Finding::warning(Code::EntryUnusable, Subject::Pool, fault, remedy))
+    };
+    let left_out = warning(&left_out, "left out of the list", "correct or remove each in the source");
+    let remedy = "correct each in the source: a proxy that starts does not know the last valid form, and moves the keys";
+    left_out.into_iter().chain(warning(&kept, "kept in the last valid form", remedy)).collect()
+}
+
+/// The warning about SRV targets whose names have changed.
+fn renamed_backends(source: &str, renamed: &[RenamedBackend]) -> Option<Finding> {
+    renamed.first()?;
+    let changes = first_few(renamed.iter().map(|it| format!("{} to {}", it.from, it.to)), ", ");
+    let fault = format!("a change of other SRV records has renamed {changes}, so keys have moved");
+    let remedy = format!(
+        "to prevent that, set `names: host_and_port` in {source} at all proxies; this moves most keys once"
+    );
+    Some(Finding::warning(Code::BackendRenamed, Subject::Pool, fault, remedy))
+}
+
+fn first_few(texts: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+    let more = (texts.len() > ENTRIES_NAMED_MAX).then(|| "…".to_owned());
+    texts.take(ENTRIES_NAMED_MAX).chain(more).collect::<Vec<_>>().join(separator)
+}
+
 /// The warning about a certificate that is no longer valid, or not for long.
 fn certificate(dates: &CertificateDates, now: SystemTime) -> Option<Finding> {
     let CertificateDates { file, not_before, not_after } = dates;
@@ -262,5 +302,22 @@ mod tests {
         assert_eq!(expired.as_deref(), Some(expected));
         assert_eq!(fault(8, 105), None, "three of eight days are left");
         assert_eq!(fault(8, 107).as_deref(), Some("the certificate in a.pem expires in 24.0 h"));
+    }
+
+    #[test]
+    fn unusable_entries_and_renamed_backends_are_named_in_warnings() {
+        let entry =
+            |n| UnusableEntry { keeps_previous: n == 0, ..UnusableEntry::new(None, &format!("key {n}")) };
+        assert!(unusable_entries("backends.etcd", &[]).is_empty() && renamed_backends("", &[]).is_none());
+        let found = unusable_entries("backends.etcd", &(0..8).map(entry).collect::<Vec<_>>());
+        assert!(
+            found[0].fault.contains("has 7 entries") && found[0].fault.ends_with("key 5 | …"),
+            "{found:?}"
+        );
+        assert!(found[1].fault.ends_with("kept in the last valid form: key 0"), "{found:?}");
+        let renamed = RenamedBackend { from: "a".parse().unwrap(), to: "a-80".parse().unwrap() };
+        let found = renamed_backends("pools.web.dns", &[renamed]).unwrap();
+        assert!(found.fault.contains("a to a-80"), "{found:?}");
+        assert!(found.remedy.unwrap().contains("`names: host_and_port` in pools.web.dns"));
     }
 }
