@@ -27,8 +27,8 @@ pub(crate) fn node_id(text: &str) -> Result<NodeId, String> {
     id.map_err(|_| format!("`{}` holds no letter or digit that a name could be made of", text.escape_debug()))
 }
 
-/// Makes a zone of `text`, as [`node_id`] makes an id. A text without a Latin letter or a digit gives a hash, and a blank
-/// text gives no zone.
+/// Makes a zone of `text`, as [`node_id`] makes an id. A text without a Latin letter or a digit gives a hash, and a
+/// blank text gives no zone.
 pub(crate) fn zone_name(text: &str) -> Option<ZoneName> {
     if text.trim().is_empty() {
         return None;

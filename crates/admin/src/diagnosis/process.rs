@@ -221,7 +221,8 @@ fn unusable_entries(source: &str, unusable: &[UnusableEntry]) -> Vec<Finding> {
         Some(Finding::warning(Code::EntryUnusable, Subject::Pool, fault, remedy))
     };
     let left_out = warning(&left_out, "left out of the list", "correct or remove each in the source");
-    let remedy = "correct each in the source: a proxy that starts does not know the last valid form, and moves the keys";
+    let remedy =
+        "correct each in the source: a proxy that starts lacks the last valid form, and moves the keys";
     left_out.into_iter().chain(warning(&kept, "kept in the last valid form", remedy)).collect()
 }
 

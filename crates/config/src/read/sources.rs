@@ -40,7 +40,8 @@ pub(super) fn file(field: &Field<'_>) -> Option<Source> {
             .because("a proxy that starts without a list responds to every request with 503 until the file has one")
             .remedy("check the name and the permissions; `ringway check` also takes the list itself"),
         Ok(entries) => {
-            if let Some(FileEntry::Invalid { problem, .. }) = entries.iter().find(|it| !matches!(it, FileEntry::Valid(_))) {
+            let invalid = entries.iter().find(|entry| matches!(entry, FileEntry::Invalid { .. }));
+            if let Some(FileEntry::Invalid { problem, .. }) = invalid {
                 field
                     .warn(format!("an entry in `{shown_path}` cannot be used: {problem}"))
                     .accepted("a file with `NAME: ADDRESS` lines")
@@ -102,8 +103,8 @@ struct EntryText {
     text: String,
 }
 
-/// Cuts a mapping into its entries. A tree of the whole text would not do: it lacks the second entry of a name, and does
-/// not say to which entry a problem belongs. `None`: the text is not one mapping of at most [`BACKENDS_MAX`] entries.
+/// Cuts a mapping into its entries. A tree of the whole text would not do: it lacks the second entry of a name, and
+/// does not say to which entry a problem belongs. `None`: the text is not one mapping of at most [`BACKENDS_MAX`] entries.
 fn split_entries(text: &str) -> Option<Vec<EntryText>> {
     // The tree bounds the size and the depth.
     let root = tree::parse(text, &Report::default()).filter(|root| matches!(root.kind, Kind::Mapping(_)))?;

@@ -6,8 +6,8 @@
 //! 1. backends in use whose address and ring name are unchanged;
 //! 2. other backends in use, first those with an unchanged address;
 //! 3. new backends;
-//! 4. the previous forms of backends whose entries are unusable. They come last, because an address that the source gives
-//!    to another backend is no longer the same server.
+//! 4. the previous forms of backends whose entries are unusable. They come last, because an address that the source
+//!    gives to another backend is no longer the same server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
