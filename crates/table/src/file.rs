@@ -1,85 +1,66 @@
-//! The text of a table's file: one row a line, with a key and what the row says about it.
+//! The text of a table's file: rows with a key and what the row says about it.
 //!
-//! People, databases and spreadsheets write such files, so all of this is read:
+//! People, databases and spreadsheets write such files. `docs/reference/table-files.md` lists what is read.
 //!
-//! | part | accepted |
+//! | module | job |
 //! |---|---|
-//! | separator | a comma, a semicolon, a tab, or spaces: the first of these that the first row has |
-//! | fields | with or without quotes (RFC 4180) and spaces around them; empty ones in further columns |
-//! | lines | with LF or CR LF; empty lines, and comments that begin with `#` |
-//! | header | a first line with a usual name of a column of pools, such as `pool` or `shard`; the first other column has the keys, and further columns are ignored |
-//! | text | UTF-8, with or without a byte order mark |
+//! | `lines` | splits the bytes into lines, and knows comments, rules and footers |
+//! | `layout` | tries separators and headers on the first lines |
+//! | `header` | knows the names of columns |
+//! | `parser` | makes rows of lines, with `fields`, `columns` or `drawn` |
+//! | `doubts` | finds what is read, but probably not as it was meant |
 
 mod columns;
+mod doubts;
+mod drawn;
+mod fields;
+mod header;
+mod layout;
+mod lines;
+mod parser;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::io::{BufRead, Read};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::io::BufRead;
 
-use self::columns::Columns;
-use crate::{KEY_BYTES_MAX, TableProblem, shown};
-
-/// Longest line, in bytes: two keys of which each byte is a quote.
-const LINE_BYTES_MAX: usize = 4 * KEY_BYTES_MAX + 64;
-const MARK: &[u8] = b"\xef\xbb\xbf";
+pub use self::doubts::{Doubt, doubt_of_key};
+use self::header::is_target;
+use self::layout::{OWN_HEADER, SAMPLE_LINES_MAX, Sample};
+use self::lines::{Line, Lines};
+use self::parser::Parser;
+use crate::TableProblem;
 
 /// Reads all rows, and passes the line, the key and the target of each to `row`.
+///
+/// `pools` helps to find the separator and the header. A text of [`write_rows`] is read alike with any `pools`.
 ///
 /// # Errors
 /// The first wrong line, or the error of `row`, with the line.
 pub fn read_rows(
-    mut text: impl BufRead,
+    text: impl BufRead,
     pools: &BTreeSet<String>,
-    mut row: impl FnMut(usize, &str, &str) -> Result<(), TableProblem>,
+    row: impl FnMut(usize, &str, &str) -> Result<(), TableProblem>,
 ) -> Result<(), TableProblem> {
-    let mut separator = None;
-    let mut columns = None;
-    let mut buffer = Vec::new();
-    for line in 1.. {
-        buffer.clear();
-        let read = (&mut text).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut buffer);
-        if read.map_err(|error| TableProblem::Whole(error.to_string()))? == 0 {
-            break;
-        }
-        let at_line = |problem: String| TableProblem::Line { line, problem };
-        let content = content_of(&buffer, line).map_err(at_line)?;
-        let (cells, content) = (content, content.trim());
-        let is_empty = content.trim_matches([',', ';', '\t', ' ']).is_empty();
-        // Spreadsheets read the separator from a first line like `sep=;`.
-        if is_empty || content.starts_with('#') || (line == 1 && content.starts_with("sep=")) {
-            continue;
-        }
-        let is_first = separator.is_none();
-        let separator = *separator.get_or_insert_with(|| separator_of(content));
-        // A tab at either end of the line belongs to an empty cell.
-        let cells = if separator == '\t' { cells } else { content };
-        if is_first && let Some(header) = Columns::of_header(cells, separator, pools) {
-            columns = Some(header).filter(|header| !header.are_usual());
-            continue;
-        }
-        let fields = match &columns {
-            None => split(content, separator),
-            Some(columns) => columns.of_row(cells, pools),
-        };
-        let (key, target) = fields.map_err(at_line)?;
-        if buffer.last() != Some(&b'\n') {
-            check_end(&target, pools).map_err(at_line)?;
-        }
-        row(line, &key, &target).map_err(|problem| match problem {
-            TableProblem::Row { key, problem } => at_line(format!("`{key}`: {problem}")),
-            TableProblem::Whole(problem) => at_line(problem),
-            other => other,
-        })?;
-    }
-    Ok(())
+    read(text, pools, row, None)
+}
+
+/// As [`read_rows`], and passes each doubt about a line to `doubt`. [`doubt_of_key`] has the doubts about keys.
+///
+/// # Errors
+/// As [`read_rows`].
+pub fn read_rows_with_doubts(
+    text: impl BufRead,
+    pools: &BTreeSet<String>,
+    row: impl FnMut(usize, &str, &str) -> Result<(), TableProblem>,
+    mut doubt: impl FnMut(Doubt),
+) -> Result<(), TableProblem> {
+    read(text, pools, row, Some(&mut doubt))
 }
 
 /// The text of a file with these keys and targets, which have no control characters.
 #[must_use]
 pub fn write_rows(rows: &[(String, String)]) -> String {
     // Without a header, a first row on hold could look like one. No pool has these names.
-    let mut text = "Key,Pool\n".to_owned();
+    let mut text = format!("{OWN_HEADER}\n");
     for (field, end) in rows.iter().flat_map(|(key, target)| [(key, ','), (target, '\n')]) {
         if field.contains([',', ';', '"', '#']) || field.trim() != field {
             text.extend(["\"", &field.replace('"', "\"\""), "\""]);
@@ -91,129 +72,104 @@ pub fn write_rows(rows: &[(String, String)]) -> String {
     text
 }
 
-/// All fields of a row. With tabs as with commas, two separators in a row have an empty field between them.
-fn fields(row: &str, separator: char) -> Result<Vec<Cow<'_, str>>, String> {
-    let (mut fields, mut rest) = (Vec::new(), Some(row));
-    while let Some(text) = rest {
-        let (next, after) = field(text, separator)?;
-        fields.push(next);
-        rest = after;
-    }
-    Ok(fields)
-}
-
-/// Refuses a last line without an end if it may have been cut off: `pod-1` may be the start of `pod-12`.
-fn check_end(target: &str, pools: &BTreeSet<String>) -> Result<(), String> {
-    let longer = pools.range::<str, _>((Excluded(target), Unbounded)).next();
-    let longer = longer.filter(|longer| longer.starts_with(target)).map(String::as_str);
-    match longer.or_else(|| target.strip_prefix('=')) {
-        None => Ok(()),
-        Some(longer) => Err(format!(
-            "the last line has no end, so the file may be cut off in `{}`; end it with a line break",
-            if target.starts_with('=') { target } else { longer }
-        )),
-    }
-}
-
-/// The text of a line without its end and without spaces around it. Tabs stay.
-fn content_of(line: &[u8], number: usize) -> Result<&str, String> {
-    let line = if number == 1 { line.strip_prefix(MARK).unwrap_or(line) } else { line };
-    if number == 1 && (line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff")) {
-        return Err("the file is UTF-16 text; save it as UTF-8".to_owned());
-    }
-    if line.len() == LINE_BYTES_MAX && line.last() != Some(&b'\n') {
-        return Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));
-    }
-    let text = std::str::from_utf8(line).map_err(|_| {
-        let start = shown(line.trim_ascii());
-        format!("`{start}` is not UTF-8 text; save the file as UTF-8")
-    })?;
-    let text = text.trim_matches(|c: char| c.is_whitespace() && c != '\t');
-    if text.contains('\0') {
-        return Err("the line has a zero byte; save the file as UTF-8".to_owned());
-    }
-    if text.trim().contains('\r') {
-        return Err("lines end with CR only; save the file with LF or CR LF".to_owned());
-    }
-    Ok(text)
-}
-
-/// The separator of a file with this first row.
-fn separator_of(row: &str) -> char {
-    let unquoted = row.strip_prefix('"').and_then(|row| row.split_once('"')).map_or(row, |(_, rest)| rest);
-    let found = ['\t', ';', ','].into_iter().find(|separator| {
-        unquoted
-            .split_once(*separator)
-            .is_some_and(|(_, rest)| !rest.trim_matches([*separator, ' ']).is_empty())
-    });
-    found.unwrap_or(' ')
-}
-
-/// The key and the target of a row with two columns. Several tabs between them only align the second one.
-fn split(row: &str, separator: char) -> Result<(Cow<'_, str>, Cow<'_, str>), String> {
-    // Spreadsheets write a separator for each empty column.
-    let row = row.trim_end_matches([',', ';', '\t', ' ']);
-    let (key, rest) = field(row, separator)?;
-    let rest = rest.unwrap_or_default().trim_start();
-    let (target, more) = match separator {
-        ' ' if !rest.starts_with('"') => (Cow::Borrowed(rest), None),
-        _ => field(rest, separator)?,
-    };
-    if more.is_some() {
-        let row = shown(row.as_bytes());
-        return Err(format!(
-            "`{row}` has more than two columns; a first line with `pool` above the column of pools is needed"
-        ));
-    }
-    named((key, target), row)
-}
-
-/// Checks that a row has a key and a target.
-fn named<'r>(
-    fields: (Cow<'r, str>, Cow<'r, str>),
-    row: &str,
-) -> Result<(Cow<'r, str>, Cow<'r, str>), String> {
-    if fields.0.is_empty() {
-        return Err(format!("`{}` has no key", shown(row.as_bytes())));
-    }
-    if fields.1.is_empty() {
-        let row = shown(row.as_bytes());
-        return Err(format!("`{row}` names no pool; a row has a key and a pool, as in `shop-812,pod-2`"));
-    }
-    Ok(fields)
-}
-
-/// The first field, and the rest after its separator if it has one.
-fn field(text: &str, separator: char) -> Result<(Cow<'_, str>, Option<&str>), String> {
-    let is_separator = |c: char| c == separator || (separator == ' ' && c.is_whitespace());
-    let is_padding = |c: char| c.is_whitespace() && (c, separator) != ('\t', '\t');
-    let text = text.trim_start_matches(is_padding);
-    let Some(quoted) = text.strip_prefix('"') else {
-        let (field, rest) =
-            text.split_once(is_separator).map_or((text, None), |(field, rest)| (field, Some(rest)));
-        return Ok((Cow::Borrowed(field.trim_end()), rest));
-    };
-    let mut end = 0;
-    loop {
-        let quote = quoted[end..].find('"').ok_or("a quote is not closed on its line")?;
-        end += quote;
-        if !quoted[end + 1..].starts_with('"') {
-            break;
+fn read(
+    text: impl BufRead,
+    pools: &BTreeSet<String>,
+    mut on_row: impl FnMut(usize, &str, &str) -> Result<(), TableProblem>,
+    mut on_doubt: Option<&mut dyn FnMut(Doubt)>,
+) -> Result<(), TableProblem> {
+    let mut lines = Lines::new(text);
+    let (first_lines, end_of_sample) = read_sample(&mut lines, |comment| {
+        if let Some(on_doubt) = &mut on_doubt {
+            doubts::of_comment(comment, pools).into_iter().for_each(on_doubt);
         }
-        end += 2;
+    });
+    let sample = Sample { lines: &first_lines, pools };
+    let layout = sample.layout();
+    if let Some(on_doubt) = &mut on_doubt {
+        doubts::of_layout(&layout, sample).into_iter().for_each(on_doubt);
     }
-    let (field, rest) = (&quoted[..end], quoted[end + 1..].trim_start_matches(is_padding));
-    let field = if field.contains('"') { field.replace("\"\"", "\"").into() } else { Cow::Borrowed(field) };
-    match rest.strip_prefix(is_separator) {
-        Some(rest) => Ok((field, Some(rest))),
-        None if rest.is_empty() => Ok((field, None)),
-        None if separator == ' ' => Ok((field, Some(rest))),
-        None => Err(format!("text follows the quote after `{}`", shown(field.as_bytes()))),
+    let may_lack_header = layout.header.is_none() && layout.trial.hits > 0;
+    let first_line = first_lines.iter().find(|line| !line.is_rule()).map(|line| line.number);
+    let mut parser = Parser::new(&layout, pools);
+    let mut take = |line: &Line<'_>| {
+        let may_be_header = may_lack_header && Some(line.number) == first_line;
+        let Some(row) = parser.push(line).map_err(|problem| with_hint(problem, line, may_be_header))? else {
+            if let Some(on_doubt) = &mut on_doubt {
+                doubts::of_comment(line, pools).into_iter().for_each(on_doubt);
+            }
+            return Ok(());
+        };
+        let at_line = |problem: String| TableProblem::Line { line: row.line, problem };
+        if !line.has_end {
+            parser.check_end(&row.target).map_err(at_line)?;
+        }
+        if let Some(on_doubt) = &mut on_doubt {
+            doubts::of_row(&row, line, &layout).into_iter().for_each(on_doubt);
+        }
+        on_row(row.line, &row.key, &row.target).map_err(|problem| {
+            let problem = match problem {
+                TableProblem::Row { key, problem } => at_line(format!("`{key}`: {problem}")),
+                TableProblem::Whole(problem) => at_line(problem),
+                other => return other,
+            };
+            if is_target(&row.target, pools) { problem } else { with_hint(problem, line, may_be_header) }
+        })
+    };
+    first_lines.iter().try_for_each(&mut take)?;
+    end_of_sample?;
+    while let Some(line) = lines.next()? {
+        take(&line)?;
     }
+    parser.finish()
+}
+
+/// The first lines, and the problem that ended them. Comments go to `comment`, so any number of them may come first.
+fn read_sample(
+    lines: &mut Lines<impl BufRead>,
+    mut comment: impl FnMut(&Line<'_>),
+) -> (Vec<Line<'static>>, Result<(), TableProblem>) {
+    let (mut sample, mut has_quote) = (Vec::new(), false);
+    while sample.len() < SAMPLE_LINES_MAX {
+        match lines.next() {
+            Ok(Some(line)) if line.is_blank() => {}
+            // After a quote, a line that begins with `#` may be a part of a note.
+            Ok(Some(line)) if line.is_comment() && !has_quote => comment(&line),
+            Ok(Some(line)) => {
+                has_quote |= line.text.contains('"');
+                sample.push(line.into_owned());
+            }
+            Ok(None) => break,
+            Err(problem) => return (sample, Err(problem)),
+        }
+    }
+    (sample, Ok(()))
+}
+
+/// Adds the next step to the problem of a line that is probably not meant as a row.
+fn with_hint(problem: TableProblem, line: &Line<'_>, may_be_header: bool) -> TableProblem {
+    let TableProblem::Line { line: number, problem } = problem else { return problem };
+    let statement = line.text.split('#').next().unwrap_or_default().trim();
+    let problem = match statement.split([' ', '\t', ';']).next().unwrap_or_default() {
+        "map" if statement.contains('$') => {
+            "`map … {` begins a block of nginx; keep only the lines between its braces".to_owned()
+        }
+        "}" => "`}` ends a block of nginx; keep only the lines between its braces".to_owned(),
+        word @ ("hostnames" | "volatile") if statement.ends_with(';') => {
+            format!("`{word}` is a setting of nginx; remove the line, and write a row for each key")
+        }
+        "include" if statement.ends_with(';') => {
+            "`include` is a directive of nginx; copy the rows of that file into this one".to_owned()
+        }
+        _ if may_be_header => format!("{problem}; if this line is a header, name the column of pools `pool`"),
+        _ => problem,
+    };
+    TableProblem::Line { line: number, problem }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::lines::LINE_BYTES_MAX;
     use super::*;
 
     #[test]
@@ -292,7 +248,6 @@ mod tests {
             (b"\xff\xfea\0,\0", "line 1: the file is UTF-16 text; save it as UTF-8"),
             (b"a\0,\0p\0\n", "zero byte"),
             (b"a,pod-1\n\xe9,pod-1\n", "line 2: `\u{fffd},pod-1` is not UTF-8 text"),
-            (b"a,pod-1\rb,pod-1\r", "CR only"),
             (long.as_bytes(), "longer than"),
         ] {
             let problem = read(text).unwrap_err();

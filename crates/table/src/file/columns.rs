@@ -1,4 +1,4 @@
-//! The header of a table's file, and the fields of a row that stand under its key and its pool.
+//! The fields of a row that stand under the key and the pool of a header.
 //!
 //! Tabs have two meanings. A program writes one tab after each cell, also after an empty one. A person writes as many
 //! tabs as align the next column. A row is refused if these readings give different pools and neither can be excluded.
@@ -6,28 +6,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::{fields, named};
+use super::fields::{Pair, fields, filled_width, named};
+use super::header::{Header, is_target};
 use crate::shown;
-
-/// Names of a column of pools. A first line with one of them is a header, unless it names a pool.
-const HEADERS: [&str; 16] = [
-    "backend",
-    "cell",
-    "cluster",
-    "database",
-    "db",
-    "destination",
-    "group",
-    "location",
-    "node",
-    "pod",
-    "pool",
-    "server",
-    "shard",
-    "target",
-    "upstream",
-    "value",
-];
 
 /// The columns that a header names.
 pub(super) struct Columns {
@@ -43,39 +24,34 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    /// `None` if the first row is no header.
-    pub(super) fn of_header(row: &str, separator: char, pools: &BTreeSet<String>) -> Option<Self> {
-        let header = fields(row, separator).ok()?;
-        if header.iter().any(|name| pools.contains(&**name) || name.starts_with('=')) {
-            return None;
-        }
-        let positions: Vec<usize> =
-            (0..filled_width(&header)).filter(|at| separator != '\t' || !header[*at].is_empty()).collect();
-        let names: Vec<String> = positions.iter().map(|at| header[*at].to_ascii_lowercase()).collect();
-        let is_target = |name: &String| HEADERS.contains(&name.as_str());
-        // A name such as `node` may also be that of the keys.
-        let after_first = names.iter().skip(1).position(is_target).map(|at| at + 1);
-        let named_pool = names.iter().position(|name| name == "pool");
-        let target = named_pool.or(after_first).or_else(|| is_target(names.first()?).then_some(0))?;
-        Some(Self { separator, positions, width: header.len(), key: usize::from(target == 0), target })
+    /// The columns of a header with these fields.
+    pub(super) fn new(fields: &[Cow<'_, str>], separator: char, header: &Header) -> Self {
+        let positions = Self::positions(fields, separator);
+        Self { separator, positions, width: fields.len(), key: header.key, target: header.target }
     }
 
-    /// Whether the rows read as in a file without a header.
-    pub(super) fn are_usual(&self) -> bool {
-        (self.key, self.target, self.positions.len()) == (0, 1, 2)
+    /// The positions of the columns among the fields of a header.
+    pub(super) fn positions(header: &[Cow<'_, str>], separator: char) -> Vec<usize> {
+        (0..filled_width(header)).filter(|at| separator != '\t' || !header[*at].is_empty()).collect()
+    }
+
+    pub(super) fn separator(&self) -> char {
+        self.separator
     }
 
     /// The key and the target of a row.
-    pub(super) fn of_row<'r>(
-        &self,
-        row: &'r str,
-        pools: &BTreeSet<String>,
-    ) -> Result<(Cow<'r, str>, Cow<'r, str>), String> {
-        let mut fields = fields(row, self.separator)?;
+    pub(super) fn of_row<'r>(&self, row: &'r str, pools: &BTreeSet<String>) -> Result<Pair<'r>, String> {
+        let mut fields = self.fields(row)?;
         let is_aligned = self.is_aligned(&fields).ok_or_else(|| unclear(row))?;
         if is_aligned {
             fields.retain(|field| self.separator == ' ' || !field.is_empty());
             if self.may_be_shifted(&fields, pools) {
+                return Err(unclear(row));
+            }
+        } else if self.separator != '\t' && fields.len() > self.width {
+            // A separator in a cell without quotes moves the later cells. Programs that write bars never quote.
+            let has_surplus = filled_width(&fields) > self.width;
+            if (has_surplus && self.separator == '|') || self.may_be_moved(&fields, pools) {
                 return Err(unclear(row));
             }
         }
@@ -84,6 +60,43 @@ impl Columns {
             at.and_then(|at| fields.get_mut(*at)).map(std::mem::take).unwrap_or_default()
         };
         named((field(self.key), field(self.target)), row.trim())
+    }
+
+    /// The field of each column, if the row is not aligned.
+    pub(super) fn cells<'r>(&self, row: &'r str) -> Option<Vec<Cow<'r, str>>> {
+        let fields = self.fields(row).ok()?;
+        Some(self.positions.iter().map_while(|at| fields.get(*at).cloned()).collect())
+    }
+
+    /// Whether the keys are in the last column, and further fields follow in this row.
+    pub(super) fn may_cut_key(&self, row: &str) -> bool {
+        self.key + 1 == self.positions.len()
+            && self.separator != '\t'
+            && self.fields(row).is_ok_and(|fields| filled_width(&fields) > self.width)
+    }
+
+    /// Whether one line of a row with line breaks would be a row by itself, if its quotes were text.
+    pub(super) fn looks_like_row(&self, line: &str, is_target: impl Fn(&str) -> bool) -> bool {
+        let fields: Vec<&str> = line.split(self.separator).collect();
+        let has_pool = |(at, field): (usize, &&str)| {
+            // In `end of the note",south`, the pool is a later cell of the row that began above.
+            let follows_note =
+                || fields[..at].iter().map(|it| it.matches('"').count()).sum::<usize>() % 2 == 1;
+            is_target(field.trim().trim_matches('"')) && (fields.len() >= self.width || !follows_note())
+        };
+        fields.len() > 1 && fields.iter().enumerate().skip(self.target).any(has_pool)
+    }
+
+    fn fields<'r>(&self, row: &'r str) -> Result<Vec<Cow<'r, str>>, String> {
+        // A tab at either end of the line belongs to an empty cell.
+        fields(if self.separator == '\t' { row } else { row.trim() }, self.separator)
+    }
+
+    /// Whether a row with surplus fields has another pool where an earlier separator would have moved its own.
+    fn may_be_moved(&self, fields: &[Cow<'_, str>], pools: &BTreeSet<String>) -> bool {
+        let mut later =
+            fields.iter().skip(self.target + 1).take(filled_width(fields).saturating_sub(self.width));
+        self.target > 1 && later.any(|field| *field != fields[self.target] && is_target(field, pools))
     }
 
     /// Whether the separators of a row only align its columns, so that an empty cell leaves no trace. `None` if the row
@@ -123,15 +136,10 @@ impl Columns {
     }
 }
 
-/// Number of fields without the empty ones at the end.
-fn filled_width(fields: &[Cow<'_, str>]) -> usize {
-    fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1)
-}
-
 fn unclear(row: &str) -> String {
     format!(
         "the fields of `{}` do not match the columns of the first line, so its pool is unclear; give each line all \
-         columns, with one tab or comma between two of them",
+         columns, with one separator between two of them, and put a cell with a separator in double quotes",
         shown(row.trim().as_bytes())
     )
 }

@@ -1,0 +1,201 @@
+//! What is read without an error, but probably not as its writer meant it. `ringway check` warns of these doubts.
+
+use std::collections::BTreeSet;
+
+use super::header::{Header, is_index_name, is_target};
+use super::layout::{Layout, Sample, Syntax, are_consecutive};
+use super::lines::Line;
+use super::parser::Row;
+use crate::shown;
+
+/// Names that suggest a column of keys more than `id` does.
+const KEY_NAMES: [&str; 8] = ["customer", "domain", "host", "hostname", "key", "slug", "subdomain", "tenant"];
+const NAME_THE_KEYS: &str =
+    "make the column of keys the first one and name it `key`, or remove the other columns";
+
+/// A line that may not mean what it is read as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Doubt {
+    /// Counted from 1.
+    pub line: usize,
+    /// How the line is read.
+    pub cause: String,
+    /// The next step.
+    pub remedy: &'static str,
+    /// Whether the doubt is that the keys are numbers, which is usual for shards and ranges.
+    pub is_about_numbers: bool,
+}
+
+impl Doubt {
+    fn new(line: usize, cause: String, remedy: &'static str) -> Self {
+        Self { line, cause, remedy, is_about_numbers: false }
+    }
+}
+
+/// The cause and the remedy if a key looks like the trace of another format or of a spreadsheet.
+#[must_use]
+pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str, &'static str)> {
+    let is_wrapped = |mark: &str| key.starts_with(mark) && key.ends_with(mark);
+    let is_quoted = ["'", "\"", "`", "**"].into_iter().any(is_wrapped)
+        || key.starts_with(['“', '„', '‘', '«', '\''])
+        || key.starts_with("=\"");
+    Some(match key {
+        "default" => {
+            ("is an ordinary key, and no default as in nginx", "for all other keys, write `unlisted: POOL`")
+        }
+        "NULL" | "\\N" | "NA" | "NaN" | "(null)" | "<null>" => {
+            ("is how an export writes a missing value", "give the row its key, or remove the row")
+        }
+        _ if key.starts_with(['~', '.', '^'])
+            || key.starts_with('*') && !is_quoted
+            || key.ends_with('*') && !is_quoted =>
+        {
+            ("is compared as it is, and is no pattern", "write a row for each key, or use `unlisted`")
+        }
+        _ if key.chars().any(is_invisible) => {
+            ("has an invisible character, such as a byte order mark", "type the key again")
+        }
+        _ if key.trim() != key => ("begins or ends with a space", "remove the space"),
+        _ if is_quoted => ("has quotes or markup as a part of it", "remove them; only `\"` quotes a field"),
+        _ if key.ends_with([':', '=', ',', ';', '|']) || key.starts_with("- ") => {
+            ("has punctuation as a part of it", "write each row as `KEY,POOL`")
+        }
+        _ if has_pool_field(key, pools) => {
+            ("has the name of a pool as a part of it", "use one separator in all rows, as in `KEY,POOL`")
+        }
+        _ if is_formatted_number(key) => {
+            ("looks like a number that a program has reformatted", "export the column as text")
+        }
+        _ if key.starts_with("//") || key.starts_with("-- ") => {
+            ("is a key, and no comment", "begin a comment with `# `")
+        }
+        _ => return None,
+    })
+}
+
+/// Whether a key seems to be a whole row, like `acme,north` or `acme north # moved`.
+pub(super) fn has_pool_field(key: &str, pools: &BTreeSet<String>) -> bool {
+    let statement = key.split_once(['#', ';']).map(|(statement, _)| statement);
+    let last_word = statement.and_then(|statement| statement.split_whitespace().skip(1).last());
+    let fields = key.split(['\t', ',', ';', '|']).skip(1);
+    fields.chain(last_word).any(|field| pools.contains(field.trim()))
+}
+
+/// A comment like `#general,north` may be the row of a key that begins with `#`.
+pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Doubt> {
+    let text = line.text.trim();
+    let rest = text.strip_prefix('#').filter(|rest| !rest.starts_with([' ', '\t']))?;
+    let is_pool =
+        |field: &str| is_target(field.trim_matches([' ', '"', ';']), pools) && !field.starts_with("==");
+    let is_row = rest.split(['\t', ',', ';', '|']).skip(1).any(is_pool)
+        || rest.split_once(' ').is_some_and(|(key, target)| key.contains(|c| c != '#') && is_pool(target));
+    let remedy = "put a key that begins with `#` in double quotes; in a comment, write a space after the `#`";
+    is_row.then(|| {
+        Doubt::new(line.number, format!("`{}` is read as a comment", shown(text.as_bytes())), remedy)
+    })
+}
+
+/// A key in the last column loses its end if it has a separator outside of quotes.
+pub(super) fn of_row(row: &Row<'_>, line: &Line<'_>, layout: &Layout) -> Option<Doubt> {
+    let Syntax::Columns(columns) = &layout.syntax else { return None };
+    (row.line == line.number && columns.may_cut_key(&line.text)).then(|| {
+        let key = shown(row.key.as_bytes());
+        let cause = format!("the row has more fields than the header, and its key is read as `{key}`");
+        Doubt::new(row.line, cause, "put a key with a separator in double quotes, or name all columns")
+    })
+}
+
+/// The doubts about titles and about the choice of columns.
+pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
+    let Some(header) = &layout.header else { return Vec::new() };
+    let has_cells = |line: &&Line<'_>| {
+        let cells = layout.cells(line.text.trim()).unwrap_or_default();
+        let count = cells.iter().filter(|cell| !cell.is_empty()).count();
+        count == header.names.len() && !line.is_rule() && !line.is_comment()
+    };
+    let titles = sample.lines.iter().take_while(|line| line.number < header.line).filter(has_cells);
+    let titles = titles.map(|line| {
+        let cause = format!("`{}` is skipped as a title", shown(line.text.trim().as_bytes()));
+        Doubt::new(line.number, cause, "move a row below the header; begin a title with `# `")
+    });
+    titles
+        .chain(of_key_column(layout, header, sample))
+        .chain(of_pool_column(layout, header, sample))
+        .collect()
+}
+
+fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
+    let name = |at: usize| shown(header.names[at].as_bytes());
+    if let Some(first) = layout.first_row_number {
+        // Ids also begin with 1, and a column after the pools may have notes.
+        let cause = format!(
+            "the first column is skipped as row numbers, and the keys are read from `{}`",
+            name(header.key)
+        );
+        return (first == 1 || header.key > header.target)
+            .then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
+    }
+    let is_named =
+        |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
+    let likely = header.further_columns().find(|at| is_named(at, &KEY_NAMES));
+    let other = likely.or_else(|| header.further_columns().next())?;
+    let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
+    let is_serial = numbers.as_ref().is_some_and(|numbers| {
+        (numbers.len() > 1 && are_consecutive(numbers))
+            || (likely.is_some() && is_named(&header.key, &["id"]))
+    });
+    let column = match header.key {
+        _ if keys.is_empty() || is_named(&header.key, &["key"]) => return None,
+        key if is_index_name(&header.names[key]) => "a column without a name of its own".to_owned(),
+        key if is_serial => format!("`{}`, which has serial numbers", name(key)),
+        key if keys.iter().all(|key| sample.pools.contains(key)) => {
+            format!("`{}`, which has pools", name(key))
+        }
+        key if likely.is_some() && !is_named(&key, &KEY_NAMES) && numbers.is_none()
+            || is_named(&other, &["key"]) =>
+        {
+            format!("`{}`", name(key))
+        }
+        _ => return None,
+    };
+    let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
+    Some(Doubt { is_about_numbers: numbers.is_some(), ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
+}
+
+fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
+    let is_pool = |at: usize| header.names[at].eq_ignore_ascii_case("pool");
+    let rows = sample.lines.iter().filter(|line| line.number > header.line);
+    let rival = rows.filter_map(|line| layout.cells(&line.text)).find_map(|cells| {
+        let has_other_pool = |at: &usize| {
+            cells
+                .get(*at)
+                .is_some_and(|cell| sample.pools.contains(&**cell) && Some(cell) != cells.get(header.target))
+        };
+        header.further_columns().filter(|at| !is_pool(header.target) || is_pool(*at)).find(has_other_pool)
+    });
+    let other = rival.map(|at| &header.names[at]).or(layout.passed_over.as_ref())?;
+    let [chosen, other] = [&header.names[header.target], other].map(|name| shown(name.as_bytes()));
+    let cause = format!("the pools are read from the column `{chosen}`, and not from `{other}`");
+    Some(Doubt::new(header.line, cause, "give the name `pool` to the right column, and to no other"))
+}
+
+fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || (c.is_whitespace() && c != ' ')
+        || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+        || matches!(c, '\u{feff}' | char::REPLACEMENT_CHARACTER)
+}
+
+/// Whether a key is like `1.23E+11`, `1e+05`, `1001.0` or `1,001`.
+fn is_formatted_number(key: &str) -> bool {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if let Some((mantissa, exponent)) = key.split_once("E+").or_else(|| key.split_once("e+")) {
+        return is_digits(exponent) && mantissa.split(['.', ',']).all(is_digits);
+    }
+    let Some((whole, rest)) = key.split_once(['.', ',']).filter(|(whole, _)| is_digits(whole)) else {
+        return false;
+    };
+    let has_groups =
+        key[whole.len()..].starts_with(',') && rest.split(',').all(|it| it.len() == 3 && is_digits(it));
+    matches!(rest, "0" | "00") || has_groups
+}

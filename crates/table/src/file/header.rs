@@ -1,0 +1,97 @@
+//! What the names in a header mean, and which texts are pools.
+
+use std::collections::BTreeSet;
+
+use crate::Target;
+
+/// Names of a column of pools.
+const POOL_NAMES: [&str; 16] = [
+    "backend",
+    "cell",
+    "cluster",
+    "database",
+    "db",
+    "destination",
+    "group",
+    "location",
+    "node",
+    "pod",
+    "pool",
+    "server",
+    "shard",
+    "target",
+    "upstream",
+    "value",
+];
+/// Words before such a name. Any word would make a header of a row with a misspelled pool like `eu-pool`.
+const PREFIXES: [&str; 5] = ["", "assigned", "current", "home", "target"];
+/// Words after such a name.
+const SUFFIXES: [&str; 7] = ["", "code", "id", "name", "no", "nr", "number"];
+
+/// The columns of a file.
+#[derive(Clone)]
+pub(super) struct Header {
+    pub(super) line: usize,
+    pub(super) names: Vec<String>,
+    /// The column of keys, as an index into `names`.
+    pub(super) key: usize,
+    /// The column of pools, as an index into `names`.
+    pub(super) target: usize,
+}
+
+impl Header {
+    /// The readings of a line as a header, the most likely one first. Empty if the line is no header.
+    pub(super) fn readings(line: usize, names: &[String], pools: &BTreeSet<String>) -> Vec<Self> {
+        let is_pool = |name: &String| {
+            let name = name.split([';', '#']).next().unwrap_or_default().trim_end();
+            pools.contains(name) || name.starts_with('=')
+        };
+        if names.len() < 2 || names.iter().any(is_pool) {
+            return Vec::new();
+        }
+        let mut columns: Vec<(u8, usize)> =
+            names.iter().enumerate().filter_map(|(at, name)| Some((rank(name, at)?, at))).collect();
+        columns.sort_unstable();
+        match columns[..] {
+            // `db,hold` is a row.
+            [(_, 0)] if names[1].split([' ', ';']).next() == Some("hold") => columns.clear(),
+            [(0, _), ..] => columns.truncate(1),
+            _ => {}
+        }
+        let reading =
+            |(_, target)| Self { line, names: names.to_vec(), key: usize::from(target == 0), target };
+        columns.into_iter().map(reading).collect()
+    }
+
+    /// The columns with a name, beside those of keys and pools.
+    pub(super) fn further_columns(&self) -> impl Iterator<Item = usize> {
+        (0..self.names.len())
+            .filter(|at| ![self.key, self.target].contains(at) && !is_index_name(&self.names[*at]))
+    }
+}
+
+/// Whether pandas, R or Polars give this name to the column with the numbers of the rows.
+pub(super) fn is_index_name(name: &str) -> bool {
+    matches!(name, "" | "index" | "level_0" | "row_nr" | "...1") || name.starts_with("Unnamed: ")
+}
+
+/// Whether a text is one of `pools`, an alias or a hold.
+pub(super) fn is_target(text: &str, pools: &BTreeSet<String>) -> bool {
+    pools.contains(text)
+        || (text.starts_with(['=', 'h']) && matches!(text.parse(), Ok(Target::SameAs(_) | Target::Hold(_))))
+}
+
+/// How likely the column at a position has the pools: 0 is certain. `None` if its name does not say so.
+fn rank(name: &str, at: usize) -> Option<u8> {
+    let name = name.to_ascii_lowercase();
+    // A name such as `node` may also be that of the keys, which usually come first.
+    let is_first = u8::from(at == 0);
+    if POOL_NAMES.contains(&name.as_str()) {
+        return Some(if name == "pool" { 0 } else { 1 + is_first });
+    }
+    let joined = name.replace(['_', '-', ' '], "");
+    let stems = PREFIXES.iter().filter_map(|prefix| joined.strip_prefix(prefix));
+    let mut stems = stems.flat_map(|rest| SUFFIXES.iter().filter_map(|suffix| rest.strip_suffix(suffix)));
+    let stem = stems.find(|stem| POOL_NAMES.contains(stem))?;
+    Some(if stem == "pool" { 3 } else { 4 + is_first })
+}

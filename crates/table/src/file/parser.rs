@@ -1,0 +1,169 @@
+//! Makes rows of the lines of a file whose layout is known.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use super::columns::Columns;
+use super::drawn::Drawing;
+use super::fields::{Pair, UNCLOSED, closing_quote, named, pair};
+use super::header::is_target;
+use super::layout::{Layout, Syntax};
+use super::lines::Line;
+use crate::{TableProblem, shown};
+
+/// Largest number of lines of a row with line breaks in quotes, without empty ones.
+pub(super) const ROW_LINES_MAX: usize = 100;
+/// Longest such row, in bytes.
+const ROW_BYTES_MAX: usize = 64 << 10;
+
+/// A row, with the number of its first line.
+pub(super) struct Row<'t> {
+    pub(super) line: usize,
+    pub(super) key: Cow<'t, str>,
+    pub(super) target: Cow<'t, str>,
+}
+
+/// Takes the lines of a file one by one.
+pub(super) struct Parser<'l> {
+    layout: &'l Layout,
+    pools: &'l BTreeSet<String>,
+    /// The start of a row that continues on the next line.
+    open: Option<OpenRow>,
+    /// Number of rows since the last footer.
+    rows: usize,
+}
+
+struct OpenRow {
+    line: usize,
+    text: String,
+    lines: usize,
+}
+
+impl<'l> Parser<'l> {
+    pub(super) fn new(layout: &'l Layout, pools: &'l BTreeSet<String>) -> Self {
+        Self { layout, pools, open: None, rows: 0 }
+    }
+
+    /// The row that ends with this line.
+    pub(super) fn push<'t>(&mut self, line: &'t Line<'_>) -> Result<Option<Row<'t>>, TableProblem> {
+        let first = self.open.as_ref().map_or(line.number, |open| open.line);
+        let at_line = |problem| TableProblem::Line { line: first, problem };
+        let pair = match (self.open.take(), &self.layout.syntax) {
+            (Some(open), Syntax::Columns(columns)) => self.continue_row(open, line, columns),
+            _ => self.begin_row(line),
+        };
+        let Some((key, target)) = pair.map_err(at_line)? else { return Ok(None) };
+        self.rows += 1;
+        Ok(Some(Row { line: first, key, target }))
+    }
+
+    /// Refuses a last line without an end if it may have been cut off: `pod-1` may be the start of `pod-12`.
+    pub(super) fn check_end(&self, target: &str) -> Result<(), String> {
+        if matches!(&self.layout.syntax, Syntax::Drawn(drawing) if drawing.has_frame()) {
+            return Ok(());
+        }
+        let longer = self.pools.range::<str, _>((Excluded(target), Unbounded)).next();
+        let longer = longer.filter(|longer| longer.starts_with(target)).map(String::as_str);
+        match longer.or_else(|| target.strip_prefix('=')) {
+            None => Ok(()),
+            Some(longer) => Err(format!(
+                "the last line has no end, so the file may be cut off in `{}`; end it with a line break",
+                if target.starts_with('=') { target } else { longer }
+            )),
+        }
+    }
+
+    /// Checks that the file does not end inside quotes.
+    pub(super) fn finish(self) -> Result<(), TableProblem> {
+        let problem = "a quote is not closed before the end of the file; close or remove it".to_owned();
+        self.open.map_or(Ok(()), |open| Err(TableProblem::Line { line: open.line, problem }))
+    }
+
+    fn begin_row<'t>(&mut self, line: &'t Line<'_>) -> Result<Option<Pair<'t>>, String> {
+        let is_plain = line.text.as_bytes().first().is_some_and(u8::is_ascii_alphabetic) && line.number > 1;
+        if !is_plain && (line.is_blank() || line.is_comment() || line.is_rule()) {
+            return Ok(None);
+        }
+        if self.layout.header.as_ref().is_some_and(|header| line.number <= header.line) {
+            return Ok(None);
+        }
+        if !is_plain && let Some(count) = line.footer_count() {
+            return self.check_count(count).map(|()| None);
+        }
+        match &self.layout.syntax {
+            Syntax::Pairs(separator) => pair(line.text.trim(), *separator).map(Some),
+            Syntax::Drawn(drawing) => self.drawn_row(&line.text, drawing),
+            Syntax::Columns(columns) => match columns.of_row(&line.text, self.pools) {
+                Err(problem) if problem == UNCLOSED => {
+                    self.open = Some(OpenRow { line: line.number, text: line.text.to_string(), lines: 1 });
+                    Ok(None)
+                }
+                pair => pair.map(Some),
+            },
+        }
+    }
+
+    fn check_count(&mut self, count: usize) -> Result<(), String> {
+        match std::mem::take(&mut self.rows) {
+            rows if rows == count => Ok(()),
+            rows => Err(format!(
+                "the footer counts {count} rows, but {rows} stand above it; export the table again, or remove the \
+                 footer if the rows were changed on purpose"
+            )),
+        }
+    }
+
+    fn drawn_row<'t>(&self, row: &'t str, drawing: &Drawing) -> Result<Option<Pair<'t>>, String> {
+        let header = self.layout.header.as_ref();
+        let (key, target, width) = header.map_or((0, 1, 2), |it| (it.key, it.target, it.names.len()));
+        let Some(mut cells) = drawing.cells(row, Some(width)) else {
+            let remedy = match header {
+                Some(_) => "export the table as CSV",
+                None => "further columns need a first line with `pool` above the column of pools",
+            };
+            return Err(format!("`{}` does not have {width} cells; {remedy}", shown(row.trim().as_bytes())));
+        };
+        let pair = (std::mem::take(&mut cells[key]), std::mem::take(&mut cells[target]));
+        // A long note continues below its row.
+        if pair.0.is_empty() && pair.1.is_empty() {
+            return Ok(None);
+        }
+        named(pair, row.trim()).map(Some)
+    }
+
+    fn continue_row(
+        &mut self,
+        mut open: OpenRow,
+        line: &Line<'_>,
+        columns: &Columns,
+    ) -> Result<Option<Pair<'static>>, String> {
+        if !line.is_blank() {
+            open.text.extend(["\n", &line.text]);
+            open.lines += 1;
+        }
+        if open.lines > ROW_LINES_MAX || open.text.len() > ROW_BYTES_MAX {
+            return Err(format!(
+                "a quote is not closed within {ROW_LINES_MAX} lines and {ROW_BYTES_MAX} bytes; close or remove it"
+            ));
+        }
+        let pair = closing_quote(&line.text).map(|_| columns.of_row(&open.text, self.pools));
+        let Some(pair) = pair.filter(|pair| !matches!(pair, Err(problem) if problem == UNCLOSED)) else {
+            self.open = Some(open);
+            return Ok(None);
+        };
+        // Two stray quotes would hide all rows between them.
+        let is_row = |line: &&str| columns.looks_like_row(line, |field| is_target(field, self.pools));
+        if let Some(hidden) = open.text.split('\n').filter(is_row).nth(1) {
+            let hidden = shown(hidden.as_bytes());
+            return Err(format!(
+                "a quote is not closed on its line, and hides the row `{hidden}`; close or remove the quote"
+            ));
+        }
+        let (key, target) = pair?;
+        if key.contains('\n') || target.contains('\n') {
+            return Err("the key or the pool has a line break; remove it, or close the quote".to_owned());
+        }
+        Ok(Some((key.into_owned().into(), target.into_owned().into())))
+    }
+}
