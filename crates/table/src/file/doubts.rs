@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::header::{Header, is_index_name, is_target};
+use super::header::{Header, is_index_name, is_key_name, is_target};
 use super::layout::{Layout, Sample, Syntax, are_consecutive};
 use super::lines::Line;
 use super::parser::Row;
 use crate::shown;
 
-/// Names that suggest a column of keys more than `id` does.
-const KEY_NAMES: [&str; 8] = ["customer", "domain", "host", "hostname", "key", "slug", "subdomain", "tenant"];
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
 
@@ -127,17 +125,16 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
 fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let name = |at: usize| shown(header.names[at].as_bytes());
     if let Some(first) = layout.first_row_number {
-        // Ids also begin with 1, and a column after the pools may have notes.
+        // Ids also begin with 1.
         let cause = format!(
             "the first column is skipped as row numbers, and the keys are read from `{}`",
             name(header.key)
         );
-        return (first == 1 || header.key > header.target)
-            .then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
+        return (first == 1).then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
     }
     let is_named =
         |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
-    let likely = header.further_columns().find(|at| is_named(at, &KEY_NAMES));
+    let likely = header.further_columns().find(|at| is_key_name(&header.names[*at]));
     let other = likely.or_else(|| header.further_columns().next())?;
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
     let is_serial = numbers.as_ref().is_some_and(|numbers| {
@@ -151,7 +148,7 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         key if keys.iter().all(|key| sample.pools.contains(key)) => {
             format!("`{}`, which has pools", name(key))
         }
-        key if likely.is_some() && !is_named(&key, &KEY_NAMES) && numbers.is_none()
+        key if likely.is_some() && !is_key_name(&header.names[key]) && numbers.is_none()
             || is_named(&other, &["key"]) =>
         {
             format!("`{}`", name(key))

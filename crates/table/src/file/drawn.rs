@@ -26,7 +26,11 @@ impl Drawing {
     pub(super) fn of_bars(row: &str, has_rule: bool) -> Option<Self> {
         let bar = ['│', '|'].into_iter().find(|bar| row.contains(*bar))?;
         let has_frame = row.trim().starts_with(bar) && row.trim().ends_with(bar);
-        (has_frame || has_rule || row.contains(" | ")).then_some(Self::Bars { bar, has_frame, has_rule })
+        (has_frame || has_rule || (row.contains(" | ") && !row.starts_with('"'))).then_some(Self::Bars {
+            bar,
+            has_frame,
+            has_rule,
+        })
     }
 
     /// The drawing of a table with this rule, if the rule has a stroke for each column.

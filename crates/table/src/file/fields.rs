@@ -107,9 +107,7 @@ fn without_comment(target: &str, separator: char) -> &str {
         if !target.starts_with('=') {
             return before.ends_with([' ', '\t', ';']);
         }
-        let ends_statement = before.trim_end().ends_with(';');
-        let stands_alone = before.ends_with([' ', '\t']) && (after.is_empty() || after.starts_with(' '));
-        (separator == ' ' && stands_alone) || (matches!(separator, ' ' | '\t') && ends_statement)
+        separator == ' ' && before.ends_with([' ', '\t']) && (after.is_empty() || after.starts_with(' '))
     };
     let comment = target[start..].match_indices('#').map(|(at, _)| start + at).find(begins_comment);
     comment.map_or(target, |at| target[..at].trim_end_matches(ROW_ENDS))

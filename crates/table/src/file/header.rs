@@ -27,6 +27,8 @@ const POOL_NAMES: [&str; 16] = [
 const PREFIXES: [&str; 5] = ["", "assigned", "current", "home", "target"];
 /// Words after such a name.
 const SUFFIXES: [&str; 7] = ["", "code", "id", "name", "no", "nr", "number"];
+/// Names that suggest a column of keys more than `id` does.
+const KEY_NAMES: [&str; 8] = ["customer", "domain", "host", "hostname", "key", "slug", "subdomain", "tenant"];
 
 /// The columns of a file.
 #[derive(Clone)]
@@ -73,6 +75,12 @@ impl Header {
 /// Whether pandas, R or Polars give this name to the column with the numbers of the rows.
 pub(super) fn is_index_name(name: &str) -> bool {
     matches!(name, "" | "index" | "level_0" | "row_nr" | "...1") || name.starts_with("Unnamed: ")
+}
+
+/// Whether a name is like `tenant` or `CustomerId`.
+pub(super) fn is_key_name(name: &str) -> bool {
+    let joined = name.to_ascii_lowercase().replace(['_', '-', ' '], "");
+    KEY_NAMES.contains(&joined.strip_suffix("id").unwrap_or(&joined))
 }
 
 /// Whether a text is one of `pools`, an alias or a hold.

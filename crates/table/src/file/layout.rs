@@ -11,7 +11,7 @@ use super::columns::Columns;
 use super::doubts::has_pool_field;
 use super::drawn::Drawing;
 use super::fields::fields;
-use super::header::{Header, is_index_name, is_target};
+use super::header::{Header, is_index_name, is_key_name, is_target};
 use super::lines::Line;
 use super::parser::{Parser, ROW_LINES_MAX};
 
@@ -82,7 +82,9 @@ impl Sample<'_> {
                 if (misses == 0 && (hits > 0 || closest.is_none())) || (at == 0 && line.text == OWN_HEADER) {
                     return layout;
                 }
-                if closest.as_ref().is_none_or(|closest| hits > closest.trial.hits) {
+                let closeness = |layout: &Layout| (layout.trial.hits, layout.header.is_some());
+                let may_be_closest = titles == 0 || hits > 0;
+                if may_be_closest && closest.as_ref().is_none_or(|it| closeness(&layout) > closeness(it)) {
                     closest = Some(layout);
                 }
             }
@@ -104,12 +106,20 @@ impl Sample<'_> {
         let has_rule = rule.is_some() || self.lines[..at].last().is_some_and(Line::is_rule);
         let bars = Drawing::of_bars(row, has_rule).map(Divider::Drawing);
         let likely = likely_separator(row);
-        let others = SEPARATORS.into_iter().filter(|other| *other != likely && row.contains(*other));
+        let others =
+            SEPARATORS.into_iter().filter(|other| *other != likely && self.lines[at].text.contains(*other));
         let mut dividers: Vec<Divider> = [likely].into_iter().chain(others).map(Divider::Separator).collect();
+        // `Pool Name|tenant` would also be a header with spaces as separators.
+        if likely == ' ' && self.with_header(&self.lines[at], &Divider::Separator('|'), false).is_some() {
+            dividers.sort_by_key(|divider| !matches!(divider, Divider::Separator('|')));
+        }
         match bars {
             // With spaces as separators, the bars would be read as cells.
             Some(bars) if has_rule => return vec![bars],
-            Some(bars) => dividers.insert(usize::from(likely != ' '), bars),
+            Some(bars) => {
+                dividers.retain(|divider| !matches!(divider, Divider::Separator('|')));
+                dividers.insert(usize::from(likely != ' '), bars);
+            }
             None => {}
         }
         dividers
@@ -132,6 +142,7 @@ impl Sample<'_> {
         let keys = &layout.trial.keys;
         let has_joined_columns = match divider {
             Divider::Separator(separator) if *separator == likely => false,
+            _ if line.text.trim_start().starts_with(['"', '\'']) => false,
             Divider::Separator(' ') if keys.iter().all(|key| key.contains(likely)) => true,
             _ => keys.iter().any(|key| has_pool_field(key, self.pools)),
         };
@@ -148,28 +159,31 @@ impl Sample<'_> {
         if first > 1 || (first == 1 && !are_consecutive(&numbers)) {
             return None;
         }
-        let header = Header { key: header.further_columns().next()?, ..header.clone() };
+        // A column after the pools usually has notes. Then the numbers are the keys.
+        let key =
+            header.further_columns().find(|at| *at < header.target || is_key_name(&header.names[*at]))?;
+        let header = Header { key, ..header.clone() };
         let layout = self.tried(syntax(divider, &cells(line, divider, true)?, &header), Some(header));
-        // A column of notes after the pools has empty or equal cells. Then the numbers are the keys.
-        let keys = &layout.trial.keys;
-        let has_keys = keys.iter().collect::<BTreeSet<_>>().len() == numbers.len();
-        let is_before_pools = layout.header.as_ref().is_some_and(|header| header.key < header.target);
-        (has_keys || (first == 0 && is_before_pools)).then_some(Layout {
-            first_row_number: Some(first),
-            passed_over: by_number.passed_over,
-            ..layout
-        })
+        let has_keys = layout.trial.keys.iter().collect::<BTreeSet<_>>().len() == numbers.len();
+        let passed_over = by_number.passed_over;
+        (has_keys || first == 0).then_some(Layout { first_row_number: Some(first), passed_over, ..layout })
     }
 
     /// The layout with this line as its header, and the most likely column that has pools.
     fn with_header(self, line: &Line<'_>, divider: &Divider, has_index: bool) -> Option<Layout> {
         let cells = cells(line, divider, has_index)?;
-        let names: Vec<String> = match divider {
+        let mut names: Vec<String> = match divider {
             Divider::Separator(separator) => {
                 Columns::positions(&cells, *separator).iter().map(|at| cells[*at].to_string()).collect()
             }
             Divider::Drawing(_) => cells.iter().map(Cow::to_string).collect(),
         };
+        // Beside a single name stands a column of keys without a name.
+        match (names.len(), divider) {
+            (1, Divider::Separator(' ')) => names.push(String::new()),
+            (1, Divider::Separator('\t')) if !has_index => return self.with_header(line, divider, true),
+            _ => {}
+        }
         let readings = Header::readings(line.number, &names, self.pools);
         let likely_name = names[readings.first()?.target].clone();
         let readings = readings.into_iter().take(TRIAL_ROWS_MAX);
@@ -189,7 +203,7 @@ impl Sample<'_> {
             match parser.push(line) {
                 Ok(None) => {}
                 Ok(Some(row)) => {
-                    let is_cut_wrongly = has_spaces && row.key.ends_with(['|', ',', ';']);
+                    let is_cut_wrongly = has_spaces && row.key.trim_matches(['|', ',', ';']) != row.key;
                     let is_hit = self.may_be_target(&row.target) && !is_cut_wrongly;
                     *if is_hit { &mut trial.hits } else { &mut trial.misses } += 1;
                     trial.keys.push(row.key.into_owned());

@@ -1,0 +1,305 @@
+//! Table files as programs export them and as people type them.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use ringway_table::file::{doubt_of_key, read_rows, read_rows_with_doubts, write_rows};
+use ringway_table::{Load, Lookup, Table, Version};
+
+type Rows = Vec<(String, String)>;
+
+fn pools() -> BTreeSet<String> {
+    ["north", "south"].map(str::to_owned).into()
+}
+
+fn rows_with(text: &str, pools: &BTreeSet<String>) -> Result<Rows, String> {
+    let mut rows = Vec::new();
+    let add = |_, key: &str, target: &str| {
+        rows.push((key.to_owned(), target.to_owned()));
+        Ok(())
+    };
+    // A small buffer splits CR LF.
+    let text = std::io::BufReader::with_capacity(3, text.as_bytes());
+    read_rows(text, pools, add).map_err(|problem| problem.to_string())?;
+    Ok(rows)
+}
+
+/// The rows of a file that a proxy accepts.
+fn load(text: &str) -> Result<Rows, String> {
+    let load = Load { previous: &Table::new(Lookup::Key), pools: &pools(), version: Version(1, 0), bytes: 0 };
+    load.read(text.as_bytes()).map_err(|problem| problem.to_string())?;
+    rows_with(text, &pools())
+}
+
+fn owned(rows: &[(&str, &str)]) -> Rows {
+    rows.iter().map(|(key, target)| ((*key).to_owned(), (*target).to_owned())).collect()
+}
+
+fn doubts(text: &str) -> Vec<String> {
+    let (mut of_keys, mut of_lines) = (Vec::new(), Vec::new());
+    let on_row = |_, key: &str, _: &str| {
+        of_keys.extend(doubt_of_key(key, &pools()).map(|(cause, _)| cause.to_owned()));
+        Ok(())
+    };
+    let read = read_rows_with_doubts(text.as_bytes(), &pools(), on_row, |doubt| of_lines.push(doubt.cause));
+    assert_eq!(read, Ok(()), "{text:?}");
+    [of_lines, of_keys].concat()
+}
+
+#[test]
+fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
+    for text in [
+        "tenant_id,shard_id\nacme,north\nglobex,south\n",
+        "Tenant;Pool Name\racme;north\rglobex;south\r",
+        "poolName,tenant\r\r\nnorth,acme\r\r\nsouth,globex\r\r\n",
+        "tenant,pool,note\nacme,north,\"moved in May\n\n# ask sales\"\nglobex,south,\n",
+        "tenant,pool,note,previous\nacme,north,\"a\nb\",south\nglobex,south,,\n",
+        "tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\nglobex\tbig\tsouth\tnorth\n",
+        "acme|north\nglobex|south\n",
+        "acme| north\nglobex| south\n",
+        "tenant|pool\nacme|north\nglobex|south\n(2 rows)\n",
+        ",tenant,pool\n0,acme,north\n1,globex,south\n",
+        ",Unnamed: 0,tenant,pool\n7,3,acme,north\n0,9,globex,south\n",
+        "\ttenant\tpool\n0\tacme\tnorth\n1\tglobex\tsouth\n",
+        ",pool\nacme,north\nglobex,south\n",
+        "\tpool\nacme\tnorth\nglobex\tsouth\n",
+        "pool\t\nnorth\tacme\nsouth\tglobex\n",
+        "Pool list\nAs of May,,\n\ntenant,pool,note\nacme,north,\nglobex,south,\n",
+        "acme\tnorth\nglobex  south\n",
+        "acme north\t# big\nglobex\tsouth # small\n",
+        "acme north;\nglobex south;  # since May\n",
+        "acme north; # a, b\n'globex' 'south';\n",
+        "# x,north\n#moved to north\nacme,north # big\nglobex,south,# small\n",
+        " tenant | pool  \n--------+-------\n acme   | north\n globex | south\n(2 rows)\n\n",
+        " tenant | note | pool\n---+---+---\n acme   | a   +| north\n        | b    | \n globex |      | south\n",
+        "tenant  note  pool \n------  ----  -----\nacme          north\nglobex  x y   south\n",
+        "tenant,pool\n------,----\nacme,north\nglobex,south\n\n(2 rows affected)\n",
+        "+---+---+\n| acme | north |\n| globex | south |\n+---+---+\n2 rows in set (0.00 sec)\n",
+        "|    | tenant | pool |\n|---:|:--|:--|\n|  0 | acme | north |\n|1|globex|south|",
+    ] {
+        assert_eq!(load(text), Ok(owned(&[("acme", "north"), ("globex", "south")])), "{text:?}");
+        assert_eq!(doubts(text), [""; 0], "{text:?}");
+    }
+}
+
+#[test]
+fn keys_that_resemble_another_dialect_are_kept() {
+    for (text, rows) in [
+        ("auth0|123 north\n", &[("auth0|123", "north")][..]),
+        ("tenant | pool\nauth0|123 | north\n", &[("auth0|123", "north")]),
+        ("a | b,north\n", &[("a | b", "north")]),
+        ("Shop #1,north\nwww,=Shop #1\n", &[("Shop #1", "north"), ("www", "=Shop #1")]),
+        ("db,hold\nb,north\n", &[("db", "hold"), ("b", "north")]),
+        ("db north;\n", &[("db", "north")]),
+        (",name,pool\n1001,Acme,north\n", &[("1001", "north")]),
+        (",pool,note\n0,north,a\n1,south,b\n", &[("0", "north"), ("1", "south")]),
+    ] {
+        assert_eq!(load(text), Ok(owned(rows)), "{text:?}");
+    }
+}
+
+#[test]
+fn file_with_two_meanings_is_refused_with_its_cause() {
+    let endless = format!("tenant,pool,note\na,north,\"{}", "x\n".repeat(200));
+    for (text, cause) in [
+        (
+            "tenant,pool,note\na,north,\"big\nb,south,5\"\n",
+            "line 2: a quote is not closed on its line, and hides",
+        ),
+        ("tenant,note,pool\na,\"big,north\nb,5\",south\n", "hides the row"),
+        ("tenant,pool,note\na,north,\"big\n", "line 2: a quote is not closed before the end"),
+        ("tenant,pool,note\n\"a\nb\",north,\n", "has a line break"),
+        (&endless, "within 100 lines"),
+        ("tenant,note,pool\na,was,south,north\n", "unclear"),
+        ("pool|tenant\nnorth|auth0|1\n", "unclear"),
+        ("a|north\n(2 rows)\n", "line 2: the footer counts 2 rows, but 1"),
+        ("tenant,region\na,north\n", "name the column of pools `pool`"),
+        ("tenant | region\n---+---\na | north\n", "name the column of pools `pool`"),
+        ("a|nrth\nb|south\n", "line 1: `a`: there is no pool `nrth`"),
+        ("a,north\ntenant,pool\nb,south\n", "line 2"),
+        ("1,acme,Region north\n", "more than two columns"),
+        ("map $host $pool {\n  a north;\n}\n", "line 1: `map … {` begins a block"),
+        ("hostnames;\na north;\n", "line 1: `hostnames` is a setting"),
+        ("a north;\ninclude /etc/more.map;\n", "line 2: `include` is a directive"),
+        ("a,north\r\r\rb\r", "line 4: `b` names no pool"),
+    ] {
+        let problem = load(text).expect_err(text);
+        assert!(problem.contains(cause), "{text:?}: {problem}");
+    }
+}
+
+#[test]
+fn line_that_is_probably_misread_gives_a_doubt() {
+    for (text, cause) in [
+        ("#general,north\n", "read as a comment"),
+        ("\"a\" north\n#general north\n", "read as a comment"),
+        ("acme: north\n", "punctuation"),
+        ("'acme' north\n", "quotes"),
+        ("default north;\n", "no default"),
+        ("~^a north;\n", "no pattern"),
+        ("\\N\tnorth\n", "missing value"),
+        ("1.23E+11,north\n", "reformatted"),
+        ("1001.0,north\n", "reformatted"),
+        ("a,north\n\u{feff}b,north\n", "invisible"),
+        ("acme north # was,south\n", "name of a pool"),
+        ("\"\",\"tenant\",\"pool\"\n\"1\",\"a\",\"north\"\n", "skipped as row numbers"),
+        (",tenant,pool\n7,a,north\n3,b,north\n", "without a name"),
+        ("id,name,pool\n5,a,north\n6,b,north\n", "serial numbers"),
+        ("name,tenant,pool\nAcme,a,north\n", "not from `tenant`"),
+        ("tenant,shard,new_shard\na,north,south\n", "not from `new_shard`"),
+        ("tenant,shard,location\na,nrth,south\n", "not from `shard`"),
+        ("pool,tenant\nnorth,Acme, Inc\n", "read as `Acme`"),
+        ("a,nrth\ntenant,pool\nb,south\n", "skipped as a title"),
+    ] {
+        let found = doubts(text);
+        assert!(found.len() == 1 && found[0].contains(cause), "{text:?}: {found:?}");
+    }
+}
+
+/// A table as one program writes it, and the test for a key that the program cannot represent.
+struct Written {
+    text: String,
+    is_beyond_dialect: fn(&str) -> bool,
+}
+
+/// `cells` has the header as its first row.
+fn exports(cells: &[Vec<String>], end: &str) -> Vec<Written> {
+    let mut written = Vec::new();
+    for separator in *b",;\t|" {
+        for style in [csv::QuoteStyle::Necessary, csv::QuoteStyle::Always] {
+            for has_index in [false, true] {
+                let terminator = if end == "\r\n" {
+                    csv::Terminator::CRLF
+                } else {
+                    csv::Terminator::Any(end.as_bytes()[0])
+                };
+                let mut builder = csv::WriterBuilder::new();
+                builder.delimiter(separator).quote_style(style).terminator(terminator);
+                let mut writer = builder.from_writer(Vec::new());
+                for (at, row) in cells.iter().enumerate() {
+                    let index = at.checked_sub(1).map_or(String::new(), |number| number.to_string());
+                    writer.write_record(has_index.then_some(&index).into_iter().chain(row)).expect("memory");
+                }
+                let text = String::from_utf8(writer.into_inner().expect("memory")).expect("UTF-8");
+                written.push(Written { text, is_beyond_dialect: |_| false });
+            }
+        }
+    }
+    written
+}
+
+fn drawings(cells: &[Vec<String>], end: &str) -> Vec<Written> {
+    let width = |at: usize| cells.iter().map(|row| row[at].chars().count()).max().unwrap_or_default();
+    let widths: Vec<usize> = (0..cells[0].len()).map(width).collect();
+    let draw = |[left, middle, right]: [&str; 3], row: &[String]| {
+        let padded: Vec<String> = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{:width$}", cell.replace('\n', " ")))
+            .collect();
+        format!("{left}{}{right}{end}", padded.join(middle))
+    };
+    let rule = |joints, stroke: &str| {
+        draw(joints, &widths.iter().map(|width| stroke.repeat(*width)).collect::<Vec<_>>())
+    };
+    let table = |bars, rule: &str| {
+        let rows: String = cells[1..].iter().map(|row| draw(bars, row)).collect();
+        format!("{}{rule}{rows}", draw(bars, &cells[0]))
+    };
+    let (frame, count) = (["| ", " | ", " |"], cells.len() - 1);
+    let (border, line) = (rule(["+-", "-+-", "-+"], "-"), rule(["├─", "─┼─", "─┤"], "─"));
+    let has_bar = |key: &str| key.contains('|');
+    let psql = table([" ", " | ", ""], &rule(["-", "-+-", "-"], "-"));
+    let columns = ["", "  ", ""];
+    vec![
+        Written { text: format!("{psql}({count} rows){end}"), is_beyond_dialect: has_bar },
+        Written { text: format!("{border}{}{border}", table(frame, &border)), is_beyond_dialect: has_bar },
+        Written { text: table(frame, &rule(frame, "-")), is_beyond_dialect: has_bar },
+        Written {
+            text: format!("{line}{}{line}", table(["│ ", " │ ", " │"], &line)),
+            is_beyond_dialect: |_| false,
+        },
+        Written { text: table(columns, &rule(columns, "-")), is_beyond_dialect: |_| false },
+    ]
+}
+
+fn without_header(rows: &Rows, end: &str) -> Vec<Written> {
+    let quoted = |text: &str| match text.contains([' ', '"', ',', ';', '|', '#', '\'']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text.to_owned(),
+    };
+    let lines = |separators: &[&str], tail: &str| {
+        let line = |((key, target), separator): (&(String, String), _)| {
+            format!("{}{separator}{}{tail}{end}", quoted(key), quoted(target))
+        };
+        Written {
+            text: rows.iter().zip(separators.iter().cycle()).map(line).collect(),
+            is_beyond_dialect: |_| false,
+        }
+    };
+    let list = rows.iter().map(|(key, target)| format!("{key}|{target}{end}")).collect();
+    vec![
+        lines(&[","], ""),
+        lines(&[" ; "], ""),
+        lines(&["\t", "  ", " \t\t"], ""),
+        lines(&[" ", "\t"], "; # a, b"),
+        Written { text: list, is_beyond_dialect: |key| key.contains(['|', '"']) },
+    ]
+}
+
+/// Rows with notes. Keys have the separators and quotes of all dialects.
+fn table() -> impl Strategy<Value = Vec<(String, String, &'static str)>> {
+    let keys = prop::collection::btree_set("[a-cé0-9]([a-c ,;|\"'#.-]{0,5}[a-c0-9])?", 1..24);
+    let targets = prop::sample::select(vec!["north", "south", "hold", "hold north south 5 m.1", "="]);
+    let notes = prop::sample::select(vec!["", "big", "south", "a, b; c", "5\" disk", "two\nlines"]);
+    (keys, prop::collection::vec((targets, notes), 24)).prop_map(|(keys, rest)| {
+        let first = keys.first().cloned().unwrap_or_default();
+        let row = |(key, (target, note)): (String, (&str, _))| {
+            let target = match target {
+                "=" if key == first => "north".to_owned(),
+                "=" => format!("={first}"),
+                _ => target.to_owned(),
+            };
+            (key, target, note)
+        };
+        keys.into_iter().zip(rest).map(row).collect()
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn one_table_gives_the_same_rows_in_every_dialect(
+        table in table(),
+        order in prop::sample::select(vec![&[0, 1][..], &[1, 0], &[0, 1, 2], &[0, 2, 1], &[1, 0, 2]]),
+        pool_name in prop::sample::select(vec!["pool", "shard_id", "Pool Name"]),
+        title in prop::sample::select(vec!["", "\u{feff}", "Tenants of May\n", "# tenants\n"]),
+        end in prop::sample::select(vec!["\n", "\r\n", "\r"]),
+    ) {
+        let rows: Rows = table.iter().map(|(key, target, _)| (key.clone(), target.clone())).collect();
+        let body = table.iter().map(|(key, target, note)| [key.as_str(), target, note]);
+        let cells: Vec<Vec<String>> = [["tenant", pool_name, "note"]].into_iter().chain(body)
+            .map(|row| order.iter().map(|at| row[*at].to_owned()).collect())
+            .collect();
+        let with_header = exports(&cells, end).into_iter().chain(drawings(&cells, end));
+        let titled = with_header.map(|it| Written { text: format!("{title}{}", it.text), ..it });
+        for Written { text, is_beyond_dialect } in titled.chain(without_header(&rows, end)) {
+            match load(&text) {
+                Ok(read) => prop_assert_eq!(&read, &rows, "{}", text),
+                Err(problem) => prop_assert!(rows.iter().any(|(key, _)| is_beyond_dialect(key)), "{}\n{}", problem, text),
+            }
+        }
+    }
+
+    #[test]
+    fn written_rows_are_read_back_with_any_pools_and_by_the_csv_crate(
+        rows in prop::collection::vec(("[a |,;\"'#=()-]{1,6}|pool|\\(1 row\\)", "north|other|hold|=[a |,;\"'#-]{1,4}"), 0..6),
+        known in prop::sample::subsequence(vec!["north".to_owned(), "a".to_owned()], 0..=2),
+    ) {
+        let text = write_rows(&rows);
+        prop_assert_eq!(rows_with(&text, &known.into_iter().collect()), Ok(rows.clone()), "{}", text);
+        let by_crate: Result<Rows, _> = csv::Reader::from_reader(text.as_bytes()).deserialize().collect();
+        prop_assert_eq!(by_crate.ok(), Some(rows));
+    }
+}
