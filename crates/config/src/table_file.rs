@@ -1,6 +1,9 @@
 //! Reads the file of a table.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod doubts;
+mod keys;
+
+use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io::{BufReader, Seek};
 use std::path::{Path, PathBuf};
@@ -9,6 +12,7 @@ use ringway_proxy::Unlisted;
 use ringway_table::file::read_rows;
 use ringway_table::{Load, LoadCounts, Lookup, Table, TableProblem, Version, shown};
 
+pub(crate) use self::keys::RouteKeys;
 use crate::settings::TableSettings;
 
 /// Largest accepted file, in bytes. Ten million rows take about 300 MB.
@@ -87,29 +91,10 @@ impl TableFile {
         read.map(|(table, _)| table).map_err(|problem| problem.to_string())
     }
 
-    /// The first row that no request can find if each key is a host, with its line. Blocks the thread.
-    pub(crate) fn row_without_host(&self, pools: &BTreeSet<String>) -> Option<(String, usize)> {
-        let (file, _) = self.open().ok()?;
-        let (mut rows, mut named) = (BTreeMap::new(), BTreeSet::new());
-        let read = read_rows(BufReader::with_capacity(BUFFER_BYTES, file), pools, |line, key, target| {
-            if !may_be_host(key) {
-                rows.insert(key.to_owned(), line);
-            }
-            named.extend(target.strip_prefix('=').filter(|other| !may_be_host(other)).map(str::to_owned));
-            Ok(())
-        });
-        read.ok()?;
-        // Hosts can be other names of any key.
-        rows.retain(|key, _| !named.contains(key));
-        rows.into_iter().min_by_key(|(_, line)| *line)
+    /// Whether the file exists and is longer than [`TABLE_BYTES_MAX`]. Blocks the thread.
+    pub(crate) fn is_too_long(&self) -> bool {
+        std::fs::metadata(&self.file).is_ok_and(|metadata| metadata.len() > TABLE_BYTES_MAX)
     }
-}
-
-/// Whether a request can have this key if its key is the host: in lower case, without port and final dot.
-fn may_be_host(key: &str) -> bool {
-    // The colons of an IPv6 address are in brackets.
-    let has_port = key.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
-    !has_port && !key.ends_with('.') && !key.starts_with("*.") && !key.bytes().any(|b| b.is_ascii_uppercase())
 }
 
 /// Adds the line to the problem of a row that was found after all rows had been read.
@@ -153,16 +138,5 @@ mod tests {
             let problem = settings(&file, rows).load(&pools).unwrap_err();
             assert!(problem.starts_with(expected), "{problem}");
         }
-    }
-
-    #[test]
-    fn table_key_that_no_host_header_can_match_is_reported() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let pools = BTreeSet::from(["a".to_owned()]);
-        let found = |rows: &str| settings(&file, rows).row_without_host(&pools);
-        for key in ["WWW.b.example", "b.example:80", "h-118:", "[::1]:80", "b.example.", "*.b.example"] {
-            assert_eq!(found(&format!("c.example,a\n{key},a\n")), Some((key.to_owned(), 2)));
-        }
-        assert_eq!(found("b.example,a\n[::1],a\n10.0.0.1,a\nc.example,=H-1\nH-1,a\n"), None);
     }
 }

@@ -1,19 +1,21 @@
 //! `tables:` of a proxy: rows that say in which pool a key lives. Also `table:` of a route, and `pool: "pod-{key}"`.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod check;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringway_proxy::{KeySource, PoolByKey, PoolPattern, PoolPatternError, RoutingOptions, Unlisted};
+use ringway_proxy::{PoolByKey, PoolPattern, PoolPatternError, Unlisted};
 use ringway_table::numbers::SHARDS_MAX;
 use ringway_table::{KeyNumber, Lookup, Sharding};
 use ringway_table_source::{DirectoryOptions, HttpUrl, SharedSource};
 use ringway_topology::ClusterName;
 
+pub(super) use self::check::check;
 use super::{client_tls, cluster, pools, sources};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::settings::{RowSource, TableSettings};
-use crate::table_file::TableFile;
 
 /// Largest number of tables.
 const TABLES_MAX: usize = 64;
@@ -251,98 +253,4 @@ pub(super) fn refuse_sticky_cookie(route: &Section<'_>) {
         .accepted("a key that clients send, as in `key: { header: X-Customer }`")
         .because("the proxy makes the cookie, so no table and no pool has it")
         .remedy("take `sticky_cookie` out");
-}
-
-/// Checks that each table is used, and that unlisted keys are not passed on in a circle.
-pub(super) fn check(root: &Section<'_>, tables: &BTreeMap<String, TableSettings>, routing: &RoutingOptions) {
-    let Some(section) = root.field("tables").filter(|_| !tables.is_empty()) else { return };
-    let next = |name: &str| match &tables.get(name)?.unlisted {
-        Unlisted::Table(other) => Some(other.as_str()),
-        _ => None,
-    };
-    let table_of = |route: &str| match &routing.policies.get(route)?.pool_by_key {
-        Some(PoolByKey::Table(name)) => Some(name.as_str()),
-        _ => None,
-    };
-    let of_routes = routing.policies.keys().filter_map(|route| table_of(route));
-    let used: Vec<&str> = of_routes.chain(tables.keys().filter_map(|name| next(name))).collect();
-    let pools = root.field("pools").filter(Field::is_mapping);
-    let pools = pools.map(|pools| pools.entries(POOLS_MAX, "")).unwrap_or_default();
-    if let Some(hold) = pools.iter().find(|pool| pool.name.text() == Some("hold")) {
-        hold.name
-            .refuse("`hold` cannot be the name of a pool if there are tables")
-            .accepted("any other name")
-            .because("a row like `shop-812,hold` says that the key has no pool at present")
-            .remedy("rename the pool");
-    }
-    let pools: BTreeSet<String> =
-        pools.iter().filter_map(|pool| Some(pool.name.text()?.to_owned())).collect();
-    for entry in section.entries(TABLES_MAX, TABLE_LINES) {
-        let Some(name) = entry.name.text().filter(|name| tables.contains_key(*name)) else { continue };
-        let mut later = std::iter::successors(next(name), |name| next(name)).take(tables.len());
-        if later.any(|later| later == name) {
-            entry
-                .value
-                .refuse("the tables for unlisted keys lead in a circle")
-                .accepted("a last table that refuses unlisted keys, or names pools for them")
-                .because("a key that no table lists would have no end of its search")
-                .remedy("change `unlisted` of one of the tables");
-            return;
-        }
-        if let RowSource::File(path) = &tables[name].rows
-            && root.reads_tables()
-        {
-            let file = tables[name].of_file(path);
-            check_file(&entry.value, &file, &pools);
-            let mut routes = routing.routes.iter().filter(|route| table_of(&route.name) == Some(name));
-            let has_hosts_only = used.contains(&name)
-                && !tables.keys().any(|other| next(other) == Some(name))
-                && routes.all(|route| route.key == KeySource::Host && route.part.is_none());
-            if has_hosts_only && tables[name].lookup == Lookup::Key {
-                check_hosts(&entry.value, &file, &pools);
-            }
-        }
-        if !used.contains(&name) {
-            entry
-                .name
-                .warn(format!("no route names the table `{name}`"))
-                .accepted("a route with `table:` for each table")
-                .because("the table is read, and decides about no request")
-                .remedy(format!("write `table: {name}` into a route, or take the table out"));
-        }
-    }
-}
-
-/// Checks the file of a table.
-fn check_file(table: &Field<'_>, settings: &TableFile, pools: &BTreeSet<String>) {
-    let file = echo(&settings.file.to_string_lossy());
-    let accepted = "lines like `shop-812,pod-2`, with pools of this file";
-    // Only a warning, because another program may write the file later.
-    if let Err(problem) = settings.open() {
-        table
-            .warn(format!("`{file}` cannot be read: {problem}"))
-            .accepted(accepted)
-            .because("requests get 503 until the table has been read")
-            .remedy("check the name and the permissions");
-    } else if let Err(problem) = settings.load(pools) {
-        table
-            .refuse(format!("`{file}`: {problem}"))
-            .accepted(accepted)
-            .because(
-                "a proxy that starts with the file responds with 503, and a running one keeps its last rows",
-            )
-            .remedy("correct the file");
-    }
-}
-
-/// Warns of a row that no request can find. All keys of the table are hosts.
-fn check_hosts(table: &Field<'_>, settings: &TableFile, pools: &BTreeSet<String>) {
-    if let Some((key, line)) = settings.row_without_host(pools) {
-        let file = echo(&settings.file.to_string_lossy());
-        table
-            .warn(format!("`{file}`: line {line}: no request has the key `{}`", echo(&key)))
-            .accepted("hosts in lower case, without port, final dot and `*`")
-            .because("the key of each route with this table is the host, as ringway reads it")
-            .remedy("correct the row; each host needs a row of its own");
-    }
 }

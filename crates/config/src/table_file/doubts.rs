@@ -1,0 +1,72 @@
+//! Finds the lines of a valid table file that `ringway check` warns of.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io::BufReader;
+
+use ringway_table::Lookup;
+use ringway_table::file::{Doubt, doubt_of_key, read_rows, read_rows_with_doubts};
+
+use super::keys::{RouteKeys, broken_rule};
+use super::{BUFFER_BYTES, TableFile};
+use crate::problem::echo;
+
+/// Largest number of doubts that are listed for a file. Further doubts are only counted.
+const LISTED_MAX: usize = 10;
+
+/// The doubts about a file.
+#[derive(Debug, Default)]
+pub(crate) struct Doubts {
+    pub(crate) listed: Vec<Doubt>,
+    pub(crate) unlisted_count: usize,
+}
+
+impl TableFile {
+    /// The doubts about the file, if these routes reach its table. `None` if it cannot be read. Blocks the thread.
+    pub(crate) fn doubts(&self, pools: &BTreeSet<String>, routes: &[RouteKeys<'_>]) -> Option<Doubts> {
+        let text = || self.open().ok().map(|(file, _)| BufReader::with_capacity(BUFFER_BYTES, file));
+        // The rows of other tables are shards, or bounds that no request needs to have.
+        let has_keys = self.lookup == Lookup::Key;
+        let of_key = |key: &str| has_keys.then(|| of_key(key, pools, routes)).flatten();
+        // Requests reach the key of an alias by the alias.
+        let mut aliased = BTreeSet::new();
+        let add_aliased = |_, _: &str, target: &str| {
+            aliased.extend(target.strip_prefix('=').filter(|key| of_key(key).is_some()).map(str::to_owned));
+            Ok(())
+        };
+        read_rows(text()?, pools, add_aliased).ok()?;
+        let doubts = RefCell::new(Doubts::default());
+        let on_row = |line, key: &str, _: &str| {
+            if let Some((cause, remedy)) = of_key(key).filter(|_| !aliased.contains(key)) {
+                doubts.borrow_mut().add(Doubt { line, cause, remedy, is_about_numbers: false });
+            }
+            Ok(())
+        };
+        let on_doubt = |doubt: Doubt| {
+            if has_keys || !doubt.is_about_numbers {
+                doubts.borrow_mut().add(doubt);
+            }
+        };
+        read_rows_with_doubts(text()?, pools, on_row, on_doubt).ok()?;
+        Some(doubts.into_inner())
+    }
+}
+
+impl Doubts {
+    fn add(&mut self, doubt: Doubt) {
+        match self.listed.len() < LISTED_MAX {
+            true => self.listed.push(doubt),
+            false => self.unlisted_count += 1,
+        }
+    }
+}
+
+/// The cause and the remedy. A trace of another format comes first, because it says more than a broken rule.
+fn of_key(key: &str, pools: &BTreeSet<String>, routes: &[RouteKeys<'_>]) -> Option<(String, &'static str)> {
+    if let Some((cause, remedy)) = doubt_of_key(key, pools) {
+        return Some((format!("the key `{}` {cause}", echo(key)), remedy));
+    }
+    let rule = broken_rule(routes, key)?;
+    let remedy = "write the key as the routes of this table read it, or remove the row";
+    Some((format!("no request has the key `{}`: {rule}", echo(key)), remedy))
+}
