@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ringway_topology::{Health, Map, NodeIndex, Ownership, Partition, Phase, REPLICAS_MAX, ZoneName};
+use ringway_topology::{
+    Health, Map, NodeEntry, NodeIndex, Ownership, Partition, Phase, REPLICAS_MAX, ZoneName,
+};
 
 pub use crate::former_names::pick::*;
 
@@ -53,15 +55,17 @@ impl HealthView {
 
     /// Decides whether a map's health can be trusted. If all nodes look dead at once, or more than `dead_percent_max`
     /// of them, this process is probably cut off, or its checks are wrong. A single dead node among others never counts
-    /// as too many, although one of three is 33 %. Nodes that left the cluster are not counted, and in `derived`
-    /// ownership neither are leaving nodes, which get no requests.
+    /// as too many, although one of three is 33 %. Nodes that left the cluster are not counted. A drained or evicted node
+    /// counts only while it can still serve partitions: if it is not dead, in `claimed` ownership.
     ///
     /// *Cost*: one pass over the nodes; once per map, not per request.
     #[must_use]
     pub fn judge(map: &Map, dead_percent_max: u32) -> Self {
         let (mut nodes, mut dead) = (0, 0);
         let is_derived = map.settings().ownership == Ownership::Derived;
-        for node in map.nodes().iter().filter(|node| !(is_derived && node.phase == Phase::Leaving)) {
+        let is_gone =
+            |node: &NodeEntry| node.phase == Phase::Leaving && (is_derived || node.health == Health::Dead);
+        for node in map.nodes().iter().filter(|node| !is_gone(node)) {
             nodes += u32::from(node.health != Health::Left);
             dead += u32::from(node.health == Health::Dead);
         }

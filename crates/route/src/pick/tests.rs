@@ -197,6 +197,15 @@ proptest! {
 }
 
 #[test]
+fn drained_nodes_do_not_count_as_dead() {
+    let map = map(Ownership::Claimed, &[(Alive, "a"), (Dead, "a"), (Dead, "a")]);
+    let mut nodes = map.nodes().to_vec();
+    nodes[1..].iter_mut().for_each(|node| node.phase = Phase::Leaving);
+    let drained = Map::new(Arc::new(map.settings().clone()), nodes, Arc::new(map.claims().clone()));
+    assert_eq!([&map, &drained].map(HealthView::of), [HealthView::Ignored, HealthView::Trusted]);
+}
+
+#[test]
 fn leaving_node_counts_as_alive_only_if_partitions_are_replicated() {
     let with_leaving = |ownership| {
         let map = map(ownership, &[(Alive, "a"), (Dead, "a"), (Dead, "a")]);
