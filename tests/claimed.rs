@@ -284,15 +284,26 @@ fn drain_command_names_the_dead_node_that_blocks_the_drain() {
 }
 
 #[test]
-fn drain_evict_and_pause_are_refused_if_owners_are_derived_from_membership() {
-    let cluster = Cluster::start(2);
-    let admin = &cluster.proxy.admin;
-    for words in
-        [&["drain", "n1"][..], &["evict", "n1"], &["pause"], &["plan", "--weight", "n1=2", "--commit"]]
-    {
-        let printed = refused(&[words, &["--admin", admin]].concat());
-        assert!(printed.contains("derived_ownership"), "{printed}");
-    }
+fn node_leaves_a_derived_cluster_by_drain_or_after_its_death_by_evict() {
+    let (mut cluster, client) = (Cluster::start(3), Client::new());
+    let (admin, url) = (cluster.proxy.admin.clone(), cluster.proxy.url.clone());
+    let printed = refused(&["pause", "--admin", &admin]);
+    assert!(printed.contains("derived_ownership"), "{printed}");
+    let wait_for_owners = |expected: &[&str]| {
+        eventually("the remaining owners", || {
+            let left: BTreeSet<_> = owners(&client, &admin).into_values().flatten().collect();
+            left.iter().eq(expected).then_some(())
+        });
+    };
+    run_ok(&["drain", "n3", "--admin", &admin]);
+    wait_for_owners(&["n1", "n2"]);
+    cluster.node("n3").process.stop();
+    cluster.node("n2").process.kill();
+    eventually("the eviction", || run(&["evict", "n2", "--admin", &admin]).status.success().then_some(()));
+    wait_for_owners(&["n1"]);
+    eventually("all writes", || {
+        (0..30).all(|key| client.put(&format!("{url}/kv/k{key}"), b"v").status < 300).then_some(())
+    });
 }
 
 #[test]

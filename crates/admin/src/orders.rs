@@ -28,6 +28,9 @@ pub struct OrderView {
     /// The node's health: `alive`, `suspect`, `dead`, `left` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub health: Option<String>,
+    /// The cluster has `derived` ownership: the node's keys get other owners at once, and their values are not copied.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_without_data: bool,
 }
 
 /// The result of a pause or a resume.
@@ -50,7 +53,7 @@ pub(super) async fn order(
     verb: OrderVerb,
     by: &str,
 ) -> Result<OrderView, AdminRefusal> {
-    require_claimed_ownership(sources, map)?;
+    member(sources)?;
     let node = find_node(map, id)?;
     let target = OrderTarget { sources, map, node };
     let phase = match verb {
@@ -81,6 +84,7 @@ pub(super) async fn spread_order(
         weight: weight.map(|weight| weight.get()),
         owned: owned(map, node),
         health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
+        is_without_data: map.settings().ownership == Ownership::Derived,
     };
     member(sources)?.order(order).await;
     Ok(view)
@@ -151,7 +155,7 @@ pub(super) fn member(sources: &AdminSources) -> Result<&MemberHandle, AdminRefus
     })
 }
 
-/// Checks that the cluster has `claimed` ownership. In `derived` ownership, nodes do not hand over partitions.
+/// Checks that the cluster has `claimed` ownership. In `derived` ownership, no data moves.
 pub(super) fn require_claimed_ownership(sources: &AdminSources, map: &Map) -> Result<(), AdminRefusal> {
     member(sources)?;
     match map.settings().ownership {
@@ -159,8 +163,7 @@ pub(super) fn require_claimed_ownership(sources: &AdminSources, map: &Map) -> Re
         Ownership::Derived => Err(AdminRefusal::conflict(
             "derived_ownership",
             "this cluster runs `derived` ownership: partitions change hands by the node records alone, and no data moves",
-            "remove a node by stopping it, and preview that with `ringway plan`; only a cluster that was formed with \
-             `ownership: claimed` moves data",
+            "only a cluster that was formed with `ownership: claimed` keeps copies and moves data",
         )),
     }
 }
@@ -315,7 +318,8 @@ pub(super) fn require_enough_nodes(
             && !without.contains(&node.id)
     };
     let remaining = map.nodes().iter().filter(remains).count();
-    let replicas = usize::from(replicas);
+    // In `derived` ownership, further owners are only stand-ins.
+    let replicas = if map.settings().ownership == Ownership::Claimed { usize::from(replicas) } else { 1 };
     if remaining >= replicas {
         return Ok(());
     }

@@ -84,8 +84,7 @@ pub(super) async fn preview(
         ));
     }
     let mut plan = plan(sources, map, &changes, fetch_node_sizes(sources, map).await).await?;
-    let ordered = orders::require_claimed_ownership(sources, map)
-        .and_then(|()| orders_of(sources, map, &changes, &sources.id));
+    let ordered = orders::member(sources).and_then(|_| orders_of(sources, map, &changes, &sources.id));
     plan.refusal = ordered.err().map(|AdminRefusal { reason, detail, next, .. }| PlanRefusal {
         reason: reason.to_owned(),
         detail,
@@ -109,7 +108,7 @@ pub(super) async fn commit(
     digest: &str,
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
-    orders::require_claimed_ownership(sources, map)?;
+    orders::member(sources)?;
     let changes = sources.plans.find(digest).ok_or_else(|| {
         AdminRefusal::not_found(
             "unknown_plan",
@@ -173,6 +172,9 @@ fn orders_of(
             "the placement is set in every member's own file",
             format!("write `cluster.placement: {placement}` there, stop all members, and start them again"),
         ));
+    }
+    if changes.replicas.is_some() {
+        orders::require_claimed_ownership(sources, map)?;
     }
     changes.drain.iter().try_for_each(|id| orders::may_drain(sources, map, id))?;
     let replicas = changes.replicas.unwrap_or(map.settings().replicas);

@@ -389,7 +389,9 @@ impl Plane {
         let phase_of = |id: &NodeId| self.directory.order(id).map_or(OrderPhase::Active, |order| order.phase);
         let remaining =
             self.directory.nodes().filter(|node| phase_of(&node.id) == OrderPhase::Active).count();
-        if remaining >= usize::from(self.map.settings().replicas) {
+        // In `derived` ownership, further owners are only stand-ins.
+        let needed = if self.claimed.is_some() { usize::from(self.map.settings().replicas) } else { 1 };
+        if remaining >= needed {
             return;
         }
         let is_leaving = |node: &&NodeEntry| {

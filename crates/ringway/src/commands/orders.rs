@@ -53,6 +53,7 @@ async fn order_under_way(
     let map: MapView = admin.get("/v1/map").await?;
     let node = map.nodes.into_iter().find(|node| node.id == id && node.phase == phase);
     Ok(node.map(|node| OrderView {
+        is_without_data: map.claims.is_none(),
         node: node.id,
         phase: node.phase,
         weight: None,
@@ -65,6 +66,11 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
     let OrderView { node, owned, health, .. } = order;
     let follow_hint = if is_waiting { "" } else { "; follow it with `ringway status`" };
     match verb {
+        OrderVerb::Drain | OrderVerb::Evict if order.is_without_data => format!(
+            "{node} leaves the cluster: its {owned} partitions get other owners at once. Their values are not copied, \
+             and stay in its data_dir. A key that returns to a former owner has its old value again, also after \
+             `ringway activate {node}`\n"
+        ),
         OrderVerb::Drain => {
             format!("{node} is leaving: {owned} partitions move away, then the node ends{follow_hint}\n")
         }
