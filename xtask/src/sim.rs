@@ -10,7 +10,7 @@ use crate::run;
 pub(crate) const SCENARIO_SEEDS: u64 = 50;
 /// Number of sets of broken links between five nodes.
 pub(crate) const LINK_SETS: u64 = 9_608;
-/// Number of seeds of `mixed-links` in `long links`.
+/// Number of seeds of `mixed-links` and of `narrow-links` in `long links`.
 pub(crate) const MIXED_LINKS_SEEDS: u64 = 1_000;
 /// Number of seeds of the mixture that continuous integration runs.
 const SWEEP_SEEDS: u64 = 256;
@@ -44,10 +44,11 @@ fn play(scenario: &str, count: u64, build: &[&str]) -> Result<()> {
     run::check_command(command)
 }
 
-/// Breaks every set of links between five nodes, and then changing links together with other faults.
+/// Breaks every set of links between five nodes, then changing links together with other faults, and then narrow links.
 pub(crate) fn links() -> Result<()> {
     seeds("broken-links", LINK_SETS)?;
-    seeds("mixed-links", MIXED_LINKS_SEEDS)
+    seeds("mixed-links", MIXED_LINKS_SEEDS)?;
+    seeds("narrow-links", MIXED_LINKS_SEEDS)
 }
 
 /// Compares runs in the build that ships with the recorded digests. The tests do the same in their own build.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use ringway_topology::{NodeId, Phase, StoreId, Weight};
 
 use crate::records::{
-    BINDING_KEY_PREFIX, BindingRecord, CONDITION_KEY_PREFIX, ConditionRecord, ENDED_KEY_PREFIX, EndedRecord,
-    Impairment, KEPT_KEY_PREFIX, KeptKeys, MEMBER_KEY_PREFIX, MemberRecord, NODE_KEY_PREFIX, NodeRecord,
-    ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, Record, RecordProblem, ReplicaOrder,
+    BINDING_KEY_PREFIX, BindingRecord, CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord,
+    ENDED_KEY_PREFIX, EndedRecord, Impairment, KEPT_KEY_PREFIX, KeptKeys, MEMBER_KEY_PREFIX, MemberRecord,
+    NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, Record,
+    RecordProblem, ReplicaOrder,
 };
 
 /// The decoded records, ascending by id. Claims, starts, the bootstrap record and the keyring are stored elsewhere.
@@ -20,6 +21,7 @@ pub(crate) struct Directory {
     ended: BoundedMap<NodeId, StoreId>,
     keys_on_disk: BoundedMap<String, KeptKeys>,
     conditions: BoundedMap<NodeId, ConditionRecord>,
+    causes: BoundedMap<NodeId, ConditionRecord>,
     pause: Option<Pause>,
     replicas: Option<ReplicaOrder>,
 }
@@ -71,6 +73,7 @@ impl Directory {
             ended: BoundedMap::new(nodes_max),
             keys_on_disk: BoundedMap::new(members_max),
             conditions: BoundedMap::new(nodes_max),
+            causes: BoundedMap::new(nodes_max),
             pause: None,
             replicas: None,
         }
@@ -118,10 +121,14 @@ impl Directory {
             // Always report a change: the same node may have ended again, after a newer order.
             return Ok(Change::Nodes);
         }
-        if let Some(id) = key.strip_prefix(CONDITION_KEY_PREFIX) {
-            let record = ConditionRecord::decode(value)?;
-            let changed = self.conditions.put(check_id(&record.node, id)?, record)?;
-            return Ok(if changed { Change::Condition } else { Change::Nothing });
+        for (prefix, records) in
+            [(CONDITION_KEY_PREFIX, &mut self.conditions), (CAUSE_KEY_PREFIX, &mut self.causes)]
+        {
+            if let Some(id) = key.strip_prefix(prefix) {
+                let record = ConditionRecord::decode(value)?;
+                let changed = records.put(check_id(&record.node, id)?, record)?;
+                return Ok(if changed { Change::Condition } else { Change::Nothing });
+            }
         }
         if key == PAUSE_KEY {
             let pause = Pause::decode(value)?;
@@ -148,11 +155,14 @@ impl Directory {
         self.keys_on_disk.entries.get(id)
     }
 
-    /// The disk problem that a node has reported in this `generation`, for the store that it has now.
+    /// The impairment that a node has reported in this `generation`, for the store that it has now.
     pub(crate) fn impairment(&self, id: &NodeId, generation: u64) -> Option<Impairment> {
-        let (store, condition) = (self.nodes.entries.get(id)?.store, self.conditions.entries.get(id)?);
-        let is_current = (condition.store, condition.generation) == (store, generation);
-        condition.impairment.filter(|_| is_current)
+        let store = self.nodes.entries.get(id)?.store;
+        let current = |records: &BoundedMap<NodeId, ConditionRecord>| {
+            records.entries.get(id).filter(|it| (it.store, it.generation) == (store, generation))?.impairment
+        };
+        let coarse = current(&self.conditions)?;
+        current(&self.causes).filter(|cause| cause.coarse() == coarse).or(Some(coarse))
     }
 
     /// Every order, ascending by node.
@@ -208,7 +218,8 @@ impl Directory {
 
     /// The number of records that were rejected or evicted because of the bounds.
     pub(crate) fn rejected(&self) -> u64 {
-        let nodes = self.nodes.rejected + self.bindings.rejected + self.conditions.rejected;
+        let nodes =
+            self.nodes.rejected + self.bindings.rejected + self.conditions.rejected + self.causes.rejected;
         let nodes = nodes + self.orders.rejected + self.ended.rejected;
         nodes + self.members.rejected + self.keys_on_disk.rejected
     }

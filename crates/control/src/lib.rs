@@ -41,6 +41,7 @@ mod debounce;
 pub mod desired;
 mod directory;
 pub mod early_crashes;
+pub mod flapping;
 pub mod health;
 pub mod keys;
 mod own;

@@ -35,7 +35,7 @@ pub(crate) enum DiskCapacity {
     AllWrites,
     /// Only writes that carry no value bytes, such as deletes.
     DeletesOnly,
-    /// No writes. Even a delete writes pages, and there is no ballast to fall back on.
+    /// No writes. Even a delete writes pages, and neither the disk nor a ballast has space for them.
     NoWrites,
 }
 
@@ -94,6 +94,9 @@ struct ReusableSpace {
 
 /// Estimated size of a value in the database without its bytes: key, head and its share of the B-tree.
 const VALUE_OVERHEAD_BYTES: u64 = 256;
+/// Free space with which a disk without a ballast takes deletes, in bytes. Only deletes can end a fault that the store's own
+/// values have caused.
+const DELETE_BYTES_MIN: u64 = 1 << 20;
 /// Size of a database without values, at most, in bytes.
 const EMPTY_DATABASE_BYTES: u64 = 16 << 20;
 
@@ -128,8 +131,8 @@ impl Disk {
 
     /// Measures the free space before a group of writes, and returns which writes the disk can take.
     ///
-    /// Reserves the ballast again if there is space for it. Without a ballast no writes are allowed: the engine would
-    /// not survive the next write that fails. Deleted values that have left as much space in the database file stand in for
+    /// Reserves the ballast again if there is space for it. Without a ballast no values are allowed: the engine would
+    /// have to be reopened after the next write that fails. Deleted values that have left as much space in the database file stand in for
     /// the ballast, because that file may never give the space back.
     pub(crate) fn check_capacity(&self) -> DiskCapacity {
         let free = self.measure_free();
@@ -137,10 +140,10 @@ impl Disk {
         if !self.has_ballast.load(Ordering::Acquire) {
             let needed = self.free_bytes_min.saturating_add(self.ballast_bytes);
             if free < needed {
-                return if self.reusable_bytes() < needed {
-                    DiskCapacity::NoWrites
-                } else {
-                    DiskCapacity::AllWrites
+                return match self.reusable_bytes() < needed {
+                    false => DiskCapacity::AllWrites,
+                    true if self.takes_deletes() => DiskCapacity::DeletesOnly,
+                    true => DiskCapacity::NoWrites,
                 };
             }
             self.reserve_ballast();
@@ -210,6 +213,11 @@ impl Disk {
     /// Whether the disk has space for `bytes` that are not values, so that values can still be written afterwards.
     pub(crate) fn has_spare(&self, bytes: u64) -> bool {
         self.measure_free() >= self.free_bytes_min.saturating_add(bytes)
+    }
+
+    /// Whether deletes and the garbage collection may write, as of the last [`Self::check_capacity`].
+    pub(crate) fn takes_deletes(&self) -> bool {
+        self.has_ballast() || self.free_bytes() >= DELETE_BYTES_MIN
     }
 
     /// Whether the ballast reserves space.
@@ -506,6 +514,12 @@ mod tests {
         };
         let (none, all) = (DiskCapacity::NoWrites, DiskCapacity::AllWrites);
         assert_eq!([7_000_000, 4_500_000, 4_000_000, 4_500_000].map(capacity_with), [none, none, all, none]);
+        *disk.faults.free_bytes.lock().unwrap() = Some(DELETE_BYTES_MIN);
+        assert_eq!(
+            capacity_with(7_000_000),
+            DiskCapacity::DeletesOnly,
+            "the released ballast is for deletes"
+        );
     }
 
     /// A logger whose output is gone.

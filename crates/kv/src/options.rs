@@ -38,8 +38,8 @@ pub struct KvOptions {
     /// The maximum number of writes committed by one fsync. In claimed ownership, this limits the batches of the
     /// protocol, each of which can have several writes. Range 1 to `queue_max`, default 256.
     pub group_max: usize,
-    /// Free disk space below which values are refused with 507, in bytes. Reads continue. Deletes continue in derived
-    /// ownership only. Default 64 MiB.
+    /// Free disk space below which values are refused with 507, in bytes. Reads and deletes continue.
+    /// Default 64 MiB.
     pub free_bytes_min: u64,
     /// Size of the ballast, in bytes: a file that reserves disk space. The ballast is emptied when the disk is full in
     /// spite of `free_bytes_min`, so that the writes in flight can finish. Range 1 MiB up, default 32 MiB.

@@ -312,7 +312,7 @@ impl KvWriter {
     /// writer for the next one.
     fn collect_garbage(&mut self) {
         let shared = Arc::clone(&self.shared);
-        if self.is_stopping || !shared.disk.has_ballast() {
+        if self.is_stopping || !shared.disk.takes_deletes() {
             return;
         }
         let unpinned = self.doomed.iter().copied().filter(|id| !shared.pins.is_pinned(*id));

@@ -17,7 +17,9 @@ use crate::answer::{
     RequestError, body_error, check_put, check_read, empty_response, put_response, read_precondition,
     value_body, with_value_headers,
 };
-use crate::contract::{RINGWAY_CLAIM, RINGWAY_EPOCH, RouterHeaders, RoutingDecision, admit, claim};
+use crate::contract::{
+    RINGWAY_CLAIM, RINGWAY_EPOCH, RINGWAY_FORWARD, RouterHeaders, RoutingDecision, admit, claim,
+};
 use crate::front::{KEY_ROUTE, WorkerContext};
 use crate::problem::NodeRefusal;
 use crate::store::{DeleteOutcome, PartitionStore, StoreError, Upload};
@@ -92,6 +94,9 @@ impl<S: PartitionStore> DerivedService<S> {
             };
         match admission {
             RoutingDecision::Forward => (self.context.router.serve(request, connection).await, true),
+            RoutingDecision::Misdirected if request.headers().contains_key(RINGWAY_FORWARD) => {
+                (self.context.router.forward(request, connection).await, true)
+            }
             RoutingDecision::Misdirected => {
                 self.context.metrics.misdirected(Misdirected::Answered);
                 let mut response =

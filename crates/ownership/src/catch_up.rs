@@ -155,6 +155,7 @@ impl Replica {
                 node.copy_slots.note_complete(bytes);
                 progress.copy = is_joiner.then(|| tag.clone());
                 progress.state = ReplicationState::Probe;
+                progress.in_flight.forget_entries();
                 progress.next = base.seq + 1;
                 progress.pin = Some(base.seq);
                 progress.due = now;

@@ -318,7 +318,13 @@ impl Ownership {
     /// How long the quickest other owner took to confirm an append of this primary; `None` before the first append.
     #[must_use]
     pub fn quickest_append(&self) -> Option<Duration> {
-        self.node.append_times.values().min().copied()
+        self.node.links.values().map(|link| link.append).min()
+    }
+
+    /// How often other owners have taken partitions over from this process, because it was cut off or suspended.
+    #[must_use]
+    pub fn lead_losses(&self) -> u64 {
+        self.node.lead_losses.0
     }
 
     /// Counters since the start.

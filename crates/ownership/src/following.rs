@@ -79,9 +79,11 @@ impl Replica {
             }
             return;
         }
+        // A new primary appends no write before it serves, and it serves only when a majority has its whole log.
+        let is_needed = append.copy.is_none() && append.commit.epoch < append.claim.epoch;
         let result = match self.mismatch(append.prev) {
             Some(last) => AppendResult::Gap { last },
-            None if self.store(node, append.prev, &append.entries) => {
+            None if self.store(node, append.prev, &append.entries, is_needed) => {
                 return self.finish_append(node, from, append);
             }
             None => AppendResult::Full,
@@ -113,16 +115,24 @@ impl Replica {
     }
 
     /// Stores entries after `prev`. Conflicting entries, and all after them, are replaced in the same disk change.
-    /// A full disk still takes the small first entry of an epoch, and deletes together with the entries before them.
-    /// If any other entry is new, this function then returns false and changes nothing.
-    pub(crate) fn store(&mut self, node: &mut Node, prev: Position, entries: &[Arc<Entry>]) -> bool {
+    /// A full disk still takes the small first entry of an epoch, deletes together with the entries before them, and
+    /// entries without which the partition cannot be served (`is_needed`). If any other entry is new, this function then
+    /// returns false and changes nothing.
+    pub(crate) fn store(
+        &mut self,
+        node: &mut Node,
+        prev: Position,
+        entries: &[Arc<Entry>],
+        is_needed: bool,
+    ) -> bool {
         let is_known =
             |entry: &&Arc<Entry>| entry.position.seq <= self.applying || self.log.contains(entry.position);
         let new_entries = &entries[entries.iter().take_while(is_known).count()..];
         let Some(first) = new_entries.first() else { return true };
         // Entries after an unreadable one are not applied, and so never trimmed.
         let is_log_full = self.log.unreadable().is_some() && self.log.bytes() >= BLOCKED_LOG_BYTES_MAX;
-        let is_disk_full = node.is_disk_full && !new_entries.iter().any(|entry| entry.op.is_delete());
+        let is_disk_full =
+            node.is_disk_full && !is_needed && !new_entries.iter().any(|entry| entry.op.is_delete());
         if (is_disk_full || is_log_full) && new_entries.iter().any(|entry| entry.op != Op::Empty) {
             return false;
         }

@@ -30,6 +30,7 @@
 //! |---|---|
 //! | `role` | the role of a store in the partition: follower, candidate or leader, with its data |
 //! | `replication` | the primary: writes, reads, appends, commit |
+//! | `in_flight` | when the primary repeats entries, on links of any speed |
 //! | `following` | the other owners: receiving appends |
 //! | `confirming` | reads that need no valid lease, because a majority confirms each one |
 //! | `takeover` | candidates: replacing a primary that is gone |
@@ -53,6 +54,7 @@ mod engine;
 mod event;
 mod following;
 mod forcing;
+mod in_flight;
 mod lease;
 mod log;
 pub mod message;

@@ -381,6 +381,7 @@ impl Replica {
             Arc::new(Claim { partition: self.partition, epoch, owners: planned_move.to.clone(), end });
         let ballot = Ballot { round: 0, proposer: node.me().clone() };
         planned_move.proposal = Some(Proposal::new(ballot.clone(), claim.clone()));
+        self.serving_since = None;
         self.enter_phase(node, MovePhase::Proposed);
         self.propose(node, &claim, &ballot);
     }

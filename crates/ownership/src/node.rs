@@ -12,6 +12,7 @@ use crate::confirming::Confirmations;
 use crate::copying::CopySlots;
 use crate::disk::{DiskBatch, DiskOp, Ticket};
 use crate::event::Event;
+use crate::in_flight::LinkTimes;
 use crate::lease::{LeaseRules, LeaseTable};
 use crate::message::{Envelope, Message};
 use crate::options::{OwnershipOptions, Timing};
@@ -146,8 +147,11 @@ pub(crate) struct Node {
     pub(crate) followed: BTreeMap<Owner, BTreeSet<Partition>>,
     last_copy_number: u64,
     pub(crate) set_back: SetBackDetector,
-    /// How long each owner took to confirm the last append that was timed.
-    pub(crate) append_times: BTreeMap<Owner, Duration>,
+    pub(crate) links: BTreeMap<Owner, LinkTimes>,
+    /// When each owner last refused entries, in any partition, because its disk is full.
+    pub(crate) full_replies: BTreeMap<Owner, Duration>,
+    /// How often other owners have taken partitions over from this process, and when they last did.
+    pub(crate) lead_losses: (u64, Duration),
     /// Whether this store was readmitted after a refusal, and has not caught up in all its partitions.
     pub(crate) is_on_probation: bool,
     pub(crate) is_disk_full: bool,
@@ -206,7 +210,9 @@ impl Node {
             followed: BTreeMap::new(),
             last_copy_number: 0,
             set_back: SetBackDetector::default(),
-            append_times: BTreeMap::new(),
+            links: BTreeMap::new(),
+            full_replies: BTreeMap::new(),
+            lead_losses: (0, Duration::ZERO),
             is_on_probation: false,
             is_disk_full: false,
             is_disk_impaired: options.is_impaired,
@@ -244,6 +250,22 @@ impl Node {
     /// Whether this node should lead no partition that another owner can lead.
     pub(crate) fn is_impaired(&self) -> bool {
         self.is_disk_full || self.is_disk_impaired
+    }
+
+    /// Whether an owner is impaired, and has just refused entries for lack of space. Refused entries are sent again after
+    /// each `move_retry`, so the result holds while the disk is full.
+    pub(crate) fn is_known_full(&self, owner: &Owner) -> bool {
+        let is_recent = |at: &Duration| self.now < *at + self.timing().move_retry * 3;
+        self.full_replies.get(owner).is_some_and(is_recent) && self.desired.impaired.contains(owner)
+    }
+
+    /// Records that another owner has taken over a partition that this node has served since this time. The partitions that
+    /// one fault costs count once.
+    pub(crate) fn note_lead_loss(&mut self, serving_since: Duration) {
+        let (count, last) = self.lead_losses;
+        if serving_since >= last {
+            self.lead_losses = (count + 1, self.now);
+        }
     }
 
     /// Whether the claim names this node with its store.

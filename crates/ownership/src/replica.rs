@@ -51,6 +51,8 @@ pub(crate) struct Replica {
     /// The batch that last replaced the data. Results of earlier batches are obsolete.
     pub(crate) data_replaced_by: Ticket,
     pub(crate) role: ElectionRole,
+    /// Since when this process has served as the primary of the present claim, unless it has proposed a move.
+    pub(crate) serving_since: Option<Duration>,
     /// The copy that this node is downloading.
     pub(crate) incoming_copy: Option<Box<IncomingCopy>>,
     /// The last copy that was started here, and whether it is installed.
@@ -92,6 +94,7 @@ impl Replica {
             applied: Position::ZERO,
             data_replaced_by: Ticket(0),
             role: ElectionRole::Follower,
+            serving_since: None,
             incoming_copy: None,
             last_started_copy: None,
             waiting: BTreeMap::new(),
@@ -184,6 +187,9 @@ impl Replica {
 
     /// Installs a higher claim. Roles and leases of the old epoch end; the data stays.
     fn install(&mut self, node: &mut Node, claim: &Arc<Claim>, source: ClaimSource) {
+        if let Some(since) = self.serving_since.take().filter(|_| claim.primary() != Some(node.me())) {
+            node.note_lead_loss(since);
+        }
         self.end_leader_term(node, Some(claim));
         self.forget_outdated_confirmations(node, claim);
         self.end_candidacy(node);

@@ -9,6 +9,7 @@ use ringway_topology::{Epoch, Owner};
 use crate::catch_up::{COPY_LOG_BYTES_MAX, OutgoingCopy};
 use crate::disk::DiskOp;
 use crate::event::Event;
+use crate::in_flight::InFlight;
 use crate::message::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, AppendResult, Message};
 use crate::moves::PlannedMove;
 use crate::node::{DurableAction, Node};
@@ -69,8 +70,7 @@ pub(crate) struct FollowerProgress {
     repeats: u32,
     /// When the receiver last confirmed entries.
     confirmed_at: Duration,
-    /// The last seq of an append that is timed, and when the append was sent.
-    timed_append: Option<(u64, Duration)>,
+    pub(crate) in_flight: InFlight,
     /// The clock stamp of the receiver's last reply.
     last_stamp: Duration,
     /// Whether the receiver reported that it is sealed.
@@ -105,7 +105,7 @@ impl FollowerProgress {
             due: now,
             repeats: 0,
             confirmed_at: now,
-            timed_append: None,
+            in_flight: InFlight::default(),
             last_stamp: Duration::ZERO,
             is_sealed: false,
             is_disk_full: false,
@@ -188,9 +188,9 @@ impl LeaderTerm {
     }
 
     /// Whether so many owners have a full disk that no write can be committed.
-    fn has_too_many_full_disks(&self) -> bool {
-        let full_count =
-            self.progress.iter().filter(|(owner, p)| p.is_disk_full && self.claim.names(owner)).count();
+    fn has_too_many_full_disks(&self, node: &Node) -> bool {
+        let owners = self.progress.iter().filter(|(owner, _)| self.claim.names(owner));
+        let full_count = owners.filter(|(owner, p)| p.is_disk_full || node.is_known_full(owner)).count();
         self.claim.owners.len() - full_count < self.claim.majority()
     }
 
@@ -217,7 +217,7 @@ impl Replica {
         if admission != Admission::Serve {
             return admission;
         }
-        let is_full = self.role.leader().is_some_and(|term| term.has_too_many_full_disks());
+        let is_full = self.role.leader().is_some_and(|term| term.has_too_many_full_disks(node));
         if (node.is_disk_full || is_full) && !is_delete(&request.payload) {
             if !is_full && node.is_impaired() && self.can_hand_over(node) {
                 return Admission::Wait(self.claim().cloned()); // An owner with free disk space will lead soon.
@@ -366,6 +366,7 @@ impl Replica {
             return;
         }
         term.is_serving = true;
+        self.serving_since = Some(node.now);
         let epoch = term.claim.epoch;
         node.event(Event::Serving { partition: self.partition, epoch });
         self.review_move(node);
@@ -440,7 +441,15 @@ impl Replica {
             return self.mark_needs_copy(node, progress);
         }
         let is_due = progress.due <= node.now;
-        if is_due && progress.repeats > 0 && progress.matched < last {
+        let large_in_flight = progress.in_flight.large_through().and_then(|seq| self.log.position(seq));
+        if let Some(sent) = large_in_flight.filter(|_| is_due) {
+            if progress.in_flight.age(node.now) >= node.timing().heartbeat_max {
+                progress.state = ReplicationState::Probe;
+            }
+            self.send_entries(node, claim, to, progress, (sent, Vec::new()), can_serve_reads);
+            self.schedule_repeat(node, progress);
+        } else if is_due && progress.repeats > 0 && progress.matched < last {
+            progress.in_flight.forget_entries();
             // The entries or their reply were lost: continue with one append at a time from the last match.
             if progress.matched > 0 && progress.next > progress.matched + 1 {
                 progress.next = (progress.matched + 1).max(self.log.trimmed().seq + 1);
@@ -459,7 +468,7 @@ impl Replica {
             }
             has_sent = true;
         }
-        if is_due && !has_sent {
+        if is_due && !has_sent && large_in_flight.is_none() {
             has_sent = self.send_append(node, claim, to, progress, can_serve_reads);
         }
         if has_sent {
@@ -494,13 +503,30 @@ impl Replica {
             self.log.last()
         });
         let entries = self.log.after(prev.seq, APPEND_ENTRIES_MAX, APPEND_BYTES_MAX);
+        self.send_entries(node, claim, to, progress, (prev, entries), can_serve_reads)
+    }
+
+    /// Sends these entries, which follow `prev`. Returns false when the commit position is unknown.
+    fn send_entries(
+        &self,
+        node: &mut Node,
+        claim: &Arc<Claim>,
+        to: &Owner,
+        progress: &mut FollowerProgress,
+        (prev, entries): (Position, Vec<Arc<Entry>>),
+        can_serve_reads: bool,
+    ) -> bool {
         let Some(commit) = self.log.position(self.commit) else { return false };
         if matches!(progress.state, ReplicationState::Stream) {
             progress.next += entries.len() as u64;
         }
         progress.commit_sent = commit.seq;
         if let Some(last) = entries.last() {
-            progress.timed_append.get_or_insert((last.position.seq, node.now));
+            progress.in_flight.add(
+                node.now,
+                last.position.seq,
+                entries.iter().map(|entry| entry.bytes()).sum(),
+            );
         }
         let (claim, copy) = (claim.clone(), progress.copy.clone());
         let reply_stamp = if can_serve_reads { progress.last_stamp } else { Duration::ZERO };
@@ -511,6 +537,7 @@ impl Replica {
     /// Makes the next append a probe at the end of the log, which asks for the owner's last position.
     pub(crate) fn probe_end(&self, progress: &mut FollowerProgress) {
         progress.state = ReplicationState::Probe;
+        progress.in_flight.forget_entries();
         progress.next = self.log.last().seq + 1;
     }
 
@@ -546,12 +573,30 @@ impl Replica {
             AppendResult::Full if progress.matched == self.log.last().seq => {}
             AppendResult::Full => {
                 progress.is_disk_full = true;
+                progress.in_flight = InFlight::default();
                 progress.state = ReplicationState::Probe;
                 progress.next = (progress.matched + 1).max(self.log.trimmed().seq + 1);
                 progress.due = node.now + node.timing().move_retry;
                 node.timers.set_by(Timer::PrimaryDuties(self.partition), progress.due);
+                node.full_replies.insert(from.clone(), node.now);
+                let refused_after = progress.next - 1;
+                // A full disk takes all entries until a new primary serves, so an election clears the way for the delete.
+                if term.is_serving
+                    && term.has_too_many_full_disks(node)
+                    && self.is_delete_blocked(refused_after)
+                {
+                    self.start_takeover(node);
+                }
             }
         }
+    }
+
+    /// Whether an uncommitted delete waits behind the append after `seq`, which a full disk refuses.
+    fn is_delete_blocked(&self, seq: u64) -> bool {
+        let refused = self.log.after(seq, APPEND_ENTRIES_MAX, APPEND_BYTES_MAX);
+        let behind = (seq + refused.len() as u64).max(self.commit) + 1..=self.log.last().seq;
+        !refused.iter().any(|entry| entry.op.is_delete())
+            && behind.filter_map(|seq| self.log.get(seq)).any(|entry| entry.op.is_delete())
     }
 
     fn handle_stored(&mut self, node: &mut Node, from: &Owner, through: Position) {
@@ -569,13 +614,15 @@ impl Replica {
             return; // Sent before the copy started.
         }
         progress.confirmed_at = node.now;
-        if let Some((_, sent_at)) = progress.timed_append.take_if(|(seq, _)| *seq <= through.seq) {
-            node.append_times.insert(from.clone(), node.now.saturating_sub(sent_at));
+        if let Some((elapsed, bytes)) = progress.in_flight.confirm(node.now, through.seq) {
+            node.links.entry(from.clone()).or_default().record(elapsed, bytes);
         }
+        let is_back = !progress.follows();
         let has_progressed = through.seq > progress.matched;
         progress.is_disk_full &= !has_progressed;
         progress.matched = progress.matched.max(through.seq);
-        progress.next = progress.next.max(progress.matched + 1);
+        let sent = progress.in_flight.large_through().unwrap_or_default();
+        progress.next = progress.next.max(progress.matched.max(sent) + 1);
         progress.state = ReplicationState::Stream;
         progress.is_sealed = false;
         progress.pin = progress.copy.as_ref().map(|_| progress.matched);
@@ -591,6 +638,10 @@ impl Replica {
         }
         if has_more {
             self.run_primary_duties(node);
+        }
+        // The owner may be the successor that an impaired primary has lacked.
+        if is_back && node.is_impaired() {
+            self.review_move(node);
         }
     }
 
@@ -623,6 +674,11 @@ impl Replica {
             }
             return;
         }
+        let link = node.links.get(from).copied().unwrap_or_default();
+        if progress.in_flight.is_answered(node.now, last, link, node.timing().heartbeat_max) {
+            return;
+        }
+        progress.in_flight = InFlight::after_gap(last);
         progress.state = ReplicationState::Probe;
         progress.due = node.now;
         match candidate {

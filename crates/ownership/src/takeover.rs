@@ -308,7 +308,7 @@ impl Replica {
             node.stats.malformed += 1;
             return;
         }
-        if !self.store(node, matched, &entries) {
+        if !self.store(node, matched, &entries, false) {
             return self.fail_candidacy(node);
         }
         if self.log.last() >= last_needed {

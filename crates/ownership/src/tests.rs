@@ -12,6 +12,7 @@ mod bounds;
 mod forcing;
 mod full_disks;
 mod leaving;
+mod narrow_links;
 mod obstacles;
 mod probation;
 mod set_back;
@@ -860,9 +861,9 @@ fn absent_owner_gets_a_partition_copy_only_after_it_returns() {
 }
 
 #[test]
-fn replica_state_of_a_partition_takes_at_most_544_bytes_of_memory() {
+fn replica_state_of_a_partition_takes_at_most_560_bytes_of_memory() {
     let bytes = (size_of::<replica::Replica>(), size_of::<replication::LeaderTerm>());
-    assert!(bytes.0 <= 544 && bytes.1 <= 112, "a node has thousands of them: {bytes:?}");
+    assert!(bytes.0 <= 560 && bytes.1 <= 112, "a node has thousands of them: {bytes:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! A network that loses, delays, duplicates and reorders messages, and whose links can be cut.
+//! A network that loses, delays, duplicates and reorders messages, and whose links can be cut or narrow.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::rng::Rng;
@@ -39,14 +39,21 @@ const DELAY_MIN: Duration = Duration::from_micros(50);
 pub struct Network {
     /// Conditions of all links.
     pub conditions: NetworkConditions,
+    /// The bandwidth that the connections from one node to all others share. `None`: unlimited.
+    pub bytes_per_second: Option<u64>,
     cut: BTreeSet<(ProcessIndex, ProcessIndex)>,
+    /// When each node has sent all that it has queued.
+    busy_until: BTreeMap<ProcessIndex, Duration>,
+    /// When the last message of each connection arrives.
+    last_arrivals: BTreeMap<(ProcessIndex, ProcessIndex), Duration>,
 }
 
 impl Network {
     /// Creates a network in which all links work.
     #[must_use]
     pub fn new(conditions: NetworkConditions) -> Self {
-        Self { conditions, cut: BTreeSet::new() }
+        let (busy_until, last_arrivals) = Default::default();
+        Self { conditions, bytes_per_second: None, cut: BTreeSet::new(), busy_until, last_arrivals }
     }
 
     /// Delays of the copies of a message that is sent now: none when it is lost, two when it is duplicated. A message
@@ -58,6 +65,23 @@ impl Network {
         let first = self.delay(rng);
         let second = rng.chance(self.conditions.double_ppm).then(|| self.delay(rng));
         [Some(first), second]
+    }
+
+    /// Adds to the `delay` of a message the time that it needs on a narrow link, behind the earlier ones. A narrow link
+    /// keeps the order of its messages, as TCP does.
+    pub fn queue(
+        &mut self,
+        now: Duration,
+        link: (ProcessIndex, ProcessIndex),
+        bytes: usize,
+        delay: Duration,
+    ) -> Duration {
+        let Some(bytes_per_second) = self.bytes_per_second else { return delay };
+        let sent = self.busy_until.entry(link.0).or_default();
+        *sent = now.max(*sent) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / bytes_per_second);
+        let arrival = self.last_arrivals.entry(link).or_default();
+        *arrival = (*sent + delay).max(*arrival);
+        arrival.saturating_sub(now)
     }
 
     fn delay(&self, rng: &mut Rng) -> Duration {

@@ -134,6 +134,11 @@ pub fn scenarios() -> Vec<Scenario> {
             "links between five nodes break and work again, while nodes are slow, suspended or down",
             links::mixed_links,
         ),
+        with_links(
+            "narrow-links",
+            "large values cross links of 20 to 100 Mbit/s between five nodes, while the links of one node flap",
+            links::narrow_links,
+        ),
         mixture(
             "mixture",
             "everything at once, as the seed draws it: five to nine nodes, three copies, two routers",

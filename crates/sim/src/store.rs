@@ -355,11 +355,11 @@ impl Action {
         bytes
     }
 
-    /// Decodes a payload; `None` if it is malformed.
+    /// Decodes a payload, and ignores the padding of a large value; `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, numbers) = bytes.split_first_chunk::<2>()?;
-        let (value, expected) = two_numbers(numbers)?;
+        let (value, expected) = two_numbers(numbers.get(..16)?)?;
         Some(Self { key: head[0], value, expected: (head[1] == 1).then_some(expected) })
     }
 }

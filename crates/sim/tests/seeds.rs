@@ -14,12 +14,13 @@ use std::thread::available_parallelism;
 
 use ringway_sim::play::{Scenario, named, play, scenarios};
 use ringway_sim::sweep::for_each_seed;
+use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
 
 /// Number of runs between two lines of progress.
 const PROGRESS: u64 = 100;
 
 /// What `cargo test` plays: a scenario, its number of seeds, and the events without which its runs prove nothing.
-const SHORT: [(&str, u64, &[&str]); 5] = [
+const SHORT: [(&str, u64, &[&str]); 6] = [
     (
         "schedule",
         300,
@@ -28,6 +29,7 @@ const SHORT: [(&str, u64, &[&str]); 5] = [
     ("mixture-small", 24, &["takeover", "move committed", "join", "drained", "crash", "handed over"]),
     ("mixture", 6, &["takeover", "move committed"]),
     ("mixed-links", 12, &["takeover", "crash", "slow"]),
+    ("narrow-links", 6, &["takeover", "node flaps", LARGE_VALUES]),
     ("membership-mixture", 6, &[]),
 ];
 
@@ -57,6 +59,12 @@ fn play_seeds(scenario: &Scenario, seeds: Range<u64>) -> Result<BTreeMap<String,
         violations.is_empty()
     });
     let (_, counts, violations) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if let Some((values, bytes)) = counts.get(LARGE_VALUES).zip(counts.get(LARGE_VALUE_BYTES_SENT)) {
+        println!(
+            "{values} large values of {LARGE_VALUE_BYTES} bytes: {} bytes sent for each",
+            bytes / values
+        );
+    }
     violations.into_values().next().map_or(Ok(counts), Err)
 }
 

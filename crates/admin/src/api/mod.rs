@@ -71,7 +71,7 @@ pub struct ServiceView {
 pub struct AwaitedView {
     /// The node's id.
     pub node: String,
-    /// The reason: `dead`, `left`, `unknown`, `not_ready`, `disk_full`, `disk_slow` or `store_fails`.
+    /// The reason: `dead`, `left`, `unknown`, `not_ready`, or a value of [`NodeView::impaired`].
     pub why: String,
     /// The number of partitions that wait for the node.
     pub partitions: u64,
@@ -225,7 +225,8 @@ pub struct NodeView {
     pub file_weight: Option<u32>,
     /// The node's store id.
     pub store: String,
-    /// A fault of the node's disk: `disk_full`, `disk_slow` or `store_fails`. During the fault, other owners lead the
+    /// A fault of the node: `disk_full`, `disk_slow`, `store_fails`, `cpu_starved`, `data_port_blocked`, `link_flaps` or
+    /// `crash_loop`. During the fault, other owners lead the
     /// node's partitions.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub impaired: Option<String>,

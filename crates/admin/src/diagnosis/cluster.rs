@@ -1,5 +1,6 @@
 //! The findings that follow from the map, the members and the nodes' reports.
 
+use ringway_control::Impairment;
 use ringway_reason::finding::{Code, Finding, Subject};
 
 use super::NodeFacts;
@@ -105,19 +106,31 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         }
         (false, _) => format!("{state} and owns {} partitions", node.owned),
     };
-    let problem = |fault, remedy| Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy);
+    let problem =
+        |fault: String, remedy: &str| Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy);
+    if members.health_ignored && members.backends.is_none() && map.claims.is_none() && node.health == "dead" {
+        let fault = format!("{state} by the gossip of this process, which still sends it requests");
+        return problem(fault, "start it again, unless `ringway status` at another member shows it alive");
+    }
     let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
     match (node.health.as_str(), failed_check) {
         (_, Some(reason)) => problem(
             format!("{fault}; it fails its health check: {reason}"),
             "repair it, or take it out of the list",
         ),
+        ("dead" | "left", None) if members.backends.is_none() && map.claims.is_none() => problem(
+            fault,
+            &format!(
+                "start it again; if it has ended for good, `ringway evict {}` gives its keys to the others",
+                node.id
+            ),
+        ),
         ("dead" | "left", None) => problem(fault, "start it again"),
         _ => problem(fault, "").without_remedy(),
     }
 }
 
-/// A node with a full, slow or failing disk. Other owners lead its partitions.
+/// A node with a fault of its disk, its process or its network. Other owners lead its partitions.
 fn impaired_node(node: &NodeView) -> Option<Finding> {
     let (id, subject) = (&node.id, of_node(&node.id));
     Some(match node.impaired.as_deref()? {
@@ -130,12 +143,15 @@ fn impaired_node(node: &NodeView) -> Option<Finding> {
             let fault = format!("the disk of {id} is full: it takes no values and no copies");
             Finding::warning(Code::DiskFull, subject, fault, "free space on it")
         }
-        "disk_slow" => {
-            let fault =
-                format!("{id} is slow, keeps crashing or cannot be reached: others lead its partitions");
-            Finding::warning(Code::NodeImpaired, subject, fault, "find the cause in its messages")
+        name => {
+            let (fault, remedy) = Impairment::named(name)?.words();
+            Finding::warning(
+                Code::NodeImpaired,
+                subject,
+                format!("others lead the partitions of {id}: {fault}"),
+                remedy,
+            )
         }
-        _ => return None,
     })
 }
 
@@ -299,12 +315,14 @@ fn lagging_nodes(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
         |id: &str| map.nodes.iter().find(|node| node.id == id).and_then(|node| node.impaired.as_deref());
     let problems = lagging.map(|(node, copies)| {
         let fault = format!("{node} lacks the latest writes of {copies} partitions");
-        let (state, remedy) = match impairment(node) {
-            Some("disk_full") => (": its disk is full", "free space on it"),
-            Some("disk_slow") => (": its disk is slow", "find the cause, or replace the disk"),
-            _ => (" and is receiving them", "wait for it before you replace another disk"),
+        let (state, remedy) = match impairment(node).and_then(Impairment::named).map(Impairment::words) {
+            Some((fault, remedy)) => (format!(": {fault}"), remedy),
+            None => (
+                String::new(),
+                "wait for it before you replace another disk; if this lasts, check that other nodes reach its `listen.peer`",
+            ),
         };
-        Finding::problem(Code::CopiesLag, of_node(node), fault + state, remedy)
+        Finding::problem(Code::CopiesLag, of_node(node), fault + &state, remedy)
     });
     let blocked = reports.by_node.iter().filter(|(_, report)| !report.unreadable.is_empty());
     let blocked = blocked.map(|(node, report)| {

@@ -7,7 +7,10 @@ const WELL = 0, TO_MOVE = 1, SHORT = 2, UNSERVED = 3;
 const STATE_NAMES = ['All copies', 'To move', 'A copy is missing', 'Not served'];
 const STATE_WORDS = { alive: 'Up', suspect: 'Not responding', failing: 'Not responding', errors: 'Errors', dead: 'Down',
   left: 'Stopped', unknown: 'Not seen yet' };
-const DISK_WORDS = { disk_full: 'disk full', disk_slow: 'disk slow', store_fails: 'disk fails' };
+const IMPAIRED_WORDS = {
+  disk_full: 'disk full', disk_slow: 'disk slow', store_fails: 'disk fails', cpu_starved: 'short of CPU time',
+  data_port_blocked: 'data port blocked', link_flaps: 'link flaps', crash_loop: 'keeps crashing',
+};
 /* The icon and colour for each level of the listener. */
 const LEVELS = { problem: 'bad', warning: 'warn', leaving: 'busy', ok: 'fine', idle: 'note' };
 /* The columns of a row of the history. */
@@ -50,7 +53,7 @@ function nodesOf(nodes, ids) {
 function withWords(node) {
   const { state, phase, owned, level } = node, isFaulty = state === 'errors';
   const leaving = phase !== 'active' && (owned ? 'leaving' : phase === 'evicted' ? 'evicted' : 'drained');
-  const words = [STATE_WORDS[state] || state, leaving, DISK_WORDS[node.impaired], node.slow && 'slow',
+  const words = [STATE_WORDS[state] || state, leaving, IMPAIRED_WORDS[node.impaired], node.slow && 'slow',
     node.hot && 'hot'];
   return { ...node, level: LEVELS[level], word: words.filter(Boolean).join(', '), takesPart: level !== 'idle',
     up: state === 'alive' || isFaulty, isFaulty, failures: failuresOf(node) };

@@ -9,7 +9,10 @@ use super::{MemberAddresses, Plane, RESYNC_GAP};
 use crate::directory::Directory;
 use crate::own::RecordUpdate;
 use crate::readiness::ReadinessInputs;
-use crate::records::{ADDRESS_KEY_PREFIX, ConditionRecord, MemberRecord, NodeRecord, Record, is_lasting};
+use crate::records::{
+    ADDRESS_KEY_PREFIX, CAUSE_KEY_PREFIX, ConditionRecord, Impairment, MemberRecord, NodeRecord, Record,
+    is_lasting,
+};
 use crate::view::{PlaneEvent, Readiness};
 
 impl Plane {
@@ -145,11 +148,15 @@ impl Plane {
         let record = self.node.as_ref().and_then(|id| self.directory.node(id));
         let Some(NodeRecord { id, store, .. }) = record.filter(|_| self.readiness.is_ready()) else { return };
         let (generation, impairment) = (self.identity.generation, self.impairment);
-        let record = ConditionRecord { node: id.clone(), store: *store, generation, impairment };
-        let key = record.key();
+        let cause = ConditionRecord { node: id.clone(), store: *store, generation, impairment };
+        let condition = ConditionRecord { impairment: impairment.map(Impairment::coarse), ..cause.clone() };
+        let (cause_key, key) = (format!("{CAUSE_KEY_PREFIX}{id}"), condition.key());
+        // `gossip_record` reports a refusal.
+        if cause != condition || (impairment.is_some() && self.gossip.record(&cause_key).is_some()) {
+            let _ = self.publish_record(now, cause_key, cause.encode());
+        }
         if impairment.is_some() || self.gossip.record(&key).is_some() {
-            // `gossip_record` reports a refusal.
-            let _ = self.publish_record(now, key, record.encode());
+            let _ = self.publish_record(now, key, condition.encode());
         }
     }
 

@@ -5,23 +5,43 @@ use ringway_topology::{NodeId, StoreId};
 use super::codec::{RecordReader, put_text};
 use super::{Record, RecordProblem};
 
-/// The prefix of the keys of condition records.
+/// The prefix of the keys of condition records. Such a record has only the first three impairments, because members of
+/// versions 0.1 and 0.2 refuse others. [`Impairment::DiskSlow`] stands for the rest.
 pub const CONDITION_KEY_PREFIX: &str = "condition/";
+/// The prefix of the keys of condition records with the exact impairment.
+pub const CAUSE_KEY_PREFIX: &str = "cause/";
 
 /// The reason why a node should lead no partition that another owner can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Impairment {
     /// The disk is full.
     DiskFull,
-    /// The disk has taken long for every write, for a while. The same word stands for all other reasons for which a node
-    /// should not lead, because earlier builds refuse other words: too little processor time, a blocked data port, repeated
-    /// crashes.
+    /// The disk has taken long for every write, for a while.
     DiskSlow,
     /// The store has failed requests repeatedly.
     StoreFails,
+    /// The process gets too little CPU time.
+    CpuStarved,
+    /// Other nodes cannot connect to the data port.
+    DataPortBlocked,
+    /// The node was cut off or suspended again and again.
+    LinkFlaps,
+    /// The node has crashed again and again soon after its start.
+    CrashLoop,
 }
 
 impl Impairment {
+    /// All values, in the order of their numbers in a record.
+    const ALL: [Self; 7] = [
+        Self::DiskFull,
+        Self::DiskSlow,
+        Self::StoreFails,
+        Self::CpuStarved,
+        Self::DataPortBlocked,
+        Self::LinkFlaps,
+        Self::CrashLoop,
+    ];
+
     /// The stable name, in JSON and in metrics.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -29,7 +49,45 @@ impl Impairment {
             Self::DiskFull => "disk_full",
             Self::DiskSlow => "disk_slow",
             Self::StoreFails => "store_fails",
+            Self::CpuStarved => "cpu_starved",
+            Self::DataPortBlocked => "data_port_blocked",
+            Self::LinkFlaps => "link_flaps",
+            Self::CrashLoop => "crash_loop",
         }
+    }
+
+    /// The value with this [name](Self::as_str).
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|impairment| impairment.as_str() == name)
+    }
+
+    /// The fault of the node and its remedy, for people.
+    #[must_use]
+    pub const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::DiskFull => ("its disk is full", "free space on it"),
+            Self::DiskSlow => ("its disk is slow", "see its messages, and find what slows the disk down"),
+            Self::StoreFails => {
+                ("its disk fails", "replace the disk, and start the node with an empty data_dir")
+            }
+            Self::CpuStarved => {
+                ("it gets too little CPU time", "find what takes the CPU time of its machine")
+            }
+            Self::DataPortBlocked => {
+                ("other nodes cannot connect to its data port", "open its `listen.data` in the firewall")
+            }
+            Self::LinkFlaps => (
+                "it was cut off or suspended again and again",
+                "check its network; it leads again within 4 minutes after the last fault",
+            ),
+            Self::CrashLoop => ("it keeps crashing", "find the cause in its messages before each crash"),
+        }
+    }
+
+    /// The value that stands for this one under [`CONDITION_KEY_PREFIX`].
+    pub(crate) fn coarse(self) -> Self {
+        if self > Self::StoreFails { Self::DiskSlow } else { self }
     }
 }
 
@@ -62,12 +120,7 @@ impl Record for ConditionRecord {
         put_text(out, self.node.as_str());
         out.extend(self.store.0.to_be_bytes());
         out.extend(self.generation.to_be_bytes());
-        out.push(match self.impairment {
-            None => 0,
-            Some(Impairment::DiskFull) => 1,
-            Some(Impairment::DiskSlow) => 2,
-            Some(Impairment::StoreFails) => 3,
-        });
+        out.push(self.impairment.map_or(0, |impairment| impairment as u8 + 1));
     }
 
     fn read(reader: &mut RecordReader<'_>) -> Result<Self, RecordProblem> {
@@ -75,10 +128,9 @@ impl Record for ConditionRecord {
         let generation = u64::from_be_bytes(reader.array()?);
         let impairment = match reader.byte()? {
             0 => None,
-            1 => Some(Impairment::DiskFull),
-            2 => Some(Impairment::DiskSlow),
-            3 => Some(Impairment::StoreFails),
-            _ => return Err(RecordProblem::Field("impairment")),
+            number => Some(
+                *Impairment::ALL.get(usize::from(number) - 1).ok_or(RecordProblem::Field("impairment"))?,
+            ),
         };
         Ok(Self { node, store, generation, impairment })
     }

@@ -43,7 +43,7 @@ use ringway_topology::{NodeId, Phase, StoreId, Weight, ZoneName};
 use thiserror::Error;
 
 pub use address::ADDRESS_KEY_PREFIX;
-pub use condition::{CONDITION_KEY_PREFIX, ConditionRecord, Impairment};
+pub use condition::{CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord, Impairment};
 pub use ended::{ENDED_KEY_PREFIX, EndedRecord};
 pub use formation::{
     BINDING_KEY_PREFIX, BOOTSTRAP_KEY, BOOTSTRAP_NODES_MAX, Binding, BindingRecord, BootstrapRecord, Founder,

@@ -424,7 +424,7 @@ impl Flusher {
             || self.is_stopping
             || self.fatal_error.is_some()
             || shared.is_waiting_for_space()
-            || !shared.disk.has_ballast()
+            || !shared.disk.takes_deletes()
         {
             return;
         }

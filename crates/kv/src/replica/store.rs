@@ -67,6 +67,10 @@ pub(super) struct ReplicaShared {
     next_id: AtomicU64,
     /// Whether the last check of the disk found space for values.
     has_disk_space: AtomicBool,
+    /// The space for values at the last check of the disk, in bytes.
+    spare_bytes: AtomicU64,
+    /// Bytes of the rows in the memtable.
+    pub(super) unflushed_bytes: AtomicU64,
     /// Reasons to refuse new writes even if `has_disk_space` is set: one bit for each [`BackpressureReason`].
     backpressure: AtomicU8,
     /// The store is closing. No thread waits for disk space after that.
@@ -154,6 +158,8 @@ impl ReplicatedStore {
             queued: AtomicUsize::new(0),
             next_id,
             has_disk_space: AtomicBool::new(true),
+            spare_bytes: AtomicU64::new(0),
+            unflushed_bytes: AtomicU64::new(0),
             backpressure: AtomicU8::new(0),
             is_closing: AtomicBool::new(false),
             large_reads: Arc::default(),
@@ -391,6 +397,15 @@ impl ReplicaStore for ReplicatedStore {
         self.shared.has_disk_space() && self.shared.backpressure.load(Ordering::Acquire) == 0
     }
 
+    /// An entry becomes two rows: one in the log, and the value. A row can take twice its size in the engine's pages.
+    /// Rows on their way may use half of `free_bytes_min`, and the other half stays for deletes.
+    fn has_room_after(&self, unwritten_bytes: u64) -> bool {
+        let shared = &*self.shared;
+        let needed = 2 * (shared.unflushed_bytes.load(Ordering::Acquire) + 2 * unwritten_bytes);
+        let spare = shared.spare_bytes.load(Ordering::Acquire);
+        self.has_room() && needed <= spare.saturating_add(shared.options.free_bytes_min / 2)
+    }
+
     async fn export(&self, partition: Partition) -> Result<KvExport, StoreError> {
         // An export reads only from the engine. Most partitions are completely in the engine, and need no flush.
         if self.shared.memtable.read().has_changes_of(partition) {
@@ -511,6 +526,7 @@ impl ReplicaShared {
     pub(super) fn check_disk(&self) -> DiskCapacity {
         let capacity = self.disk.check_capacity();
         self.metrics.store.set_disk_capacity(capacity, self.disk.free_bytes());
+        self.spare_bytes.store(self.disk.spare_bytes(), Ordering::Release);
         self.has_disk_space.store(capacity == DiskCapacity::AllWrites, Ordering::Release);
         capacity
     }

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -125,6 +126,8 @@ pub(super) struct ReplicaWriter {
     dirty_since: Option<Instant>,
     /// Whether a flush is in progress.
     is_flushing: bool,
+    /// Size of the rows of that flush, until the disk has been checked after it.
+    flushing_bytes: usize,
     /// Callbacks of the flush in progress, and of the next flush.
     flush_waiters: Vec<FlushCallback>,
     next_flush_waiters: Vec<FlushCallback>,
@@ -154,6 +157,7 @@ impl ReplicaWriter {
             unsynced: WalPayload::default(),
             dirty_since: None,
             is_flushing: false,
+            flushing_bytes: 0,
             flush_waiters: Vec::new(),
             next_flush_waiters: Vec::new(),
             next_synced_group_at: now(),
@@ -389,6 +393,12 @@ impl ReplicaWriter {
         self.shared.publish(&changes);
         self.dirty_since.get_or_insert_with(now);
         self.shared.memtable.write().add(changes.rows, changes.removed_copies);
+        self.count_unflushed();
+    }
+
+    fn count_unflushed(&self) {
+        let bytes = self.shared.memtable.read().active.bytes + self.flushing_bytes;
+        self.shared.unflushed_bytes.store(bytes as u64, Ordering::Release);
     }
 
     /// Starts a flush if the memtable or the log is large, if the memtable is old, or if a copy or a dump needs a
@@ -408,8 +418,7 @@ impl ReplicaWriter {
         };
         let is_old = age.is_some_and(|age| age >= period);
         #[cfg(test)]
-        let is_old =
-            is_old || self.shared.disk.faults.rows_are_old.load(std::sync::atomic::Ordering::Relaxed);
+        let is_old = is_old || self.shared.disk.faults.rows_are_old.load(Ordering::Relaxed);
         let is_large =
             || self.wal.is_flush_due() || self.shared.memtable.read().active.bytes >= MEMORY_BYTES_MAX;
         if (is_old || !self.next_flush_waiters.is_empty() || is_large())
@@ -435,7 +444,7 @@ impl ReplicaWriter {
         // No flush is in progress, so the engine holds everything that was in this file.
         self.wal.shrink();
         let rows = self.shared.memtable.write().freeze();
-        self.is_flushing = true;
+        (self.is_flushing, self.flushing_bytes) = (true, rows.bytes);
         self.flush_waiters.append(&mut self.next_flush_waiters);
         let live_bytes = self.committed.totals.live_bytes();
         self.shared.send_to_flusher(FlusherCommand::Flush { rows, checkpoint, live_bytes });
@@ -460,7 +469,8 @@ impl ReplicaWriter {
     }
 
     fn finish_flush(&mut self, outcome: Result<(), StoreError>) {
-        self.is_flushing = false;
+        (self.is_flushing, self.flushing_bytes) = (false, 0);
+        self.count_unflushed();
         for done in self.flush_waiters.drain(..) {
             done(outcome.clone());
         }

@@ -1,6 +1,6 @@
 //! Detects a disk that is slow or fails requests, a process that gets too little processor time, and a data port that is
 //! blocked. Other owners then lead this node's partitions until it has recovered. A node that has crashed again and again
-//! recovers in the same way.
+//! recovers in the same way. [`ringway_control::flapping`] has the rule for a link that comes and goes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -83,9 +83,6 @@ impl DiskWatch {
 
     /// The present fault, if there is one. `failures` is the total number of requests that the store has failed,
     /// `quickest_other` the time that the quickest other owner takes to store entries.
-    ///
-    /// A process without processor time, with a blocked port or after repeated crashes counts as a slow disk: members of
-    /// earlier versions know no other word for it.
     pub(crate) fn check(
         &mut self,
         now: Duration,
@@ -112,11 +109,15 @@ impl DiskWatch {
         let is_blocked = self.blocked.check(is_blocked, !is_blocked, BLOCKED_CHECKS);
         // A process does not outlive its own crash, so the symptom only ends.
         let is_crashing = self.crashing.check(false, true, SLOW_CHECKS);
-        match (is_failing, is_slow || is_starved || is_blocked || is_crashing) {
-            (true, _) => Some(Impairment::StoreFails),
-            (false, true) => Some(Impairment::DiskSlow),
-            (false, false) => None,
-        }
+        // A process without CPU time is slow at its disk, too.
+        let faults = [
+            (is_failing, Impairment::StoreFails),
+            (is_blocked, Impairment::DataPortBlocked),
+            (is_starved, Impairment::CpuStarved),
+            (is_slow, Impairment::DiskSlow),
+            (is_crashing, Impairment::CrashLoop),
+        ];
+        faults.into_iter().find_map(|(is_present, fault)| is_present.then_some(fault))
     }
 }
 

@@ -15,26 +15,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::Impairment;
+use ringway_control::flapping::FlapDamper;
 use ringway_member::clock::Clock;
 use ringway_ownership::{
-    Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, MovePhase, Ownership, Reply,
-    Role, Token, Wishes, WriteOutcome, WriteRequest, Written,
+    Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, Message, MovePhase,
+    Ownership, Reply, Role, Token, Wishes, WriteOutcome, WriteRequest, Written,
 };
-use ringway_topology::{Epoch, Owner, Partition, SnapshotCell};
-use tokio::runtime::Handle;
+use ringway_topology::{Epoch, Owner, Partition};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, Sleep};
 
 use super::disk_watch::DiskWatch;
+use super::links::Links;
 use super::mailbox::ClaimMailbox;
 use super::operator_log::OperatorLog;
 use super::permits::ReadPermitWriter;
-use super::stats::{Counters, Gauges, UnsentReason};
-use crate::peer::data_port::DataPortReports;
+use super::stats::{Counters, Gauges};
+use super::unwritten::UnwrittenBytes;
 use crate::peer::import::{CopyUpdate, Imports};
-use crate::peer::link::{Link, Outbox};
 use crate::peer::listener::PeerBatch;
-use crate::peer::seal::Sealer;
 use crate::replica::ReplicaStore;
 use crate::store::StoreError;
 
@@ -53,17 +52,10 @@ const TURN_DURATION_MAX: Duration = Duration::from_millis(50);
 pub(crate) const INBOUND_MESSAGES_MAX: usize = 256;
 /// Interval of the checks for disk space and idle links, and of the update of metrics.
 const TICK: Duration = Duration::from_secs(1);
-/// Longest pause between two releases of the messages queued for peers. The messages that are queued in a pause go to
-/// each peer as one batch, and to all peers at the same time.
-const RELEASE_PAUSE_MAX: Duration = Duration::from_millis(6);
-/// The pause after a release for each of its messages. So a few writers do not wait, and many share their batches.
-const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(100);
 /// The least time between two counts of the partitions, as a multiple of the time that a count takes.
 const COUNT_PAUSE: u32 = 500;
 /// Longest time between two counts. A count takes long if the process is suspended meanwhile.
 const COUNT_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A link is closed after this many ticks without a message.
-const IDLE_TICKS_MAX: u32 = 60;
 
 /// The number of whole ticks in a duration, at least one.
 pub(crate) fn ticks(time: Duration) -> u32 {
@@ -193,8 +185,8 @@ pub(crate) struct Engine<S> {
     pub(crate) is_stopping: bool,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_faulty: bool,
-    /// Whether other nodes cannot connect to this node's data port.
-    pub(crate) is_data_port_blocked: bool,
+    pub(crate) flap_damper: FlapDamper,
+    pub(crate) unwritten: UnwrittenBytes,
     pub(crate) disk_watch: DiskWatch,
     pub(crate) next_tick_at: Duration,
     /// The result of the last pass over the partitions, and the protocol's input count at that time.
@@ -352,6 +344,7 @@ impl<S: ReplicaStore> Engine<S> {
                 self.last_token += 1;
                 let token = Token(self.last_token);
                 self.pending_writes.insert(token, reply);
+                self.reserve_space(request.payload.len());
                 self.ownership.write(now, request, token);
             }
             EngineRequest::Admit { check, partition, epoch, reply } => match check {
@@ -390,15 +383,29 @@ impl<S: ReplicaStore> Engine<S> {
         let PeerBatch { from, messages } = inbound;
         for message in messages {
             self.outputs.counters.received(&message);
+            if let Message::Append { entries, .. } = &message {
+                self.reserve_space(entries.iter().map(|entry| entry.bytes()).sum());
+            }
             let envelope = Envelope { from: from.clone(), to: self.me.clone(), message };
             self.ownership.handle_message(Clock::now(), envelope);
         }
+    }
+
+    /// Counts entries that the protocol is about to get, and tells it first if the disk has become full. A second of writes
+    /// can be more than the disk's reserve, so this cannot wait for the tick.
+    fn reserve_space(&mut self, bytes: usize) {
+        if !self.is_disk_full && !self.store.has_room_after(self.unwritten.total()) {
+            self.is_disk_full = true;
+            self.ownership.handle_disk_full(Clock::now(), true);
+        }
+        self.unwritten.add(bytes);
     }
 
     fn take_written(&mut self, written: Result<Written, StoreError>) -> Result<(), StoreError> {
         self.batches_in_flight = self.batches_in_flight.saturating_sub(1);
         self.ticks_without_disk = 0;
         self.disk_watch.batch_finished(Clock::now());
+        self.unwritten.batch_finished();
         self.ownership.handle_written(Clock::now(), written?);
         Ok(())
     }
@@ -434,6 +441,7 @@ impl<S: ReplicaStore> Engine<S> {
         {
             self.batches_in_flight += 1;
             self.disk_watch.batch_started(Clock::now());
+            self.unwritten.batch_started();
             self.outputs.counters.disk_batches.add(1);
             let written = self.outputs.written.clone();
             // Sending fails only when the engine has stopped, which is harmless.
@@ -458,6 +466,7 @@ impl<S: ReplicaStore> Engine<S> {
         }
         // A copy starts only after the store has all earlier batches: one of them may drop the partition's old data.
         if self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
+            self.unwritten.nothing_collected();
             self.pending_imports.drain(..).for_each(|order| self.imports.start(order));
         }
     }
@@ -482,8 +491,7 @@ impl<S: ReplicaStore> Engine<S> {
     /// *Errors*: the disk hangs. Leases do not depend on the disk, so a primary that cannot write would keep its
     /// partitions for ever. When the process ends, other owners take over.
     fn tick(&mut self, now: Duration) -> Result<(), StoreError> {
-        let is_disk_full = !self.store.has_room();
-        let is_idle = self.batches_in_flight == 0 || is_disk_full;
+        let is_idle = self.batches_in_flight == 0 || !self.store.has_room();
         self.ticks_without_disk = if is_idle { 0 } else { self.ticks_without_disk + 1 };
         if self.ticks_without_disk > self.ticks_without_disk_max {
             let hang_duration = TICK * self.ticks_without_disk_max;
@@ -491,7 +499,7 @@ impl<S: ReplicaStore> Engine<S> {
                 "nothing was written for {hang_duration:?} although there is room: the disk hangs"
             )));
         }
-        self.update_disk_health(now, is_disk_full);
+        self.update_health(now, !self.store.has_room_after(self.unwritten.total()));
         self.links.close_idle();
         self.operator_log.write();
         let gauges = self.gauges(now);
@@ -499,20 +507,16 @@ impl<S: ReplicaStore> Engine<S> {
         Ok(())
     }
 
-    /// Tells the protocol and gossip about a full, slow or failing disk. Other owners then lead this node's
-    /// partitions.
-    fn update_disk_health(&mut self, now: Duration, is_disk_full: bool) {
+    /// Tells the protocol and gossip about a fault of this node. Other owners then lead its partitions.
+    fn update_health(&mut self, now: Duration, is_disk_full: bool) {
         let failures = self.outputs.counters.store_failures.get();
         // A stopping node closes its data port before the last requests have ended.
         let is_stopping = self.is_stopping || self.inputs.desired_placement.borrow().stopping;
         let is_blocked = !is_stopping && self.links.data_port.is_blocked(now);
-        if !std::mem::replace(&mut self.is_data_port_blocked, is_blocked) && is_blocked {
-            tracing::warn!(
-                "other nodes cannot connect to `listen.data` of this node: open the port in the firewall"
-            );
-        }
         self.disk_watch.data_port_checked(is_blocked);
+        let is_flapping = self.flap_damper.is_flapping(now, self.ownership.lead_losses());
         let fault = self.disk_watch.check(now, failures, self.ownership.quickest_append());
+        let fault = fault.or(is_flapping.then_some(Impairment::LinkFlaps));
         if std::mem::replace(&mut self.is_disk_full, is_disk_full) != is_disk_full {
             self.ownership.handle_disk_full(now, is_disk_full);
         }
@@ -531,14 +535,10 @@ impl<S: ReplicaStore> Engine<S> {
                 "the disk is full: other owners lead this node's partitions; free disk space, or \
                  lower `store.free_bytes_min`"
             ),
-            Some(Impairment::DiskSlow) => tracing::warn!(
-                "other owners lead this node's partitions, because it is much slower than they are, or cannot be \
-                 reached: find out what slows down its disk, takes its CPU time or blocks its data port"
-            ),
-            Some(Impairment::StoreFails) => tracing::warn!(
-                "the store keeps failing requests: other owners lead this node's partitions; replace the disk, \
-                 and start with an empty data_dir"
-            ),
+            Some(impairment) => {
+                let (fault, remedy) = impairment.words();
+                tracing::warn!("other owners lead this node's partitions, because {fault}: {remedy}");
+            }
         }
     }
 
@@ -622,113 +622,5 @@ impl EngineTimer {
     /// How late the timer expired, if it has expired since the last call.
     fn take_delay(&mut self) -> Duration {
         std::mem::take(&mut self.delay)
-    }
-}
-
-/// The links to the peers, one per owner that this node sends messages to.
-pub(crate) struct Links {
-    sealer: Sealer,
-    snapshot: SnapshotCell,
-    counters: Arc<Counters>,
-    /// The runtime of the links' tasks.
-    runtime: Handle,
-    open: BTreeMap<Owner, LinkEntry>,
-    /// Whether messages are queued that have not been released.
-    has_unreleased_messages: bool,
-    /// Earliest time of the next release.
-    release_at: Duration,
-    /// What the peers say about this node's data port.
-    data_port: Arc<DataPortReports>,
-}
-
-/// The queue of a link, and the number of ticks since its last message.
-pub(crate) struct LinkEntry {
-    outbox: Arc<Outbox>,
-    idle_ticks: u32,
-}
-
-impl Links {
-    /// No links yet. `runtime` runs their tasks.
-    pub(crate) fn new(
-        sealer: Sealer,
-        snapshot: SnapshotCell,
-        counters: Arc<Counters>,
-        runtime: Handle,
-    ) -> Self {
-        Self {
-            sealer,
-            snapshot,
-            counters,
-            runtime,
-            open: BTreeMap::new(),
-            has_unreleased_messages: false,
-            release_at: Duration::ZERO,
-            data_port: Arc::default(),
-        }
-    }
-
-    fn send(&mut self, envelope: Envelope) {
-        let Envelope { to, message, .. } = envelope;
-        if !self.open.contains_key(&to) {
-            let outbox = self.connect(to.clone());
-            self.open.insert(to.clone(), LinkEntry { outbox, idle_ticks: 0 });
-        }
-        if let Some(link) = self.open.get_mut(&to) {
-            link.idle_ticks = 0;
-            self.has_unreleased_messages = true;
-            let dropped = link.outbox.push(message);
-            if dropped > 0 {
-                self.counters.unsent(UnsentReason::QueueFull, dropped);
-            }
-        }
-    }
-
-    /// When [`Self::release`] is due, if messages are queued.
-    fn due(&self) -> Option<Duration> {
-        self.has_unreleased_messages.then_some(self.release_at)
-    }
-
-    /// Releases all queued messages, unless the pause after the last release is not over.
-    fn release(&mut self) {
-        if !self.has_unreleased_messages {
-            return;
-        }
-        let now = Clock::now();
-        if now >= self.release_at {
-            let pause = PAUSE_PER_MESSAGE.saturating_mul(u32::try_from(self.queued()).unwrap_or(u32::MAX));
-            self.release_at = now + pause.min(RELEASE_PAUSE_MAX);
-            self.has_unreleased_messages = false;
-            self.open.values().for_each(|link| link.outbox.release());
-        }
-    }
-
-    fn connect(&self, to: Owner) -> Arc<Outbox> {
-        let outbox = Arc::new(Outbox::default());
-        let link = Link {
-            to,
-            outbox: Arc::clone(&outbox),
-            sealer: self.sealer.clone(),
-            snapshot: self.snapshot.clone(),
-            counters: Arc::clone(&self.counters),
-            data_port: Arc::clone(&self.data_port),
-        };
-        self.runtime.spawn(link.run());
-        outbox
-    }
-
-    /// Closes idle links.
-    fn close_idle(&mut self) {
-        self.open.retain(|_, link| {
-            link.idle_ticks += 1;
-            let keep = link.idle_ticks <= IDLE_TICKS_MAX;
-            if !keep {
-                link.outbox.close();
-            }
-            keep
-        });
-    }
-
-    fn queued(&self) -> usize {
-        self.open.values().map(|link| link.outbox.len()).sum()
     }
 }

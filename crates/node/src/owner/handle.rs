@@ -196,8 +196,7 @@ impl OwnerHandle {
         self.events.subscribe()
     }
 
-    /// The fault of this node's disk, if there is one. Other owners then lead this node's partitions. A process that
-    /// follows several crashes counts as a slow disk until it is steady.
+    /// The fault of this node, if there is one. Other owners then lead this node's partitions.
     #[must_use]
     pub fn impaired(&self) -> watch::Receiver<Option<Impairment>> {
         self.impaired.clone()

@@ -20,10 +20,12 @@ mod disk_watch;
 pub(crate) mod engine;
 pub(crate) mod entries;
 mod handle;
+mod links;
 mod mailbox;
 mod operator_log;
 mod permits;
 pub(crate) mod stats;
+mod unwritten;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use std::time::Duration;
 
 use ringway_control::Impairment;
 use ringway_control::early_crashes::{STEADY_AFTER, must_start_impaired};
+use ringway_control::flapping::FlapDamper;
 use ringway_member::Keyring;
 use ringway_member::clock::Clock;
 use ringway_ownership::{Ownership, OwnershipOptions, Recovered, Timing, Wishes};
@@ -57,13 +60,13 @@ use crate::priority::{lower_thread_priority, run_at_low_priority};
 use crate::replica::ReplicaStore;
 use crate::store::StoreError;
 use disk_watch::DiskWatch;
-use engine::{
-    Engine, INBOUND_WAITING_MAX, InputChannels, Links, OutputChannels, REQUESTS_WAITING_MAX, ticks,
-};
+use engine::{Engine, INBOUND_WAITING_MAX, InputChannels, OutputChannels, REQUESTS_WAITING_MAX, ticks};
 use entries::find_unreadable;
+use links::Links;
 use mailbox::ClaimMailbox;
 use permits::{ReadPermitTable, ReadPermitWriter};
 use stats::Counters;
+use unwritten::UnwrittenBytes;
 
 pub use engine::ForceOutcome;
 pub(crate) use engine::ReadCheck;
@@ -208,8 +211,7 @@ impl OwnerThreads {
         let (stop_tx, stop) = watch::channel(false);
         let (takes_part_tx, takes_part) = watch::channel(!parts.stands_by);
         let starts_impaired = must_start_impaired(parts.early_crashes);
-        // Members of earlier versions know no other word for a node that should not lead.
-        let (impaired_tx, impaired) = watch::channel(starts_impaired.then_some(Impairment::DiskSlow));
+        let (impaired_tx, impaired) = watch::channel(starts_impaired.then_some(Impairment::CrashLoop));
         if starts_impaired {
             tracing::warn!(
                 crashes = parts.early_crashes,
@@ -401,7 +403,8 @@ impl<S: ReplicaStore> EngineThread<S> {
             is_stopping: false,
             is_disk_full: false,
             is_disk_faulty: starts_impaired,
-            is_data_port_blocked: false,
+            flap_damper: FlapDamper::default(),
+            unwritten: UnwrittenBytes::default(),
             disk_watch: DiskWatch::new(starts_impaired),
             next_tick_at: Duration::ZERO,
             cached_gauges: None,

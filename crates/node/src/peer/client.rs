@@ -8,11 +8,14 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use ringway_client::{Connection, Incoming, read};
 use ringway_topology::{Owner, SnapshotCell};
+use socket2::SockRef;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The kernel ends a connection whose bytes are not acknowledged for this long. That tells a broken link from a slow one.
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of bytes of a refusal that are read.
 const REFUSAL_BYTES_MAX: usize = 4_096;
 
@@ -73,6 +76,7 @@ where
         // After an orderly close, the kernel would go on sending given-up batches for minutes. The protocol must bear
         // late messages in any case, so a failure of this call does no harm.
         let _ = stream.set_zero_linger();
+        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX));
         let connection =
             Connection::new(stream, addr).await.map_err(|error| unreachable(error.to_string()))?;
         Ok(Self { addr, connection })

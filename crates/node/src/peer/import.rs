@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -29,6 +30,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE_STALL_MAX: Duration = Duration::from_secs(8);
 /// Interval of the progress updates of one copy.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
+/// The same while a frame arrives. [`SOURCE_STALL_MAX`] ends a copy whose bytes stop.
+const FRAME_REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum number of idle connections retained for later copies. The sources close them after a minute.
 const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Largest copy, in bytes, that does not count towards the limit of simultaneous copies.
@@ -256,7 +259,16 @@ impl<S: ReplicaStore> ImportTask<S> {
         let mut import = shared.store.import(self.partition, self.tag.clone());
         let (mut reported_at, mut counted_bytes) = (Instant::now(), 0);
         loop {
-            let (frame, bytes) = frames.next().await?;
+            // On a narrow link, one frame can take longer than the protocol waits for a report.
+            let (frame, bytes) = {
+                let (mut next, written) = (pin!(frames.next()), import.bytes());
+                loop {
+                    match tokio::time::timeout(FRAME_REPORT_PERIOD, &mut next).await {
+                        Ok(result) => break result?,
+                        Err(_) => self.report_progress(CopyProgress::Running { bytes: written }),
+                    }
+                }
+            };
             shared.counters.received_bytes.add(bytes);
             if let Some(rate_limiter) = &shared.rate_limiter {
                 rate_limiter.take(bytes).await;

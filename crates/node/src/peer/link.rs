@@ -2,7 +2,8 @@
 //!
 //! Messages may be lost, because the protocol repeats what it still needs:
 //!
-//! - an append without a reply: after `retry_period` (100 ms), and then at growing intervals;
+//! - an append without a reply: after `retry_period` (100 ms), and then at growing intervals; a large one only when the peer
+//!   reports that it is missing;
 //! - a lease request every `ask_period`;
 //! - messages of candidates, moves and copies by their own timers.
 //!
@@ -10,7 +11,7 @@
 //! peer returns, the next messages for this peer do not wait behind a backlog.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +36,8 @@ pub(crate) const OUTBOX_MESSAGES_MAX: usize = 32_768;
 const URGENT_MESSAGES_MAX: usize = 64;
 /// The maximum total size, in bytes, of the messages queued for one peer. A single message may be larger.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 64 << 20;
+/// A link with more unconfirmed bytes than this is congested. They take half a second at 1 Mbit/s.
+const CONGESTED_BYTES_MIN: usize = 64 << 10;
 /// First pause after a failure; doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -56,6 +59,10 @@ struct Queue {
     urgent: VecDeque<Message>,
     messages: VecDeque<Message>,
     bytes: usize,
+    /// Bytes that were sent, and that the peer has not confirmed.
+    unconfirmed_bytes: usize,
+    /// Whether the last request has failed.
+    is_failing: bool,
     /// Whether the queued messages may be sent.
     is_released: bool,
     is_closed: bool,
@@ -64,7 +71,7 @@ struct Queue {
 impl Outbox {
     /// Queues a message. Returns how many older messages were dropped because of it.
     pub(crate) fn push(&self, message: Message) -> usize {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue();
         queue.bytes += bytes(&message);
         let mut dropped = 0;
         if message.is_lease() {
@@ -87,20 +94,38 @@ impl Outbox {
 
     /// Allows the queued messages to be sent.
     pub(crate) fn release(&self) {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue();
         if queue.len() > 0 && !std::mem::replace(&mut queue.is_released, true) {
             drop(queue);
             self.notify.notify_one();
         }
     }
 
+    /// Whether a further message would wait behind many bytes on a link that works. Leases must not go around a link that
+    /// fails: the primary would keep partitions whose writes it cannot replicate.
+    pub(crate) fn is_congested(&self) -> bool {
+        let queue = self.queue();
+        queue.bytes + queue.unconfirmed_bytes > CONGESTED_BYTES_MIN && !queue.is_failing
+    }
+
+    /// Records the end of a request. Returns whether the one before has failed.
+    fn end_request(&self, has_failed: bool) -> bool {
+        let mut queue = self.queue();
+        queue.unconfirmed_bytes = 0;
+        std::mem::replace(&mut queue.is_failing, has_failed)
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn len(&self) -> usize {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.queue().len()
     }
 
     /// Ends the link after one attempt to send the queued messages.
     pub(crate) fn close(&self) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).is_closed = true;
+        self.queue().is_closed = true;
         self.notify.notify_one();
     }
 
@@ -116,19 +141,21 @@ impl Outbox {
 
     /// Whether the link has nothing to send and stays open.
     fn is_idle(&self) -> bool {
-        let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = self.queue();
         !queue.is_released && !queue.is_closed
     }
 
     fn take_batch(&self) -> Vec<Message> {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue();
         let (mut batch, mut total) = (Vec::new(), 0);
         while batch.len() < BATCH_MESSAGES_MAX {
             let Some(next) = queue.urgent.front().or_else(|| queue.messages.front()) else { break };
-            total += bytes(next);
+            let bytes = bytes(next);
+            total += bytes;
             if total > BATCH_BYTES_MAX && !batch.is_empty() {
                 break;
             }
+            queue.unconfirmed_bytes += bytes - MESSAGE_BYTES_MAX;
             batch.extend(queue.pop());
         }
         queue.is_released = queue.len() > 0;
@@ -159,12 +186,13 @@ impl Queue {
     }
 }
 
+/// Size of a message without its lists: claims, ballots and tags have at most 15 owners of 80 bytes each.
+const MESSAGE_BYTES_MAX: usize = 1_536;
+
 /// Upper limit of a message's size on the wire, and roughly its size in memory, in bytes.
 fn bytes(message: &Message) -> usize {
-    // Claims, ballots and tags: at most 15 owners of 80 bytes each, and some numbers.
-    const FIXED: usize = 1_536;
     let entries = |entries: &[Arc<Entry>]| entries.iter().map(|entry| entry.bytes()).sum();
-    FIXED
+    MESSAGE_BYTES_MAX
         + match message {
             Message::Append { entries: sent, .. } | Message::Fetched { entries: Some((_, sent)), .. } => {
                 entries(sent)
@@ -205,7 +233,6 @@ struct LinkState {
     batches: usize,
     messages: usize,
     backoff: Duration,
-    is_failing: bool,
     /// The key that encrypts the messages, as an offset in the keyring from the key in use, and until when the offset
     /// may differ from 0.
     key_offset: usize,
@@ -232,7 +259,6 @@ impl Link {
             batches: 0,
             messages: 0,
             backoff: BACKOFF_MIN,
-            is_failing: false,
             key_offset: 0,
             key_offset_until: Instant::now(),
         };
@@ -303,7 +329,7 @@ impl Link {
         self.counters.sent_batches.add(std::mem::take(&mut state.batches));
         self.counters.sent_messages.add(std::mem::take(&mut state.messages));
         state.backoff = BACKOFF_MIN;
-        if std::mem::take(&mut state.is_failing) {
+        if self.outbox.end_request(false) {
             tracing::info!(peer = %self.to, "the peer is reachable again");
         }
         Ok(())
@@ -319,7 +345,7 @@ impl Link {
             state.key_offset_until = Instant::now() + OTHER_KEY_TIME;
         }
         self.counters.unsent(unsent_reason(error), std::mem::take(&mut state.messages));
-        if !std::mem::replace(&mut state.is_failing, true) {
+        if !self.outbox.end_request(true) {
             tracing::warn!(peer = %self.to, %error, "cannot deliver messages to the peer; retrying");
         }
     }
@@ -364,6 +390,23 @@ mod tests {
         let sealer = Sealer::new("shop".parse().unwrap(), owner("n1", 0x3f9c), &Keyring::none());
         let frame = frame(&sealer, &owner("n4", 0x09aa), 0, &[]).unwrap();
         NODE_CONTRACT.shows("stream", &[("stream", hex(&frame))]);
+    }
+
+    #[test]
+    fn link_is_congested_until_its_bytes_are_confirmed_unless_it_fails() {
+        let outbox = Outbox::default();
+        let have = vec![ringway_ownership::Position::ZERO; CONGESTED_BYTES_MIN];
+        let proposer = Owner { node: "n1".parse().unwrap(), store: StoreId(1) };
+        let ballot = ringway_ownership::Ballot { round: 1, proposer };
+        let large = Message::Fetch { partition: Partition(0), epoch: Epoch(1), ballot, have };
+        outbox.push(large.clone());
+        assert!(outbox.is_congested() && outbox.take_batch().len() == 1 && outbox.is_congested());
+        outbox.end_request(true);
+        outbox.push(large);
+        assert!(!outbox.is_congested(), "leases must share the fate of the appends");
+        outbox.take_batch();
+        outbox.end_request(false);
+        assert!(!outbox.is_congested());
     }
 
     #[tokio::test]

@@ -48,7 +48,7 @@ pub(crate) const EXPORTS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = BATCH_BYTES_MAX + HEAD_BYTES_MAX + 1 + SEAL_BYTES;
 /// The maximum memory for request bodies, in KiB; further requests get 503.
 const BODIES_KIB_MAX: usize = 256 << 10;
-/// Longest time to receive a request's body, however many batches it has.
+/// Longest time to receive a request's body. A stream of batches gets more time for each byte that arrives.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time to receive a request's head. Idle connections are closed after this time.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -239,10 +239,7 @@ impl<S: ReplicaStore> PeerListener<S> {
             return Err(PeerRefusal::StandsBy);
         }
         match purpose {
-            Purpose::Messages => {
-                let taken = tokio::time::timeout(READ_TIMEOUT, self.receive_batches(body)).await;
-                taken.map_err(|_| PeerRefusal::Body)?
-            }
+            Purpose::Messages => self.receive_batches(body).await,
             Purpose::Export | Purpose::Value => {
                 let (bytes, permit) = self.body(body).await?;
                 self.counters.received_bytes.add(bytes.len());
@@ -259,7 +256,7 @@ impl<S: ReplicaStore> PeerListener<S> {
     /// Receives batches until the request ends. The response confirms that all batches arrived. It does not say how the
     /// protocol has processed them.
     async fn receive_batches(&self, body: &mut Incoming) -> Result<Response<PeerBody>, PeerRefusal> {
-        let mut batches = BatchReader::new(body);
+        let mut batches = BatchReader::new(body, READ_TIMEOUT);
         let mut sender = None;
         while let Some(length) = batches.next_length().await? {
             let permit = self.reserve_memory(length)?;

@@ -17,7 +17,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
-use tokio::time::{Instant, Sleep};
+use tokio::time::{Instant, Sleep, timeout_at};
 
 use super::MESSAGES_PATH;
 use super::client::{PeerConnection, PeerError, response_error};
@@ -25,12 +25,20 @@ use super::refusal::PeerRefusal;
 
 /// How long one request accepts batches. Well below the receiver's limit ([`super::listener::READ_TIMEOUT`]).
 pub(crate) const STREAM_DURATION: Duration = Duration::from_secs(1);
-/// Longest time for a peer to accept a batch, and to respond after the end of a request.
+/// Longest time for a peer to accept a batch, and to respond after the end of a request. The time that the bytes of
+/// the request may take comes on top.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The slowest link that a stream waits for: 1 Mbit/s. The kernel ends a connection sooner if no packet arrives at all.
+const BYTES_PER_SECOND_MIN: f64 = 125_000.0;
 /// The maximum number of batches of a request that wait for the network.
 const FRAMES_WAITING_MAX: usize = 1;
 /// Size of the length before each batch, in bytes.
 pub(crate) const LENGTH_BYTES: usize = 4;
+
+/// Longest time that so many bytes may take on the link.
+fn transfer_time_max(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN)
+}
 
 /// A body that lasts until its sender is dropped.
 #[derive(Debug)]
@@ -64,6 +72,8 @@ pub(crate) struct MessageStream {
     frames: mpsc::Sender<Bytes>,
     response: Pin<Box<dyn Future<Output = ResponseResult> + Send>>,
     deadline: Pin<Box<Sleep>>,
+    /// When the slowest link has carried all batches so far.
+    sent_by: Instant,
 }
 
 impl MessageStream {
@@ -72,7 +82,7 @@ impl MessageStream {
         let (frames, body) = FrameBody::channel(FRAMES_WAITING_MAX);
         let response = Box::pin(connection.send(MESSAGES_PATH, body).await?);
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + STREAM_DURATION));
-        Ok(Self { connection, frames, response, deadline })
+        Ok(Self { connection, frames, response, deadline, sent_by: Instant::now() })
     }
 
     /// Sends a batch. The caller has put its length in front. Success does not mean that the peer received the batch;
@@ -81,11 +91,13 @@ impl MessageStream {
     /// *Errors*: the peer has refused an earlier batch, accepts nothing, or is gone. The request cannot be used any
     /// more.
     pub(crate) async fn send(&mut self, batch: Bytes) -> Result<(), PeerError> {
-        let addr = self.connection.addr;
+        let (addr, now) = (self.connection.addr, Instant::now());
+        let timeout = PEER_TIMEOUT + self.sent_by.saturating_duration_since(now);
+        self.sent_by = self.sent_by.max(now) + transfer_time_max(batch.len());
         tokio::select! {
             biased;
             response = &mut self.response => Err(early_response_error(&self.connection, response).await),
-            sent = self.frames.send_timeout(batch, PEER_TIMEOUT) => match sent {
+            sent = self.frames.send_timeout(batch, timeout) => match sent {
                 Ok(()) => Ok(()),
                 Err(SendTimeoutError::Timeout(_)) => Err(PeerError::Timeout(addr)),
                 Err(SendTimeoutError::Closed(_)) => {
@@ -110,10 +122,10 @@ impl MessageStream {
     ///
     /// *Errors*: the peer did not confirm the batches. Some or all of them may be lost.
     pub(crate) async fn end(self) -> Result<(PeerConnection<FrameBody>, HeaderMap), PeerError> {
-        let Self { connection, frames, response, .. } = self;
+        let Self { connection, frames, response, sent_by, .. } = self;
         let addr = connection.addr;
         drop(frames);
-        let response = tokio::time::timeout(PEER_TIMEOUT, response).await;
+        let response = timeout_at(sent_by.max(Instant::now()) + PEER_TIMEOUT, response).await;
         let response = response.map_err(|_| PeerError::Timeout(addr))??;
         if response.status() != StatusCode::NO_CONTENT {
             return Err(response_error(addr, response, PEER_TIMEOUT).await);
@@ -142,11 +154,13 @@ async fn early_response_error(connection: &PeerConnection<FrameBody>, response: 
 pub(crate) struct BatchReader<'a> {
     body: &'a mut Incoming,
     buffer: BytesMut,
+    /// When the request must have ended. Each byte that arrives moves this time.
+    deadline: Instant,
 }
 
 impl<'a> BatchReader<'a> {
-    pub(crate) fn new(body: &'a mut Incoming) -> Self {
-        Self { body, buffer: BytesMut::new() }
+    pub(crate) fn new(body: &'a mut Incoming, timeout: Duration) -> Self {
+        Self { body, buffer: BytesMut::new(), deadline: Instant::now() + timeout }
     }
 
     /// The length of the next batch; `None` at the end.
@@ -176,10 +190,13 @@ impl<'a> BatchReader<'a> {
 
     /// Reads more bytes into the buffer; false at the end of the body.
     async fn read(&mut self) -> Result<bool, PeerRefusal> {
-        while let Some(frame) = self.body.frame().await {
+        while let Some(frame) =
+            timeout_at(self.deadline, self.body.frame()).await.map_err(|_| PeerRefusal::Body)?
+        {
             // Trailers are not part of a batch.
             let data = frame.map_err(|_| PeerRefusal::Body)?.into_data().unwrap_or_default();
             if !data.is_empty() {
+                self.deadline += transfer_time_max(data.len());
                 self.buffer.extend_from_slice(&data);
                 return Ok(true);
             }

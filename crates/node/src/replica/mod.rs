@@ -128,6 +128,12 @@ pub trait ReplicaStore: Send + Sync + 'static {
     /// Whether there is disk space for new values, as of at most a second ago. Does not block.
     fn has_room(&self) -> bool;
 
+    /// [`Self::has_room`] once entries of so many bytes are written, which are on their way to the store. Is called for each
+    /// write, and does not block.
+    fn has_room_after(&self, _unwritten_bytes: u64) -> bool {
+        self.has_room()
+    }
+
     /// Starts a copy of a partition: a consistent snapshot of the applied state at the log position that the first
     /// frame names. The copy does not contain the log.
     ///

@@ -69,7 +69,7 @@ async fn node_that_keeps_crashing_does_not_lead_after_a_restart() {
         })
         .await;
     }
-    assert_eq!(*cluster.slots[0].owner_handle().impaired().borrow(), Some(Impairment::DiskSlow));
+    assert_eq!(*cluster.slots[0].owner_handle().impaired().borrow(), Some(Impairment::CrashLoop));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

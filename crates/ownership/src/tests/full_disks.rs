@@ -48,3 +48,25 @@ fn late_replies_of_disks_that_were_full_do_not_block_writes() {
     world.write(1, 2, "b");
     assert_eq!(world.data(1), ["a", "b"]);
 }
+
+#[test]
+fn delete_behind_a_large_refused_write_is_committed_on_full_disks() {
+    let mut world = World::serving(3);
+    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, true));
+    world.send(1, 1, &"a".repeat(message::APPEND_BYTES_MAX));
+    world.run(ms(100));
+    world.send(1, 2, "\u{1}\u{1}a");
+    world.run(ms(3_000));
+    assert_eq!(world.data(1).last().map(String::as_str), Some("\u{1}\u{1}a"));
+}
+
+#[test]
+fn restarted_primary_serves_although_full_disks_have_refused_its_last_write() {
+    let mut world = World::serving(3);
+    [2, 3].into_iter().for_each(|n| world.set_disk_full(n, true));
+    world.send(1, 1, "a");
+    world.run(ms(100));
+    world.start(1);
+    world.run(ms(10_000));
+    assert_eq!(world.role(1), Role::Primary);
+}

@@ -17,6 +17,7 @@ use ringway_admin::diagnosis::{Facts, NodeFacts, diagnose};
 use ringway_admin::hot::HotView;
 use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
 use ringway_admin::text::{bytes, printable, table};
+use ringway_control::Impairment;
 use ringway_member::clock::{Clock, wall_generation};
 use ringway_reason::finding::Code;
 use serde::Serialize;
@@ -421,12 +422,10 @@ pub(super) fn waits_for(row: &WaitingView) -> String {
             why => format!("({why})"),
         };
     };
+    if let Some((fault, remedy)) = Impairment::named(&row.why).map(Impairment::words) {
+        return format!("for {node}: {fault}; {remedy}");
+    }
     let (what, next) = match row.why.as_str() {
-        "disk_full" => ("its disk is full", "free space on it".to_owned()),
-        "disk_slow" => {
-            ("it is slow, keeps crashing or cannot be reached", "find the cause in its messages".to_owned())
-        }
-        "store_fails" => ("its disk fails", "replace the disk".to_owned()),
         "not_ready" | "suspect" | "unknown" => {
             ("it is not ready yet", "the move starts as soon as it is ready".to_owned())
         }

@@ -3,7 +3,8 @@
 //! [`broken_links`] breaks one set of links for a while. Its seeds count through every set of broken links between five
 //! nodes. [`mixed_links`] draws changing sets of broken links from its seed, with slow, suspended and crashed nodes, lost
 //! messages and clocks that differ. In both, [`Rule::Unserved`](crate::checkers::Rule::Unserved) demands that a partition
-//! is served as long as one of its owners reaches a majority of them.
+//! is served as long as one of its owners reaches a majority of them. [`narrow_links`] sends large values over links with
+//! little bandwidth, while the links of one node flap.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -14,13 +15,16 @@ use crate::explorer::ExploreOptions;
 use crate::network::{NetworkConditions, ProcessIndex};
 use crate::rng::Rng;
 
-/// Number of nodes in both kinds of runs.
+/// Number of nodes in all kinds of runs.
 pub const NODES: usize = 5;
 /// How long the links of [`broken_links`] stay broken.
 const BROKEN_FOR: Duration = Duration::from_secs(30);
 /// Number of times that [`mixed_links`] breaks other links, and the time between them.
 const CHANGES: u32 = 5;
 const CHANGE_GAP: Duration = Duration::from_secs(12);
+
+/// Number of times that [`narrow_links`] cuts a node off.
+const FLAPS: u32 = 4;
 
 /// Longest time between two operations of one router's clients. It is long, because there are thousands of runs.
 const OPERATION_GAP_MAX: Duration = Duration::from_millis(200);
@@ -88,6 +92,33 @@ pub fn mixed_links(options: ExploreOptions) -> ClusterScenarioOutcome {
     play(&scenario.at(Duration::from_secs(1) + CHANGE_GAP * CHANGES, ClusterAction::Mend), options, NODES)
 }
 
+/// Sends large values at 20 to 100 Mbit/s, while one node is cut off again and again.
+#[must_use]
+pub fn narrow_links(options: ExploreOptions) -> ClusterScenarioOutcome {
+    let mut rng = Rng::new(options.seed ^ 0x4a22_0c11);
+    let mut scenario = narrow_scenario([20, 50, 100][rng.below(3)]);
+    scenario.conditions = NetworkConditions::fair(Duration::from_millis([2, 20][rng.below(2)]));
+    let (mut at, one_way) = (Duration::from_secs(5), rng.chance(250_000));
+    for flap in 0..FLAPS {
+        let who = if flap == 0 { ClusterTarget::Some(1) } else { ClusterTarget::Same };
+        let mended_at = at + rng.time(Duration::from_secs(1), Duration::from_secs(8));
+        scenario = scenario.at(at, ClusterAction::Cut { who, one_way }).at(mended_at, ClusterAction::Mend);
+        at = mended_at + rng.time(Duration::from_secs(2), Duration::from_secs(15));
+    }
+    play(&scenario, options, NODES)
+}
+
+fn narrow_scenario(megabits_per_second: u64) -> ClusterScenario {
+    ClusterScenario {
+        bytes_per_second: Some(megabits_per_second * 1_000_000 / 8),
+        operation_gap_max: OPERATION_GAP_MAX,
+        ..ClusterScenario::new(
+            "narrow-links",
+            "large values cross narrow links, and the links of one node flap",
+        )
+    }
+}
+
 /// Every link between this many nodes.
 fn links(nodes: usize) -> impl Iterator<Item = Link> {
     let pairs = (0..nodes).flat_map(move |from| (0..nodes).map(move |to| (from, to)));
@@ -136,6 +167,24 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
+
+    #[test]
+    fn large_value_crosses_a_narrow_link_once_for_each_other_copy() {
+        for (seed, megabits_per_second) in [(1, 20), (2, 100)] {
+            let scenario =
+                narrow_scenario(megabits_per_second).at(Duration::from_secs(40), ClusterAction::Mend);
+            let outcome =
+                play(&scenario, ExploreOptions { seed, ..ExploreOptions::default() }, NODES).outcome;
+            let [values, bytes] =
+                [LARGE_VALUES, LARGE_VALUE_BYTES_SENT].map(|name| outcome.tally.counts[name]);
+            assert_eq!(outcome.violation, None);
+            assert!(
+                values > 10 && bytes / LARGE_VALUE_BYTES as u64 <= 2 * values,
+                "{values} values, {bytes} bytes"
+            );
+        }
+    }
 
     /// The numbers of directed graphs without names: <https://oeis.org/A000273>.
     #[test]

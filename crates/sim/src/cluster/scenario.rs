@@ -102,6 +102,8 @@ pub struct ClusterScenario {
     pub founders: Founders,
     /// The initial network conditions.
     pub conditions: NetworkConditions,
+    /// The bandwidth of each node. With a limit, some values are large, and flapping nodes give the lead up.
+    pub bytes_per_second: Option<u64>,
     /// Whether every clock drifts as far as is allowed: half of them fast, half of them slow.
     pub clocks_apart: bool,
     /// Maximum number of messages that wait for a node that does not receive.
@@ -146,6 +148,7 @@ impl ClusterScenario {
             nodes_min: NODES_MIN,
             founders: Founders::AllBut(0),
             conditions: fair(),
+            bytes_per_second: None,
             clocks_apart: false,
             inbox_max: INBOX_MAX,
             import_delay_max: MS(50),

@@ -40,6 +40,8 @@ const PARTITIONS_PER_NODE: u32 = 4;
 pub const UNSERVED_MAX: Duration = Duration::from_secs(10);
 /// Time that nodes have to hand over partitions when all stop together.
 const STOP_ALL_TIME: Duration = ms(500);
+/// How long a router waits for a response on narrow links. Each repeat of a large write is one more large value.
+const NARROW_ATTEMPT_TIME: Duration = Duration::from_secs(3);
 /// Weight of a node after an operator has raised it.
 const HEAVIER: u32 = 2;
 
@@ -126,6 +128,10 @@ impl<'a> ClusterScenarioRun<'a> {
             },
             ..world_options(options, (founders, nodes), partitions, REPLICAS, replace_after)
         });
+        world.network.bytes_per_second = scenario.bytes_per_second;
+        if scenario.bytes_per_second.is_some() {
+            world.options.timeouts.attempt = NARROW_ATTEMPT_TIME;
+        }
         if scenario.clocks_apart {
             let drift = Timing::default().drift_ppm as i32;
             for node in &mut world.nodes {
@@ -308,6 +314,7 @@ impl<'a> ClusterScenarioRun<'a> {
 
     fn check(&mut self) {
         self.cluster.drained();
+        self.cluster.world.damp_flapping();
         self.cluster.world.check();
         self.check_service();
         self.check_deaths();

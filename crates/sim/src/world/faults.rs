@@ -51,7 +51,7 @@ impl World {
         if must_start_impaired(node.early_crashes) {
             let generation = node.generation;
             self.tally.count("start after early crashes");
-            self.command(index, Command::Impaired(Some(Impairment::DiskSlow)));
+            self.command(index, Command::Impaired(Some(Impairment::CrashLoop)));
             self.after(STEADY_AFTER, Happening::Node(index, Some(generation), Input::Steady));
         }
     }

@@ -14,6 +14,7 @@
 mod copies;
 mod faults;
 mod looks;
+mod narrow;
 mod planes;
 mod rest;
 mod sessions;
@@ -41,7 +42,10 @@ use crate::router::{Answer, Ask, Router, RouterTimeouts, Wanted};
 use crate::show::show_message;
 use crate::store::{Breach, Key, Value, Verdict};
 use crate::trace::Trace;
+use narrow::NarrowLinks;
 use sessions::Sessions;
+
+pub use narrow::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
 
 /// Maximum number of events at one moment. More events indicate an endless loop.
 const AT_ONCE_MAX: u32 = 20_000;
@@ -180,6 +184,7 @@ pub struct World {
     desired_version: u64,
     same_time_events: u32,
     sessions: Sessions,
+    narrow_links: NarrowLinks,
 }
 
 impl World {
@@ -210,6 +215,7 @@ impl World {
             desired_version: 0,
             same_time_events: 0,
             sessions: Sessions::default(),
+            narrow_links: NarrowLinks::default(),
             options,
         };
         world.schedule_workload();
@@ -327,7 +333,15 @@ impl World {
             }
         } else if let Some(((at, _), happening)) = self.queue.pop_first() {
             self.advance(at);
-            self.note(format_args!("{happening:?}"));
+            match &happening {
+                // The text of a large value would take most of the time.
+                Happening::Node(_, _, Input::Message(envelope))
+                    if self.digest.is_some() && self.network.bytes_per_second.is_some() =>
+                {
+                    self.note(format_args!("{}", show_message(envelope)));
+                }
+                _ => self.note(format_args!("{happening:?}")),
+            }
             self.handle_event(happening);
         }
     }
@@ -489,7 +503,8 @@ impl World {
         let Some(engine) = &mut node.engine else { return };
         let answer = match ask.wanted {
             Wanted::Write(action) => {
-                let payload = action.encode().into();
+                let payload = self.payload(action);
+                let node = &mut self.nodes[index];
                 let Ask { partition, epoch, request, .. } = ask;
                 let token = node.token();
                 node.open_writes.insert(token, ask);
@@ -655,6 +670,7 @@ impl World {
             self.after(delay, Happening::Node(to, None, Input::Message(envelope.clone())));
         }
         if let Some(delay) = first {
+            let delay = self.link_delay((from, to), &envelope.message, delay);
             self.after(delay, Happening::Node(to, None, Input::Message(envelope)));
         }
     }

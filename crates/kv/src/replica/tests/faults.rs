@@ -224,6 +224,20 @@ async fn full_disk_refuses_partition_copies_but_still_applies_log_entries() {
 }
 
 #[tokio::test]
+async fn rows_on_their_way_to_the_engine_count_against_the_free_space() {
+    let dir = TempDir::new().unwrap();
+    let options = KvOptions { free_bytes_min: 100_000, ..options() };
+    let store = ReplicatedStore::open_with(dir.path(), STORE, options, Arc::new(|_| {})).unwrap();
+    set_free(&store, Some(450_000));
+    store.shared.check_disk();
+    assert!(store.has_room_after(100_000) && !store.has_room_after(100_001));
+    apply_all(&store, 0, &[(None, put(b"k", &value(50_000, 1)))]).await;
+    assert!(store.has_room_after(0) && !store.has_room_after(60_000), "the memtable has the value");
+    flush(&store);
+    assert!(store.has_room_after(100_000));
+}
+
+#[tokio::test]
 async fn deletes_free_space_on_a_full_disk() {
     let dir = TempDir::new().unwrap();
     let options = KvOptions { free_bytes_min: 2_000_000, ..options() };
