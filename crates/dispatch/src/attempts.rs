@@ -15,6 +15,7 @@ use crate::dispatcher::Dispatcher;
 use crate::hold::hold_request;
 use crate::pool::Pool;
 use crate::request::RoutedRequest;
+use crate::{detour, release};
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting. Attempts without a pause are
 /// bounded by the retries and [`verdict::MISDIRECTED_REPEATS_MAX`], attempts after a hold by the hold's time.
@@ -73,6 +74,11 @@ pub fn dispatch<'r>(
     async move {
         for _ in 0..ATTEMPTS_MAX {
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
+                Ok(target) if release::needs_turn(exchange.request()) => {
+                    // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
+                    Box::pin(release::wait_for_turn(exchange.request(), target.node.addr)).await;
+                    continue;
+                }
                 Ok(mut target) => match exchange.attempt(&target).await {
                     ControlFlow::Break(end) => return end,
                     ControlFlow::Continue(AttemptOutcome::NotSent(Reason::UpstreamConnectTimeout))
@@ -85,6 +91,7 @@ pub fn dispatch<'r>(
                     ControlFlow::Continue(outcome) => {
                         let can_repeat = exchange.upload().can_repeat();
                         let request = exchange.request();
+                        detour::record_failure(dispatcher, request, &target, outcome, can_repeat);
                         if request.pool.is_plain {
                             target.others_left = request.leave_server(dispatcher);
                         }
@@ -236,7 +243,7 @@ pub fn within_limits<T>(
                     tokio::select! {
                         biased;
                         reason = wait_until_superseded(request.pool, request.partition, target, upload) => Err(reason),
-                        () = wait_until_out_of_reach(dispatcher, target, upload), if target.claimed => {
+                        () = wait_until_out_of_reach(dispatcher, request, target, upload), if target.claimed => {
                             Err(Reason::UpstreamTimeout)
                         }
                         () = tokio::time::sleep_until(limit) => Ok(None),
@@ -296,9 +303,16 @@ async fn wait_until_superseded(
 }
 
 /// Waits until the target cannot be reached any more, and the request can be sent again. The path to the target may be
-/// broken: then a connection that was open before stays silent, and only new connections fail.
-async fn wait_until_out_of_reach(dispatcher: &Dispatcher, target: &AttemptTarget, upload: &impl Upload) {
-    while !(target.node.is_out_of_reach(|| dispatcher.now()) && upload.can_repeat()) {
+/// broken: then a connection that was open before stays silent, and new connections fail or lose large packets.
+async fn wait_until_out_of_reach(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+    upload: &impl Upload,
+) {
+    let is_out_of_reach =
+        || target.node.is_out_of_reach(|| dispatcher.now()) || detour::is_due(request, target, upload);
+    while !(is_out_of_reach() && upload.can_repeat()) {
         tokio::time::sleep(REACH_CHECK_PAUSE).await;
     }
 }

@@ -9,6 +9,7 @@ use ringway_route::{
 };
 use ringway_topology::{Epoch, Health, Map, NodeIndex, Ownership};
 
+use crate::detour::{self, Detour};
 use crate::dispatcher::Dispatcher;
 use crate::nodes::Node;
 use crate::pool::Pool;
@@ -91,11 +92,13 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
         }
         request.progress.pick_reason = Some(why);
         let others_left = if pool.is_plain { map.nodes().len() > 1 } else { context.others_left() };
-        let needs_primary = claimed && !is_any_read && !request.progress.is_forwarded;
-        let detour = if needs_primary && node.is_out_of_reach(|| dispatcher.now()) {
-            pool.nodes.detour_to(&node, dispatcher.random_word())
-        } else {
-            None
+        // In `derived` ownership, an owner that is out of reach is dead, unless this router has lost gossip.
+        let has_detours = claimed
+            || (!pool.is_plain
+                && (health == HealthView::Ignored || matches!(request.detour, Detour::ThroughOwner)));
+        let detour = match has_detours && detour::may_take_detour(request) {
+            true => detour::choose(dispatcher, request, &node, health),
+            false => None,
         };
         let is_detour = detour.is_some();
         if is_detour {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ringway_net::tls::UpstreamTls;
 use ringway_net::upstream::{NodePool, OutstandingGuard, UpstreamPools};
-use ringway_route::{HealthView, NodeLoads, OutlierDetector, OutlierOptions};
+use ringway_route::{Bypass, HealthView, NodeLoads, OutlierDetector, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 
 use crate::metrics::worker::EJECTED_FAILING;
@@ -23,6 +23,8 @@ const ANSWERING_TIME: Duration = Duration::from_secs(1);
 /// How long this router must have failed to reach a primary before other nodes forward requests to it. A primary that is
 /// down is replaced sooner.
 const DETOUR_AFTER: Duration = Duration::from_secs(3);
+/// Number of nodes among which one for a detour is chosen.
+const DETOUR_CHOICES_MAX: usize = 4;
 
 /// All nodes of a pool that one worker knows, by their index in the current map.
 pub struct Nodes {
@@ -63,6 +65,11 @@ pub struct Node {
     /// The connections to the node.
     pub pool: Rc<NodePool>,
     outlier: Cell<OutlierDetector>,
+    pub(crate) bypass: Cell<Bypass>,
+    /// The last request that the node should have forwarded has failed.
+    pub(crate) has_failed_detour: Cell<bool>,
+    /// The node has named a primary that this router did not know.
+    pub(crate) knows_other_nodes: Cell<bool>,
     /// Number of broken responses at the last report.
     broken_responses: Cell<u64>,
     /// When the node last answered a request although it looked dead.
@@ -165,6 +172,9 @@ impl Nodes {
             pool: self.connections.add(&name, addr, tls, Arc::clone(metrics.connections())),
             metrics,
             outlier: Cell::default(),
+            bypass: Cell::default(),
+            has_failed_detour: Cell::default(),
+            knows_other_nodes: Cell::default(),
             broken_responses: Cell::default(),
             answered_though_dead: Cell::default(),
             silence: Cell::default(),
@@ -203,13 +213,18 @@ impl Nodes {
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not
     /// every node can forward requests, or reaches the primary.
     #[cold]
-    pub(crate) fn detour_to(&self, primary: &Node, random: u64) -> Option<Rc<Node>> {
+    pub(crate) fn detour_to(&self, primary: &Node, health: HealthView, random: u64) -> Option<Rc<Node>> {
         let map = Arc::clone(&self.table.borrow().map);
         let nodes = map.nodes();
         let start = random as usize % nodes.len().max(1);
         let indexes = (0..nodes.len()).map(|step| (start + step) % nodes.len());
-        let alive = indexes.filter(|at| nodes[*at].health == Health::Alive && nodes[*at].id != primary.id);
-        alive.filter_map(|at| self.at(NodeIndex(at as u16))).find(|node| !node.pool.is_unreachable())
+        let is_alive = |node: &NodeEntry| {
+            node.health == Health::Alive || (node.health == Health::Dead && health == HealthView::Ignored)
+        };
+        let alive = indexes.filter(|at| is_alive(&nodes[*at]) && nodes[*at].id != primary.id);
+        let reachable =
+            alive.filter_map(|at| self.at(NodeIndex(at as u16))).filter(|node| !node.pool.is_unreachable());
+        reachable.take(DETOUR_CHOICES_MAX).min_by_key(|node| node.has_failed_detour.get())
     }
 
     /// Whether a connection to one of the nodes is open.

@@ -23,6 +23,7 @@ use crate::metrics::sampler::KeySampler;
 use crate::metrics::{KeyRate, WorkerMetrics};
 use crate::nodes::Nodes;
 use crate::owner_history::OwnerHistory;
+use crate::release::ReleaseGates;
 use crate::request::RequestLimits;
 use crate::rooms::Rooms;
 
@@ -94,6 +95,7 @@ struct SharedPool {
     reloaded_tls: OnceLock<Mutex<Option<UpstreamTls>>>,
     /// Number of reloads that hold the pool's requests.
     holds: AtomicUsize,
+    release_gates: ReleaseGates,
 }
 
 /// Holds the requests that come under new options, until it is dropped.
@@ -109,6 +111,10 @@ impl Drop for PoolHold {
 impl PoolSource {
     pub(crate) fn loads(&self) -> &SharedLoads {
         &self.0.loads
+    }
+
+    pub(crate) fn release_gates(&self) -> &ReleaseGates {
+        &self.0.release_gates
     }
 
     /// A source that has not been used.
@@ -141,6 +147,7 @@ impl PoolSource {
             rooms,
             reloaded_tls: OnceLock::new(),
             holds: AtomicUsize::new(0),
+            release_gates: ReleaseGates::default(),
         }))
     }
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_route::{AttemptOutcome, PickReason, Reason};
+use ringway_route::{AttemptOutcome, HealthView, PickReason, Reason};
 
 use crate::choose::AttemptTarget;
+use crate::detour::{self, Detour};
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::metrics::{Misdirected, StatusClass};
@@ -57,6 +58,9 @@ pub fn record_answer(
 ) {
     let elapsed = record_end(dispatcher, request, target, true, true);
     target.node.metrics.answer(status, elapsed);
+    if target.is_detour && !is_node_failure {
+        detour::record_answer(dispatcher, request, &target.node, elapsed);
+    }
     if is_expected_error {
         target.node.metrics.expected_error();
     }
@@ -157,6 +161,16 @@ fn handle_misdirected(
     dispatcher.metrics.misdirected(Misdirected::Received);
     let (pool, partition) = (request.pool, request.partition);
     let map_epoch = pool.with_map(|map| map.epoch(partition));
+    let needs_owner = pool.with_map_and_health(|map, _, health| {
+        let primary =
+            claim.as_ref().filter(|claim| claim.epoch >= map_epoch).and_then(|claim| claim.owners.first());
+        primary.is_some_and(|primary| map.node_by_id(&primary.node).is_none())
+            || (!target.claimed && health == HealthView::Ignored)
+    });
+    if needs_owner {
+        request.detour = Detour::ThroughOwner;
+        target.node.knows_other_nodes.set(true);
+    }
     // A claim is followed only if its epoch is above that of the attempt and that of the map.
     let newer =
         claim.filter(|claim| claim.partition == partition && claim.epoch > target.epoch.max(map_epoch));

@@ -12,11 +12,13 @@ use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPL
 use tokio::time::Instant;
 
 use crate::choose::AttemptTarget;
+use crate::detour::Detour;
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
 use crate::nodes::{Node, Nodes};
 use crate::pool::Pool;
+use crate::release::Release;
 
 /// How long a claim from a refusal outranks the map. Gossip confirms a committed claim within about a second. A claim
 /// that gossip does not confirm may be a node's mistake and must not misroute the request for good.
@@ -178,7 +180,10 @@ pub struct RoutedRequest<'r> {
     pub(crate) tried: TriedOwners,
     /// The newest claim that a refusal named. Only this request follows it.
     claim: Option<LearnedClaim>,
+    pub(crate) detour: Detour,
     pub(crate) held: Option<HeldRequest>,
+    /// Set once the request has had its turn after a hold.
+    pub(crate) release: Option<Box<Release>>,
     /// Number of repeats that count towards the pool's limit.
     pub retries: u32,
     /// In `claimed` ownership: number of attempts that failed because of a newer claim, counted from the last hold.
@@ -222,7 +227,9 @@ impl<'r> RoutedRequest<'r> {
             limits,
             tried: TriedOwners::default(),
             claim: None,
+            detour: Detour::NotNeeded,
             held: None,
+            release: None,
             retries: 0,
             misdirected_count: 0,
             is_open: false,

@@ -12,7 +12,7 @@ use ringway_http::upstream::{IncompleteCounter, TunnelTerms, UpstreamBody, Upstr
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
-use ringway_topology::Partition;
+use ringway_topology::{Ownership, Partition};
 
 use crate::error::{Problem, put_request_id};
 use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
@@ -245,7 +245,10 @@ impl RouterCore {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }
         let mut response = self.respond_with_error(facts, progress, reason);
-        if progress.is_forwarded && !is_client_fault {
+        // In `derived` ownership a write has no id, so a refusal must not make the other router repeat it.
+        let is_claimed =
+            || exchange.routed.pool.with_map(|map| map.settings().ownership == Ownership::Claimed);
+        if progress.is_forwarded && !is_client_fault && is_claimed() {
             refuse_forwarded(&mut response, reason);
         }
         response
@@ -256,7 +259,12 @@ impl RouterCore {
     pub(crate) fn respond_to_rejected(&self, rejected: &mut RejectedRequest) -> Response<Body> {
         let RejectedRequest { facts, progress, reason } = rejected;
         let Some(mut response) = facts.visit.as_mut().and_then(|visit| visit.response.take()) else {
-            return self.respond_with_error(facts, progress, *reason);
+            let mut response = self.respond_with_error(facts, progress, *reason);
+            // The router of a node can choose that node for a detour.
+            if progress.is_forwarded && *reason == Reason::Loop {
+                refuse_forwarded(&mut response, *reason);
+            }
+            return response;
         };
         put_request_id(&mut response, facts.request_id.as_ref());
         self.finish(&mut response, facts, progress);

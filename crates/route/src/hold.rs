@@ -123,6 +123,18 @@ pub fn backoff(attempt: u32, coin: u64) -> Duration {
     Duration::from_micros(half + coin % (half + 1))
 }
 
+/// Number of requests from the end of a hold that one server gets at the same time.
+pub const RELEASE_SLOTS: usize = 16;
+
+/// How long a request may wait for one of the [`RELEASE_SLOTS`] after it was `held`. Slow requests can occupy all slots.
+/// Then the others follow in the order of their arrival, at half the rate at which they arrived.
+///
+/// `held_max`: the longest hold among the requests for the server. `remaining`: the time until the request's deadline.
+#[must_use]
+pub fn release_wait_max(held: Duration, held_max: Duration, remaining: Duration) -> Duration {
+    (held_max.saturating_sub(held) * 2).min(remaining / 2)
+}
+
 /// The error for a request whose hold has expired: the last failure if it describes the state of the partition, or if
 /// the owner is alive in `derived` ownership. Otherwise it is [`Reason::NoLiveOwner`] if a dead primary was not replaced,
 /// and else [`Reason::HoldExpired`].

@@ -41,6 +41,7 @@
 //! Start reading at [`verdict()`]: its `match` is the table of all outcomes.
 
 pub mod budget;
+pub mod bypass;
 pub mod candidates;
 mod former_names;
 pub mod hold;
@@ -50,6 +51,7 @@ pub mod room;
 pub mod verdict;
 
 pub use budget::{BudgetOptions, RetryBudget};
+pub use bypass::Bypass;
 pub use candidates::candidates;
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::{

@@ -14,6 +14,9 @@ use super::named::{NamedCells, NamedHandle, NamedMetrics};
 use super::routes::{POOL_ROUTES_LABELLED_MAX, PoolCells};
 use super::sampler::KeySampler;
 
+/// The last failure of a node whose requests other nodes forward.
+pub const FAILURE_OF_PATH: &str = "silent on the direct path";
+
 pub use super::routes::{RouteCells, RouteMetrics};
 pub use ringway_net::counters::UpstreamConnectionGuard;
 

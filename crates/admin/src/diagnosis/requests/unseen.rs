@@ -2,6 +2,7 @@
 //! or are bypassed.
 
 use ringway_dispatch::metrics::Handshakes;
+use ringway_dispatch::metrics::worker::FAILURE_OF_PATH;
 use ringway_proxy::metrics::EXAMPLE_OF_ABANDONED;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
@@ -108,10 +109,22 @@ impl Judge<'_> {
     pub(super) fn bypassed_server(&self, id: &str, last_failure: &str) -> Option<Finding> {
         let server = Subject::Backend(id.to_owned());
         let now = self.latest.counts(&server);
-        if self.standards.role != Role::ListProxy || now.ejections == 0 {
+        let is_of_path = last_failure == FAILURE_OF_PATH;
+        if !(is_of_path || self.standards.role == Role::ListProxy) || now.ejections == 0 {
             return None;
         }
         let mut periods = self.history.samples.iter().map(|sample| now.since(sample.counts(&server)));
+        if is_of_path {
+            // Small requests pass such a path, also between two bypasses.
+            let minute = now.since(self.history.minute_ago(self.latest.at)?.counts(&server));
+            periods.find(|period| {
+                period.ejections > 0 && (minute.ejections > 0 || minute.requests == minute.failed())
+            })?;
+            let fault = format!("the network loses requests from here to {id}; other nodes forward them");
+            let remedy =
+                "compare the MTU along the path: `ping -M do -s 1472 HOST` shows whether large packets pass";
+            return Some(Finding::warning(Code::BackendFails, server, fault, remedy));
+        }
         periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
         let why = if last_failure.is_empty() { String::new() } else { format!(" ({last_failure})") };
         let fault =

@@ -363,6 +363,29 @@ fn write_is_relayed_by_another_node_if_an_unreachable_primary_is_not_replaced() 
     });
 }
 
+/// A path with a wrong MTU: connections open, and requests get no response.
+#[test]
+fn primary_that_is_silent_only_on_the_direct_path_is_bypassed_for_a_while() {
+    run(async {
+        let (primary, other) = (FakeNode::start([Act::Hang]).await, FakeNode::start([]).await);
+        let mut options = options();
+        options.upstream.head_timeout = Duration::from_secs(60);
+        let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (other.addr, Alive)]).router(options);
+        let (response, ()) = tokio::join!(call(&router, put("value")), async {
+            eventually(|| !primary.requests().is_empty()).await;
+            skip(Duration::from_secs(4)).await;
+        });
+        assert_eq!((response.0, ids(&other)), (200, ids(&primary)));
+        assert_eq!(sent_header(&other.heads()[0], "ringway-forward").as_deref(), Some("1"));
+        assert_eq!(call(&router, put("next")).await.0, 200);
+        // On a busy machine the first detour is too slow to be evidence against the path.
+        assert!(primary.requests().len() + other.requests().len() == 3 && primary.requests().len() <= 2);
+        skip(Duration::from_secs(11)).await;
+        let forwarded = other.requests().len();
+        assert_eq!((call(&router, put("later")).await.0, other.requests().len()), (200, forwarded));
+    });
+}
+
 /// The connection of the first write stays open and silent. Only new connections show that the primary is out of reach.
 #[test]
 fn write_on_a_hanging_connection_to_the_primary_is_relayed_by_another_node() {
@@ -416,6 +439,9 @@ fn write_forwarded_by_another_router_keeps_its_request_id() {
         );
         let not_processed = router.forward(request("c"), info()).await;
         assert_eq!(not_processed.status(), 421, "the other router holds it");
+        let mut own = request("d");
+        own.headers_mut().insert("via", "1.1 me".parse().unwrap());
+        assert_eq!(router.forward(own, info()).await.status(), 421, "the router of this node has sent it");
         assert_eq!(node.requests().len(), 3);
     });
 }

@@ -283,3 +283,17 @@ fn embedded_router_follows_a_421_to_the_newer_owner_and_reports_it() {
     drop(stop);
     nodes.join().unwrap();
 }
+
+#[test]
+fn former_primary_forwards_a_request_to_a_primary_that_the_router_does_not_know() {
+    for (epoch, cluster) in [(2, Cluster::at_epoch_1 as fn(&[_]) -> Cluster), (0, Cluster::derived)] {
+        run(async {
+            let former = FakeNode::start([misdirected_to(epoch, 7)]).await;
+            let router = cluster(&[(former.addr, Alive)]).router(options());
+            assert_eq!(call(&router, put("value")).await.0, 200);
+            let forwards: Vec<_> =
+                former.heads().iter().map(|head| sent_header(head, "ringway-forward")).collect();
+            assert_eq!(forwards, [None, Some("1".to_owned())]);
+        });
+    }
+}

@@ -1,0 +1,167 @@
+//! Requests that another node forwards to the primary, because this router does not reach the primary, or does not know it.
+//!
+//! | evidence | who takes the detour |
+//! |---|---|
+//! | connections to the primary keep failing | all requests, until one connects |
+//! | an attempt has had no response for [`SILENCE_MAX`] | that request, once |
+//! | that detour was fast, or a request that cannot be repeated has timed out | all requests, for a [`Bypass`] |
+//! | a refusal names a primary that is not in the map | that request, through the node that refused; without gossip, all requests for that node |
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, Reason};
+use tokio::time::Instant;
+
+use crate::attempts::Upload;
+use crate::choose::AttemptTarget;
+use crate::dispatcher::Dispatcher;
+use crate::metrics::worker::FAILURE_OF_PATH;
+use crate::nodes::Node;
+use crate::request::RoutedRequest;
+
+/// How long a primary may be silent before another node forwards the request. A primary that is down is replaced sooner.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A route that allows an attempt more time expects slow responses.
+const SLOW_ROUTE_ATTEMPT: Duration = Duration::from_secs(60);
+/// A detour that responds within this time shows that the path is the cause, and not the primary.
+const FAST_DETOUR: Duration = Duration::from_secs(1);
+
+/// What earlier attempts of a request have shown about the way to its primary.
+#[derive(Debug, Default)]
+pub(crate) enum Detour {
+    #[default]
+    NotNeeded,
+    /// This primary was silent.
+    AroundSilent(Rc<Node>),
+    /// This primary is bypassed for all requests.
+    AroundBypassed(Rc<Node>),
+    /// The owner by the map has refused the request, and knows a primary that this router does not know.
+    ThroughOwner,
+    /// A detour has not helped.
+    Failed,
+}
+
+/// The node that forwards the next attempt to `primary`. `None`: the attempt goes there directly.
+#[inline]
+pub(crate) fn choose(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+    primary: &Rc<Node>,
+    health: HealthView,
+) -> Option<Rc<Node>> {
+    // A request whose body is not buffered cannot wait for a refusal.
+    if health == HealthView::Ignored
+        && primary.knows_other_nodes.get()
+        && matches!(request.detour, Detour::NotNeeded)
+    {
+        request.detour = Detour::ThroughOwner;
+    }
+    let is_usual = matches!(request.detour, Detour::NotNeeded)
+        && !primary.pool.is_unreachable()
+        && !primary.bypass.get().is_active(|| dispatcher.now());
+    if is_usual { None } else { choose_after_failures(dispatcher, request, primary, health) }
+}
+
+#[cold]
+fn choose_after_failures(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+    primary: &Rc<Node>,
+    health: HealthView,
+) -> Option<Rc<Node>> {
+    let other = || request.pool.nodes.detour_to(primary, health, dispatcher.random_word());
+    match &request.detour {
+        Detour::AroundSilent(node) | Detour::AroundBypassed(node) if !Rc::ptr_eq(node, primary) => {
+            request.detour = Detour::NotNeeded;
+            choose(dispatcher, request, primary, health)
+        }
+        _ if primary.is_out_of_reach(|| dispatcher.now()) => other(),
+        Detour::ThroughOwner => Some(Rc::clone(primary)),
+        Detour::AroundSilent(_) => other(),
+        Detour::NotNeeded | Detour::AroundBypassed(_)
+            if primary.bypass.get().is_active(|| dispatcher.now()) =>
+        {
+            let other = other()?;
+            request.detour = Detour::AroundBypassed(Rc::clone(primary));
+            Some(other)
+        }
+        Detour::NotNeeded | Detour::AroundBypassed(_) | Detour::Failed => None,
+    }
+}
+
+/// Whether the attempt has been silent for so long that the request should take the other way.
+pub(crate) fn is_due(request: &RoutedRequest<'_>, target: &AttemptTarget, upload: &impl Upload) -> bool {
+    let started = request.progress.attempt_started;
+    let silent_since = upload.client_delay_until().map_or(started, |sent| sent.max(started));
+    let has_other_way = || match request.detour {
+        Detour::NotNeeded => {
+            !target.is_detour && request.pool.nodes.detour_to(&target.node, HealthView::Trusted, 0).is_some()
+        }
+        Detour::AroundBypassed(_) => target.is_detour,
+        Detour::AroundSilent(_) | Detour::ThroughOwner | Detour::Failed => false,
+    };
+    Instant::now() >= silent_since + SILENCE_MAX
+        && request.limits.attempt <= SLOW_ROUTE_ATTEMPT
+        && may_take_detour(request)
+        && has_other_way()
+}
+
+/// Any owner can serve an `any` read, and a forwarded request must not be forwarded again.
+#[inline]
+pub(crate) fn may_take_detour(request: &RoutedRequest<'_>) -> bool {
+    request.access != Access::ReadAny && !request.progress.is_forwarded
+}
+
+/// Records that a detour has brought a response.
+#[cold]
+pub(crate) fn record_answer(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    node: &Node,
+    elapsed: Duration,
+) {
+    node.has_failed_detour.set(false);
+    match &request.detour {
+        Detour::AroundSilent(primary) if elapsed < FAST_DETOUR => begin_bypass(dispatcher, primary),
+        _ => {}
+    }
+}
+
+/// Records that an attempt has brought no response.
+pub(crate) fn record_failure(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+    target: &AttemptTarget,
+    outcome: AttemptOutcome,
+    can_repeat: bool,
+) {
+    let is_silent = outcome == AttemptOutcome::Lost(Reason::UpstreamTimeout);
+    if target.is_detour {
+        target.node.has_failed_detour.set(true);
+        if let (Detour::AroundBypassed(primary), true) = (&request.detour, is_silent) {
+            primary.bypass.set(Bypass::default());
+        }
+        request.detour = Detour::Failed;
+    } else if is_silent && target.claimed && may_take_detour(request) {
+        match (can_repeat, &request.detour) {
+            (true, Detour::NotNeeded) => request.detour = Detour::AroundSilent(Rc::clone(&target.node)),
+            (true, _) => {}
+            (false, _) => begin_bypass(dispatcher, &target.node),
+        }
+    }
+}
+
+fn begin_bypass(dispatcher: &Dispatcher, primary: &Node) {
+    let mut bypass = primary.bypass.get();
+    if bypass.begin(dispatcher.now()) {
+        primary.metrics.ejection();
+        tracing::warn!(
+            node = %primary.id,
+            "other nodes forward the requests for this node, because they get no response from here: the network may \
+             lose large packets; compare the MTU along the path"
+        );
+    }
+    primary.bypass.set(bypass);
+    primary.metrics.note_failure(FAILURE_OF_PATH);
+}
