@@ -149,6 +149,11 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("tenant,shard,new_shard\na,north,south\n", "not from `new_shard`"),
         ("tenant,shard,location\na,nrth,south\n", "not from `shard`"),
         ("pool,tenant\nnorth,Acme, Inc\n", "read as `Acme`"),
+        ("pool,tenant,plan\nnorth,Acme, Inc,gold\n", "read as `Acme`"),
+        ("pool,tenant\nnorth,acme\nsouth,glob", "may be cut off"),
+        ("acme,pod\nglobex,south\n", "read as a header"),
+        ("shard,count,tenant\nnorth,12,acme\nsouth,7,globex\n", "not from `tenant`"),
+        ("acme\\_eu,north\n", "an escape"),
         ("a,nrth\ntenant,pool\nb,south\n", "skipped as a title"),
     ] {
         let found = doubts(text);

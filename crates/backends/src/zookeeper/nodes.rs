@@ -61,7 +61,12 @@ struct ServiceEndpoint {
 /// The list in the children of `path`, which are given by name. It is an error if no node is valid.
 pub(super) fn listing(path: &str, nodes: &BTreeMap<String, NodeData>) -> Reading {
     let mut listing = Listing::default();
-    for (name, data) in nodes.iter().filter(|(name, _)| !name.starts_with(SERVERSET_WEIGHTS)) {
+    // ZooKeeper appends ten digits to the name. `vector_db-1` is a server.
+    let is_weights = |name: &str| {
+        name.strip_prefix(SERVERSET_WEIGHTS)
+            .is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    for (name, data) in nodes.iter().filter(|(name, _)| !is_weights(name)) {
         let place = format!("the ZooKeeper node `{path}/{}`", name.escape_debug());
         listing.add(
             place,
@@ -209,6 +214,7 @@ mod tests {
                 "{data}: {problem}"
             );
         }
+        assert!(read("vector_db-1", "a:1").is_ok());
         assert!(read("vector_0000000001", "{}").unwrap_err().contains("has no children"));
         assert!(listing("/web", &BTreeMap::new()).unwrap_err().contains("has no children"));
     }

@@ -1,5 +1,6 @@
 //! `file`, `dns`, `etcd`, `consul` and `zookeeper` of `backends:`: sources of the list that are outside the configuration file.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -40,8 +41,15 @@ pub(super) fn file(field: &Field<'_>) -> Option<Source> {
             .because("a proxy that starts without a list responds to every request with 503 until the file has one")
             .remedy("check the name and the permissions; `ringway check` also takes the list itself"),
         Ok(entries) => {
-            let invalid = entries.iter().find(|entry| matches!(entry, FileEntry::Invalid { .. }));
-            if let Some(FileEntry::Invalid { problem, .. }) = invalid {
+            let mut addresses = BTreeMap::new();
+            let problem = entries.iter().find_map(|entry| match entry {
+                FileEntry::Invalid { problem, .. } => Some(problem.clone()),
+                FileEntry::Valid(backend) => addresses
+                    .insert(&backend.id, &backend.address)
+                    .filter(|first| **first != backend.address)
+                    .map(|_| format!("`{}` stands there twice", backend.id)),
+            });
+            if let Some(problem) = problem {
                 field
                     .warn(format!("an entry in `{shown_path}` cannot be used: {problem}"))
                     .accepted("a file with `NAME: ADDRESS` lines")

@@ -38,7 +38,7 @@ impl TableFile {
         let doubts = RefCell::new(Doubts::default());
         let on_row = |line, key: &str, _: &str| {
             if let Some((cause, remedy)) = of_key(key).filter(|_| !aliased.contains(key)) {
-                doubts.borrow_mut().add(Doubt { line, cause, remedy, is_about_numbers: false });
+                doubts.borrow_mut().add(Doubt::new(line, cause, remedy));
             }
             Ok(())
         };

@@ -57,7 +57,12 @@ fn of_source(source: &KeySource, key: &str, is_part: bool) -> Option<&'static st
             }
             _ => of_source(inner, key, is_part),
         },
-        KeySource::Path(_) | KeySource::Query(_) | KeySource::Token(_) | KeySource::Sticky(_) => None,
+        KeySource::Path(_) | KeySource::Query(_) => {
+            let is_hex =
+                |rest: &str| rest.get(..2).is_some_and(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()));
+            rule(key.split('%').skip(1).any(is_hex), "the key is read without its percent-encoding")
+        }
+        KeySource::Token(_) | KeySource::Sticky(_) => None,
     }
 }
 
@@ -95,6 +100,7 @@ mod tests {
             (Cookie("c".into()), &["A b"], &["a;b"]),
             (Client, &["10.0.0.1", "::1"], &["10.0.0.0/8", "0::1", "::ffff:10.0.0.1", "a"]),
             (Target, &["/a?b"], &["a", "/a b"]),
+            (query(), &["100%", "a@b"], &["a%40b"]),
             (Lower(query().into()), &["é", "É"], &["A"]),
             (Joined(vec![Host, query()]), &["a/B"], &["a", "a/b/c"]),
             (First(vec![Host, query()]), &["A"], &[]),

@@ -68,9 +68,9 @@ impl Columns {
         Some(self.positions.iter().map_while(|at| fields.get(*at).cloned()).collect())
     }
 
-    /// Whether the keys are in the last column, and further fields follow in this row.
+    /// Whether the row has more fields than the header, and its pool comes before its key, so that it is still found.
     pub(super) fn may_cut_key(&self, row: &str) -> bool {
-        self.key + 1 == self.positions.len()
+        (self.target + 1..self.positions.len()).contains(&self.key)
             && self.separator != '\t'
             && self.fields(row).is_ok_and(|fields| filled_width(&fields) > self.width)
     }

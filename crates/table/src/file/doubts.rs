@@ -11,6 +11,10 @@ use crate::shown;
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
 
+/// Names of a first column that are no keys.
+const SUBJECT_NAMES: [&str; 10] =
+    ["account", "client", "company", "firm", "name", "org", "range", "shard", "shop", "user"];
+
 /// A line that may not mean what it is read as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Doubt {
@@ -22,11 +26,15 @@ pub struct Doubt {
     pub remedy: &'static str,
     /// Whether the doubt is that the keys are numbers, which is usual for shards and ranges.
     pub is_about_numbers: bool,
+    /// Whether a reader with other pools may read the header otherwise.
+    pub depends_on_pools: bool,
 }
 
 impl Doubt {
-    fn new(line: usize, cause: String, remedy: &'static str) -> Self {
-        Self { line, cause, remedy, is_about_numbers: false }
+    /// A doubt that is not about numbers, and does not depend on the pools.
+    #[must_use]
+    pub fn new(line: usize, cause: String, remedy: &'static str) -> Self {
+        Self { line, cause, remedy, is_about_numbers: false, depends_on_pools: false }
     }
 }
 
@@ -55,6 +63,9 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         }
         _ if key.trim() != key => ("begins or ends with a space", "remove the space"),
         _ if is_quoted => ("has quotes or markup as a part of it", "remove them; only `\"` quotes a field"),
+        _ if ["\\_", "\\*", "\\\\", "]("].iter().any(|escape| key.contains(escape)) => {
+            ("has an escape or a link of another format as a part of it", "write the key as requests have it")
+        }
         _ if key.ends_with([':', '=', ',', ';', '|']) || key.starts_with("- ") => {
             ("has punctuation as a part of it", "write each row as `KEY,POOL`")
         }
@@ -93,8 +104,14 @@ pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Do
     })
 }
 
-/// A key in the last column loses its end if it has a separator outside of quotes.
+/// A key after the pool loses its end if it has a separator outside of quotes, or if the file is cut off.
 pub(super) fn of_row(row: &Row<'_>, line: &Line<'_>, layout: &Layout) -> Option<Doubt> {
+    let is_key_last = layout.header.as_ref().is_some_and(|header| header.key + 1 == header.names.len());
+    if is_key_last && !line.has_end && line.text.ends_with(&*row.key) {
+        let cause =
+            format!("the last line has no end, so its key `{}` may be cut off", shown(row.key.as_bytes()));
+        return Some(Doubt::new(row.line, cause, "end the file with a line break"));
+    }
     let Syntax::Columns(columns) = &layout.syntax else { return None };
     (row.line == line.number && columns.may_cut_key(&line.text)).then(|| {
         let key = shown(row.key.as_bytes());
@@ -117,9 +134,28 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
         Doubt::new(line.number, cause, "move a row below the header; begin a title with `# `")
     });
     titles
+        .chain(of_short_header(header, sample))
         .chain(of_key_column(layout, header, sample))
         .chain(of_pool_column(layout, header, sample))
         .collect()
+}
+
+/// `acme,pod` may be a row with a wrong pool.
+fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
+    let [key, target] = &header.names[..] else { return None };
+    let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_lowercase());
+    let is_column =
+        is_key_name(key) || is_index_name(key) || key.ends_with("id") || SUBJECT_NAMES.contains(&&**key);
+    let is_row =
+        header.target == 1 && !is_column && target != "pool" && is_word(target) && !sample.pools.is_empty();
+    is_row.then(|| {
+        let cause = format!(
+            "the line of `{}` is read as a header, because `{target}` is no pool",
+            shown(key.as_bytes())
+        );
+        let remedy = "in a row, correct the pool; in a header, name the column `pool`";
+        Doubt { depends_on_pools: true, ..Doubt::new(header.line, cause, remedy) }
+    })
 }
 
 fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
@@ -148,7 +184,9 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         key if keys.iter().all(|key| sample.pools.contains(key)) => {
             format!("`{}`, which has pools", name(key))
         }
-        key if likely.is_some() && !is_key_name(&header.names[key]) && numbers.is_none()
+        key if likely.is_some()
+            && !is_key_name(&header.names[key])
+            && (numbers.is_none() || !header.names[key].to_ascii_lowercase().ends_with("id"))
             || is_named(&other, &["key"]) =>
         {
             format!("`{}`", name(key))
@@ -173,7 +211,8 @@ fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Optio
     let other = rival.map(|at| &header.names[at]).or(layout.passed_over.as_ref())?;
     let [chosen, other] = [&header.names[header.target], other].map(|name| shown(name.as_bytes()));
     let cause = format!("the pools are read from the column `{chosen}`, and not from `{other}`");
-    Some(Doubt::new(header.line, cause, "give the name `pool` to the right column, and to no other"))
+    let remedy = "give the name `pool` to the right column, and to no other";
+    Some(Doubt { depends_on_pools: layout.passed_over.is_some(), ..Doubt::new(header.line, cause, remedy) })
 }
 
 fn is_invisible(c: char) -> bool {
