@@ -3,14 +3,19 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::plain::{Gate, Proxy, Server, ok, with_file};
 use crate::support::{Client, addr_of, eventually, run, run_ok};
+
+/// While this user exists, the directory responds with 404 to everything.
+const BROKEN: &str = "broken";
 
 /// Two groups of servers, a directory, and a proxy.
 struct Photos {
@@ -21,10 +26,10 @@ struct Photos {
     /// Questions for users that begin with `slow` wait here.
     gate: Gate,
     directory: Option<Server>,
-    _groups: [Server; 2],
+    groups: [Option<Server>; 2],
     proxy: Proxy,
     client: Client,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Photos {
@@ -48,14 +53,19 @@ impl Photos {
         let respond = move |request: &str| {
             let user = user_of(request);
             *counts.lock().unwrap().entry(user.clone()).or_default() += 1;
+            if user.starts_with("private") && !request.contains("authorization: Bearer s3cret\r\n") {
+                return without_body("401 Unauthorized");
+            }
+            if user.starts_with("late") {
+                std::thread::sleep(Duration::from_millis(500));
+            }
             if user.starts_with("slow") {
                 slow.wait();
             }
-            known
-                .lock()
-                .unwrap()
-                .get(&user)
-                .map_or_else(|| without_body("404 Not Found"), |group| ok(group, ""))
+            let known = known.lock().unwrap();
+            let is_denied = known.contains_key(BROKEN) || known.contains_key(&format!("deleted-{user}"));
+            let group = known.get(&user).filter(|_| !is_denied);
+            group.map_or_else(|| without_body("404 Not Found"), |group| ok(group, ""))
         };
         let directory = Server::answering("directory", local, Arc::new(respond));
         let dir = tempfile::tempdir().unwrap();
@@ -67,7 +77,16 @@ impl Photos {
             groups[0].address, groups[1].address, directory.address
         );
         let (proxy, client) = (with_file(dir.path(), &text), Client::new());
-        Self { users, questions, gate, directory: Some(directory), _groups: groups, proxy, client, _dir: dir }
+        Self {
+            users,
+            questions,
+            gate,
+            directory: Some(directory),
+            groups: groups.map(Some),
+            proxy,
+            client,
+            dir,
+        }
     }
 
     fn place(&self, user: &str, group: &'static str) {
@@ -88,6 +107,16 @@ impl Photos {
             421 => "421".to_owned(),
             status => format!("{status} {}", answer.reason()),
         }
+    }
+
+    fn reload(&self, from: &str, to: &str) {
+        let file = self.dir.path().join("proxy.yaml");
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+        run_ok(&["reload", "--admin", &self.proxy.admin]);
+    }
+
+    fn status(&self) -> String {
+        String::from_utf8_lossy(&run(&["status", "--admin", &self.proxy.admin]).stdout).into_owned()
     }
 
     fn wait_for_answer(&self, user: &str, expected: &str) {
@@ -221,4 +250,59 @@ fn request_is_repeated_once_in_the_new_pool_after_a_421() {
     photos.place("ada", "west");
     assert_eq!(photos.send("ada", &"x".repeat(100_000)), "421");
     assert_eq!((photos.send("ada", ""), photos.questions("ada")), ("west".to_owned(), 3));
+}
+
+#[test]
+fn response_that_comes_after_the_timeout_serves_the_next_request() {
+    let photos = Photos::start("timeout: 100ms");
+    photos.place("late-ada", "west");
+    photos.wait_for_answer("late-ada", "west");
+}
+
+#[test]
+fn key_of_a_dead_or_removed_pool_is_looked_up_again() {
+    let mut photos = Photos::start("timeout: 1m");
+    for user in ["ada", "bob"] {
+        photos.place(user, "west");
+        assert_eq!(photos.send(user, ""), "west");
+        photos.place(user, "east");
+    }
+    let west = photos.groups[1].take().unwrap().address;
+    eventually("a write in the new pool", || (photos.send("ada", "photo") == "eastphoto").then_some(()));
+    photos.reload(&format!(", west: ['{west}']"), "");
+    photos.wait_for_answer("bob", "east");
+}
+
+#[test]
+fn reload_keeps_the_responses_and_can_add_a_token() {
+    let mut photos = Photos::start("timeout: 1m, keep: 1h");
+    photos.place("private-ada", "west");
+    assert_eq!(photos.send("private-ada", ""), "503 directory_failed");
+    eventually("the remedy", || photos.status().contains("write a valid `token`").then_some(()));
+    photos.reload("keep: 1h", "keep: 1h, token: s3cret");
+    photos.wait_for_answer("private-ada", "west");
+    photos.directory = None;
+    photos.reload("keep: 1h", "keep: 24h");
+    assert_eq!(photos.send("private-ada", ""), "west");
+}
+
+#[test]
+fn directory_that_denies_all_keys_erases_none_but_a_single_key_is_removed() {
+    let photos = Photos::start("timeout: 1m, fresh: 50ms, unlisted: east");
+    for user in ["ada", "bob", "cy", "di"] {
+        photos.place(user, "west");
+        assert_eq!(photos.send(user, ""), "west");
+    }
+    photos.users.lock().unwrap().insert(BROKEN.to_owned(), "");
+    eventually("the problem", || {
+        assert_eq!([photos.send("ada", ""), photos.send("bob", "")], ["west", "west"]);
+        photos.status().contains("responds with 404 for all keys").then_some(())
+    });
+    photos.place("not-cached", "west");
+    assert_eq!(photos.send("not-cached", ""), "503 directory_failed");
+    photos.place("deleted-ada", "");
+    photos.users.lock().unwrap().remove(BROKEN);
+    // The pool for unlisted keys does not have this one.
+    photos.wait_for_answer("ada", "421");
+    assert_eq!(photos.send("bob", ""), "west");
 }

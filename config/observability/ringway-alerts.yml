@@ -124,11 +124,11 @@ groups:
             See the log of this server. `ringway status` says how it fails. Repair it, or take it out of the list.
 
       - alert: RingwayBackendsUnreadable
-        expr: ringway_backends_readable == 0
+        expr: ringway_backends_readable == 0 or ringway_backends_unusable_entries > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot read the list of {{ with $labels.pool }}the pool {{ . }}{{ else }}backends{{ end }}"
+          summary: "{{ $labels.instance }} cannot use all of the list of {{ with $labels.pool }}the pool {{ . }}{{ else }}backends{{ end }}"
           next: Type `ringway status --admin URL` with the admin listener of this proxy. It has the reason.
 
       - alert: RingwayTableUnreadable

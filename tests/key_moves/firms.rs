@@ -36,7 +36,7 @@ struct Books {
 pub(super) struct BookServer {
     server: Server,
     firms: Arc<Mutex<BTreeMap<String, Books>>>,
-    /// Requests to `/slow` wait here.
+    /// Requests to `/slow` and `/poll` wait here.
     pub(super) gate: Gate,
 }
 
@@ -49,7 +49,7 @@ impl BookServer {
             let head = head.to_ascii_lowercase();
             let firm = head.lines().find_map(|line| line.strip_prefix("x-firm: ")).unwrap_or_default();
             let path = head.split(' ').nth(1).unwrap();
-            if path == "/slow" {
+            if matches!(path, "/slow" | "/poll") {
                 slow.wait();
             }
             let mut firms = all.lock().unwrap();
@@ -66,8 +66,11 @@ impl BookServer {
                     let upgrade = "connection: upgrade\r\nupgrade: websocket";
                     return format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\n\r\n{name}");
                 }
-                ("/events", _) => {
-                    return format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\n{name}\r\n");
+                ("/events" | "/typed-events", _) => {
+                    let kind = if path == "/events" { "" } else { "content-type: text/event-stream\r\n" };
+                    return format!(
+                        "HTTP/1.1 200 OK\r\n{kind}transfer-encoding: chunked\r\n\r\n5\r\n{name}\r\n"
+                    );
                 }
                 _ => books.entries.extend(body.lines().map(str::to_owned)),
             }

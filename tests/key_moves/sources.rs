@@ -2,8 +2,12 @@
 
 use std::fs;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
+
 use super::firms::{FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome};
 use crate::support::alerts::Targets;
+use crate::support::plain::with_file;
 use crate::support::relay::Relay;
 use crate::support::{Client, addr_of, eventually, pause, refused, run, run_ok};
 
@@ -134,4 +138,70 @@ fn key_moves_after_a_reload_to_other_members_although_one_of_them_is_frozen() {
     member.freeze();
     proxy.call_ok("switch", TO_SOUTH);
     assert_eq!(proxy.server_of(FIRM), "south");
+}
+
+#[test]
+fn all_proxies_remove_the_last_rows_that_the_operator_removes() {
+    for firms in [Firms::in_etcd, Firms::in_store].map(|start| start()) {
+        let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+        // This proxy sees both removals at once.
+        two.relay.cut();
+        [FIRM, NEIGHBOUR].iter().for_each(|firm| one.call_ok("remove", &format!("key={firm}")));
+        two.relay.mend();
+        [one, two].iter().for_each(|proxy| proxy.wait_for_server(NEIGHBOUR, "404 unlisted_key"));
+    }
+}
+
+#[test]
+fn row_keeps_its_lease_in_a_move_and_a_circle_of_names_is_reported() {
+    let firms = Firms::in_etcd();
+    let key = BASE64_STANDARD.encode(format!("/firms/{FIRM}"));
+    let lease = firms.etcd().call("/v3/lease/grant", &json!({ "TTL": 3_600 }))["ID"].clone();
+    firms
+        .etcd()
+        .call("/v3/kv/put", &json!({ "key": key, "value": BASE64_STANDARD.encode("north"), "lease": lease }));
+    let proxy = firms.proxy("one");
+    ["hold", "switch"].iter().for_each(|verb| proxy.call_ok(verb, TO_SOUTH));
+    assert_eq!(firms.etcd().call("/v3/kv/range", &json!({ "key": key }))["kvs"][0]["lease"], lease);
+
+    firms
+        .etcd()
+        .change(&[("a", "=b"), ("b", "=a")].map(|(key, to)| (format!("/firms/{key}"), Some(to.to_owned()))));
+    proxy.wait_for_status("the names lead in a circle");
+}
+
+#[test]
+fn proxy_is_ready_only_with_its_table_and_may_have_a_password_before_etcd_asks_for_one() {
+    let firms = Firms::in_etcd();
+    let relay = Relay::start(addr_of(&firms.etcd().url));
+    relay.cut();
+    let text = format!(
+        "pools: {{ north: ['127.0.0.1:1'] }}\nroutes: [{{ key: {{ header: X-Firm }}, table: firms }}]\n\
+         tables: {{ firms: {{ etcd: {{ endpoints: ['http://{}'], prefix: /firms/, user: a, password: b }} }} }}\n",
+        relay.address
+    );
+    let proxy = with_file(firms.dir.path(), &text);
+    let ready = || Client::new().get(&format!("{}/readyz", proxy.admin));
+    eventually("the reason", || ready().text().contains("the table `firms` has not been read").then_some(()));
+    assert_eq!(ready().status, 503);
+    relay.mend();
+    eventually("readiness", || (ready().status == 200).then_some(()));
+}
+
+#[test]
+fn row_that_is_deleted_while_a_watch_is_silent_goes_although_etcd_has_compacted_that_revision() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    // The deletion must be the next revision that the proxy expects.
+    firms.etcd().change(&[(format!("/firms/{FIRM}"), Some("south".to_owned()))]);
+    proxy.wait_for_server(FIRM, "south");
+    proxy.relay.freeze();
+    let deleted = firms
+        .etcd()
+        .call("/v3/kv/deleterange", &json!({ "key": BASE64_STANDARD.encode(format!("/firms/{FIRM}")) }));
+    firms
+        .etcd()
+        .call("/v3/kv/compaction", &json!({ "revision": deleted["header"]["revision"], "physical": true }));
+    proxy.relay.thaw();
+    proxy.wait_for_server(FIRM, "404 unlisted_key");
 }

@@ -50,6 +50,7 @@ fn held_requests_go_to_the_new_pool_and_other_keys_do_not_wait() {
         );
         assert_eq!(two.call("switch", "key=baker-17&mover=second").reason(), "hold_ended");
         assert_eq!(two.call("set", "key=baker-17&to=north").reason(), "row_on_hold");
+        assert_eq!(two.call("set", "key=baker.example&to=north").reason(), "row_on_hold");
         two.call_ok("switch", TO_SOUTH);
         assert_eq!(writes.map(|write| write.join().unwrap()), ["south"; 3]);
     });
@@ -141,7 +142,10 @@ fn move_is_refused_before_any_hold_unless_every_proxy_is_ready() {
 
     let name = format!(":{}-", two.proxy.process.id());
     two.relay.cut();
-    wait_for_refusal(&one, "hold", "proxy_silent", &name);
+    eventually("the mark of the silent proxy", || {
+        wait_for_refusal(&one, "hold", "proxy_silent", &name);
+        one.status().contains("(did not respond to the last move)").then_some(())
+    });
     // A proxy that stops leaves the registry, and one that is killed stays in it.
     three.proxy.process.stop();
     two.proxy.process.kill();
@@ -150,8 +154,9 @@ fn move_is_refused_before_any_hold_unless_every_proxy_is_ready() {
     let status = one.status();
     let names = status.lines().find_map(|line| line.strip_prefix("proxies of firms: ")).unwrap();
     let dead = names.split(", ").find(|proxy| proxy.contains(&name)).unwrap();
-    let (code, printed) = firms.run_mover(&one, "south", &["--without", dead], COPY);
-    assert_eq!(code, 0, "{printed}");
+    let dead = dead.strip_suffix(" (did not respond to the last move)").unwrap();
+    let (code, printed) = firms.run_mover(&one, "south", &["--without", &format!("{dead},typo")], COPY);
+    assert!(code == 0 && printed.contains("no proxy `typo` is registered"), "{printed}");
 }
 
 #[test]
@@ -223,6 +228,13 @@ fn key_of_a_hashed_shard_moves_with_its_whole_row() {
     let names = [FIRM, NEIGHBOUR].map(|firm| (format!("/firms/{firm}"), None));
     firms.etcd().change(&shards.chain(names).collect::<Vec<_>>());
     let proxy = firms.proxy("one");
+    assert_eq!(
+        ["abc", "16"].map(|row| proxy.call("set", &format!("key={row}&to=south")).reason()),
+        ["bad_row"; 2]
+    );
+    proxy.call_ok("hold", TO_SOUTH);
+    assert_eq!(proxy.call("set", "key=0-15&to=south").reason(), "row_on_hold");
+    proxy.call_ok("cancel", TO_SOUTH);
     let (code, printed) = firms.run_mover(&proxy, "south", &[], "true");
     assert_eq!((code, proxy.server_of(FIRM)), (0, "south".to_owned()), "{printed}");
     let events = || run_ok(&["events", "--admin", &proxy.proxy.admin]);
@@ -236,7 +248,8 @@ fn hold_ends_the_websockets_and_event_streams_of_its_key_only() {
     let open = |path: &str, firm: &str, server: &str| {
         let fields = match path {
             "/socket" => "connection: upgrade\r\nupgrade: websocket",
-            _ => "accept: text/event-stream\r\nconnection: close",
+            "/events" => "accept: text/event-stream\r\nconnection: close",
+            _ => "accept: */*\r\nconnection: close",
         };
         let mut stream = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -249,7 +262,7 @@ fn hold_ends_the_websockets_and_event_streams_of_its_key_only() {
         }
         stream
     };
-    let streams = ["/socket", "/events"].map(|path| open(path, FIRM, "north"));
+    let streams = ["/socket", "/events", "/typed-events"].map(|path| open(path, FIRM, "north"));
     let mut other = open("/socket", NEIGHBOUR, "north");
     let (code, printed) = firms.run_mover(&proxy, "south", &[], COPY);
     assert_eq!(code, 0, "{printed}");
@@ -259,6 +272,39 @@ fn hold_ends_the_websockets_and_event_streams_of_its_key_only() {
     open("/socket", FIRM, "south");
     other.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     other.read_exact(&mut [0; 12]).unwrap();
+}
+
+#[test]
+fn each_call_of_a_move_can_be_repeated_at_any_proxy() {
+    let firms = Firms::in_etcd();
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    for (end, other_end, server) in [("cancel", "switch", "north"), ("switch", "cancel", "south")] {
+        let versions =
+            [&one, &one, &two].map(|proxy| proxy.call("hold", TO_SOUTH).json()["version"].as_u64().unwrap());
+        assert_eq!(versions, [versions[0]; 3]);
+        assert_eq!(one.call("hold", &TO_SOUTH.replace("south", "closed")).reason(), "row_on_hold");
+        [&one, &one, &two].iter().for_each(|proxy| proxy.call_ok(end, TO_SOUTH));
+        assert_eq!(
+            (two.call(other_end, TO_SOUTH).reason(), one.server_of(FIRM)),
+            ("hold_ended".into(), server.into())
+        );
+    }
+}
+
+#[test]
+fn long_poll_is_sent_again_to_the_new_pool() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let url = format!("{}/poll", proxy.proxy.url);
+    std::thread::scope(|scope| {
+        let poll = scope.spawn(|| outcome(&Client::new().send("GET", &url, &[("x-firm", FIRM)], b"")));
+        eventually("the poll at the old pool", || (firms.north.gate.waiting() > 0).then_some(()));
+        let (code, printed) = firms.run_mover(&proxy, "south", &[], COPY);
+        assert_eq!(code, 0, "{printed}");
+        eventually("the poll at the new pool", || (firms.south.gate.waiting() > 0).then_some(()));
+        [&firms.north, &firms.south].iter().for_each(|books| books.gate.open());
+        assert_eq!(poll.join().unwrap(), "south");
+    });
 }
 
 /// Ghostferry posts `{"Payload": …}` to a fixed URL, which may have a password, and accepts only 200.

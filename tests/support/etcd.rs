@@ -41,6 +41,14 @@ impl Etcd {
         self.server = None;
     }
 
+    /// The response to a call of the JSON API.
+    pub fn call(&self, path: &str, question: &Value) -> Value {
+        let answer =
+            Client::new().send("POST", &format!("{}{path}", self.url), &[], question.to_string().as_bytes());
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.json()
+    }
+
     fn start(&mut self) {
         let Self { dir, url, peers, .. } = self;
         let mut command = Command::new("etcd");

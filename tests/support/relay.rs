@@ -48,6 +48,11 @@ impl Relay {
         self.is_frozen.store(true, Ordering::Relaxed);
     }
 
+    /// Bytes arrive again. Those of the meantime are lost.
+    pub fn thaw(&self) {
+        self.is_frozen.store(false, Ordering::Relaxed);
+    }
+
     pub fn mend(&self) {
         self.open.lock().expect("no panic").get_or_insert_default();
     }

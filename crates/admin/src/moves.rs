@@ -37,6 +37,9 @@ pub struct RowOrderView {
     /// The time that is left for the copy and the switch.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub remaining_ms: Option<u64>,
+    /// Whether the proxy of a `forget` was registered.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub was_registered: Option<bool>,
 }
 
 /// Carries out an order. `by`: the operator, for the log.
@@ -79,8 +82,8 @@ pub(super) async fn order(
             Ok(RowOrderView { row, to, ..RowOrderView::default() })
         }
         RowVerb::Forget => {
-            table.forget_proxy(query.required("proxy")?.to_owned()).await?;
-            Ok(RowOrderView::default())
+            let was_registered = Some(table.forget_proxy(query.required("proxy")?.to_owned()).await?);
+            Ok(RowOrderView { was_registered, ..RowOrderView::default() })
         }
     }
 }

@@ -32,6 +32,12 @@ pub(super) async fn readyz(state: &AdminState) -> AdminResponse {
     if let Some(reason) = super::protocols::why_not_ready(&state.sources) {
         return refuse("not_ready", reason);
     }
+    if let Some(table) = (state.sources.routing)().unread_table() {
+        return refuse(
+            "not_ready",
+            format!("the table `{table}` has not been read; `ringway status` says why"),
+        );
+    }
     let map = state.sources.snapshot.load();
     // Do not probe listed backends, because they have their own health checks.
     if view.backends.is_none()

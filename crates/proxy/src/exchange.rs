@@ -88,6 +88,8 @@ pub(crate) struct RequestFacts {
     pub(crate) table_key: Option<Box<TableKey>>,
     /// Counts the request as open, if the row of its key can be moved.
     pub(crate) open_request: Option<OpenRequest>,
+    /// An attempt has brought no response, and its server may have got the request.
+    pub(crate) was_sent: bool,
     pub(crate) screened: ScreeningResult,
     pub(crate) request_id: Option<TraceId>,
     /// What was wrong with the last node's response.
@@ -155,6 +157,7 @@ impl RequestFacts {
             has_removed_row: false,
             table_key: None,
             open_request: None,
+            was_sent: false,
             screened: ScreeningResult::default(),
             request_id: None,
             response_fault: None,

@@ -375,7 +375,7 @@ impl WorkerService for Router {
         let has_only_left_nodes =
             |map: &Map| !map.nodes().is_empty() && map.nodes().iter().all(|node| node.health == Health::Left);
         let pool = core.unnamed_pool();
-        pool.is_ready() && !pool.with_map(has_only_left_nodes)
+        pool.is_ready() && !pool.with_map(has_only_left_nodes) && core.options.unread_table().is_none()
     }
 
     fn wants(&self) -> InspectedHeaders {

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::exchange::{Exchange, RequestOrigin, is_node_failure};
@@ -80,16 +81,26 @@ pub(crate) fn serve_request(
         let result = loop {
             let mut result =
                 dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
-            if exchange.facts.other_server.is_some()
+            // The key is gone after the first repeat.
+            let mut doubt = None;
+            let is_interrupted = exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting);
+            if exchange.facts.table_key.is_some() && !is_interrupted {
+                doubt = table::PoolDoubt::of(result.map(|()| response.as_ref().map(Response::status)));
+                doubt.inspect(|doubt| table::doubt_pool(core, exchange, *doubt));
+            }
+            if is_interrupted {
+                if let Err(reason) = Box::pin(table::wait_for_pool(core, exchange)).await {
+                    break Err(reason);
+                }
+            } else if exchange.facts.other_server.is_some()
                 && other_server::goes_on(core, exchange, &mut result, &mut response)
             {
                 continue;
-            }
-            // The key is gone after the first repeat.
-            let is_misdirected = exchange.facts.table_key.is_some()
-                && response.as_ref().is_some_and(|answer| answer.status() == StatusCode::MISDIRECTED_REQUEST);
-            if !(is_misdirected && Box::pin(table::find_new_pool(core, exchange)).await) {
-                break result;
+            } else {
+                let Some(doubt) = doubt else { break result };
+                if !Box::pin(table::find_new_pool(core, exchange, doubt)).await {
+                    break result;
+                }
             }
             response = None;
             other_server::begin(core, exchange);
@@ -172,9 +183,15 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                     response
                 ));
                 let door = core.front_door(exchange.facts.route);
+                let mut grace = None;
                 let forwarding = pin!(poll_fn(|cx| {
                     let outcome = forwarding.as_mut().poll(cx);
                     door.inspect(|door| interim::remove_fields(|name| door.hides(name)));
+                    if outcome.is_pending()
+                        && table::poll_interruption(core, exchange, &mut grace, cx).is_ready()
+                    {
+                        return Poll::Ready(ForwardOutcome::Lost(Reason::Superseded));
+                    }
                     outcome
                 }));
                 let upload = BufferedRequest(&request_body);
@@ -191,11 +208,16 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                     result => break result,
                 }
             };
+            if matches!(result, Ok(ForwardOutcome::Lost(Reason::Superseded))) {
+                table::leave_pool(exchange);
+                return ControlFlow::Break(Err(Reason::Superseded));
+            }
             // Ordinary backends get no more copies of a request than `upstream.retries` says.
             exchange.routed.retries += u32::from(is_repeated && exchange.routed.pool.is_plain);
             exchange.facts.response_fault = response_fault.get();
             let outcome = record_end(core, exchange, target, sent.get(), result, response);
             if outcome != AttemptOutcome::Answered {
+                exchange.facts.was_sent |= sent.get();
                 other_server::note_failure(exchange, outcome);
                 return ControlFlow::Continue(outcome);
             }

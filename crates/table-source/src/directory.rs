@@ -1,17 +1,19 @@
 //! Asks a directory for the keys that the workers do not know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use ringway_backends::HttpConnection;
 use ringway_proxy::{Directory, DirectoryQuestion, TableSource};
-use ringway_table::{DirectoryAnswer, shown};
+use ringway_table::{DirectoryAnswer, Key, shown};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::TableStatus;
 use crate::options::{DirectoryOptions, KEY};
@@ -20,6 +22,20 @@ use crate::options::{DirectoryOptions, KEY};
 const CONNECTIONS_MAX: usize = 64;
 /// Time without questions after which one that has failed is repeated.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Largest number of questions of one kind that wait for a connection. The oldest are dropped.
+const QUEUE_MAX: usize = 4_096;
+/// A question is dropped if its requests have given up this long ago.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long after `timeout` an answer is still taken, for later requests.
+const LATE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Largest number of other known keys that are looked up before a 404 counts.
+const WITNESSES_MAX: usize = 8;
+/// Number of such keys without which a 404 for a new key counts unchecked. Fewer keys may really all be gone.
+const WITNESSES_MIN_FOR_NEW_KEY: usize = 4;
+/// How long the result of such a check stands for further ones.
+const CHECK_TIME: Duration = Duration::from_secs(1);
+/// How long a directory that has denied all of those keys counts as failed, unless it names a pool.
+const DENIAL_REPORTED_TIME: Duration = Duration::from_secs(60);
 /// Largest body of an answer that is read. An error page may be longer than the name of a pool.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -41,13 +57,79 @@ struct Asker {
     status: Mutex<TableStatus>,
     /// The key of the last question, if that has failed.
     failed_key: Mutex<Option<Vec<u8>>>,
+    evidence: Mutex<Evidence>,
+}
+
+/// What is known about whether the directory's 404 can be trusted.
+#[derive(Debug, Default)]
+struct Evidence {
+    /// The last key for which it has named a pool, and when.
+    confirmed: Option<(Key, Instant)>,
+    /// When it last denied all keys that were looked up, and their number. `None` if it has named a pool since.
+    denied: Option<(Instant, usize)>,
+    /// Number of checks so far.
+    checks: usize,
+}
+
+/// The questions that wait for a connection.
+///
+/// The newest goes first. In the order of arrival, an overloaded directory would only answer requests that have given up.
+#[derive(Debug, Default)]
+struct Queue {
+    /// Requests wait for these.
+    urgent: VecDeque<DirectoryQuestion>,
+    refreshes: VecDeque<DirectoryQuestion>,
+}
+
+impl Queue {
+    fn push(&mut self, question: DirectoryQuestion) {
+        let queue = if question.has_known_pool() { &mut self.refreshes } else { &mut self.urgent };
+        let is_old = |oldest: &DirectoryQuestion| oldest.deadline().elapsed() > QUEUE_TIME_MAX;
+        while queue.len() >= QUEUE_MAX || queue.front().is_some_and(is_old) {
+            queue.pop_front();
+        }
+        queue.push_back(question);
+    }
+
+    fn pop(&mut self) -> Option<DirectoryQuestion> {
+        self.urgent.pop_back().or_else(|| self.refreshes.pop_back())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.urgent.is_empty() && self.refreshes.is_empty()
+    }
 }
 
 impl AskedTable {
     /// Starts the task that asks. Call this inside a runtime.
     #[must_use]
     pub fn start(table: String, options: DirectoryOptions, pools: Arc<BTreeSet<String>>) -> Self {
-        let (directory, questions) = Directory::new(options.limits, options.timeout);
+        let directory = Directory::new(options.limits, options.timeout);
+        Self::start_with(table, options, pools, directory)
+    }
+
+    /// [`Self::start`] for a table that replaces this one. With the same URL, it begins with the answers and the
+    /// problem of this one.
+    #[must_use]
+    pub fn start_successor(&self, options: DirectoryOptions, pools: Arc<BTreeSet<String>>) -> Self {
+        let table = self.asker.table.clone();
+        let Some(directory) = self.source.directory().filter(|_| options.url == self.asker.options.url)
+        else {
+            return Self::start(table, options, pools);
+        };
+        let directory = directory.with_limits(options.limits, options.timeout);
+        let successor = Self::start_with(table, options, pools, directory);
+        *lock(&successor.asker.status) = self.status();
+        lock(&successor.asker.failed_key).clone_from(&lock(&self.asker.failed_key));
+        successor
+    }
+
+    fn start_with(
+        table: String,
+        options: DirectoryOptions,
+        pools: Arc<BTreeSet<String>>,
+        (directory, questions): (Directory, mpsc::Receiver<DirectoryQuestion>),
+    ) -> Self {
         let asker = Arc::new(Asker {
             table,
             options,
@@ -55,6 +137,7 @@ impl AskedTable {
             idle: Mutex::default(),
             status: Mutex::default(),
             failed_key: Mutex::default(),
+            evidence: Mutex::default(),
         });
         tokio::spawn(Arc::clone(&asker).run(questions));
         Self { source: TableSource::of_directory(directory), asker }
@@ -80,15 +163,22 @@ impl AskedTable {
 
 impl Asker {
     async fn run(self: Arc<Self>, mut questions: mpsc::Receiver<DirectoryQuestion>) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(place) = Arc::clone(&places).acquire_owned().await
-            && let Some(question) = self.next_question(&mut questions).await
-        {
-            let asker = Arc::clone(&self);
-            tokio::spawn(async move {
-                asker.answer(question).await;
-                drop(place);
-            });
+        let (places, mut queue) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Queue::default());
+        loop {
+            tokio::select! {
+                biased;
+                Ok(place) = Arc::clone(&places).acquire_owned(), if !queue.is_empty() => {
+                    let (asker, Some(question)) = (Arc::clone(&self), queue.pop()) else { continue };
+                    tokio::spawn(async move {
+                        asker.answer(question).await;
+                        drop(place);
+                    });
+                }
+                question = self.next_question(&mut questions) => match question {
+                    Some(question) => queue.push(question),
+                    None => return,
+                },
+            }
         }
     }
 
@@ -101,8 +191,8 @@ impl Asker {
             loop {
                 sleep(RECHECK_INTERVAL).await;
                 let Some(key) = lock(&self.failed_key).clone() else { continue };
-                if let Ok(Ok(_)) = timeout(self.options.timeout, self.ask(&key)).await {
-                    self.record(&key, None);
+                if let Ok(Ok(answer)) = timeout(self.options.timeout, self.ask(&key)).await {
+                    self.record(&key, Ok(&answer));
                 }
             }
         };
@@ -117,35 +207,97 @@ impl Asker {
         if matches!(question.key(), b"" | b"." | b"..") {
             return question.answer(DirectoryAnswer::Unlisted);
         }
-        let DirectoryOptions { url, timeout, .. } = &self.options;
-        let answer = match Instant::now() < question.deadline() {
-            true => timeout_at(question.deadline(), self.ask(question.key())).await.ok(),
-            false => None,
+        let (DirectoryOptions { url, timeout: wait_max, .. }, key) = (&self.options, question.key().to_vec());
+        let mut asking = pin!(self.ask(&key));
+        let in_time = timeout(*wait_max, &mut asking).await.ok();
+        let is_late = in_time.is_none();
+        let mut answer = match in_time {
+            Some(answer) => answer,
+            None => {
+                self.record(&key, Err(&format!("{}: no response within {wait_max:?}", url.endpoint)));
+                asking.await
+            }
         };
-        let answer =
-            answer.unwrap_or_else(|| Err(format!("{}: no response within {timeout:?}", url.endpoint)));
-        self.record(question.key(), answer.as_ref().err());
+        if answer == Ok(DirectoryAnswer::Unlisted) {
+            answer = self.confirm_absence(&question).await.map(|()| DirectoryAnswer::Unlisted);
+        }
+        if !is_late {
+            self.record(&key, answer.as_ref());
+        }
         question.answer(answer.unwrap_or(DirectoryAnswer::Failed));
     }
 
-    async fn ask(&self, key: &[u8]) -> Result<DirectoryAnswer, String> {
-        let DirectoryOptions { url, tls, timeout, .. } = &self.options;
-        let path = url.path.replace(KEY, &percent_encode(key, ENCODED).to_string());
-        let request = Request::get(path).body(Bytes::new()).map_err(|error| error.to_string())?;
-        let idle = lock(&self.idle).pop();
-        let mut connection = idle.unwrap_or_else(|| HttpConnection::new(url.endpoint.clone(), tls.clone()));
-        // The caller has the time limit.
-        let response = connection.send(request, *timeout * 2, ANSWER_BYTES_MAX).await?;
-        lock(&self.idle).push(connection);
-        answer_of(&response, &lock(&self.pools)).map_err(|problem| format!("{} {problem}", url.endpoint))
+    /// Checks that the directory still knows another key. An ingress without its service responds with 404 to everything.
+    async fn confirm_absence(&self, question: &DirectoryQuestion) -> Result<(), String> {
+        let needed = if question.has_known_pool() { 1 } else { WITNESSES_MIN_FOR_NEW_KEY };
+        let denial =
+            || Err(format!("{} responds with 404 for all keys that it has known", self.options.url.endpoint));
+        let (confirmed, round) = {
+            let mut evidence = lock(&self.evidence);
+            let is_recent = |at: &Instant| at.elapsed() < CHECK_TIME;
+            if evidence.denied.is_some_and(|(at, count)| is_recent(&at) && count >= needed) {
+                return denial();
+            }
+            // A flood of invented keys must not double the load.
+            if !question.has_known_pool() && evidence.confirmed.as_ref().is_some_and(|(_, at)| is_recent(at))
+            {
+                return Ok(());
+            }
+            evidence.checks += 1;
+            (evidence.confirmed.clone().map(|(key, _)| key), evidence.checks)
+        };
+        let mut witnesses = question.other_known_keys(WITNESSES_MAX, round);
+        if witnesses.len() < needed {
+            return Ok(());
+        }
+        // The last key with a pool is the most likely one to have it still.
+        if let Some(key) =
+            confirmed.filter(|key| **key != *question.key() && witnesses.len() == WITNESSES_MAX)
+        {
+            witnesses.retain(|witness| *witness != key);
+            witnesses.insert(0, key);
+            witnesses.truncate(WITNESSES_MAX);
+        }
+        for key in &witnesses {
+            if self.ask(key).await? != DirectoryAnswer::Unlisted {
+                return Ok(());
+            }
+        }
+        lock(&self.evidence).denied = Some((Instant::now(), witnesses.len()));
+        denial()
     }
 
-    fn record(&self, key: &[u8], problem: Option<&String>) {
-        *lock(&self.failed_key) = problem.map(|_| key.to_vec());
+    async fn ask(&self, key: &[u8]) -> Result<DirectoryAnswer, String> {
+        let DirectoryOptions { url, tls, timeout, token, .. } = &self.options;
+        let mut request = Request::get(url.path.replace(KEY, &percent_encode(key, ENCODED).to_string()));
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, token.header());
+        }
+        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+        let idle = lock(&self.idle).pop();
+        let mut connection = idle.unwrap_or_else(|| HttpConnection::new(url.endpoint.clone(), tls.clone()));
+        let response = connection.send(request, *timeout + LATE_TIME_MAX, ANSWER_BYTES_MAX).await?;
+        lock(&self.idle).push(connection);
+        let answer = answer_of(&response, &lock(&self.pools))
+            .map_err(|problem| format!("{} {problem}", url.endpoint))?;
+        if answer != DirectoryAnswer::Unlisted {
+            let mut evidence = lock(&self.evidence);
+            (evidence.confirmed, evidence.denied) = (Some((key.into(), Instant::now())), None);
+        }
+        Ok(answer)
+    }
+
+    fn record(&self, key: &[u8], answer: Result<&DirectoryAnswer, &String>) {
         let mut status = lock(&self.status);
         status.questions += 1;
-        status.failed_questions += u64::from(problem.is_some());
-        let Some(problem) = problem else {
+        status.failed_questions += u64::from(answer.is_err());
+        let is_denying =
+            || lock(&self.evidence).denied.is_some_and(|(at, _)| at.elapsed() < DENIAL_REPORTED_TIME);
+        if answer == Ok(&DirectoryAnswer::Unlisted) && is_denying() {
+            return;
+        }
+        *lock(&self.failed_key) = answer.is_err().then(|| key.to_vec());
+        let Err(problem) = answer else {
             (status.read_at, status.problem) = (Some(Instant::now().into_std()), None);
             return;
         };
@@ -168,6 +320,9 @@ fn answer_of(response: &Response<Bytes>, pools: &BTreeSet<String>) -> Result<Dir
                 Some(name) => Ok(DirectoryAnswer::Pool(name.as_str().into())),
                 None => Err(format!("responds with `{}`, which is no pool of this proxy", shown(body))),
             }
+        }
+        status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            Err(format!("responds with {status}; write a valid `token` beside `ask`"))
         }
         status => Err(format!("responds with {status}; only 200 and 404 are valid")),
     }

@@ -15,7 +15,7 @@ mod options;
 mod shared;
 
 pub use directory::AskedTable;
-pub use options::{DirectoryOptions, HttpUrl, SharedSource};
+pub use options::{BearerToken, DirectoryOptions, HttpUrl, SharedSource};
 pub use shared::{HeldMove, MoveOrder, MoveRefusal, PoolCheck, SharedTable, TableContext, TableRules};
 
 use std::time::Instant;
@@ -37,6 +37,8 @@ pub struct TableStatus {
     pub holds: Vec<String>,
     /// The names of the registered proxies.
     pub proxies: Vec<String>,
+    /// Those of them that did not respond when a move or a check last asked.
+    pub silent_proxies: Vec<String>,
     /// Number of questions to the directory since the start.
     pub questions: u64,
     /// Number of these questions that got no valid answer.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use http::HeaderValue;
 use http::uri::PathAndQuery;
 use ringway_backends::{ClientTls, Endpoint, EtcdOptions};
 use ringway_table::AnswerLimits;
@@ -31,6 +32,28 @@ pub struct DirectoryOptions {
     pub limits: AnswerLimits,
     /// How long a request waits for an answer.
     pub timeout: Duration,
+    /// Is sent with each question.
+    pub token: Option<BearerToken>,
+}
+
+/// A token for `Authorization: Bearer`. `Debug` does not show it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BearerToken(HeaderValue);
+
+impl BearerToken {
+    /// `None` unless the token is one word of ASCII. White space around it is ignored, and so is `Bearer` before it.
+    #[must_use]
+    pub fn new(text: &str) -> Option<Self> {
+        let token = text.trim().trim_start_matches("Bearer ").trim_start();
+        let is_word = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_word)?;
+        header.set_sensitive(true);
+        Some(Self(header))
+    }
+
+    pub(crate) fn header(&self) -> &HeaderValue {
+        &self.0
+    }
 }
 
 /// A URL whose path or query may have `{key}`.
@@ -51,7 +74,7 @@ impl DirectoryOptions {
             keep: Duration::from_secs(86_400),
             bytes: 256 << 20,
         };
-        Self { url, tls, limits, timeout: Duration::from_millis(900) }
+        Self { url, tls, limits, timeout: Duration::from_millis(900), token: None }
     }
 }
 
@@ -71,6 +94,9 @@ impl FromStr for HttpUrl {
         let (authority, path) = rest.split_at(rest.find('/').ok_or("it has no path")?);
         if authority.contains('{') {
             return Err("only its path or query can have `{key}`");
+        }
+        if authority.contains('@') {
+            return Err("it has a password; a directory gets a secret by `token`");
         }
         let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
         let port = match (has_port, scheme) {
@@ -104,6 +130,15 @@ impl fmt::Display for SharedSource {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_is_one_word_that_debug_does_not_show() {
+        for text in ["s3cret", "s3cret\r\n", "Bearer s3cret"] {
+            let token = BearerToken::new(text).unwrap();
+            assert!(token.header() == "Bearer s3cret" && !format!("{token:?}").contains("s3cret"));
+        }
+        assert_eq!(["", "a b", "a\nX-Other: b", "é"].map(BearerToken::new), [None, None, None, None]);
+    }
 
     #[test]
     fn url_gets_the_default_port_and_may_have_the_key_only_after_the_host() {

@@ -79,6 +79,28 @@ impl AnswerCache {
         Self { limits, with_pool: of(limits.bytes - part), without_pool: of(part) }
     }
 
+    /// A cache with other limits that has the pools of this one.
+    #[must_use]
+    pub fn with_limits(&self, limits: AnswerLimits) -> Self {
+        let mut cache = Self::new(limits);
+        for (key, entry) in self.with_pool.older.iter().chain(&self.with_pool.recent) {
+            cache.insert(key, entry.answer.clone(), entry.answered_at);
+        }
+        cache
+    }
+
+    /// The pool of a key has failed a request. Returns whether the directory should be asked: once in [`RETRY_PAUSE`].
+    pub fn doubt(&mut self, key: &[u8], now: Duration) -> bool {
+        let has_just_failed = self.without_pool.get(key).is_some_and(|entry| now < entry.refresh_at);
+        !has_just_failed
+            && self.with_pool.get(key).is_some_and(|entry| now >= entry.answered_at + RETRY_PAUSE)
+    }
+
+    /// The keys with a pool, first those that were used lately.
+    pub fn keys_with_pool(&self) -> impl Iterator<Item = &Key> {
+        self.with_pool.recent.keys().chain(self.with_pool.older.keys())
+    }
+
     /// The answer for a key, unless it is too old. `now`: any clock that does not go back. A refresh is asked for once in
     /// [`RETRY_PAUSE`].
     pub fn get(&mut self, key: &[u8], now: Duration) -> Option<CachedAnswer<'_>> {
@@ -181,6 +203,24 @@ mod tests {
         cache.insert(b"ada", DirectoryAnswer::Failed, S * 10);
         assert_eq!(get(&mut cache, "ada", S * 99), Some((north(), true)));
         assert_eq!(get(&mut cache, "ada", S * 100), None);
+    }
+
+    #[test]
+    fn failing_pool_causes_one_question_a_second() {
+        let mut cache = cache();
+        cache.insert(b"ada", north(), Duration::ZERO);
+        assert_eq!([S / 2, S].map(|now| cache.doubt(b"ada", now)), [false, true]);
+        cache.insert(b"ada", DirectoryAnswer::Failed, S);
+        assert_eq!([S * 3 / 2, S * 2].map(|now| cache.doubt(b"ada", now)), [false, true]);
+    }
+
+    #[test]
+    fn answers_keep_their_age_under_new_limits() {
+        let mut before = cache();
+        before.insert(b"ada", north(), S);
+        let mut cache = before.with_limits(AnswerLimits { fresh: S, keep: S * 200, bytes: 1 << 20 });
+        assert_eq!(get(&mut cache, "ada", S * 2), Some((north(), true)));
+        assert!(get(&mut cache, "ada", S * 200).is_some() && get(&mut cache, "ada", S * 201).is_none());
     }
 
     #[test]

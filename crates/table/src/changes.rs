@@ -3,13 +3,16 @@
 //! A file is used whole or not at all. Here a wrong row must not keep other rows from changing, because one of them may
 //! end a hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::row_move::Registry;
 use crate::rows::{Key, KeyedRows, Row, SAME_AS, hash_of};
 use crate::{KEY_BYTES_MAX, LoadCounts, Lookup, Move, Rows, Table, TableProblem, Target, Update, Version};
 
 /// Largest number of wrong rows that are remembered. Messages name only the first one.
 const INVALID_ROWS_MAX: usize = 1_000;
+/// Largest number of [`RemovedRows`].
+const REMOVED_MAX: usize = 64;
 
 /// All rows of a source at one version.
 #[derive(Debug, Default)]
@@ -28,6 +31,29 @@ impl SourceRows {
     }
 }
 
+/// The hashes of rows that an operator has removed by name. No proxy takes their absence for an accident.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemovedRows(VecDeque<u64>);
+
+impl RemovedRows {
+    /// Adds a row, and forgets the oldest one if there are too many.
+    pub fn add(&mut self, row: &[u8]) {
+        self.0.truncate(REMOVED_MAX - 1);
+        self.0.push_front(hash_of(row));
+    }
+
+    /// The hashes, newest first.
+    pub fn hashes(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().copied()
+    }
+}
+
+impl Extend<u64> for RemovedRows {
+    fn extend<I: IntoIterator<Item = u64>>(&mut self, older_hashes: I) {
+        self.0.extend(older_hashes);
+    }
+}
+
 /// How a source differs from the table in use.
 #[derive(Debug, Default)]
 pub struct TableChanges {
@@ -41,9 +67,24 @@ pub struct TableChanges {
     invalid: BTreeMap<Key, String>,
     /// The rows in use that are on hold for a move.
     holds: BTreeMap<Key, Move>,
+    /// The hashes of rows that an operator has removed by name.
+    ordered_removals: BTreeSet<u64>,
 }
 
 impl TableChanges {
+    /// Takes note of the rows that proxies have removed by an order. Returns whether [`Self::apply`] may now remove a row
+    /// that has waited.
+    pub fn set_registry(&mut self, registry: &Registry) -> bool {
+        let ordered: BTreeSet<_> = registry.values().flat_map(|record| record.removed.hashes()).collect();
+        let has_news = !ordered.is_subset(&self.ordered_removals);
+        self.ordered_removals = ordered;
+        has_news && !self.pending.is_empty()
+    }
+
+    fn is_ordered_removal(&self, key: &[u8], target: Option<&Target>) -> bool {
+        target.is_none() && self.ordered_removals.contains(&hash_of(key))
+    }
+
     /// Compares all rows of the source with the table in use.
     ///
     /// # Errors
@@ -131,13 +172,16 @@ impl TableChanges {
             }
         }
         let keeps_rows = !is_confirmed && self.unconfirmed(in_use).is_some();
-        let changed = self.pending.iter().filter(|(_, target)| target.is_some() || !keeps_rows);
+        let waits = |key: &Key, target: &Option<Target>| {
+            keeps_rows && target.is_none() && !self.ordered_removals.contains(&hash_of(key))
+        };
+        let changed = self.pending.iter().filter(|(key, target)| !waits(key, target));
         let changed: Vec<_> = changed.map(|(key, target)| (key.clone(), target.clone())).collect();
         let count = changed.len();
         let table = in_use.apply(Update::Rows { version, changed })?;
         for (key, target) in std::mem::take(&mut self.pending) {
             match target {
-                None if keeps_rows => drop(self.pending.insert(key, None)),
+                None if waits(&key, &None) => drop(self.pending.insert(key, None)),
                 Some(Target::Hold(Some(change))) => drop(self.holds.insert(key, change)),
                 _ => drop(self.holds.remove(&key)),
             }
@@ -146,7 +190,7 @@ impl TableChanges {
     }
 
     /// The numbers of rows, if the source has less than half of those in use. Fewer rows can have the same shards, so shards
-    /// never wait.
+    /// never wait. Neither does a single row, nor a row that was removed by an order.
     #[must_use]
     pub fn unconfirmed(&self, in_use: &Table) -> Option<LoadCounts> {
         if matches!(in_use.lookup(), Lookup::Shard(_)) {
@@ -156,8 +200,13 @@ impl TableChanges {
         let after = self.pending.iter().fold(in_use.len(), |rows, (key, target)| {
             rows + usize::from(target.is_some()) - usize::from(is_listed(key))
         });
-        let counts = LoadCounts { before: in_use.len(), after, changed: self.pending.len() };
-        counts.has_lost_most().then_some(counts)
+        let ordered = self
+            .pending
+            .iter()
+            .filter(|(key, target)| self.is_ordered_removal(key, target.as_ref()) && is_listed(key));
+        let counts =
+            LoadCounts { before: in_use.len() - ordered.count(), after, changed: self.pending.len() };
+        (counts.has_lost_most() && counts.before - after > 1).then_some(counts)
     }
 
     /// A hash of the keys of all changes that are not in use. It is the same in all processes.
@@ -203,6 +252,7 @@ fn remember_invalid(invalid: &mut BTreeMap<Key, String>, key: &[u8], problem: St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::row_move::ProxyRecord;
     use crate::{KeyNumber, Sharding};
 
     struct Follower {
@@ -280,6 +330,28 @@ mod tests {
             "an empty table would send all keys to the pool for unlisted ones"
         );
         assert_eq!(follower.read("a,north"), Ok(1));
+    }
+
+    #[test]
+    fn rows_that_an_operator_removes_by_name_need_no_confirmation() {
+        let mut follower = Follower::new(Lookup::Key, "a,x");
+        assert_eq!(follower.change("a", None), Ok(1));
+
+        let mut follower = Follower::new(Lookup::Key, "a,x;b,x;c,x;d,x;e,x");
+        follower.read("e,x").unwrap();
+        let mut removed_by_order = |rows: &[&str]| {
+            let mut record = ProxyRecord::default();
+            rows.iter().for_each(|row| record.removed.add(row.as_bytes()));
+            assert!(
+                follower
+                    .changes
+                    .set_registry(&[("p".to_owned(), ProxyRecord::parse(&record.to_string()))].into())
+            );
+            follower.apply(false).unwrap();
+            follower.rows()
+        };
+        assert_eq!(removed_by_order(&["a"]), "b,x;c,x;d,x;e,x");
+        assert_eq!(removed_by_order(&["a", "b", "c", "d"]), "e,x");
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub mod table;
 pub mod target;
 
 pub use answers::{AnswerCache, AnswerLimits, DirectoryAnswer};
-pub use changes::{SourceRows, TableChanges};
+pub use changes::{RemovedRows, SourceRows, TableChanges};
 pub use history::{RowSummary, TableHistory};
 pub use load::{Load, LoadCounts};
 pub use moves::Moves;

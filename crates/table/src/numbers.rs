@@ -90,7 +90,7 @@ pub(crate) fn rows_of_shards(rows: &Rows, sharding: Sharding) -> Result<Vec<usiz
 }
 
 /// Parses `512` and `0-511`.
-fn shard_range(key: &[u8], count: u32) -> Result<(u32, u32), String> {
+pub(crate) fn shard_range(key: &[u8], count: u32) -> Result<(u32, u32), String> {
     let number = |text: &str| {
         let is_number = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
         text.parse::<u32>().ok().filter(|_| is_number)

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::numbers::{Sharding, rows_of_shards};
+use crate::numbers::{Sharding, rows_of_shards, shard_range};
 use crate::rows::{Key, KeyedRows, REMOVED, Row, RowCopy, Rows, SAME_AS, hash_of};
 use crate::{NAMES_MAX, TableProblem, Target, Version};
+
+const NO_OTHER_NAME: &str = "a row of shards or of a range of keys cannot be another name; write the pool";
 
 /// Changed rows stand beside a table until there are this many, or an eighth of its rows. Then a new table is made.
 const CHANGED_MIN: usize = 4_096;
@@ -97,10 +99,7 @@ impl Table {
     pub fn of_rows(lookup: Lookup, version: Version, rows: Rows) -> Result<Self, TableProblem> {
         let len = rows.len();
         let refuse_names = |rows: &Rows| match rows.iter().find(|(_, row)| row.code == SAME_AS) {
-            Some((_, row)) => Err(TableProblem::row(
-                row.key,
-                "a row of shards or of a range of keys cannot be another name; write the pool",
-            )),
+            Some((_, row)) => Err(TableProblem::row(row.key, NO_OTHER_NAME)),
             None => Ok(()),
         };
         let index = match lookup {
@@ -270,6 +269,19 @@ impl Table {
     fn found<'t>(&'t self, row: Row<'t>, row_hash: u64) -> Option<Found<'t>> {
         let target = self.targets().get(usize::from(row.code))?;
         Some(Found { row: row.key, row_hash, is_other_name: false, code: row.code, target })
+    }
+
+    /// Why no table like this one can have this row, whatever its other rows are.
+    ///
+    /// # Errors
+    /// The cause.
+    pub fn check_row(&self, row: &[u8], target: &Target) -> Result<(), String> {
+        match (self.lookup, target) {
+            (Lookup::Key, _) => Ok(()),
+            (_, Target::SameAs(_)) => Err(NO_OTHER_NAME.to_owned()),
+            (Lookup::Shard(sharding), _) => shard_range(row, sharding.count).map(drop),
+            (Lookup::Order, _) => Ok(()),
+        }
     }
 
     /// The row of a shard.

@@ -89,6 +89,9 @@ pub struct TableView {
     /// The proxies that a move waits for.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub proxies: Vec<String>,
+    /// Those of them that did not respond when a move or a check last asked.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub silent_proxies: Vec<String>,
 }
 
 /// A pool that rows of a table name and the proxy lacks.

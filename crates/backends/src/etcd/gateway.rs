@@ -42,6 +42,27 @@ pub struct KeyChange {
     pub value: Option<Vec<u8>>,
 }
 
+/// Why a write has no result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteError {
+    /// The cause, for people.
+    pub problem: String,
+    /// The server has refused the write, so nothing has changed. Otherwise the outcome is unknown.
+    pub is_refused: bool,
+}
+
+impl From<String> for WriteError {
+    fn from(problem: String) -> Self {
+        Self { problem, is_refused: false }
+    }
+}
+
+impl From<WriteError> for String {
+    fn from(error: WriteError) -> Self {
+        error.problem
+    }
+}
+
 /// A message of a watch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum WatchMessage {
@@ -69,6 +90,8 @@ struct Range {
     kvs: Vec<Pair>,
     #[serde(default)]
     more: bool,
+    /// Number of all keys in the range. etcd omits 0.
+    count: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -83,6 +106,9 @@ struct Pair {
     value: String,
     #[serde(default)]
     mod_revision: String,
+    /// 1 for a new key.
+    #[serde(default)]
+    version: String,
 }
 
 #[derive(Deserialize)]
@@ -175,6 +201,22 @@ impl Gateway {
         }
     }
 
+    /// The present revision, if the keys with a prefix are as they were at `revision`, when there were `count` of them. Keys
+    /// are only added or changed with a higher revision, so the same number shows that none was deleted.
+    pub async fn revision_if_unchanged(
+        &mut self,
+        prefix: &str,
+        revision: u64,
+        count: usize,
+    ) -> Result<Option<u64>, String> {
+        let ((key, end), newer) = (range_of(prefix), (revision + 1).to_string());
+        let message = json!({ "key": key, "range_end": end, "min_mod_revision": newer, "limit": "1", "keys_only": true });
+        let range: Range = self.call("/v3/kv/range", &message).await?;
+        let present = self.number(&range.header.revision)?;
+        let has_count = self.number(range.count.as_deref().unwrap_or("0"))? == count as u64;
+        Ok((range.kvs.is_empty() && has_count && present >= revision).then_some(present))
+    }
+
     /// The value of a key, and the revision of its last change.
     pub async fn read_key(&mut self, key: &str) -> Result<Option<(Vec<u8>, u64)>, String> {
         let range: Range = self.call("/v3/kv/range", &json!({ "key": BASE64_STANDARD.encode(key) })).await?;
@@ -186,7 +228,7 @@ impl Gateway {
     }
 
     /// Writes or deletes a key if its last change has this revision, which is 0 for an absent key. Returns the new
-    /// revision, or `None` if the key has another one.
+    /// revision, or `None` if the key has another one. A key keeps its lease.
     ///
     /// The request is sent once, with the login of the read before it: a repeat would report a conflict with itself.
     pub async fn write_key(
@@ -194,26 +236,48 @@ impl Gateway {
         key: &str,
         value: Option<&str>,
         revision: u64,
-    ) -> Result<Option<u64>, String> {
+    ) -> Result<Option<u64>, WriteError> {
         let key = BASE64_STANDARD.encode(key);
         let change = match value {
-            Some(value) => json!({ "request_put": { "key": key, "value": BASE64_STANDARD.encode(value) } }),
+            Some(value) => {
+                let (value, keeps_lease) = (BASE64_STANDARD.encode(value), revision != 0);
+                json!({ "request_put": { "key": key, "value": value, "ignore_lease": keeps_lease } })
+            }
             None => json!({ "request_delete_range": { "key": key } }),
         };
         let compare =
             json!({ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision.to_string() });
         let response =
-            self.successful("/v3/kv/txn", &json!({ "compare": [compare], "success": [change] })).await?;
+            self.exchange("/v3/kv/txn", &json!({ "compare": [compare], "success": [change] })).await?;
+        // Not 429: etcd can apply a write, and then report that its database is full.
+        let is_refused = matches!(response.status().as_u16(), 400 | 401 | 403 | 404 | 413);
+        let response = self.accept(response).await.map_err(|problem| WriteError { problem, is_refused })?;
         let result: Transaction = self.endpoint.parse(&self.endpoint.body(response).await?)?;
-        result.succeeded.then(|| self.number(&result.header.revision)).transpose()
+        Ok(result.succeeded.then(|| self.number(&result.header.revision)).transpose()?)
     }
 
     /// Starts to watch the keys with a prefix, from `revision` on.
     pub async fn watch(&mut self, prefix: &str, revision: u64) -> Result<Watch<'_>, String> {
         let (key, end) = range_of(prefix);
+        // etcd 3.4 accepts a watch from the revision of a compaction, and has lost the deletions of that revision.
+        let before =
+            json!({ "key": key, "revision": revision.saturating_sub(1).to_string(), "count_only": true });
+        let read = self.call::<Range>("/v3/kv/range", &before).await;
+        let is_compacted = match read {
+            Err(problem) if problem.contains("has been compacted") => true,
+            // A restored etcd has not reached the revision yet.
+            Err(problem) if !problem.contains("future revision") => return Err(problem),
+            _ => false,
+        };
         let create = json!({ "key": key, "range_end": end, "start_revision": revision.to_string() });
         let response = self.send("/v3/watch", &json!({ "create_request": create })).await?;
-        Ok(Watch { gateway: self, body: response.into_body(), unread: Vec::new() })
+        Ok(Watch {
+            gateway: self,
+            body: response.into_body(),
+            unread: Vec::new(),
+            added_keys: 0,
+            is_compacted,
+        })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -235,17 +299,25 @@ impl Gateway {
             }
             self.token = None;
         }
-        if let Some((name, password)) = &self.login {
-            let login = json!({ "name": name, "password": password });
-            let response = self.successful("/v3/auth/authenticate", &login).await?;
-            let login: Login = self.endpoint.parse(&self.endpoint.body(response).await?)?;
-            self.token = Some(login.token);
-        }
+        self.token = self.log_in().await?;
         let response = self.successful(path, message).await;
         if response.is_err() {
             self.token = None;
         }
         response
+    }
+
+    /// A new token. `None` if there is no login, or etcd has its authentication off: clients get their passwords before it is
+    /// turned on.
+    async fn log_in(&self) -> Result<Option<String>, String> {
+        let Some((name, password)) = &self.login else { return Ok(None) };
+        match self.successful("/v3/auth/authenticate", &json!({ "name": name, "password": password })).await {
+            Ok(response) => {
+                Ok(Some(self.endpoint.parse::<Login>(&self.endpoint.body(response).await?)?.token))
+            }
+            Err(problem) if problem.contains("authentication is not enabled") => Ok(None),
+            Err(problem) => Err(problem),
+        }
     }
 
     /// Sends a request once. A response with another status than 200 is an error.
@@ -254,7 +326,10 @@ impl Gateway {
         path: &str,
         message: &serde_json::Value,
     ) -> Result<Response<Incoming>, String> {
-        let response = self.exchange(path, message).await?;
+        self.accept(self.exchange(path, message).await?).await
+    }
+
+    async fn accept(&self, response: Response<Incoming>) -> Result<Response<Incoming>, String> {
         let status = response.status();
         if status == StatusCode::OK {
             return Ok(response);
@@ -299,11 +374,22 @@ pub struct Watch<'a> {
     gateway: &'a Gateway,
     body: Incoming,
     unread: Vec<u8>,
+    added_keys: isize,
+    is_compacted: bool,
 }
 
 impl Watch<'_> {
+    /// Number of keys that the changes so far have added, less those that they have deleted.
+    #[must_use]
+    pub fn added_keys(&self) -> isize {
+        self.added_keys
+    }
+
     /// Waits for the next message, at most for `silence_max`.
     pub async fn next(&mut self, silence_max: Duration) -> Result<WatchMessage, String> {
+        if self.is_compacted {
+            return Ok(WatchMessage::End);
+        }
         let endpoint = &self.gateway.endpoint;
         let deadline = Instant::now() + silence_max;
         loop {
@@ -327,7 +413,7 @@ impl Watch<'_> {
         }
     }
 
-    fn read(&self, line: &[u8]) -> Result<WatchMessage, String> {
+    fn read(&mut self, line: &[u8]) -> Result<WatchMessage, String> {
         let endpoint = &self.gateway.endpoint;
         let line: Line = serde_json::from_slice(line)
             .map_err(|error| format!("{endpoint}: a message of the watch is not one of etcd: {error}"))?;
@@ -346,6 +432,9 @@ impl Watch<'_> {
         }
         let Some(last) = result.events.last() else { return Ok(WatchMessage::Nothing) };
         let revision = self.gateway.number(&last.kv.mod_revision)?;
+        let added =
+            |event: &Event| if event.kind == "DELETE" { -1 } else { isize::from(event.kv.version == "1") };
+        self.added_keys += result.events.iter().map(added).sum::<isize>();
         let change = |event: &Event| {
             let value =
                 if event.kind == "DELETE" { None } else { Some(self.gateway.bytes(&event.kv.value)?) };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringway_proxy::{PoolByKey, PoolPattern, PoolPatternError, Unlisted};
 use ringway_table::numbers::SHARDS_MAX;
 use ringway_table::{KeyNumber, Lookup, Sharding};
-use ringway_table_source::{DirectoryOptions, HttpUrl, SharedSource};
+use ringway_table_source::{BearerToken, DirectoryOptions, HttpUrl, SharedSource};
 use ringway_topology::ClusterName;
 
 pub(super) use self::check::check;
@@ -27,7 +27,7 @@ const STORE_URLS_MAX: usize = 16;
 /// The settings that say where the rows are.
 const SOURCES: [&str; 4] = ["file", "etcd", "store", "ask"];
 /// The settings that only `ask` has.
-const DIRECTORY_KEYS: [&str; 4] = ["fresh", "keep", "timeout", "memory"];
+const DIRECTORY_KEYS: [&str; 5] = ["fresh", "keep", "timeout", "memory", "token"];
 
 const ROWS_BECAUSE: &str = "the rows of the table are there";
 const TABLE_LINES: &str = "`NAME: { file: … }` lines";
@@ -148,6 +148,16 @@ fn directory(field: &Field<'_>, table: &Section<'_>) -> Option<DirectoryOptions>
         "the responses for the least used keys are dropped",
     );
     table.time("timeout", &mut options.timeout, short..=Duration::from_secs(60), "new keys wait for so long");
+    if let Some((text, _)) = table.text("token") {
+        options.token = BearerToken::new(text);
+        if options.token.is_none() {
+            table
+                .refuse("token", "is empty, or has spaces or other characters than ASCII")
+                .accepted("one word")
+                .because("the directory gets it in the header `Authorization: Bearer`")
+                .remedy("write `token: ${DIRECTORY_TOKEN}`, and set this variable to the token alone");
+        }
+    }
     Some(options)
 }
 

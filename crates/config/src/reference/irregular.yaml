@@ -18,7 +18,7 @@
 # examples. In place of `file`, the rows can be in `etcd` (as in `backends`), or in a value of ringway's store (`store: URL`);
 # `ringway move` needs one of these two. With `ask: "http://HOST/where/{key}"`, a directory is asked for each key. Its responses
 # are renewed after `fresh` (default 10m), used until `keep` (24h), awaited for `timeout` (900ms), and take `memory` (256MiB).
-# `tls` has the certificates for `store` and `ask`.
+# `token` is sent to the directory as `Authorization: Bearer`. `tls` has the certificates for `store` and `ask`.
 # tables: { shops: { file: /etc/ringway/shops.csv, unlisted: refuse } }
 
 # The first route that matches wins; none: 404. 1 to 1024 routes. Required, unless all pools have `redis`.

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 const SHARDS: usize = 64;
-/// Largest number of questions that wait to be sent. Refreshes take half of the places at most.
+/// Largest number of questions that wait for the task that asks. Refreshes take half of the places at most.
 const QUESTIONS_MAX: usize = 4_096;
 
 /// The answers of a directory. Clones share them.
@@ -46,6 +46,7 @@ type AnswerReceiver = watch::Receiver<Option<DirectoryAnswer>>;
 pub struct DirectoryQuestion {
     key: Key,
     deadline: Instant,
+    has_known_pool: bool,
     answer: DirectoryAnswer,
     waiting: watch::Sender<Option<DirectoryAnswer>>,
     answers: Arc<Answers>,
@@ -59,16 +60,30 @@ impl Directory {
     /// A directory without answers, and the questions for it. `timeout`: how long a question may take.
     #[must_use]
     pub fn new(limits: AnswerLimits, timeout: Duration) -> (Self, mpsc::Receiver<DirectoryQuestion>) {
-        let limits = AnswerLimits { bytes: limits.bytes / SHARDS, ..limits };
-        let shard = |_| Mutex::new(Shard { cache: AnswerCache::new(limits), asked: HashMap::new() });
-        let shards = (0..SHARDS).map(shard).collect();
-        let answers = Arc::new(Answers {
-            shards,
-            hasher: RandomState::new(),
-            origin: Instant::now(),
-            timeout,
-            history: RwLock::default(),
-        });
+        let caches = (0..SHARDS).map(|_| AnswerCache::new(limits_of_shard(limits)));
+        Self::of_caches(caches, RandomState::new(), Instant::now(), timeout)
+    }
+
+    /// [`Self::new`] for a directory that begins with the answers of this one.
+    #[must_use]
+    pub fn with_limits(
+        &self,
+        limits: AnswerLimits,
+        timeout: Duration,
+    ) -> (Self, mpsc::Receiver<DirectoryQuestion>) {
+        let Answers { shards, hasher, origin, .. } = &*self.answers;
+        let caches = shards.iter().map(|shard| lock(shard).cache.with_limits(limits_of_shard(limits)));
+        Self::of_caches(caches, hasher.clone(), *origin, timeout)
+    }
+
+    fn of_caches(
+        caches: impl Iterator<Item = AnswerCache>,
+        hasher: RandomState,
+        origin: Instant,
+        timeout: Duration,
+    ) -> (Self, mpsc::Receiver<DirectoryQuestion>) {
+        let shards = caches.map(|cache| Mutex::new(Shard { cache, asked: HashMap::new() })).collect();
+        let answers = Arc::new(Answers { shards, hasher, origin, timeout, history: RwLock::default() });
         let (questions, receiver) = mpsc::channel(QUESTIONS_MAX);
         (Self { answers, questions }, receiver)
     }
@@ -110,24 +125,32 @@ impl Directory {
     ) -> Result<T, PendingAnswer> {
         let mut shard = self.answers.shard(key);
         let Some(cached) = shard.cache.get(key, now.saturating_duration_since(self.answers.origin)) else {
-            return self.ask(shard, key).map_or_else(|| Ok(read(&DirectoryAnswer::Failed)), Err);
+            return self.ask(shard, key, false).map_or_else(|| Ok(read(&DirectoryAnswer::Failed)), Err);
         };
         let (result, needs_refresh) = (read(cached.answer), cached.needs_refresh);
         if needs_refresh && self.questions.capacity() > QUESTIONS_MAX / 2 {
-            self.ask(shard, key);
+            self.ask(shard, key, true);
         }
         Ok(result)
     }
 
     /// The answer after a server of `pool` has said that it does not have the key.
     pub(super) async fn answer_again(&self, key: &[u8], pool: &str) -> DirectoryAnswer {
+        // The answer to a question that is open may be older than the refusal.
+        let open = self.answers.shard(key).asked.get(key).cloned();
+        if let Some(receiver) = open {
+            let answer = PendingAnswer(receiver).wait(self.timeout()).await;
+            if !matches!(&answer, DirectoryAnswer::Pool(named) if **named == *pool) {
+                return answer;
+            }
+        }
         let pending = {
             let mut shard = self.answers.shard(key);
             match shard.cache.peek(key, self.answers.origin.elapsed()) {
                 Some(DirectoryAnswer::Pool(newer)) if **newer != *pool => {
                     return DirectoryAnswer::Pool(Arc::clone(newer));
                 }
-                _ => self.ask(shard, key),
+                _ => self.ask(shard, key, false),
             }
         };
         match pending {
@@ -136,9 +159,31 @@ impl Directory {
         }
     }
 
+    /// The pool of a key has failed a request. Asks for the key, unless its answer is new.
+    #[cold]
+    pub(super) fn doubt(&self, key: &[u8]) -> Option<PendingAnswer> {
+        let mut shard = self.answers.shard(key);
+        let is_due = shard.cache.doubt(key, self.answers.origin.elapsed());
+        is_due.then(|| self.ask(shard, key, true)).flatten()
+    }
+
+    /// The known answer for a key, after that of a question that is open.
+    pub(super) async fn newest_answer(&self, key: &[u8]) -> DirectoryAnswer {
+        let open = self.answers.shard(key).asked.get(key).cloned();
+        if let Some(receiver) = open {
+            PendingAnswer(receiver).wait(self.timeout()).await;
+        }
+        self.known_answer(key)
+    }
+
     /// Asks for a key, unless that has been done. `None`: too many questions wait.
     #[cold]
-    fn ask(&self, mut shard: MutexGuard<'_, Shard>, key: &[u8]) -> Option<PendingAnswer> {
+    fn ask(
+        &self,
+        mut shard: MutexGuard<'_, Shard>,
+        key: &[u8],
+        has_known_pool: bool,
+    ) -> Option<PendingAnswer> {
         if let Some(receiver) = shard.asked.get(key) {
             return Some(PendingAnswer(receiver.clone()));
         }
@@ -151,6 +196,7 @@ impl Directory {
         place.send(DirectoryQuestion {
             key: key.into(),
             deadline,
+            has_known_pool,
             answer: DirectoryAnswer::Failed,
             waiting,
             answers,
@@ -163,6 +209,10 @@ impl Answers {
     fn shard(&self, key: &[u8]) -> MutexGuard<'_, Shard> {
         lock(&self.shards[self.hasher.hash_one(key) as usize % SHARDS])
     }
+}
+
+fn limits_of_shard(limits: AnswerLimits) -> AnswerLimits {
+    AnswerLimits { bytes: limits.bytes / SHARDS, ..limits }
 }
 
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
@@ -180,6 +230,28 @@ impl DirectoryQuestion {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// Whether an earlier answer is in use, and no server has refused the key with 421.
+    #[must_use]
+    pub fn has_known_pool(&self) -> bool {
+        self.has_known_pool
+    }
+
+    /// Up to `count` other keys for which the directory has named a pool. Another `round` gives other keys, if there are any.
+    #[must_use]
+    pub fn other_known_keys(&self, count: usize, round: usize) -> Vec<Key> {
+        let mut keys = Vec::new();
+        for at in (0..SHARDS).map(|step| round.wrapping_add(step) % SHARDS) {
+            let cache = &lock(&self.answers.shards[at]).cache;
+            let first = round / SHARDS % cache.pool_count().max(1);
+            let all = cache.keys_with_pool().skip(first).chain(cache.keys_with_pool().take(first));
+            keys.extend(all.filter(|key| **key != self.key).take(count - keys.len()).cloned());
+            if keys.len() == count {
+                break;
+            }
+        }
+        keys
     }
 
     /// Remembers the answer, and wakes the requests that wait for it.

@@ -24,7 +24,9 @@ pub use open_requests::HeldRow;
 pub(crate) use open_requests::OpenRequest;
 pub use source::TableSource;
 pub(crate) use streams::{OpenBody, follow_response, watched_head};
-pub(crate) use waiting::{TableKey, find_new_pool, wait_for_pool};
+pub(crate) use waiting::{
+    PoolDoubt, TableKey, doubt_pool, find_new_pool, leave_pool, poll_interruption, wait_for_pool,
+};
 pub(crate) use worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, WorkerTable};
 
 /// How the key of a request decides to which pool the request goes.
@@ -146,6 +148,22 @@ impl RoutingOptions {
             }
         }
         Ok(())
+    }
+
+    /// A table that a route needs, and that has not been read yet. A directory is not read in advance.
+    #[must_use]
+    pub fn unread_table(&self) -> Option<&str> {
+        let named = self.policies.values().filter_map(|policy| match &policy.pool_by_key {
+            Some(PoolByKey::Table(name)) => Some(name),
+            _ => None,
+        });
+        let is_unread = |source: &TableSource| {
+            source.directory().is_none() && source.table().version() == Version::default()
+        };
+        named
+            .flat_map(|name| self.tables_from(name))
+            .find(|(_, table)| is_unread(&table.source))
+            .map(|(name, _)| name)
     }
 
     /// The table with this name and those that are asked after it. *Bound*: one more than there are tables.

@@ -32,29 +32,32 @@ impl HeldRow {
     }
 }
 
-/// The lists of all workers that use a table.
+/// The lists of all workers that use a table, each with the number of tables that its routes ask before this one.
 #[derive(Default)]
-pub(super) struct WorkerLists(Mutex<Vec<Weak<OpenRequests>>>);
+pub(super) struct WorkerLists(Mutex<Vec<(Weak<OpenRequests>, usize)>>);
 
 impl WorkerLists {
-    pub(super) fn add(&self, list: &Arc<OpenRequests>) {
+    pub(super) fn add(&self, list: &Arc<OpenRequests>, tables_before: usize) {
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lists.retain(|list| list.strong_count() > 0);
-        lists.push(Arc::downgrade(list));
+        lists.retain(|(list, _)| list.strong_count() > 0);
+        lists.push((Arc::downgrade(list), tables_before));
     }
 
     pub(super) fn hold(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
         let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let row = HeldRow::default();
-        for list in lists.iter().filter_map(Weak::upgrade) {
+        for (list, tables_before) in
+            lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, *before)))
+        {
             let count = list.slots().all.len();
             for first in (0..count).step_by(SEARCH_STEP) {
                 let mut slots = list.slots();
-                let open = slots.all[first..].iter_mut().take(SEARCH_STEP).filter(|slot| slot.is_open);
-                for slot in open {
+                let step = slots.all[first..].iter_mut().take(SEARCH_STEP);
+                for slot in step.filter(|slot| slot.is_open && slot.tables_passed >= tables_before) {
                     let main_name = slot.details.as_ref().and_then(|details| details.main_name.as_deref());
                     if is_chosen(&slot.key) || main_name.is_some_and(&is_chosen) {
                         slot.details().hold(&row);
+                        slot.waker.take().into_iter().for_each(Waker::wake);
                     }
                 }
             }
@@ -78,6 +81,10 @@ struct Slots {
 struct Slot {
     key: Vec<u8>,
     is_open: bool,
+    /// Number of the route's tables that have no row for the key.
+    tables_passed: usize,
+    /// The task of a read, a tunnel or an event stream.
+    waker: Option<Waker>,
     /// If this slot is free: the next free one, or the number of slots.
     next_free: usize,
     details: Option<Box<SlotDetails>>,
@@ -94,8 +101,6 @@ struct SlotDetails {
     is_client_done: bool,
     /// The holds that wait for this request.
     holds: Vec<HeldRow>,
-    /// The task of a tunnel or an event stream.
-    waker: Option<Waker>,
 }
 
 impl Slots {
@@ -116,7 +121,7 @@ impl Slot {
         let details = self.details();
         match is_abandoned {
             true => details.abandoned -= 1,
-            false => (details.is_client_done, details.waker) = (true, None),
+            false => details.is_client_done = true,
         }
         for row in &details.holds {
             row.count(is_abandoned).fetch_sub(1, Ordering::SeqCst);
@@ -134,7 +139,6 @@ impl SlotDetails {
         row.count(true).fetch_add(self.abandoned, Ordering::SeqCst);
         row.count(false).fetch_add(usize::from(!self.is_client_done), Ordering::SeqCst);
         self.holds.push(row.clone());
-        self.waker.take().into_iter().for_each(Waker::wake);
     }
 }
 
@@ -150,7 +154,7 @@ impl OpenRequests {
         let slot = &mut slots.all[at];
         slot.key.clear();
         slot.key.extend_from_slice(key);
-        (slot.is_open, slots.first_free) = (true, slot.next_free);
+        (slot.is_open, slot.tables_passed, slots.first_free) = (true, 0, slot.next_free);
         OpenRequest { list: Arc::clone(self), at: at as u32, is_abandoned: false }
     }
 
@@ -174,6 +178,15 @@ impl OpenRequest {
         self.list.slots().all[self.at as usize].details().main_name = Some(name.into());
     }
 
+    /// Says that one more table has no row for the key. Call this before the next table is read.
+    pub(super) fn pass_table(&self) {
+        self.list.slots().all[self.at as usize].tables_passed += 1;
+    }
+
+    pub(super) fn key(&self) -> Box<[u8]> {
+        self.list.slots().all[self.at as usize].key[..].into()
+    }
+
     /// Keeps the request open for an attempt that was given up, until the result is dropped.
     #[cold]
     pub(crate) fn abandon(&self) -> Self {
@@ -188,13 +201,12 @@ impl OpenRequest {
 
     /// Ready when a hold waits for this request.
     pub(crate) fn poll_held(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut slots = self.list.slots();
-        let details = slots.all[self.at as usize].details();
-        if !details.holds.is_empty() {
+        let slot = &mut self.list.slots().all[self.at as usize];
+        if slot.details.as_ref().is_some_and(|details| !details.holds.is_empty()) {
             return Poll::Ready(());
         }
-        if !details.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            details.waker = Some(cx.waker().clone());
+        if !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            slot.waker = Some(cx.waker().clone());
         }
         Poll::Pending
     }
@@ -205,6 +217,9 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         let (slots, at) = (&mut *self.list.slots(), self.at as usize);
         let slot = &mut slots.all[at];
+        if !self.is_abandoned {
+            slot.waker = None;
+        }
         let is_ordinary = slot.details.is_none() && slot.key.capacity() <= KEPT_KEY_BYTES_MAX;
         if is_ordinary || slot.end_part(self.is_abandoned) {
             (slot.is_open, slot.next_free, slots.first_free) = (false, slots.first_free, at);
@@ -219,7 +234,7 @@ mod tests {
     #[test]
     fn hold_counts_only_requests_of_its_row_that_were_open_when_it_began() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list);
+        lists.add(&list, 0);
         let others: Vec<_> = (0..SEARCH_STEP).map(|_| list.enter(b"other")).collect();
         let (ended, open) = (list.enter(b"baker"), list.enter(b"baker"));
         drop(ended);
@@ -247,16 +262,25 @@ mod tests {
     #[test]
     fn hold_finds_a_request_that_came_under_another_name_of_its_row() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list);
+        lists.add(&list, 0);
         let request = list.enter(b"baker.example");
         request.set_main_name(b"baker");
         assert_eq!(lists.hold(|key| key == b"baker").open_requests(), (1, 0));
     }
 
     #[test]
+    fn hold_ignores_a_request_whose_pool_an_earlier_table_has_named() {
+        let (lists, list) = (WorkerLists::default(), Arc::default());
+        lists.add(&list, 1);
+        let (_exception, of_shard) = (list.enter(b"4"), list.enter(b"8"));
+        of_shard.pass_table();
+        assert_eq!(lists.hold(|_| true).open_requests(), (1, 0));
+    }
+
+    #[test]
     fn abandoned_write_counts_for_earlier_and_later_holds_until_it_is_answered() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list);
+        lists.add(&list, 0);
         let request = list.enter(b"baker");
         let earlier = lists.hold(|_| true);
         let abandoned = request.abandon();

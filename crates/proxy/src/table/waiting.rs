@@ -1,18 +1,26 @@
 //! Requests whose pool is not known yet, or turns out to be another one.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::StatusCode;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_route::Reason;
 use ringway_table::DirectoryAnswer;
 use ringway_topology::Partition;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use super::worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, pool_of_answer};
-use crate::exchange::Exchange;
+use crate::exchange::{Exchange, is_node_failure};
 use crate::router_core::RouterCore;
 
 /// In the room for held requests, rows count under numbers from here on, and questions to directories under the number
 /// before. Partitions have lower numbers, and pools higher ones.
 const FIRST_ROW_SHARE: u32 = 1 << 30;
+
+/// How long a move waits for the response to a read. Then the read is held, and sent again.
+const READ_GRACE: Duration = Duration::from_millis(250);
 
 /// The key of a request that must be looked up again.
 pub(crate) struct TableKey {
@@ -63,22 +71,123 @@ pub(crate) async fn wait_for_pool<'r>(
     }
 }
 
-/// A server has answered 421 although a directory named its pool. Asks the directory again, and gives the request the new
-/// pool. `false`: there is no other pool, or the request cannot be repeated.
+/// Ready when a move has waited long enough for this read, which may be a long poll. `grace` is kept between the calls.
+#[inline]
+pub(crate) fn poll_interruption(
+    core: &RouterCore,
+    exchange: &Exchange<'_>,
+    grace: &mut Option<Pin<Box<Sleep>>>,
+    cx: &mut Context<'_>,
+) -> Poll<()> {
+    match &exchange.facts.open_request {
+        Some(open) if exchange.routed.is_safe() && open.poll_held(cx).is_ready() => {
+            poll_grace(core, exchange, &open.key(), grace, cx)
+        }
+        _ => Poll::Pending,
+    }
+}
+
 #[cold]
-pub(crate) async fn find_new_pool<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) -> bool {
+fn poll_grace(
+    core: &RouterCore,
+    exchange: &Exchange<'_>,
+    key: &[u8],
+    grace: &mut Option<Pin<Box<Sleep>>>,
+    cx: &mut Context<'_>,
+) -> Poll<()> {
+    let grace = grace.get_or_insert_with(|| Box::pin(sleep(READ_GRACE)));
+    while grace.as_mut().poll(cx).is_ready() {
+        // The move may have been cancelled, and a table that closes waits for its requests, too.
+        let found = by_key(core, exchange).map(|by_key| {
+            by_key.of_key(key, (&core.tables, &core.dispatcher.pools), &mut None, &mut KeyDetails::default())
+        });
+        if matches!(found, Some(Err(NoPool::Pending(PendingPool::Row(..)))))
+            && exchange.request_body.replayable()
+        {
+            return Poll::Ready(());
+        }
+        grace.as_mut().reset(Instant::now() + READ_GRACE);
+    }
+    Poll::Pending
+}
+
+/// Makes a read that a move has interrupted wait for its pool again.
+#[cold]
+pub(crate) fn leave_pool(exchange: &mut Exchange<'_>) {
+    let key = exchange.facts.open_request.take().map(|open| open.key());
+    exchange.facts.table_key = key.map(|key| Box::new(TableKey { key, is_waiting: true }));
+    exchange.routed.progress.repeat_cause = Some(Reason::Superseded);
+}
+
+/// What a request has found out about the pool that a directory named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PoolDoubt {
+    /// A server has responded with 421.
+    Misdirected,
+    /// No server has got the request.
+    Unreachable(Reason),
+    /// A server has failed, and may have processed the request.
+    Failing,
+}
+
+impl PoolDoubt {
+    /// `result`: the status of the response, or why there is none.
+    #[inline(never)]
+    pub(crate) fn of(result: Result<Option<StatusCode>, Reason>) -> Option<Self> {
+        match result {
+            Ok(Some(StatusCode::MISDIRECTED_REQUEST)) => Some(Self::Misdirected),
+            Ok(status) => status.is_some_and(is_node_failure).then_some(Self::Failing),
+            Err(
+                reason @ (Reason::UpstreamRefused
+                | Reason::UpstreamConnectTimeout
+                | Reason::NoLiveOwner
+                | Reason::NoOwner),
+            ) => Some(Self::Unreachable(reason)),
+            Err(reason) => (reason.status() >= 500).then_some(Self::Failing),
+        }
+    }
+}
+
+/// Makes the directory look the key up again. A dead pool cannot respond with 421.
+#[cold]
+pub(crate) fn doubt_pool(core: &RouterCore, exchange: &Exchange<'_>, doubt: PoolDoubt) {
+    if let Some((by_key, table_key)) = by_key(core, exchange).zip(exchange.facts.table_key.as_ref())
+        && doubt != PoolDoubt::Misdirected
+        && let Some(directory) = by_key.directory(&core.tables, &table_key.key)
+    {
+        directory.doubt(&table_key.key);
+    }
+}
+
+/// Waits for the directory's new answer, and gives the request the new pool. `false`: there is no other pool, or the request
+/// cannot be repeated.
+#[cold]
+pub(crate) async fn find_new_pool<'r>(
+    core: &'r RouterCore,
+    exchange: &mut Exchange<'r>,
+    doubt: PoolDoubt,
+) -> bool {
     let Some((by_key, table_key)) = by_key(core, exchange).zip(exchange.facts.table_key.take()) else {
         return false;
     };
-    let (Some(directory), Some(old)) = (by_key.directory(&core.tables), &exchange.routed.pool.name) else {
+    let (Some(directory), Some(old)) =
+        (by_key.directory(&core.tables, &table_key.key), &exchange.routed.pool.name)
+    else {
         return false;
     };
-    // Later requests need the answer, also if this one cannot be repeated.
-    let answer = directory.answer_again(&table_key.key, old).await;
+    let may_be_repeated = exchange.routed.is_safe() || !exchange.facts.was_sent;
+    let (answer, cause) = match doubt {
+        // Later requests need the answer, also if this one cannot be repeated.
+        PoolDoubt::Misdirected => (directory.answer_again(&table_key.key, old).await, Reason::Misdirected),
+        PoolDoubt::Unreachable(reason) if may_be_repeated => {
+            (directory.newest_answer(&table_key.key).await, reason)
+        }
+        PoolDoubt::Unreachable(_) | PoolDoubt::Failing => return false,
+    };
     let position = pool_of_answer(&answer, &core.dispatcher.pools).ok().flatten();
     let limits = position.filter(|position| *position != exchange.limits.pool).map(|at| &by_key.limits[at]);
     let Some(limits) = limits.filter(|_| exchange.request_body.replayable()) else { return false };
-    exchange.routed.progress.repeat_cause = Some(Reason::Misdirected);
+    exchange.routed.progress.repeat_cause = Some(cause);
     exchange.change_pool(core, limits, &table_key.key);
     true
 }

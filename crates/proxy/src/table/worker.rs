@@ -58,9 +58,9 @@ impl WorkerTable {
         let table = |name: &String| options.tables.keys().position(|other| other == name).unwrap_or(0);
         let open_requests = |name: &str| {
             let mut list = None;
-            for (_, table) in options.tables_from(name) {
+            for (tables_before, (_, table)) in options.tables_from(name).enumerate() {
                 if let Some(lists) = &table.source.0.open_requests {
-                    lists.add(list.get_or_insert_with(Arc::default));
+                    lists.add(list.get_or_insert_with(Arc::default), tables_before);
                 }
             }
             list
@@ -149,8 +149,12 @@ fn find_in_directory(
     details: &mut KeyDetails,
 ) -> Result<Option<usize>, NoPool> {
     let found = directory.find(key, clock::now(), |answer| pool_of_answer(answer, pools));
-    let position =
-        found.map_err(|pending| NoPool::Pending(PendingPool::Answer(directory.clone(), pending)))??;
+    let wait = |pending| NoPool::Pending(PendingPool::Answer(directory.clone(), pending));
+    let position = found.map_err(wait)?.map_err(|problem| match problem {
+        // A reload has removed the pool.
+        NoPool::Missing(_) => directory.doubt(key).map_or(problem, wait),
+        _ => problem,
+    })?;
     details.is_from_directory = position.is_some();
     Ok(position)
 }
@@ -312,7 +316,8 @@ impl LimitsByKey {
                     break choose_by_hash(choices, key).ok_or_else(unlisted)?;
                 }
                 (None, WorkerUnlisted::Table(other)) => {
-                    (table, known) = (&tables[*other], KnownPool::Unknown)
+                    open.inspect(|open| open.pass_table());
+                    (table, known) = (&tables[*other], KnownPool::Unknown);
                 }
             }
         };
@@ -322,14 +327,18 @@ impl LimitsByKey {
         Ok(position)
     }
 
-    /// The first directory among the route's tables.
-    pub(super) fn directory<'t>(&self, tables: &'t [WorkerTable]) -> Option<&'t Directory> {
+    /// The first directory among the route's tables that names a pool for this key.
+    pub(super) fn directory<'t>(&self, tables: &'t [WorkerTable], key: &[u8]) -> Option<&'t Directory> {
         let WorkerPoolByKey::Table(first) = self.by_key else { return None };
         let next = |table: &&'t WorkerTable| match table.unlisted {
             WorkerUnlisted::Table(other) => tables.get(other),
             _ => None,
         };
-        std::iter::successors(tables.get(first), next).find_map(|table| table.source.directory())
+        let all =
+            || std::iter::successors(tables.get(first), next).filter_map(|table| table.source.directory());
+        let has_pool =
+            |directory: &&Directory| matches!(directory.known_answer(key), DirectoryAnswer::Pool(_));
+        all().find(has_pool).or_else(|| all().next())
     }
 }
 

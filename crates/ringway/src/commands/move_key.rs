@@ -63,7 +63,15 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
     let (key, millis) = (percent_encode(args.key.as_bytes()), args.hold_max.as_millis());
     let query = format!("key={key}&to={}&mover={mover}&hold_max={millis}ms", args.to);
     for proxy in &args.without {
-        call(args, RowVerb::Forget, &format!("proxy={}", percent_encode(proxy.as_bytes()))).await?;
+        let forgotten =
+            call(args, RowVerb::Forget, &format!("proxy={}", percent_encode(proxy.as_bytes()))).await?;
+        // No error: a script may repeat the command.
+        if forgotten.was_registered == Some(false) {
+            eprintln!(
+                "warning: no proxy `{}` is registered; `ringway status` shows the names",
+                printable(proxy)
+            );
+        }
     }
     if args.check {
         let checked = call(args, RowVerb::Check, &query).await?;

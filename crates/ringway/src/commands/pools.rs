@@ -90,8 +90,14 @@ pub(super) fn render_tables(tables: &[TableView], findings: &[FindingView]) -> S
         };
         [name.clone(), rows.to_string(), read, source.clone(), state.to_owned()]
     };
-    let proxies =
-        |table: &TableView| format!("proxies of {}: {}\n", table.name, printable(&table.proxies.join(", ")));
+    let proxies = |table: &TableView| {
+        let name = |proxy: &String| match table.silent_proxies.contains(proxy) {
+            true => format!("{} (did not respond to the last move)", printable(proxy)),
+            false => printable(proxy),
+        };
+        let names: Vec<_> = table.proxies.iter().map(name).collect();
+        format!("proxies of {}: {}\n", table.name, names.join(", "))
+    };
     let proxies: String = tables.iter().filter(|table| !table.proxies.is_empty()).map(proxies).collect();
     let rows: Vec<_> = tables.iter().map(row).collect();
     format!("\n{}{proxies}", table(["table", "rows", "read", "source", "state"], &rows))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage};
+use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage, WriteError};
 use ringway_backends::{Endpoint, EtcdOptions};
 use ringway_table::Version;
 use ringway_table::row_move::WriteOutcome;
@@ -17,6 +17,16 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct EtcdRows {
     gateway: Gateway,
     prefix: String,
+    known: Option<KnownRows>,
+}
+
+/// The rows that this client has last reported.
+#[derive(Clone, Copy)]
+struct KnownRows {
+    version: Version,
+    count: usize,
+    /// The rows are the same at this revision.
+    revision: u64,
 }
 
 impl EtcdRows {
@@ -25,13 +35,22 @@ impl EtcdRows {
             Part::Table => options.prefix.clone(),
             Part::Registry => format!("{}{REGISTRY_ENDING}/", options.prefix.trim_end_matches('/')),
         };
-        Self { gateway: Gateway::new(endpoint.clone(), options.tls.clone(), options.login.clone()), prefix }
+        Self {
+            gateway: Gateway::new(endpoint.clone(), options.tls.clone(), options.login.clone()),
+            prefix,
+            known: None,
+        }
     }
 
     pub(super) async fn read_all(&mut self, mut add: impl FnMut(&[u8], &[u8])) -> Result<Version, String> {
-        let start = self.prefix.len();
-        let add = |key: &[u8], value: &[u8]| add(key.get(start..).unwrap_or_default(), value);
-        Ok(Version(self.gateway.read_pages(&self.prefix, PAGE_ROWS, add).await?, 0))
+        let (start, mut count) = (self.prefix.len(), 0);
+        let add = |key: &[u8], value: &[u8]| {
+            count += 1;
+            add(key.get(start..).unwrap_or_default(), value);
+        };
+        let revision = self.gateway.read_pages(&self.prefix, PAGE_ROWS, add).await?;
+        self.known = Some(KnownRows { version: Version(revision, 0), count, revision });
+        Ok(Version(revision, 0))
     }
 
     pub(super) async fn read(&mut self, key: &str) -> Result<(Option<String>, Version), String> {
@@ -48,7 +67,7 @@ impl EtcdRows {
         key: &str,
         value: Option<&str>,
         version: Version,
-    ) -> Result<WriteOutcome, String> {
+    ) -> Result<WriteOutcome, WriteError> {
         let revision = self.gateway.write_key(&format!("{}{key}", self.prefix), value, version.0).await?;
         Ok(revision.map_or(WriteOutcome::Conflict, |revision| WriteOutcome::Written(Version(revision, 0))))
     }
@@ -58,19 +77,32 @@ impl EtcdRows {
         after: Version,
         mut on_change: impl FnMut(Version, Vec<KeyChange>),
     ) -> Result<WatchEnd, String> {
-        let mut watch = self.gateway.watch(&self.prefix, after.0 + 1).await?;
+        self.known.take_if(|known| known.version != after);
+        let (count, revision) = self.known.map_or((0, after.0), |known| (known.count, known.revision));
+        let mut watch = self.gateway.watch(&self.prefix, revision + 1).await?;
         loop {
             match watch.next(SILENCE_MAX).await? {
                 WatchMessage::Changes(mut changes, revision) => {
                     for KeyChange { key, .. } in &mut changes {
                         key.drain(..self.prefix.len().min(key.len()));
                     }
-                    on_change(Version(revision, 0), changes);
+                    let (version, count) =
+                        (Version(revision, 0), count.wrapping_add_signed(watch.added_keys()));
+                    self.known = self.known.map(|_| KnownRows { version, count, revision });
+                    on_change(version, changes);
                 }
                 WatchMessage::Nothing => {}
                 WatchMessage::Silence => return Ok(WatchEnd::Silent),
-                WatchMessage::End => return Ok(WatchEnd::Outdated),
+                WatchMessage::End => break,
             }
         }
+        // etcd has compacted its history, which may have had only changes of other keys.
+        let Some(known) = &mut self.known else { return Ok(WatchEnd::Outdated) };
+        let present = self.gateway.revision_if_unchanged(&self.prefix, known.revision, known.count).await?;
+        let Some(present) = present.filter(|present| *present > known.revision) else {
+            return Ok(WatchEnd::Outdated);
+        };
+        known.revision = present;
+        Ok(WatchEnd::Silent)
     }
 }

@@ -6,7 +6,7 @@ mod store;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ringway_backends::etcd::KeyChange;
+use ringway_backends::etcd::{KeyChange, WriteError};
 use ringway_table::Version;
 use ringway_table::row_move::WriteOutcome;
 use tokio::sync::watch;
@@ -107,14 +107,13 @@ impl RowClient {
         .await
     }
 
-    /// Writes or removes a key, if it has the version that [`Self::read`] has just returned. After an error the outcome is
-    /// unknown.
+    /// Writes or removes a key, if it has the version that [`Self::read`] has just returned.
     pub(crate) async fn write(
         &mut self,
         key: &str,
         value: Option<&str>,
         version: Version,
-    ) -> Result<WriteOutcome, String> {
+    ) -> Result<WriteOutcome, WriteError> {
         let outcome = match &mut self.members[self.used] {
             Member::Etcd(etcd) => etcd.write(key, value, version).await,
             Member::Store(store) => store.write(key, value, version).await,

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
+use ringway_backends::etcd::WriteError;
 use ringway_backends::{ClientTls, HttpConnection};
-use ringway_table::file::{read_rows, write_rows};
+use ringway_table::file::{Doubt, read_rows, read_rows_with_doubts, write_rows};
 use ringway_table::row_move::WriteOutcome;
 use ringway_table::{Version, shown};
 
@@ -30,8 +31,8 @@ const CONFIRMED: (&str, &str) = ("ringway-reads", "confirmed");
 pub(super) struct StoreRows {
     connection: HttpConnection,
     url: HttpUrl,
-    /// The value that [`Self::read`] has found.
-    last: Option<StoredValue>,
+    /// The value that [`Self::read`] has found, and the pools that it knew.
+    last: Option<(StoredValue, BTreeSet<String>)>,
 }
 
 struct StoredValue {
@@ -39,6 +40,7 @@ struct StoredValue {
     tag: Option<HeaderValue>,
     version: Version,
     rows: Vec<(String, String)>,
+    text: Bytes,
 }
 
 impl StoreRows {
@@ -67,7 +69,7 @@ impl StoreRows {
     ) -> Result<(Option<String>, Version), String> {
         let value = self.read_value(pools).await?;
         let text = value.rows.iter().find(|(row, _)| row == key).map(|(_, text)| text.clone());
-        Ok((text, self.last.insert(value).version))
+        Ok((text, self.last.insert((value, pools.clone())).0.version))
     }
 
     pub(super) async fn write(
@@ -75,9 +77,9 @@ impl StoreRows {
         key: &str,
         text: Option<&str>,
         version: Version,
-    ) -> Result<WriteOutcome, String> {
-        let Some(StoredValue { tag, mut rows, .. }) = self.last.take().filter(|last| last.version == version)
-        else {
+    ) -> Result<WriteOutcome, WriteError> {
+        let last = self.last.take().filter(|(last, _)| last.version == version);
+        let Some((StoredValue { tag, mut rows, text: before, .. }, pools)) = last else {
             return Ok(WriteOutcome::Conflict);
         };
         match (rows.iter().position(|(row, _)| row == key), text) {
@@ -85,16 +87,23 @@ impl StoreRows {
             (Some(at), None) => drop(rows.remove(at)),
             (None, text) => rows.extend(text.map(|text| (key.to_owned(), text.to_owned()))),
         }
+        let body = rewrite(&before, &rows, &pools).map_err(|problem| WriteError {
+            problem: format!("the value {} is not rewritten: {problem}", self.url.path),
+            is_refused: true,
+        })?;
         let request = Request::put(&self.url.path).header(CONTENT_TYPE, "text/csv; charset=utf-8");
         let request = match tag {
             Some(tag) => request.header(IF_MATCH, tag),
             None => request.header(IF_NONE_MATCH, "*"),
         };
-        let response = self.send(request, write_rows(&rows).into()).await?;
+        let response = self.send(request, body.into()).await?;
         match response.status() {
             StatusCode::PRECONDITION_FAILED => Ok(WriteOutcome::Conflict),
             status if status.is_success() => Ok(WriteOutcome::Written(self.version_of(&response)?)),
-            _ => Err(self.refusal(&response)),
+            status => {
+                let is_refused = status.is_client_error() || status == StatusCode::INSUFFICIENT_STORAGE;
+                Err(WriteError { problem: self.refusal(&response), is_refused })
+            }
         }
     }
 
@@ -125,7 +134,7 @@ impl StoreRows {
             StatusCode::OK => {}
             // Any other 404 comes from a wrong path.
             StatusCode::NOT_FOUND if String::from_utf8_lossy(response.body()).contains("no_such_key") => {
-                return Ok(StoredValue { tag: None, version: ABSENT, rows });
+                return Ok(StoredValue { tag: None, version: ABSENT, rows, text: Bytes::new() });
             }
             _ => return Err(self.refusal(&response)),
         }
@@ -135,7 +144,12 @@ impl StoreRows {
             Ok(())
         });
         read.map_err(|problem| format!("the value {}: {problem}", self.url.path))?;
-        Ok(StoredValue { tag: response.headers().get(ETAG).cloned(), version, rows })
+        Ok(StoredValue {
+            tag: response.headers().get(ETAG).cloned(),
+            version,
+            rows,
+            text: response.into_body(),
+        })
     }
 
     async fn send(&mut self, request: Builder, body: Bytes) -> Result<Response<Bytes>, String> {
@@ -155,5 +169,45 @@ impl StoreRows {
 
     fn refusal(&self, response: &Response<Bytes>) -> String {
         format!("{} responds with {}: {}", self.url, response.status(), shown(response.body().trim_ascii()))
+    }
+}
+
+/// The text of a value that had the text `before`. A proxy that lacks a pool must not make its own reading that of all proxies.
+fn rewrite(before: &[u8], rows: &[(String, String)], pools: &BTreeSet<String>) -> Result<String, String> {
+    let (text, mut doubt) = (write_rows(rows), None);
+    let on_doubt = |found: Doubt| doubt = doubt.take().or(Some(found).filter(|found| found.depends_on_pools));
+    read_rows_with_doubts(before, pools, |_, _, _| Ok(()), on_doubt)
+        .map_err(|problem| problem.to_string())?;
+    let Some(Doubt { line, cause, remedy, .. }) = doubt else { return Ok(text) };
+    // A header like `acme,db` is a row for a proxy with the pool `db`, so it stays.
+    let before = String::from_utf8_lossy(before);
+    let header = before.trim_start_matches('\u{feff}').lines().nth(line - 1).unwrap_or_default();
+    let names: Vec<_> = header.split([',', ';', '\t', ' ', '|']).filter(|name| !name.is_empty()).collect();
+    let text = format!("{}\n{}", names.join(","), text.split_once('\n').unwrap_or_default().1);
+    let (mut expected, mut is_same) = (rows.iter(), names.len() == 2);
+    let read = read_rows(text.as_bytes(), pools, |_, key, target| {
+        is_same &= expected.next().is_some_and(|row| (&*row.0, &*row.1) == (key, target));
+        Ok(())
+    });
+    let is_same = is_same && read.is_ok() && expected.next().is_none();
+    is_same.then_some(text).ok_or_else(|| format!("line {line}: {cause}; {remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxy_that_lacks_a_pool_loses_no_row_when_it_rewrites_the_value() {
+        let rewritten = |before: &str| {
+            rewrite(
+                before.as_bytes(),
+                &[("b".into(), "south".into())],
+                &["north".into(), "south".into()].into(),
+            )
+        };
+        assert_eq!(rewritten("tenant;pool\nb;north\n").unwrap(), "Key,Pool\nb,south\n");
+        assert_eq!(rewritten("acme;db\nb;north\n").unwrap(), "acme,db\nb,south\n");
+        assert!(rewritten("tenant,cell,home_cell\nb,db,north\n").unwrap_err().contains("not from `cell`"));
     }
 }

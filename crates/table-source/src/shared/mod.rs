@@ -200,7 +200,8 @@ impl SharedTable {
         self.call(commit).await.unwrap_or(false)
     }
 
-    /// Asks all proxies, puts a row on hold, and returns when no proxy has an open request for it.
+    /// Asks all proxies, puts a row on hold, and returns when no proxy has an open request for it. A repeat of the
+    /// order continues its hold.
     ///
     /// # Errors
     /// The move is refused or given up. The row then names its old pool, at the latest after the limit.
@@ -208,12 +209,13 @@ impl SharedTable {
         self.call(async move |follower| follower.hold(order).await).await
     }
 
-    /// Ends the hold of the move with this name. `is_switch`: the row names the new pool afterwards.
+    /// Ends the hold of the move with this name. `is_switch`: the row names the new pool afterwards. A repeat of an
+    /// order that has succeeded succeeds, too.
     ///
     /// # Errors
     /// The row has no such hold, or the source does not answer.
     pub async fn end_hold(&self, row: String, name: String, is_switch: bool) -> Result<Move, MoveRefusal> {
-        self.call(async move |follower| follower.end_hold(&row, name, is_switch).await).await
+        self.call(async move |follower| follower.end_hold_by_order(&row, name, is_switch).await).await
     }
 
     /// Writes or removes a row without a hold.
@@ -224,11 +226,11 @@ impl SharedTable {
         self.call(async move |follower| follower.set_row(&row, target).await).await
     }
 
-    /// Removes a proxy that has ended from the registry.
+    /// Removes a proxy that has ended from the registry. Returns whether it was registered.
     ///
     /// # Errors
-    /// No such proxy is registered, or the source does not answer.
-    pub async fn forget_proxy(&self, proxy: String) -> Result<(), MoveRefusal> {
+    /// The source does not answer.
+    pub async fn forget_proxy(&self, proxy: String) -> Result<bool, MoveRefusal> {
         self.call(async move |follower| follower.forget_proxy(&proxy).await).await
     }
 
@@ -291,6 +293,7 @@ impl Follower {
             never = self.follow_rows() => match never {},
             never = self.follow_registry() => match never {},
             never = self.check_member() => match never {},
+            never = self.check_names() => match never {},
             never = self.keep_record() => match never {},
             never = self.end_expired_holds() => match never {},
         };
@@ -332,9 +335,12 @@ impl Follower {
         Arc::clone(&self.rules.borrow().pools)
     }
 
+    fn is_moving(&self) -> bool {
+        self.registry.has_recent_question() || !self.rows.borrow().held.is_empty()
+    }
+
     fn look_pause(&self) -> Duration {
-        let is_moving = self.registry.has_recent_question() || !self.rows.borrow().held.is_empty();
-        if is_moving { LOOK_PAUSE_IN_MOVE } else { LOOK_PAUSE }
+        if self.is_moving() { LOOK_PAUSE_IN_MOVE } else { LOOK_PAUSE }
     }
 }
 

@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
+use ringway_backends::etcd::WriteError;
 use ringway_table::row_move::{
     HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
     StoredRow, WriteOutcome,
 };
-use ringway_table::{Move, Target, shown};
+use ringway_table::{Lookup, Move, Target, shown};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::registry::read_registry;
@@ -49,14 +50,14 @@ impl Follower {
         self.registry.note_question();
         self.registry.record_changed.notify_one();
         let start = HoldStart::new(id.clone(), order.to.clone(), order.limit);
-        let mut start = if order.is_check { start.check() } else { start };
+        let mut start = if order.is_check { start.check() } else { start.repeatable() };
         let run = async |client: &mut RowClient| self.start_hold(client, &order, &mut start).await;
         let result = self.with_client(Part::Table, run).await;
         questions.borrow_mut().remove(&id);
         self.registry.record_changed.notify_one();
         if result.is_err() && start.may_hold() {
             // If this fails, too, the proxies end the hold when it expires.
-            let _ = self.end_hold(&order.row, id, false).await;
+            let _ = self.cancel_hold(&order.row, id).await;
         }
         result
     }
@@ -77,6 +78,10 @@ impl Follower {
                     return Ok(HeldMove { change, version: 0, remaining: order.limit });
                 }
                 HoldStartStep::Quiet(change, version) => {
+                    // The hold may be that of an earlier call.
+                    let expiry =
+                        self.rows.borrow().follower.expiry_of(order.row.as_bytes()).unwrap_or_default();
+                    let remaining = remaining.min(expiry.saturating_sub(self.started.elapsed()));
                     return Ok(HeldMove { change, version: version.0, remaining });
                 }
                 HoldStartStep::Failed(error) => return Err(MoveRefusal::of(error, order, source_problem)),
@@ -110,7 +115,7 @@ impl Follower {
             HoldStartStep::ReadRow => start.handle_row(self.read_row(client, row).await?),
             HoldStartStep::WriteRow(version, target) => {
                 let outcome = client.write(row, Some(&target.to_string()), version).await;
-                start.handle_write(outcome.clone().unwrap_or(WriteOutcome::Unknown));
+                start.handle_write(outcome_of(&outcome));
                 outcome?;
             }
             HoldStartStep::ReadRegistry => {
@@ -131,12 +136,32 @@ impl Follower {
         Ok(StoredRow { target: text.and_then(|text| text.parse().ok()), version })
     }
 
-    /// `mover`: the id of the move, or its name.
-    pub(super) async fn end_hold(
+    /// `name`: that of the move. The order may be a repeat.
+    pub(super) async fn end_hold_by_order(
+        &self,
+        row: &str,
+        name: String,
+        is_switch: bool,
+    ) -> Result<Move, MoveRefusal> {
+        let find_ended = |stored: Option<&Target>| {
+            let rows = self.rows.borrow();
+            let held = rows.held.get(row.as_bytes()).map(|(change, _)| change);
+            rows.ended.find((row.as_bytes(), &name, is_switch), held, stored).cloned()
+        };
+        self.end_hold(row, name.clone(), is_switch, find_ended).await
+    }
+
+    async fn cancel_hold(&self, row: &str, id: String) -> Result<Move, MoveRefusal> {
+        self.end_hold(row, id, false, |_| None).await
+    }
+
+    /// `mover`: the id of the move, or its name. `find_ended`: the result if the row has no hold of this move.
+    async fn end_hold(
         &self,
         row: &str,
         mover: String,
         is_switch: bool,
+        find_ended: impl Fn(Option<&Target>) -> Option<Move>,
     ) -> Result<Move, MoveRefusal> {
         let mut end = if is_switch { HoldEnd::switch(mover) } else { HoldEnd::cancel(mover) };
         let (mut source_problem, mut may_have_switched) = (None, false);
@@ -145,16 +170,18 @@ impl Follower {
                 HoldEndStep::ReadRow => self.read_row(client, row).await.map(|row| end.handle_row(row)),
                 HoldEndStep::WriteRow(version, target) => {
                     let outcome = client.write(row, Some(&target.to_string()), version).await;
-                    end.handle_write(outcome.clone().unwrap_or(WriteOutcome::Unknown));
-                    may_have_switched |= is_switch && outcome.is_err();
-                    outcome.map(drop)
+                    end.handle_write(outcome_of(&outcome));
+                    may_have_switched |= is_switch && outcome_of(&outcome) == WriteOutcome::Unknown;
+                    outcome.map(drop).map_err(String::from)
                 }
                 HoldEndStep::Ended(change) => return Ok(change),
                 // Another move may have changed the row since.
                 HoldEndStep::Failed(_) if may_have_switched => {
                     return Err(MoveRefusal::unknown_outcome(row, source_problem.take()));
                 }
-                HoldEndStep::Failed(target) => return Err(MoveRefusal::hold_ended(row, target)),
+                HoldEndStep::Failed(target) => {
+                    return find_ended(target.as_ref()).ok_or_else(|| MoveRefusal::hold_ended(row, target));
+                }
             };
             if let Err(problem) = result {
                 source_problem = Some(problem);
@@ -177,7 +204,7 @@ impl Follower {
                 .collect();
             for (row, id) in expired {
                 // Another proxy may have been first.
-                if self.end_hold(&row, id, false).await.is_ok() {
+                if self.cancel_hold(&row, id).await.is_ok() {
                     tracing::warn!(table = self.name, "the hold of {} has expired", shown(row.as_bytes()));
                 }
             }
@@ -186,6 +213,7 @@ impl Follower {
     }
 
     pub(super) async fn set_row(&self, row: &str, target: Option<Target>) -> Result<(), MoveRefusal> {
+        self.check_change(row, target.as_ref())?;
         let text = target.as_ref().map(Target::to_string);
         let failed = |problem: String| MoveRefusal::of_source(&problem);
         let write = async |client: &mut RowClient| loop {
@@ -203,28 +231,64 @@ impl Follower {
             if let Some(change) = stored.target.and_then(Target::into_move) {
                 return Err(MoveRefusal::on_hold(row, Some(change)));
             }
+            if target.is_none() {
+                // Before the removal, so that no proxy takes it for an accident.
+                self.registry.removed.borrow_mut().add(row.as_bytes());
+                self.write_record().await.map_err(failed)?;
+            }
             match client.write(row, text.as_deref(), stored.version).await {
                 Ok(WriteOutcome::Written(_)) => return Ok(()),
                 Ok(_) => {}
-                Err(problem) => return Err(MoveRefusal::unknown_outcome(row, Some(problem))),
+                Err(WriteError { problem, is_refused: true }) => return Err(failed(problem)),
+                Err(WriteError { problem, .. }) => {
+                    return Err(MoveRefusal::unknown_outcome(row, Some(problem)));
+                }
             }
         };
         let result = timeout(ORDER_TIMEOUT, self.with_client(Part::Table, write)).await;
         result.unwrap_or_else(|_| Err(MoveRefusal::unknown_outcome(row, None)))
     }
 
-    pub(super) async fn forget_proxy(&self, proxy: &str) -> Result<(), MoveRefusal> {
+    /// Refuses a row that would stop all changes of the table, or would take keys out of a hold or into it.
+    fn check_change(&self, row: &str, target: Option<&Target>) -> Result<(), MoveRefusal> {
+        let (table, rows) = (self.source.table(), self.rows.borrow());
+        if let Some(problem) = target.and_then(|target| table.check_row(row.as_bytes(), target).err()) {
+            return Err(MoveRefusal::new("bad_row", problem, "correct `key` or `to`"));
+        }
+        let held = match table.lookup() {
+            // The source knows better about the row itself.
+            Lookup::Key => table
+                .find(row.as_bytes())
+                .filter(|found| found.is_other_name)
+                .and_then(|found| rows.held.get_key_value(found.row)),
+            Lookup::Shard(_) | Lookup::Order => rows.held.first_key_value(),
+        };
+        held.map_or(Ok(()), |(row, (change, _))| {
+            Err(MoveRefusal::on_hold(&String::from_utf8_lossy(row), Some(change.clone())))
+        })
+    }
+
+    pub(super) async fn forget_proxy(&self, proxy: &str) -> Result<bool, MoveRefusal> {
         let removed = timeout(ORDER_TIMEOUT, self.replace_record(proxy, None)).await;
         match removed.unwrap_or_else(|_| Err(SILENT.to_owned())) {
             Ok(Some(_)) => {
                 let text =
                     format!("an operator has said that the proxy {} has ended", shown(proxy.as_bytes()));
                 self.add_event("proxy_forgotten", proxy.as_bytes(), text);
-                Ok(())
+                Ok(true)
             }
-            Ok(None) => Ok(()),
+            Ok(None) => Ok(false),
             Err(problem) => Err(MoveRefusal::of_source(&problem)),
         }
+    }
+}
+
+/// A refused write has changed nothing, like one with a conflict.
+fn outcome_of(result: &Result<WriteOutcome, WriteError>) -> WriteOutcome {
+    match result {
+        Ok(outcome) => *outcome,
+        Err(WriteError { is_refused: true, .. }) => WriteOutcome::Conflict,
+        Err(_) => WriteOutcome::Unknown,
     }
 }
 
@@ -282,7 +346,9 @@ impl MoveRefusal {
             "{} is not on hold for this move, whose time may be over; the row {now}, and nothing was changed",
             shown(row.as_bytes())
         );
-        Self::new("hold_ended", detail, "begin the move again, with more time if the copy needs it")
+        let next = "if the row names the old pool, begin the move again, with more time if the copy needs it; if it names \
+                    the new pool, copy nothing";
+        Self::new("hold_ended", detail, next)
     }
 
     fn of(error: MoveError, order: &MoveOrder, source_problem: Option<String>) -> Self {
@@ -338,7 +404,8 @@ impl MoveRefusal {
                         "the move was given up after {limit:?}, and {row} stays where it is: {}",
                         states.join("; ")
                     ),
-                    "try again when the old server has responded, or allow more time",
+                    "try again when the old server has responded, or allow more time; a route for long polls by POST needs \
+                     `access: read`, and bodies within `upstream.replay_bytes`",
                 )
             }
             MoveError::SourceSilent => Self::of_source(source_problem.as_deref().unwrap_or(SILENT)),

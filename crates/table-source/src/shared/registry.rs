@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringway_backends::etcd::KeyChange;
 use ringway_proxy::HeldRow;
 use ringway_table::row_move::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome};
-use ringway_table::{Table, Version};
+use ringway_table::{RemovedRows, Table, Version};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +21,8 @@ use crate::client::{CurrentMember, Part, RowClient, WatchEnd};
 const QUIET_CHECK_PAUSE: Duration = Duration::from_millis(2);
 /// For this long after a question, a hold may follow.
 const QUESTION_TIME: Duration = Duration::from_secs(2);
+/// A proxy counts as silent if it has not answered a question that lasted this long.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Longest pause after another proxy has written first. In ringway's store, all records are in one value.
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Longest time for the removal of the own record.
@@ -35,6 +37,10 @@ pub(super) struct RegistryState {
     pub(super) questions: RefCell<BTreeMap<String, String>>,
     /// `None` while the pool is being checked.
     answers: RefCell<BTreeMap<String, Option<PoolAnswer>>>,
+    /// For each question: since when it is asked, and the proxies that have not answered.
+    unanswered: RefCell<BTreeMap<String, (Instant, BTreeSet<String>)>>,
+    /// The rows that this proxy has removed by an order.
+    pub(super) removed: RefCell<RemovedRows>,
     last_question: Cell<Option<Instant>>,
     /// The own record in the source, and a version of the registry that has it.
     written: RefCell<Option<(String, Version)>>,
@@ -49,6 +55,24 @@ impl RegistryState {
 
     pub(super) fn note_question(&self) {
         self.last_question.set(Some(Instant::now()));
+    }
+
+    /// Adds the proxies that have let a question end without an answer, and removes those that have answered or left.
+    fn update_silent(&self, seen: &Registry, silent: &mut Vec<String>) {
+        let mut unanswered = self.unanswered.borrow_mut();
+        let mut ended = std::mem::take(&mut *unanswered);
+        for id in seen.values().flat_map(|record| record.questions.keys()) {
+            let since = ended.remove(id).map_or_else(Instant::now, |(since, _)| since);
+            let proxies = seen.iter().filter(|(_, record)| !record.answers.contains_key(id));
+            let proxies: BTreeSet<_> = proxies.map(|(proxy, _)| proxy.clone()).collect();
+            silent.retain(|proxy| proxies.contains(proxy));
+            unanswered.insert(id.clone(), (since, proxies));
+        }
+        let long_ones = ended.into_values().filter(|(since, _)| since.elapsed() >= ANSWER_TIME);
+        silent.extend(long_ones.flat_map(|(_, proxies)| proxies));
+        silent.retain(|proxy| seen.contains_key(proxy));
+        silent.sort();
+        silent.dedup();
     }
 }
 
@@ -79,6 +103,7 @@ impl Follower {
             questions: self.registry.questions.borrow().clone(),
             answers: answers.iter().filter_map(|(id, answer)| Some((id.clone(), (*answer)?))).collect(),
             holds: rows.held.values().map(|(change, row)| (change.mover.clone(), count_of(row))).collect(),
+            removed: self.registry.removed.borrow().clone(),
         }
     }
 
@@ -158,7 +183,14 @@ impl Follower {
                 None
             });
         }
-        self.status.send_modify(|status| status.proxies = seen.keys().cloned().collect());
+        self.status.send_modify(|status| {
+            status.proxies = seen.keys().cloned().collect();
+            self.registry.update_silent(&seen, &mut status.silent_proxies);
+        });
+        let has_removals = self.rows.borrow_mut().changes.set_registry(&seen);
+        if has_removals {
+            self.apply_changes(false);
+        }
         self.registry.record_changed.notify_one();
         self.registry.seen_changed.notify_waiters();
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
 use ringway_proxy::HeldRow;
-use ringway_table::row_move::{FollowerStep, RowFollower};
+use ringway_table::row_move::{EndedMoves, FollowerStep, RowFollower};
 use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
 use tokio::time::{Instant, sleep};
 
@@ -17,13 +17,19 @@ use crate::client::{Part, RowClient, WatchEnd};
 const WATCH_FAILURES_REPORTED: u32 = 3;
 const WORKING_WATCH_TIME: Duration = Duration::from_secs(2);
 
+/// Pause between two checks of the rows with `=KEY`. A check is a pass over all rows.
+const NAME_CHECK_PAUSE: Duration = Duration::from_secs(2);
+
 /// What a proxy knows of the rows.
 #[derive(Default)]
 pub(super) struct RowsState {
     pub(super) follower: RowFollower,
-    changes: TableChanges,
+    pub(super) changes: TableChanges,
     /// The holds in use, and the requests that each waits for.
     pub(super) held: BTreeMap<Key, (Move, HeldRow)>,
+    pub(super) ended: EndedMoves,
+    /// A row with `=KEY` that leads to no pool.
+    name_problem: Option<String>,
     /// Why the source cannot be read.
     source_problem: Option<String>,
     /// Number of watches in a row that failed soon, and the last problem.
@@ -75,6 +81,22 @@ impl Follower {
             let pause = self.rows.borrow_mut().handle_failure(step, problem);
             self.report(0);
             sleep(pause).await;
+        }
+    }
+
+    /// Reports rows with `=KEY` that lead to no pool. Their keys count as unlisted.
+    pub(super) async fn check_names(&self) -> Infallible {
+        let mut checked = Version::default();
+        loop {
+            sleep(NAME_CHECK_PAUSE).await;
+            let table = self.source.table();
+            // A hold must not wait for the check.
+            if table.version() != checked && !self.is_moving() {
+                checked = table.version();
+                self.rows.borrow_mut().name_problem =
+                    table.check_names().err().map(|problem| problem.to_string());
+                self.report(0);
+            }
         }
     }
 
@@ -156,7 +178,8 @@ impl Follower {
         rows.held.retain(|row, (change, _)| {
             let is_held = holds.get(row) == Some(change);
             if !is_held {
-                self.add_end_event(row, change, &table);
+                let is_switched = self.add_end_event(row, change, &table);
+                rows.ended.add(row, change, is_switched);
             }
             is_held
         });
@@ -171,14 +194,16 @@ impl Follower {
         self.registry.record_changed.notify_one();
     }
 
-    fn add_end_event(&self, row: &[u8], change: &Move, table: &Table) {
+    /// Returns whether the key has moved.
+    fn add_end_event(&self, row: &[u8], change: &Move, table: &Table) -> bool {
         let (key, name, Move { from, to, .. }) = (shown(row), change.name(), change);
         // A second move may have begun since.
         let pool = target_of_row(table, row).and_then(|target| match target {
             Target::Pool(pool) => Some(pool),
             other => Some(other.into_move()?.from),
         });
-        match pool.as_ref() == Some(to) {
+        let is_switched = pool.as_ref() == Some(to);
+        match is_switched {
             true => {
                 self.add_event("row_moved", row, format!("{key} was moved from {from} to {to} by {name}"))
             }
@@ -187,6 +212,7 @@ impl Follower {
                 self.add_event("row_move_cancelled", row, text);
             }
         }
+        is_switched
     }
 
     pub(super) fn add_event(&self, kind: &'static str, subject: &[u8], text: String) {
@@ -207,7 +233,8 @@ impl Follower {
         });
         let problem = (rows.follow_problem().cloned())
             .or(lost_rows)
-            .or_else(|| Some(format!("{}: {}", self.origin, rows.changes.invalid_row()?)));
+            .or_else(|| Some(format!("{}: {}", self.origin, rows.changes.invalid_row()?)))
+            .or_else(|| Some(format!("{}: {}", self.origin, rows.name_problem.as_ref()?)));
         let missing_pool = self.missing_pool(&table);
         self.status.send_modify(|status| {
             if let Some(problem) = problem.as_ref().filter(|_| problem != status.problem) {

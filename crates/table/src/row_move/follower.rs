@@ -80,6 +80,12 @@ impl RowFollower {
         expired.map(|(row, (change, _))| (row, change))
     }
 
+    /// When this proxy lets the hold of a row expire.
+    #[must_use]
+    pub fn expiry_of(&self, row: &[u8]) -> Option<Duration> {
+        self.holds.get(row).map(|(change, since)| *since + change.limit)
+    }
+
     /// When the next hold expires.
     #[must_use]
     pub fn next_expiry(&self) -> Option<Duration> {

@@ -21,13 +21,15 @@
 //! 5. A proxy never goes back to an older version of the table.
 //! 6. A proxy registers before it reads the table, and the mover lists the proxies after it has written the hold.
 //! 7. A proxy begins with the newest rows, and not with those of a replica that lags.
-//! 8. A second mover never continues the hold of another one.
+//! 8. A second mover never continues the hold of another one. A mover is known by its name.
 //! 9. The command gets the version of the hold, so that the new pool can refuse the copy of an earlier mover.
 
+mod ended;
 mod follower;
 mod mover;
 mod record;
 
+pub use ended::EndedMoves;
 pub use follower::{FollowerStep, RowFollower};
 pub use mover::{HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MoveError, StoredRow, WriteOutcome};
 pub use record::{MOVES_MAX, OpenRequestCount, PoolAnswer, ProxyRecord, Registry};

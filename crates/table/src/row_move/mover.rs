@@ -83,6 +83,7 @@ enum StartPhase {
 pub struct HoldStart {
     change: Move,
     is_check: bool,
+    is_repeatable: bool,
     is_asked: bool,
     may_hold: bool,
     row_version: Version,
@@ -96,6 +97,7 @@ impl HoldStart {
         Self {
             change: Move { from: String::new(), to, limit, mover: id },
             is_check: false,
+            is_repeatable: false,
             is_asked: false,
             may_hold: false,
             row_version: Version::default(),
@@ -107,6 +109,12 @@ impl HoldStart {
     #[must_use]
     pub fn check(self) -> Self {
         Self { is_check: true, ..self }
+    }
+
+    /// The same, but it continues a hold with the same [name](Move::name) and the same new pool: the call is a repeat.
+    #[must_use]
+    pub fn repeatable(self) -> Self {
+        Self { is_repeatable: true, ..self }
     }
 
     /// Whether the hold was written, or may have been.
@@ -134,6 +142,13 @@ impl HoldStart {
         self.phase = match row.target {
             // The write whose outcome was unknown.
             Some(Target::Hold(Some(change))) if change.mover == self.change.mover => {
+                StartPhase::Waiting(row.version, BTreeMap::new())
+            }
+            Some(Target::Hold(Some(change)))
+                if self.is_repeatable
+                    && (change.name(), &change.to) == (self.change.name(), &self.change.to) =>
+            {
+                self.change = change;
                 StartPhase::Waiting(row.version, BTreeMap::new())
             }
             Some(Target::Hold(other)) => failed(MoveError::OnHold(other)),

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::RemovedRows;
+
 /// Largest number of questions, of answers and of holds in one record. Further moves get no answer, and are given up.
 pub const MOVES_MAX: usize = 32;
 
@@ -11,7 +13,7 @@ pub type Registry = BTreeMap<String, ProxyRecord>;
 
 /// The state of one proxy. Only this proxy writes it. All maps are by the id of a move.
 ///
-/// The text form is one line: `proxy ask=ID,POOL answer=ID,ready hold=ID,WAITING,ABANDONED`.
+/// The text form is one line: `proxy ask=ID,POOL answer=ID,ready hold=ID,WAITING,ABANDONED removed=HASH`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProxyRecord {
     /// The moves that this proxy prepares, with their new pools.
@@ -20,6 +22,8 @@ pub struct ProxyRecord {
     pub answers: BTreeMap<String, PoolAnswer>,
     /// The holds that it applies, with the requests that are still open at the old pool.
     pub holds: BTreeMap<String, OpenRequestCount>,
+    /// The last rows that it has removed by an order.
+    pub removed: RemovedRows,
 }
 
 /// Whether a proxy can send requests to a pool.
@@ -82,6 +86,7 @@ impl ProxyRecord {
                         record.holds.insert(id.to_owned(), OpenRequestCount { waiting, abandoned });
                     }
                 }
+                ("removed", &[hash]) => record.removed.extend(u64::from_str_radix(hash, 16)),
                 _ => {}
             }
         }
@@ -101,7 +106,7 @@ impl fmt::Display for ProxyRecord {
         for (id, OpenRequestCount { waiting, abandoned }) in self.holds.iter().take(MOVES_MAX) {
             write!(f, " hold={id},{waiting},{abandoned}")?;
         }
-        Ok(())
+        self.removed.hashes().try_for_each(|hash| write!(f, " removed={hash:x}"))
     }
 }
 

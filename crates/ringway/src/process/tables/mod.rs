@@ -92,7 +92,9 @@ impl Tables {
                     }));
                     Ok(table.follower.clone())
                 }
-                None => self.start(&name, &settings, &pools).inspect(|_| new.push(name.clone())),
+                None => self
+                    .start(&name, &settings, &pools, running.get(&name))
+                    .inspect(|_| new.push(name.clone())),
             };
             match follower {
                 Ok(follower) => drop(prepared.insert(name, RunningTable { settings, follower })),
@@ -115,6 +117,7 @@ impl Tables {
         name: &str,
         settings: &TableSettings,
         pools: &Arc<BTreeSet<String>>,
+        in_use: Option<&RunningTable>,
     ) -> anyhow::Result<TableFollower> {
         let name = name.to_owned();
         Ok(match &settings.rows {
@@ -122,7 +125,12 @@ impl Tables {
                 TableFollower::File(FileTable::start(name, settings.of_file(path), Arc::clone(pools))?)
             }
             RowSource::Directory(options) => {
-                TableFollower::Directory(AskedTable::start(name, options.clone(), Arc::clone(pools)))
+                TableFollower::Directory(match in_use.map(|table| &table.follower) {
+                    Some(TableFollower::Directory(table)) => {
+                        table.start_successor(options.clone(), Arc::clone(pools))
+                    }
+                    _ => AskedTable::start(name, options.clone(), Arc::clone(pools)),
+                })
             }
             RowSource::Shared(source) => {
                 let context = self.context.clone();
@@ -272,7 +280,9 @@ impl RunningTable {
     }
 
     fn view(&self, name: &str) -> TableView {
-        let TableStatus { read_at, problem, missing_pool, holds, proxies, rows_changed, .. } = self.status();
+        let TableStatus {
+            read_at, problem, missing_pool, holds, proxies, silent_proxies, rows_changed, ..
+        } = self.status();
         let RowSummary { removed, on_hold, first_on_hold } = self.source().summary();
         let source = match &self.settings.rows {
             RowSource::File(path) => {
@@ -311,6 +321,7 @@ impl RunningTable {
             rows_removed: removed,
             holds,
             proxies,
+            silent_proxies,
         }
     }
 }
