@@ -57,7 +57,7 @@ impl Photos {
                 return without_body("401 Unauthorized");
             }
             if user.starts_with("late") {
-                std::thread::sleep(Duration::from_millis(500));
+                ringway_testkit::wait::wait_for(Duration::from_millis(500));
             }
             if user.starts_with("slow") {
                 slow.wait();

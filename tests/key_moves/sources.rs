@@ -164,6 +164,16 @@ fn row_keeps_its_lease_in_a_move_and_a_circle_of_names_is_reported() {
     ["hold", "switch"].iter().for_each(|verb| proxy.call_ok(verb, TO_SOUTH));
     assert_eq!(firms.etcd().call("/v3/kv/range", &json!({ "key": key }))["kvs"][0]["lease"], lease);
 
+    for row in ["i", "j", "k", "l", "m", "n"] {
+        proxy.call_ok("set", &format!("key={row}&to=north"));
+    }
+    for (row, main) in [("i", "j"), ("j", "k"), ("k", "l"), ("l", "m")] {
+        proxy.call_ok("set", &format!("key={row}&to=%3D{main}"));
+    }
+    proxy.call_ok("set", "key=m&to=south");
+    proxy.wait_for_server("i", "south");
+    assert_eq!(proxy.call("set", "key=m&to=%3Dn").reason(), "bad_row");
+
     firms
         .etcd()
         .change(&[("a", "=b"), ("b", "=a")].map(|(key, to)| (format!("/firms/{key}"), Some(to.to_owned()))));

@@ -5,6 +5,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
 use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, outcome};
 use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run_ok, succeed};
 
@@ -289,6 +291,28 @@ fn each_call_of_a_move_can_be_repeated_at_any_proxy() {
             ("hold_ended".into(), server.into())
         );
     }
+}
+
+#[test]
+fn switch_is_refused_while_a_write_is_open_at_the_old_pool() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    std::thread::scope(|scope| {
+        let open = scope.spawn(|| write(&proxy, "/poll", "entry"));
+        eventually("the write", || (firms.north.gate.waiting() > 0).then_some(()));
+        let hold = scope.spawn(|| proxy.call_ok("hold", TO_SOUTH));
+        let records =
+            serde_json::json!({ "key": "L2Zpcm1zLnByb3hpZXMv", "range_end": "L2Zpcm1zLnByb3hpZXMw" });
+        eventually("the report in /firms.proxies/", || {
+            let record = firms.etcd().call("/v3/kv/range", &records)["kvs"][0]["value"].as_str()?.to_owned();
+            String::from_utf8(BASE64_STANDARD.decode(record).ok()?).ok()?.contains(" hold=").then_some(())
+        });
+        let refusal = proxy.call("switch", TO_SOUTH).reason();
+        firms.north.gate.open();
+        assert_eq!((refusal, open.join().unwrap()), ("not_quiet".into(), "north".into()));
+        hold.join().unwrap();
+    });
+    proxy.call_ok("switch", TO_SOUTH);
 }
 
 #[test]

@@ -32,7 +32,7 @@ const LATE_TIME_MAX: Duration = Duration::from_secs(5);
 const WITNESSES_MAX: usize = 8;
 /// Number of such keys without which a 404 for a new key counts unchecked. Fewer keys may really all be gone.
 const WITNESSES_MIN_FOR_NEW_KEY: usize = 4;
-/// How long the result of such a check stands for further ones.
+/// How long a directory that has denied all of those keys is not asked for them again.
 const CHECK_TIME: Duration = Duration::from_secs(1);
 /// How long a directory that has denied all of those keys counts as failed, unless it names a pool.
 const DENIAL_REPORTED_TIME: Duration = Duration::from_secs(60);
@@ -58,12 +58,14 @@ struct Asker {
     /// The key of the last question, if that has failed.
     failed_key: Mutex<Option<Vec<u8>>>,
     evidence: Mutex<Evidence>,
+    /// One 404 is checked at a time, and the result stands for all that came before. So invented keys add little load.
+    checking: tokio::sync::Mutex<()>,
 }
 
 /// What is known about whether the directory's 404 can be trusted.
 #[derive(Debug, Default)]
 struct Evidence {
-    /// The last key for which it has named a pool, and when.
+    /// The last key for which it has named a pool, and when it was asked.
     confirmed: Option<(Key, Instant)>,
     /// When it last denied all keys that were looked up, and their number. `None` if it has named a pool since.
     denied: Option<(Instant, usize)>,
@@ -138,6 +140,7 @@ impl AskedTable {
             status: Mutex::default(),
             failed_key: Mutex::default(),
             evidence: Mutex::default(),
+            checking: tokio::sync::Mutex::default(),
         });
         tokio::spawn(Arc::clone(&asker).run(questions));
         Self { source: TableSource::of_directory(directory), asker }
@@ -219,7 +222,16 @@ impl Asker {
             }
         };
         if answer == Ok(DirectoryAnswer::Unlisted) {
-            answer = self.confirm_absence(&question).await.map(|()| DirectoryAnswer::Unlisted);
+            // The 404 may come from a fault that has just ended.
+            let confirm = async {
+                match self.has_other_key(&question).await? {
+                    true => self.ask(&key).await,
+                    false => Ok(DirectoryAnswer::Unlisted),
+                }
+            };
+            let checked = timeout(*wait_max + LATE_TIME_MAX, confirm).await;
+            answer =
+                checked.unwrap_or_else(|_| Err(format!("{}: no response for a known key", url.endpoint)));
         }
         if !is_late {
             self.record(&key, answer.as_ref());
@@ -228,27 +240,28 @@ impl Asker {
     }
 
     /// Checks that the directory still knows another key. An ingress without its service responds with 404 to everything.
-    async fn confirm_absence(&self, question: &DirectoryQuestion) -> Result<(), String> {
+    /// `false`: too few keys are known for that.
+    async fn has_other_key(&self, question: &DirectoryQuestion) -> Result<bool, String> {
         let needed = if question.has_known_pool() { 1 } else { WITNESSES_MIN_FOR_NEW_KEY };
         let denial =
             || Err(format!("{} responds with 404 for all keys that it has known", self.options.url.endpoint));
+        let answered_at = Instant::now();
+        let _one_at_a_time = self.checking.lock().await;
         let (confirmed, round) = {
             let mut evidence = lock(&self.evidence);
             let is_recent = |at: &Instant| at.elapsed() < CHECK_TIME;
             if evidence.denied.is_some_and(|(at, count)| is_recent(&at) && count >= needed) {
                 return denial();
             }
-            // A flood of invented keys must not double the load.
-            if !question.has_known_pool() && evidence.confirmed.as_ref().is_some_and(|(_, at)| is_recent(at))
-            {
-                return Ok(());
+            if evidence.confirmed.as_ref().is_some_and(|(_, asked_at)| *asked_at >= answered_at) {
+                return Ok(true);
             }
             evidence.checks += 1;
             (evidence.confirmed.clone().map(|(key, _)| key), evidence.checks)
         };
         let mut witnesses = question.other_known_keys(WITNESSES_MAX, round);
         if witnesses.len() < needed {
-            return Ok(());
+            return Ok(false);
         }
         // The last key with a pool is the most likely one to have it still.
         if let Some(key) =
@@ -260,7 +273,7 @@ impl Asker {
         }
         for key in &witnesses {
             if self.ask(key).await? != DirectoryAnswer::Unlisted {
-                return Ok(());
+                return Ok(true);
             }
         }
         lock(&self.evidence).denied = Some((Instant::now(), witnesses.len()));
@@ -269,6 +282,7 @@ impl Asker {
 
     async fn ask(&self, key: &[u8]) -> Result<DirectoryAnswer, String> {
         let DirectoryOptions { url, tls, timeout, token, .. } = &self.options;
+        let asked_at = Instant::now();
         let mut request = Request::get(url.path.replace(KEY, &percent_encode(key, ENCODED).to_string()));
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, token.header());
@@ -282,7 +296,7 @@ impl Asker {
             .map_err(|problem| format!("{} {problem}", url.endpoint))?;
         if answer != DirectoryAnswer::Unlisted {
             let mut evidence = lock(&self.evidence);
-            (evidence.confirmed, evidence.denied) = (Some((key.into(), Instant::now())), None);
+            (evidence.confirmed, evidence.denied) = (Some((key.into(), asked_at)), None);
         }
         Ok(answer)
     }

@@ -69,6 +69,8 @@ pub struct TableChanges {
     holds: BTreeMap<Key, Move>,
     /// The hashes of rows that an operator has removed by name.
     ordered_removals: BTreeSet<u64>,
+    /// Removed rows wait for a confirmation. They still do when most rows are back.
+    is_waiting: bool,
 }
 
 impl TableChanges {
@@ -186,6 +188,7 @@ impl TableChanges {
                 _ => drop(self.holds.remove(&key)),
             }
         }
+        self.is_waiting = keeps_rows;
         Ok((table, count))
     }
 
@@ -206,7 +209,11 @@ impl TableChanges {
             .filter(|(key, target)| self.is_ordered_removal(key, target.as_ref()) && is_listed(key));
         let counts =
             LoadCounts { before: in_use.len() - ordered.count(), after, changed: self.pending.len() };
-        (counts.has_lost_most() && counts.before - after > 1).then_some(counts)
+        let is_lost = |(key, target): (&Key, &Option<Target>)| {
+            target.is_none() && is_listed(key) && !self.is_ordered_removal(key, None)
+        };
+        let still_waits = self.is_waiting && self.pending.iter().any(is_lost);
+        (still_waits || (counts.has_lost_most() && counts.before - after > 1)).then_some(counts)
     }
 
     /// A hash of the keys of all changes that are not in use. It is the same in all processes.
@@ -352,6 +359,18 @@ mod tests {
         };
         assert_eq!(removed_by_order(&["a"]), "b,x;c,x;d,x;e,x");
         assert_eq!(removed_by_order(&["a", "b", "c", "d"]), "e,x");
+    }
+
+    #[test]
+    fn removed_rows_wait_until_the_last_one_is_back() {
+        let mut follower = Follower::new(Lookup::Key, "a,x;b,x;c,x;d,x");
+        follower.read("a,x").unwrap();
+        for row in ["b", "c", "d"] {
+            assert!(follower.changes.unconfirmed(&follower.table).is_some());
+            follower.change(row, Some("x")).unwrap();
+            assert_eq!(follower.rows(), "a,x;b,x;c,x;d,x");
+        }
+        assert_eq!(follower.change("d", None), Ok(1));
     }
 
     #[test]

@@ -154,6 +154,13 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("acme,pod\nglobex,south\n", "read as a header"),
         ("shard,count,tenant\nnorth,12,acme\nsouth,7,globex\n", "not from `tenant`"),
         ("acme\\_eu,north\n", "an escape"),
+        ("madrid,Pod\nglobex,south\n", "read as a header"),
+        ("Hotel Name   Pool\nGrand Hotel   north\n", "read as several columns"),
+        ("a,north\n#general,south # chat\n", "read as a comment"),
+        ("tenant pool note\na north big\n#general south chat\n", "read as a comment"),
+        ("pool,tenant\nnorth,acme # moved\n", "has a comment"),
+        ("acme\\r,north\n", "an escape"),
+        ("www.harbo…,north\n", "shortened"),
         ("a,nrth\ntenant,pool\nb,south\n", "skipped as a title"),
     ] {
         let found = doubts(text);

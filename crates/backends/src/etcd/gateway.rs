@@ -293,11 +293,13 @@ impl Gateway {
     /// refuses a reused token, the request is repeated after another login.
     async fn send(&mut self, path: &str, message: &serde_json::Value) -> Result<Response<Incoming>, String> {
         if self.token.is_some() {
-            let response = self.exchange(path, message).await?;
-            if response.status() == StatusCode::OK {
-                return Ok(response);
+            let response = self.exchange(path, message).await;
+            if response.as_ref().is_ok_and(|response| response.status() == StatusCode::OK) {
+                return response;
             }
+            // Also without a response: a restored etcd lets a token wait that is newer than its backup.
             self.token = None;
+            response?;
         }
         self.token = self.log_in().await?;
         let response = self.successful(path, message).await;

@@ -36,7 +36,12 @@ impl TableFile {
         };
         read_rows(text()?, pools, add_aliased).ok()?;
         let doubts = RefCell::new(Doubts::default());
+        let mut digits = None;
         let on_row = |line, key: &str, _: &str| {
+            if let Some((cause, remedy)) = of_bound(key, &mut digits).filter(|_| self.lookup == Lookup::Order)
+            {
+                doubts.borrow_mut().add(Doubt::new(line, format!("`{}` {cause}", echo(key)), remedy));
+            }
             if let Some((cause, remedy)) = of_key(key).filter(|_| !aliased.contains(key)) {
                 doubts.borrow_mut().add(Doubt::new(line, cause, remedy));
             }
@@ -61,6 +66,22 @@ impl Doubts {
     }
 }
 
+/// The cause and the remedy if the first key of a range is written for another order. `digits`: of the first number so far.
+fn of_bound(key: &str, digits: &mut Option<usize>) -> Option<(&'static str, &'static str)> {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_range =
+        |(first, last): (&str, &str)| (is_number(first) && is_number(last)) || first.len() + last.len() == 2;
+    if key.split_once('-').is_some_and(is_range) {
+        return Some(("is the first key of its row, and no range", "write only the first key of each range"));
+    }
+    // `0` comes first in both orders.
+    let has_other_length = is_number(key) && key != "0" && *digits.get_or_insert(key.len()) != key.len();
+    has_other_length.then_some((
+        "is compared byte by byte, so `1000` comes before `500`",
+        "give all keys the same number of digits, or use `key: { mod: … }`",
+    ))
+}
+
 /// The cause and the remedy. A trace of another format comes first, because it says more than a broken rule.
 fn of_key(key: &str, pools: &BTreeSet<String>, routes: &[RouteKeys<'_>]) -> Option<(String, &'static str)> {
     if let Some((cause, remedy)) = doubt_of_key(key, pools) {
@@ -69,4 +90,17 @@ fn of_key(key: &str, pools: &BTreeSet<String>, routes: &[RouteKeys<'_>]) -> Opti
     let rule = broken_rule(routes, key)?;
     let remedy = "write the key as the routes of this table read it, or remove the row";
     Some((format!("no request has the key `{}`: {rule}", echo(key)), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_that_are_ranges_or_numbers_of_several_lengths_are_doubted() {
+        let mut digits = None;
+        let doubted = ["a", "eu-west", "a-d", "0-99", "0", "500", "900", "1000"]
+            .map(|key| of_bound(key, &mut digits).is_some());
+        assert_eq!(doubted, [false, false, true, true, false, false, false, true]);
+    }
 }

@@ -1,6 +1,7 @@
 //! `ringway move`: holds the requests of a key, runs the operator's command, and switches the key to another pool.
 
 use std::ffi::OsString;
+use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
@@ -67,9 +68,10 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
             call(args, RowVerb::Forget, &format!("proxy={}", percent_encode(proxy.as_bytes()))).await?;
         // No error: a script may repeat the command.
         if forgotten.was_registered == Some(false) {
-            eprintln!(
-                "warning: no proxy `{}` is registered; `ringway status` shows the names",
-                printable(proxy)
+            let name = printable(proxy);
+            let _ = writeln!(
+                io::stderr(),
+                "warning: no proxy `{name}` is registered; `ringway status` shows the names"
             );
         }
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use ringway_backends::etcd::WriteError;
 use ringway_table::row_move::{
     HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
-    StoredRow, WriteOutcome,
+    Registry, StoredRow, WriteOutcome,
 };
-use ringway_table::{Lookup, Move, Target, shown};
+use ringway_table::{Lookup, Move, Target, Update, Version, shown};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::registry::read_registry;
@@ -18,6 +18,8 @@ use crate::client::{ABSENT, Part, RowClient};
 
 /// Longest time for an order that changes one row.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time for which a switch waits for the registry.
+const QUIET_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failure of the source within an order.
 const ORDER_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A mover reads the registry again after this time, even if no change was reported.
@@ -143,12 +145,40 @@ impl Follower {
         name: String,
         is_switch: bool,
     ) -> Result<Move, MoveRefusal> {
+        if is_switch {
+            self.check_quiet(row, &name).await?;
+        }
         let find_ended = |stored: Option<&Target>| {
             let rows = self.rows.borrow();
             let held = rows.held.get(row.as_bytes()).map(|(change, _)| change);
             rows.ended.find((row.as_bytes(), &name, is_switch), held, stored).cloned()
         };
         self.end_hold(row, name.clone(), is_switch, find_ended).await
+    }
+
+    /// Refuses the switch of a tool that has not waited for the result of its `hold`. A proxy without a report does not count:
+    /// it may have started during the hold.
+    async fn check_quiet(&self, row: &str, name: &str) -> Result<(), MoveRefusal> {
+        let held = self.rows.borrow().held.get(row.as_bytes()).map(|(change, _)| change.clone());
+        let Some(Move { mover, .. }) = held.filter(|change| change.name() == name) else { return Ok(()) };
+        let busy = |registry: &Registry| {
+            registry.iter().find_map(|(proxy, record)| {
+                record
+                    .holds
+                    .get(&mover)
+                    .filter(|open| !open.is_quiet())
+                    .map(|open| busy_state(proxy, Some(*open)))
+            })
+        };
+        // A tool that has waited must not fail because of this check.
+        let registry = timeout(QUIET_CHECK_TIMEOUT, self.with_client(Part::Registry, read_registry)).await;
+        registry.ok().and_then(|read| busy(&read.ok()?.1)).map_or(Ok(()), |state| {
+            Err(MoveRefusal::new(
+                "not_quiet",
+                state,
+                "wait until `hold` responds with 200, and copy afterwards",
+            ))
+        })
     }
 
     async fn cancel_hold(&self, row: &str, id: String) -> Result<Move, MoveRefusal> {
@@ -222,6 +252,7 @@ impl Follower {
                 if main == row || matches!(of_main, None | Some(Target::SameAs(_))) {
                     return Err(MoveRefusal::no_main_name(main));
                 }
+                self.check_names_after([(row, target.clone()), (main, of_main)])?;
             }
             let stored = self.read_row(client, row).await.map_err(failed)?;
             // A table with only this row would send all other keys elsewhere.
@@ -247,6 +278,18 @@ impl Follower {
         };
         let result = timeout(ORDER_TIMEOUT, self.with_client(Part::Table, write)).await;
         result.unwrap_or_else(|_| Err(MoveRefusal::unknown_outcome(row, None)))
+    }
+
+    /// Refuses to make a row another name if its own other names would then lead too far.
+    fn check_names_after(&self, changed: [(&str, Option<Target>); 2]) -> Result<(), MoveRefusal> {
+        let table = self.source.table();
+        if table.row(changed[0].0.as_bytes()).is_none() || table.check_names().is_err() {
+            return Ok(());
+        }
+        let changed = changed.map(|(row, target)| (row.as_bytes().into(), target)).into();
+        let after = table.apply(Update::Rows { version: Version(u64::MAX, 0), changed });
+        let checked = after.and_then(|table| table.check_names());
+        checked.map_err(|problem| MoveRefusal::new("bad_row", problem.to_string(), "change that row first"))
     }
 
     /// Refuses a row that would stop all changes of the table, or would take keys out of a hold or into it.

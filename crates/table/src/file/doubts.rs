@@ -63,8 +63,11 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         }
         _ if key.trim() != key => ("begins or ends with a space", "remove the space"),
         _ if is_quoted => ("has quotes or markup as a part of it", "remove them; only `\"` quotes a field"),
-        _ if ["\\_", "\\*", "\\\\", "]("].iter().any(|escape| key.contains(escape)) => {
+        _ if has_escape(key) => {
             ("has an escape or a link of another format as a part of it", "write the key as requests have it")
+        }
+        _ if ["…", "...", " +"].iter().any(|mark| key.ends_with(mark)) => {
+            ("ends like a text that a program has shortened or wrapped", "export the table as CSV")
         }
         _ if key.ends_with([':', '=', ',', ';', '|']) || key.starts_with("- ") => {
             ("has punctuation as a part of it", "write each row as `KEY,POOL`")
@@ -72,6 +75,7 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         _ if has_pool_field(key, pools) => {
             ("has the name of a pool as a part of it", "use one separator in all rows, as in `KEY,POOL`")
         }
+        _ if key.contains(" # ") => ("has a comment as a part of it", "put the comment on a line of its own"),
         _ if is_formatted_number(key) => {
             ("looks like a number that a program has reformatted", "export the column as text")
         }
@@ -96,8 +100,14 @@ pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Do
     let rest = text.strip_prefix('#').filter(|rest| !rest.starts_with([' ', '\t']))?;
     let is_pool =
         |field: &str| is_target(field.trim_matches([' ', '"', ';']), pools) && !field.starts_with("==");
-    let is_row = rest.split(['\t', ',', ';', '|']).skip(1).any(is_pool)
-        || rest.split_once(' ').is_some_and(|(key, target)| key.contains(|c| c != '#') && is_pool(target));
+    let begins_with_pool = |text: &str| text.split_whitespace().next().is_some_and(is_pool);
+    let is_row = rest
+        .split(['\t', ',', ';', '|'])
+        .skip(1)
+        .any(|field| is_pool(field.split(" #").next().unwrap_or(field)))
+        || rest
+            .split_once(' ')
+            .is_some_and(|(key, target)| key.contains(|c| c != '#') && begins_with_pool(target));
     let remedy = "put a key that begins with `#` in double quotes; in a comment, write a space after the `#`";
     is_row.then(|| {
         Doubt::new(line.number, format!("`{}` is read as a comment", shown(text.as_bytes())), remedy)
@@ -135,6 +145,7 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
     });
     titles
         .chain(of_short_header(header, sample))
+        .chain(of_spaced_names(layout, header, sample))
         .chain(of_key_column(layout, header, sample))
         .chain(of_pool_column(layout, header, sample))
         .collect()
@@ -143,11 +154,11 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
 /// `acme,pod` may be a row with a wrong pool.
 fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let [key, target] = &header.names[..] else { return None };
-    let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_lowercase());
-    let is_column =
-        is_key_name(key) || is_index_name(key) || key.ends_with("id") || SUBJECT_NAMES.contains(&&**key);
-    let is_row =
-        header.target == 1 && !is_column && target != "pool" && is_word(target) && !sample.pools.is_empty();
+    let (lower_key, lower_target) = (key.to_ascii_lowercase(), target.to_ascii_lowercase());
+    let is_id = lower_key == "id" || ["_id", " id", "Id", "ID"].iter().any(|end| key.ends_with(end));
+    let is_column = is_key_name(key) || is_index_name(key) || is_id || SUBJECT_NAMES.contains(&&*lower_key);
+    let may_be_pool = !lower_target.contains("pool") && !target.contains(['_', ' ']);
+    let is_row = header.target == 1 && !is_column && may_be_pool && !sample.pools.is_empty();
     is_row.then(|| {
         let cause = format!(
             "the line of `{}` is read as a header, because `{target}` is no pool",
@@ -155,6 +166,22 @@ fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
         );
         let remedy = "in a row, correct the pool; in a header, name the column `pool`";
         Doubt { depends_on_pools: true, ..Doubt::new(header.line, cause, remedy) }
+    })
+}
+
+/// Two spaces set the columns of `Hotel Name   Pool` apart, but the reader splits at each space.
+fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
+    fn columns(text: &str) -> Vec<&str> {
+        text.split("  ").map(str::trim).filter(|column| !column.is_empty()).collect()
+    }
+    let mut lines =
+        sample.lines.iter().filter(|line| line.number >= header.line && layout.separator() == Some(' '));
+    let names = columns(&lines.next()?.text);
+    let target = names.iter().position(|name| *name == header.names[header.target])?;
+    let spaced = names[..target].iter().find(|name| name.contains(' '))?;
+    lines.any(|line| columns(&line.text).len() == names.len()).then(|| {
+        let cause = format!("`{}` is read as several columns", shown(spaced.as_bytes()));
+        Doubt::new(header.line, cause, "separate the columns by commas or tabs")
     })
 }
 
@@ -194,7 +221,8 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         _ => return None,
     };
     let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
-    Some(Doubt { is_about_numbers: numbers.is_some(), ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
+    let is_about_numbers = numbers.is_some() && !is_named(&header.key, &["id"]);
+    Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
 fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
@@ -213,6 +241,16 @@ fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Optio
     let cause = format!("the pools are read from the column `{chosen}`, and not from `{other}`");
     let remedy = "give the name `pool` to the right column, and to no other";
     Some(Doubt { depends_on_pools: layout.passed_over.is_some(), ..Doubt::new(header.line, cause, remedy) })
+}
+
+/// A single backslash before a letter is usual in a key, as in `CORP\nora`.
+fn has_escape(key: &str) -> bool {
+    key.starts_with('\\')
+        || key.contains("](")
+        || key
+            .split('\\')
+            .skip(1)
+            .any(|rest| matches!(rest, "n" | "r" | "t") || !rest.starts_with(char::is_alphanumeric))
 }
 
 fn is_invisible(c: char) -> bool {
