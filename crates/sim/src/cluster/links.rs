@@ -9,7 +9,9 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::scenario::{ClusterAction, ClusterScenario, ClusterTarget};
+use ringway_control::flapping::PAUSE_MAX;
+
+use super::scenario::{CONVERGES_WITHIN, ClusterAction, ClusterScenario, ClusterTarget};
 use super::stage::{ClusterScenarioOutcome, play};
 use crate::explorer::ExploreOptions;
 use crate::network::{NetworkConditions, ProcessIndex};
@@ -110,6 +112,7 @@ pub fn narrow_links(options: ExploreOptions) -> ClusterScenarioOutcome {
 
 fn narrow_scenario(megabits_per_second: u64) -> ClusterScenario {
     ClusterScenario {
+        converges_within: CONVERGES_WITHIN + PAUSE_MAX,
         bytes_per_second: Some(megabits_per_second * 1_000_000 / 8),
         operation_gap_max: OPERATION_GAP_MAX,
         ..ClusterScenario::new(
