@@ -30,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE_STALL_MAX: Duration = Duration::from_secs(8);
 /// Interval of the progress updates of one copy.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
-/// The same while a frame arrives. [`SOURCE_STALL_MAX`] ends a copy whose bytes stop.
+/// The same while the bytes of one frame arrive.
 const FRAME_REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum number of idle connections retained for later copies. The sources close them after a minute.
 const IDLE_CONNECTIONS_MAX: usize = 16;
@@ -258,6 +258,7 @@ impl<S: ReplicaStore> ImportTask<S> {
         let mut frames = FrameReader::new(body, seal);
         let mut import = shared.store.import(self.partition, self.tag.clone());
         let (mut reported_at, mut counted_bytes) = (Instant::now(), 0);
+        let has_received = Arc::clone(&frames.has_received);
         loop {
             // On a narrow link, one frame can take longer than the protocol waits for a report.
             let (frame, bytes) = {
@@ -265,7 +266,10 @@ impl<S: ReplicaStore> ImportTask<S> {
                 loop {
                     match tokio::time::timeout(FRAME_REPORT_PERIOD, &mut next).await {
                         Ok(result) => break result?,
-                        Err(_) => self.report_progress(CopyProgress::Running { bytes: written }),
+                        Err(_) if has_received.swap(false, Ordering::Relaxed) => {
+                            self.report_progress(CopyProgress::Running { bytes: written });
+                        }
+                        Err(_) => {}
                     }
                 }
             };
@@ -350,11 +354,13 @@ pub(super) struct FrameReader {
     body: Incoming,
     buffer: BytesMut,
     seal: FrameSeal,
+    /// Is set whenever bytes of a frame arrive.
+    has_received: Arc<AtomicBool>,
 }
 
 impl FrameReader {
     pub(super) fn new(body: Incoming, seal: FrameSeal) -> Self {
-        Self { body, buffer: BytesMut::new(), seal }
+        Self { body, buffer: BytesMut::new(), seal, has_received: Arc::default() }
     }
 
     /// The next frame, decrypted and decoded, and its length on the wire.
@@ -383,6 +389,7 @@ impl FrameReader {
                 Some(data) => self.buffer.extend_from_slice(&data),
                 None => return Err("the copy ended before its last frame".to_owned()),
             }
+            self.has_received.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
