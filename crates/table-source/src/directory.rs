@@ -58,7 +58,7 @@ struct Asker {
     /// The key of the last question, if that has failed.
     failed_key: Mutex<Option<Vec<u8>>>,
     evidence: Mutex<Evidence>,
-    /// One 404 is checked at a time, and the result stands for all that came before. So invented keys add little load.
+    /// One 404 is checked at a time, and the result stands for all that came before.
     checking: tokio::sync::Mutex<()>,
 }
 
