@@ -217,7 +217,8 @@ impl Disk {
 
     /// Whether deletes and the garbage collection may write, as of the last [`Self::check_capacity`].
     pub(crate) fn takes_deletes(&self) -> bool {
-        self.has_ballast() || self.free_bytes() >= DELETE_BYTES_MIN
+        // The write that released the ballast has used a part of it.
+        self.has_ballast() || self.free_bytes() >= DELETE_BYTES_MIN.min(self.ballast_bytes / 2)
     }
 
     /// Whether the ballast reserves space.
@@ -507,14 +508,14 @@ mod tests {
         let dir = directory();
         std::fs::write(dir.path().join(DATABASE_FILE), vec![1; 8_000_000]).unwrap();
         let disk = Disk::new(dir.path(), 2_000_000, 1_000_000, Arc::new(|_: &str| {}));
-        *disk.faults.free_bytes.lock().unwrap() = Some(500_000);
+        *disk.faults.free_bytes.lock().unwrap() = Some(400_000);
         let capacity_with = |live| {
             disk.set_live(live, true);
             disk.check_capacity()
         };
         let (none, all) = (DiskCapacity::NoWrites, DiskCapacity::AllWrites);
         assert_eq!([7_000_000, 4_500_000, 4_000_000, 4_500_000].map(capacity_with), [none, none, all, none]);
-        *disk.faults.free_bytes.lock().unwrap() = Some(DELETE_BYTES_MIN);
+        *disk.faults.free_bytes.lock().unwrap() = Some(980_000);
         assert_eq!(
             capacity_with(7_000_000),
             DiskCapacity::DeletesOnly,
