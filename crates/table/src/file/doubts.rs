@@ -75,7 +75,9 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         _ if has_pool_field(key, pools) => {
             ("has the name of a pool as a part of it", "use one separator in all rows, as in `KEY,POOL`")
         }
-        _ if key.contains(" # ") => ("has a comment as a part of it", "put the comment on a line of its own"),
+        _ if key.contains(" # ") || has_word_comment(key) => {
+            ("has a comment as a part of it", "put the comment on a line of its own")
+        }
         _ if is_formatted_number(key) => {
             ("looks like a number that a program has reformatted", "export the column as text")
         }
@@ -202,7 +204,7 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
     let is_serial = numbers.as_ref().is_some_and(|numbers| {
         (numbers.len() > 1 && are_consecutive(numbers))
-            || (likely.is_some() && is_named(&header.key, &["id"]))
+            || ((likely.is_some() || names_subject(&header.names[other])) && is_named(&header.key, &["id"]))
     });
     let column = match header.key {
         _ if keys.is_empty() || is_named(&header.key, &["key"]) => return None,
@@ -225,6 +227,12 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
+/// Whether a column's name is like `shop` or `tenant_name`. A mere `name` usually describes the row of an id.
+fn names_subject(column: &str) -> bool {
+    let subject = column.split(['_', ' ']).next().unwrap_or(column).to_ascii_lowercase();
+    subject != "name" && (is_key_name(&subject) || SUBJECT_NAMES.contains(&&*subject))
+}
+
 fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let is_pool = |at: usize| header.names[at].eq_ignore_ascii_case("pool");
     let rows = sample.lines.iter().filter(|line| line.number > header.line);
@@ -241,6 +249,11 @@ fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Optio
     let cause = format!("the pools are read from the column `{chosen}`, and not from `{other}`");
     let remedy = "give the name `pool` to the right column, and to no other";
     Some(Doubt { depends_on_pools: layout.passed_over.is_some(), ..Doubt::new(header.line, cause, remedy) })
+}
+
+/// `Store #12` is a usual name, and `acme #big` is not.
+fn has_word_comment(key: &str) -> bool {
+    key.split(" #").skip(1).any(|rest| rest.starts_with(char::is_alphabetic))
 }
 
 /// A single backslash before a letter is usual in a key, as in `CORP\nora`.
