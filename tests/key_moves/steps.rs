@@ -294,6 +294,25 @@ fn each_call_of_a_move_can_be_repeated_at_any_proxy() {
 }
 
 #[test]
+fn late_call_with_the_id_of_an_ended_hold_does_not_end_the_next_hold_of_the_same_mover() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let hold =
+        || format!("{TO_SOUTH}&hold={}", proxy.call("hold", TO_SOUTH).json()["hold"].as_str().unwrap());
+    let first = hold();
+    proxy.call_ok("cancel", &first);
+    let second = hold();
+    assert_eq!(proxy.call("switch", &first).reason(), "hold_ended");
+    // This repeat says that the first hold was cancelled.
+    proxy.call_ok("cancel", &first);
+    ["switch", "switch"].iter().for_each(|verb| proxy.call_ok(verb, &second));
+    assert_eq!(
+        (proxy.call("switch", &first).reason(), proxy.server_of(FIRM)),
+        ("hold_ended".into(), "south".into())
+    );
+}
+
+#[test]
 fn switch_is_refused_while_a_write_is_open_at_the_old_pool() {
     let firms = Firms::in_etcd();
     let proxy = firms.proxy("one");

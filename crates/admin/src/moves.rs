@@ -34,6 +34,9 @@ pub struct RowOrderView {
     /// The version of the hold. Later holds of the table have higher ones.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub version: Option<u64>,
+    /// The id of the hold. A `switch` or `cancel` with this id as `hold` ends no other hold of the same `mover`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub hold: Option<String>,
     /// The time that is left for the copy and the switch.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub remaining_ms: Option<u64>,
@@ -63,14 +66,17 @@ pub(super) async fn order(
             let row = order.row.clone();
             let HeldMove { change, version, remaining } = table.hold(order).await?;
             let remaining_ms = Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX));
+            let hold = Some(change.mover.clone());
             Ok(match verb {
-                RowVerb::Hold => RowOrderView { version: Some(version), remaining_ms, ..view(row, change) },
+                RowVerb::Hold => {
+                    RowOrderView { version: Some(version), hold, remaining_ms, ..view(row, change) }
+                }
                 _ => view(row, change),
             })
         }
         RowVerb::Switch | RowVerb::Cancel => {
             let row = row_of(&table, query.required("key")?);
-            let change = table.end_hold(row.clone(), query.mover()?, verb == RowVerb::Switch).await?;
+            let change = table.end_hold(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch).await?;
             Ok(view(row, change))
         }
         RowVerb::Set | RowVerb::Remove => {
@@ -159,9 +165,8 @@ impl OrderQuery {
     fn parse(query: &str, verb: RowVerb) -> Result<Self, AdminRefusal> {
         let names: &[&'static str] = match verb {
             // The three URLs of a move may have the same query.
-            RowVerb::Check | RowVerb::Hold | RowVerb::Switch | RowVerb::Cancel => {
-                &["key", "to", "mover", "hold_max"]
-            }
+            RowVerb::Check | RowVerb::Hold => &["key", "to", "mover", "hold_max"],
+            RowVerb::Switch | RowVerb::Cancel => &["key", "to", "mover", "hold_max", "hold"],
             RowVerb::Set => &["key", "to"],
             RowVerb::Remove => &["key"],
             RowVerb::Forget => &["proxy"],
@@ -184,6 +189,16 @@ impl OrderQuery {
 
     fn required(&self, name: &str) -> Result<&str, AdminRefusal> {
         self.get(name).ok_or_else(|| bad_query(format!("the query lacks `{name}`")))
+    }
+
+    /// The id of one hold, or else the name that all holds of a mover have.
+    fn hold_or_mover(&self) -> Result<String, AdminRefusal> {
+        let mover = self.mover()?;
+        match self.get("hold") {
+            None => Ok(mover),
+            Some(id) if id.rsplit_once('.').is_some_and(|(name, _)| name == mover) => Ok(id.to_owned()),
+            Some(_) => Err(bad_query("`hold` is not the id of a hold of this `mover`".to_owned())),
+        }
     }
 
     fn mover(&self) -> Result<String, AdminRefusal> {

@@ -81,6 +81,8 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
         return report(args, &checked, &format!("all proxies are ready to move {row} from {from} to {to}"));
     }
     let held = call(args, RowVerb::Hold, &query).await?;
+    // Proxies of earlier releases name no hold.
+    let query = held.hold.as_ref().map_or(query.clone(), |id| format!("{query}&hold={id}"));
     let (row, quiet_at) = (printable(&held.row), Instant::now());
     let remaining = Duration::from_millis(held.remaining_ms.unwrap_or_default());
     if let Err(problem) = copy(args, &held, quiet_at + remaining, &mut signals).await {
@@ -92,7 +94,7 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
     let seconds = (args.hold_max.saturating_sub(remaining) + quiet_at.elapsed()).as_secs_f64();
     let (from, to) = (&held.from, &held.to);
     let text = format!("{row} has moved from {from} to {to}; its requests waited for {seconds:.2} s");
-    report(args, &RowOrderView { remaining_ms: None, ..held.clone() }, &text)
+    report(args, &RowOrderView { hold: None, remaining_ms: None, ..held.clone() }, &text)
 }
 
 /// Sends an order on a new connection, because the listener closes idle ones.

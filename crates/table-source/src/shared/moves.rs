@@ -138,7 +138,7 @@ impl Follower {
         Ok(StoredRow { target: text.and_then(|text| text.parse().ok()), version })
     }
 
-    /// `name`: that of the move. The order may be a repeat.
+    /// `name`: that of the move, or the id of its hold. The order may be a repeat.
     pub(super) async fn end_hold_by_order(
         &self,
         row: &str,
@@ -160,7 +160,10 @@ impl Follower {
     /// it may have started during the hold.
     async fn check_quiet(&self, row: &str, name: &str) -> Result<(), MoveRefusal> {
         let held = self.rows.borrow().held.get(row.as_bytes()).map(|(change, _)| change.clone());
-        let Some(Move { mover, .. }) = held.filter(|change| change.name() == name) else { return Ok(()) };
+        let Some(Move { mover, .. }) = held.filter(|change| change.mover == name || change.name() == name)
+        else {
+            return Ok(());
+        };
         let busy = |registry: &Registry| {
             registry.iter().find_map(|(proxy, record)| {
                 record

@@ -25,7 +25,7 @@ impl EndedMoves {
         self.0.push_front(EndedMove { row: row.into(), change: change.clone(), is_switched });
     }
 
-    /// The move with this name, if it has ended as a call wants it to, and the row still says so.
+    /// The move with this name or id, if it has ended as a call wants it to, and the row still says so.
     ///
     /// `held`: the hold that this proxy applies to the row. `stored`: what the source says, which may be newer.
     #[must_use]
@@ -36,8 +36,9 @@ impl EndedMoves {
         stored: Option<&Target>,
     ) -> Option<&'m Move> {
         // Names can be used again, so only the last move counts.
-        let change = held.filter(|change| change.name() == name).or_else(|| {
-            let last = self.0.iter().find(|ended| *ended.row == *row && ended.change.name() == name)?;
+        let is_named = |change: &Move| change.mover == name || change.name() == name;
+        let change = held.filter(|change| is_named(change)).or_else(|| {
+            let last = self.0.iter().find(|ended| *ended.row == *row && is_named(&ended.change))?;
             (last.is_switched == is_switch).then_some(&last.change)
         })?;
         let pool = match stored? {
