@@ -159,6 +159,12 @@ impl<R: Recipient> Link<R> {
         self.queue.waiters()
     }
 
+    /// Number of commands that wait because the server cannot be used.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        if self.has_waited && self.connection.is_none() { self.queue.waiters().count() } else { 0 }
+    }
+
     /// The bytes of the first command without a reply.
     #[must_use]
     pub fn first_command(&self) -> &[u8] {

@@ -7,6 +7,7 @@
 mod connection;
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringway_dispatch::Node;
+use ringway_dispatch::metrics::HoldGuard;
 use ringway_net::clock;
 use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output};
 pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending};
@@ -57,6 +59,8 @@ pub(crate) struct Link {
     pub(crate) subscriber: RefCell<Option<Subscriber>>,
     target: Rc<RefCell<Target>>,
     state: RefCell<link::Link<Ticket>>,
+    /// One for each held command as of the last decision, the oldest first.
+    holds: RefCell<VecDeque<HoldGuard>>,
     waker: RefCell<Option<Waker>>,
     is_closed: Cell<bool>,
 }
@@ -105,9 +109,9 @@ impl Link {
         dialect: Dialect,
         purpose: Purpose,
     ) -> Rc<Self> {
-        let (subscriber, waker, is_closed) = Default::default();
+        let (subscriber, holds, waker, is_closed) = Default::default();
         let state = RefCell::new(link::Link::new(purpose));
-        let link = Rc::new(Self { dialect, purpose, subscriber, target, state, waker, is_closed });
+        let link = Rc::new(Self { dialect, purpose, subscriber, target, state, holds, waker, is_closed });
         let (own, own_worker) = (Rc::clone(&link), Rc::clone(worker));
         worker.tasks.spawn(async move {
             poll_fn(|cx| Poll::Ready(own.waker.replace(Some(cx.waker().clone())))).await;
@@ -165,6 +169,7 @@ impl Link {
     /// Ends the link. Its commands get no replies.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
+        self.holds.take();
         self.wake();
     }
 
@@ -192,7 +197,16 @@ impl Link {
         while let Some(output) = self.next_output() {
             self.carry_out(view, &target.node, output);
         }
+        self.count_holds(view);
         result
+    }
+
+    fn count_holds(&self, view: &View) {
+        let held = if self.is_closed() { 0 } else { self.state.borrow().held() };
+        let mut holds = self.holds.borrow_mut();
+        let ended = holds.len().saturating_sub(held);
+        holds.drain(..ended);
+        holds.resize_with(held, || view.dispatcher().metrics.hold(0));
     }
 
     fn next_output(&self) -> Option<Output<Ticket>> {
