@@ -31,7 +31,7 @@ pub struct DemoNode {
     /// URL of the node's data listener; `None` if the node is stopped.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub url: Option<String>,
-    /// URL of the node's admin listener; `None` if the node is stopped.
+    /// URL of the node's admin listener; `None` if the node is stopped, or has no such listener.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub admin: Option<String>,
 }

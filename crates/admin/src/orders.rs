@@ -119,7 +119,7 @@ pub(super) async fn demo(
     let demo = sources.demo.as_ref().ok_or_else(|| {
         AdminRefusal::not_found(
             "no_demo",
-            "only a `ringway demo` of ringway's own store can stop and start its nodes",
+            "only `ringway demo` can stop and start its nodes",
             "stop a node or a server with SIGTERM; `ringway kv FILE` starts a node",
         )
     })?;

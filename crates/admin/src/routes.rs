@@ -218,6 +218,7 @@ impl<'p> AdminPage<'p> {
                 | Self::Pools
                 | Self::TableRows(_)
                 | Self::RowOrder(..)
+                | Self::Demo(..)
         )
     }
 

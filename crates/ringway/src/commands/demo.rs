@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringway_admin::DemoVerb;
 use ringway_admin::client::AdminClient;
 use ringway_admin::demo::DemoNode;
+use ringway_admin::{DemoVerb, percent_encode};
 
 use crate::cli::DemoCommand;
 use crate::commands::{print, print_json};
@@ -25,13 +25,14 @@ pub(crate) async fn run(command: &DemoCommand) -> Result<ExitCode, Failure> {
         DemoCommand::Stop(args) => (args, DemoVerb::Stop),
         DemoCommand::Start(args) => (args, DemoVerb::Start),
     };
-    let path = format!("/v1/demo/nodes/{}/{}", args.node, verb.as_str());
+    let path = format!("/v1/demo/nodes/{}/{}", percent_encode(args.node.as_bytes()), verb.as_str());
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
     let node: DemoNode = admin.change(&path, String::new(), REQUEST_TIMEOUT).await?;
     if args.admin.json {
         print_json(&node)?;
-    } else if let (Some(url), Some(admin)) = (&node.url, &node.admin) {
-        print(&format!("{} runs: {url} (admin {admin})\n", node.id))?;
+    } else if let Some(url) = &node.url {
+        let admin = node.admin.map(|admin| format!(" (admin {admin})")).unwrap_or_default();
+        print(&format!("{} runs: {url}{admin}\n", node.id))?;
     } else {
         print(&format!("{} is stopped\n", node.id))?;
     }

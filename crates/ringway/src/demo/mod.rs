@@ -188,33 +188,16 @@ impl<'d> DemoCluster<'d> {
     }
 
     async fn carry_out(&mut self, id: &str, verb: DemoVerb) -> Result<DemoNode, RefusalText> {
-        let names: Vec<&str> = self.nodes.iter().map(|slot| slot.id.as_str()).collect();
-        let names = names.join(", ");
-        let Some(slot) = self.nodes.iter().find(|slot| slot.id == id) else {
-            return Err((
-                "unknown_node",
-                format!("the demo has no node {id}"),
-                format!("name one of {names}"),
-            ));
-        };
-        match (verb, slot.running.is_some()) {
-            (DemoVerb::Stop, false) => Err((
-                "already_stopped",
-                format!("{id} does not run"),
-                format!("start it with `ringway demo start {id}`"),
-            )),
-            (DemoVerb::Start, true) => Err((
-                "already_running",
-                format!("{id} runs already"),
-                format!("stop it with `ringway demo stop {id}`"),
-            )),
-            (DemoVerb::Stop, true) => {
+        let states = self.nodes.iter().map(|slot| (slot.running.is_some(), slot.id.as_str()));
+        check_order(&Vec::from_iter(states), id, verb)?;
+        match verb {
+            DemoVerb::Stop => {
                 if let Some(node) = self.take(id) {
                     node.stop().await;
                 }
                 Ok(DemoNode::stopped(id))
             }
-            (DemoVerb::Start, false) => self.start_again(id).await.map_err(|error| {
+            DemoVerb::Start => self.start_again(id).await.map_err(|error| {
                 let next =
                     "see the log, which the demo's first lines name, and check that the disk of `--dir` has free space".to_owned();
                 ("not_started", format!("{id} does not start: {error:#}"), next)
@@ -270,6 +253,27 @@ impl<'d> DemoCluster<'d> {
         let nodes = self.nodes.into_iter().filter_map(|slot| slot.running);
         let mut stopping: FuturesUnordered<_> = nodes.map(RunningNode::stop_with_the_cluster).collect();
         while stopping.next().await.is_some() {}
+    }
+}
+
+/// The index of the node that an order is about. `nodes` says whether each node runs, and has its id.
+fn check_order(nodes: &[(bool, &str)], id: &str, verb: DemoVerb) -> Result<usize, RefusalText> {
+    let Some(index) = nodes.iter().position(|(_, name)| *name == id) else {
+        let names = Vec::from_iter(nodes.iter().map(|(_, name)| *name)).join(", ");
+        return Err(("unknown_node", format!("the demo has no node {id}"), format!("name one of {names}")));
+    };
+    match (verb, nodes[index].0) {
+        (DemoVerb::Stop, false) => Err((
+            "already_stopped",
+            format!("{id} does not run"),
+            format!("start it with `ringway demo start {id}`"),
+        )),
+        (DemoVerb::Start, true) => Err((
+            "already_running",
+            format!("{id} runs already"),
+            format!("stop it with `ringway demo stop {id}`"),
+        )),
+        _ => Ok(index),
     }
 }
 

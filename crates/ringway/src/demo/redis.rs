@@ -2,18 +2,23 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::future::pending;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures_util::future::try_join_all;
+use ringway_admin::DemoVerb;
+use ringway_admin::demo::{self as control, DemoNode, RefusalText};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::{dataset, free_address, settings};
+use super::{check_order, dataset, free_address, settings};
 use crate::cli::{DemoArgs, admin_option};
 use crate::commands::print;
 use crate::commands::proxy::load_text;
@@ -26,11 +31,13 @@ const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A running server. Dropping this ends it, and waits until it has saved its data.
+/// A server. Dropping this ends it, and waits until it has saved its data.
 struct Server {
     name: String,
     address: SocketAddr,
-    process: Child,
+    dir: PathBuf,
+    /// `None` while the server is stopped.
+    process: Option<Child>,
 }
 
 /// Runs the demo until Ctrl-C or SIGTERM.
@@ -50,7 +57,7 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
     let existing = (1..=u16::MAX).take_while(|number| dir.join(format!("r{number}")).exists()).count();
     // The record of the servers has their number.
     let count = if existing > 0 { existing } else { usize::from(args.nodes) };
-    let servers = (1..=count).map(|number| Server::start(program, dir, format!("r{number}")));
+    let servers = (1..=count).map(|number| Server::new(program, dir, format!("r{number}")));
     let mut servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
     let list: Vec<String> =
         servers.iter().map(|server| format!("{}: \"{}\"", server.name, server.address)).collect();
@@ -62,55 +69,110 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
     ))?;
     let own_urls: String =
         servers.iter().map(|server| format!("  {:<7} redis://{}\n", server.name, server.address)).collect();
+    let (handle, mut orders) = control::channel();
+    let (is_listening, listens) = oneshot::channel();
     let start = async {
-        for server in &mut servers {
-            server.wait_until_listening(dir).await?;
-        }
-        let proxy = process::proxy::start(config, None, None).await?;
+        listens.await??;
+        let proxy = process::proxy::start(config, None, Some(handle)).await?;
         let address = url(&proxy.addresses()).trim_start_matches("redis://").to_owned();
         let stored = timeout(START_TIME_MAX, store_dataset(&address));
         stored.await.context("the servers do not take the data")??;
         Ok(proxy)
     };
+    let keep_servers = async {
+        let _ = is_listening.send(try_join_all(servers.iter_mut().map(Server::wait_until_listening)).await);
+        while let Some(order) = orders.recv().await {
+            // Sending fails if the caller has disconnected.
+            let _ = order.reply.send(carry_out(program, &mut servers, &order.id, order.verb).await);
+        }
+        pending().await
+    };
     let greet =
         |addresses: &Addresses| _ = print(&greeting(addresses, program, &own_urls, args.dir.is_some()));
-    process::run(start, args.ready_file.as_deref(), greet).await
+    tokio::select! {
+        ended = process::run(start, args.ready_file.as_deref(), greet) => ended,
+        never = keep_servers => never,
+    }
+}
+
+async fn carry_out(
+    program: &str,
+    servers: &mut [Server],
+    id: &str,
+    verb: DemoVerb,
+) -> Result<DemoNode, RefusalText> {
+    let states = servers.iter_mut().map(|server| (server.is_running(), server.name.as_str()));
+    let index = check_order(&Vec::from_iter(states), id, verb)?;
+    let server = &mut servers[index];
+    if matches!(verb, DemoVerb::Stop) {
+        server.terminate();
+        while server.is_running() {
+            sleep(RETRY_PAUSE).await;
+        }
+        return Ok(DemoNode::stopped(id));
+    }
+    let started = async {
+        server.start(program)?;
+        server.wait_until_listening().await
+    };
+    let next = || "check that its port is free, and that the disk of `--dir` has space".to_owned();
+    started.await.map_err(|error| ("not_started", format!("{id} does not start: {error:#}"), next()))?;
+    Ok(DemoNode { running: true, url: Some(format!("redis://{}", server.address)), ..DemoNode::stopped(id) })
 }
 
 impl Server {
-    fn start(program: &str, dir: &Path, name: String) -> anyhow::Result<Self> {
+    /// Starts a server on a free port, with its data below `dir`.
+    fn new(program: &str, dir: &Path, name: String) -> anyhow::Result<Self> {
         let dir = dir.join(&name);
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let log =
-            File::create(dir.join("log")).with_context(|| format!("cannot write to {}", dir.display()))?;
-        let options = ["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", "60 1"];
-        let process =
-            Command::new(program).args(options).current_dir(&dir).stdin(Stdio::null()).stdout(log).spawn();
-        Ok(Self { name, address, process: process.with_context(|| format!("cannot start {program}"))? })
+        let mut server = Self { name, address, dir, process: None };
+        server.start(program).map(|()| server)
     }
 
-    async fn wait_until_listening(&mut self, dir: &Path) -> anyhow::Result<()> {
+    fn start(&mut self, program: &str) -> anyhow::Result<()> {
+        let dir = &self.dir;
+        let log =
+            File::create(dir.join("log")).with_context(|| format!("cannot write to {}", dir.display()))?;
+        let options = ["--bind", "127.0.0.1", "--port", &self.address.port().to_string(), "--save", "60 1"];
+        let process =
+            Command::new(program).args(options).current_dir(dir).stdin(Stdio::null()).stdout(log).spawn();
+        self.process = Some(process.with_context(|| format!("cannot start {program}"))?);
+        Ok(())
+    }
+
+    fn is_running(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| matches!(process.try_wait(), Ok(None)))
+    }
+
+    async fn wait_until_listening(&mut self) -> anyhow::Result<()> {
         while TcpStream::connect(self.address).await.is_err() {
-            if self.process.try_wait()?.is_some() {
-                let log = fs::read_to_string(dir.join(&self.name).join("log")).unwrap_or_default();
+            if !self.is_running() {
+                let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
                 bail!("the server {} has ended: {}", self.name, log.lines().last().unwrap_or_default());
             }
             sleep(RETRY_PAUSE).await;
         }
         Ok(())
     }
+
+    /// Tells the server to save its data and to end.
+    fn terminate(&mut self) {
+        if self.is_running()
+            && let Some(process) = &self.process
+        {
+            // A server that the user has frozen must wake up to end.
+            for signal in [Signal::TERM, Signal::CONT] {
+                let _ = kill_process(Pid::from_child(process), signal);
+            }
+        }
+    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            // A server that the user has frozen must wake up to end.
-            for signal in [Signal::TERM, Signal::CONT] {
-                let _ = kill_process(Pid::from_child(&self.process), signal);
-            }
-            let _ = self.process.wait();
-        }
+        self.terminate();
+        let _ = self.process.as_mut().map(Child::wait);
     }
 }
 
@@ -147,8 +209,10 @@ fn greeting(addresses: &Addresses, program: &str, servers: &str, keeps_data: boo
     format!(
         "A proxy in front of several {program} is ready.\n\n  proxy   {url}\n  admin   {admin}\n{servers}\n\
          Open the admin address in a browser to watch the servers.\n\
-         They hold the chemical elements. Read two, ask where one is, send a load:\n\n  \
+         They hold the chemical elements. Read two, ask where one is, send a load,\n\
+         stop a server and start it again:\n\n  \
          {client} -u {url} MGET element:Au element:Fe\n  ringway explain element:Au{admin_option}\n  \
-         ringway load --target {url} --audit\n\nCtrl-C ends it{end}.\n"
+         ringway load --target {url} --audit\n  \
+         ringway demo stop r1{admin_option}\n  ringway demo start r1{admin_option}\n\nCtrl-C ends it{end}.\n"
     )
 }
