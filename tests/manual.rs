@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::support::{finish, manual, ringway};
+use crate::support::{finish, free_port, manual, ringway};
 
 /// Writes the other files that the guide's files name.
 fn write_named_files(dir: &Path) {
@@ -35,7 +35,17 @@ fn every_yaml_block_of_the_guide_passes_the_check() {
         for block in manual::blocks(&page, "yaml") {
             fs::write(dir.path().join("proxy.yaml"), &block).unwrap();
             let mut check = ringway();
-            check.current_dir(dir.path()).args(["check", "proxy.yaml"]);
+            check.current_dir(dir.path());
+            if block.starts_with("setup: ") {
+                // A scenario is read whole, but runs no command, and sends one request to a closed port.
+                let load = "load --scenario proxy.yaml --without setup --without at --without preload --duration 1ms";
+                check
+                    .args(load.split(' '))
+                    .args(["--max-error-rate", "1"])
+                    .env("PORT", free_port().to_string());
+            } else {
+                check.args(["check", "proxy.yaml"]);
+            }
             let output = finish(check);
             assert!(output.status.success(), "{page}:\n{block}{}", String::from_utf8_lossy(&output.stderr));
             checked += 1;

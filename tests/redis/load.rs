@@ -4,7 +4,7 @@ use std::process::Output;
 
 use super::client::assert_has;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
-use crate::support::{eventually, ringway};
+use crate::support::{eventually, ringway, run_ok};
 
 fn load(url: &str, password: &str, more: &str) -> Output {
     let arguments =
@@ -54,4 +54,36 @@ fn load_logs_in_and_selects_its_database() {
     assert_ends_with(&load(&url, "wrong", ""), 1, "AUTH: WRONGPASS");
     assert_ends_with(&load(&url, "", ""), 2, "REDISCLI_AUTH");
     assert_ends_with(&load(&url, "secret", "--reads any"), 2, "--reads");
+}
+
+#[test]
+fn misses_and_moved_keys_of_a_commit_equal_the_counts_of_the_servers() {
+    let servers = [(); 4].map(|()| RedisServer::with("slowlog-log-slower-than 0\nslowlog-max-len 100000\n"));
+    let proxy = RedisProxy::in_front_of(&servers[..3]);
+    proxy.reload(&config(&servers, "", PATIENT));
+    let commit = format!("1s=ringway commit {}", proxy.offered_digest("r4 is new and gets no keys"));
+    let target = format!("--target=redis://{}", proxy.addresses[0]);
+    let common = ["load", &target, "--keys=50", "--rate=100", "--preload", "--read-ratio=1", "--timeout=3m"];
+    let more = ["--duration=3s", "--json=-", "--admin", &proxy.admin, "--at", &commit];
+    let json: serde_json::Value = serde_json::from_str(&run_ok(&[&common[..], &more].concat())).unwrap();
+    // The new server has no value, so each read that it has logged was a miss.
+    assert_eq!(json["absent"], servers[3].client().call("SLOWLOG GET 100000").matches("GET k0").count());
+    run_ok(&[&common[..], &["--duration=10ms"]].concat());
+    let moved = servers[3].client().call("KEYS k*").matches("k0").count();
+    assert!(moved > 0 && json["actions"][0]["cost"]["keys_moved"]["moved"] == moved, "{moved}: {json:#}");
+}
+
+#[test]
+fn load_reaches_a_server_over_tls() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), ringway_testkit::ports::free_port());
+    let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
+    std::fs::write(&certificate, generated.cert.pem()).unwrap();
+    std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+    let tls =
+        format!("tls-port {port}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-auth-clients no\n");
+    let server = RedisServer::with(&tls);
+    let more = format!("--preload --max-error-rate 0 --ca {certificate}");
+    assert_ends_with(&load(&format!("rediss://localhost:{port}"), "", &more), 0, "\nok\n");
+    assert_eq!(server.client().call("DBSIZE"), "20");
 }

@@ -163,22 +163,21 @@ pub fn parse_ranges(ranges: &str) -> impl Iterator<Item = u32> {
 
 /// Left-aligned columns, two spaces apart, no trailing space.
 pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
-    let mut widths = header.map(|cell| cell.chars().count());
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    let line = |cells: [&str; N]| {
+    table_of(&header.map(str::to_owned), rows)
+}
+
+/// Like [`table`], for any number of columns. A row with fewer cells than the header does not widen the columns.
+pub fn table_of(header: &[String], rows: &[impl AsRef<[String]>]) -> String {
+    let all = || [header].into_iter().chain(rows.iter().map(AsRef::as_ref));
+    let full = || all().filter(|row| row.len() == header.len());
+    let width = |column: usize| full().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..header.len()).map(width).collect();
+    let line = |cells: &[String]| {
         let padded: Vec<String> =
-            cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+            cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         format!("{}\n", padded.join("  ").trim_end())
     };
-    let mut out = line(header);
-    for row in rows {
-        out.push_str(&line(std::array::from_fn(|i| row[i].as_str())));
-    }
-    out
+    all().map(line).collect()
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 
 mod changes;
 mod colon;
+mod flags;
 mod former_names;
 mod problem;
 mod read;
@@ -38,6 +39,7 @@ mod variables;
 use std::path::Path;
 
 pub use changes::FileSettings;
+pub use flags::{CheckValue, Flag, FlagForm, read_flags};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::settings::{Listen, Loaded};
 pub use problem::{Mark, PROBLEMS_MAX, Problem, Problems, Severity};

@@ -9,6 +9,9 @@ use rustix::time::{
 };
 use tokio::net::unix::pipe::Receiver;
 
+/// A second on a [`Clock`].
+pub(crate) const SECOND: u64 = 1_000_000_000;
+
 /// `CLOCK_MONOTONIC` in nanoseconds since shortly before the run began; never 0.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
@@ -26,6 +29,16 @@ impl Clock {
         let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         let origin_unix_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
         Self { origin: monotonic() - 1, origin_unix_ms }
+    }
+
+    /// Wall-clock time in milliseconds since 1970.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.origin_unix_ms + self.now() / 1_000_000
+    }
+
+    /// Sleeps until `deadline`, with the precision of tokio's timers.
+    pub(crate) async fn sleep_until(&self, deadline: u64) {
+        tokio::time::sleep(Duration::from_nanos(deadline.saturating_sub(self.now()))).await;
     }
 
     /// Nanoseconds since the origin, at least 1.

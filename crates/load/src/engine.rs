@@ -1,24 +1,32 @@
-//! The load itself, on one thread: the schedule of arrivals, the connections, and a single request.
+//! The load itself, on one thread: the arrivals, and the connections that take them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use crate::audit::{Action, Content, Op, ReadResponse, Recorder, Session, UNANSWERED};
+use crate::audit::{Content, Recorder};
 use crate::clock::{Clock, Pacer};
-use crate::options::{Options, Reads, Target};
-use crate::outcome::{self, Method, Outcome};
-use crate::redis;
-use crate::stats::{Phase, Stats};
+use crate::cookies::Cookies;
+use crate::cost::Periods;
+use crate::exchange::{ClientConnection, RequestResult};
+use crate::http2::Http2Connections;
+use crate::keys::Keys;
+use crate::observer::Timeline;
+use crate::options::Options;
+use crate::outcome::{Method, Outcome};
+use crate::schedule::Schedule;
+use crate::stats::{Finished, Phase, Stats};
+use crate::target::Target;
+use crate::transport::Dialer;
 use crate::value::Values;
-use crate::wire::{Connection, ExchangeError, Reply};
-use crate::workload::{Operation, Workload, key_name};
+use crate::wire::WantedFields;
+use crate::workload::{Operation, Workload};
 
 /// Maximum number of requests in flight or waiting for a connection. Further arrivals fail immediately with the error
 /// `overflow`.
@@ -52,25 +60,14 @@ pub(crate) struct ScheduledRequest {
 
 impl ScheduledRequest {
     /// Whether this read finds out the content of the key before the run, for the audit.
-    fn is_initial_read(&self) -> bool {
+    pub(crate) fn is_initial_read(&self) -> bool {
         self.phase == Phase::Preparation && self.method == Method::Read
     }
 
     /// Whether this request belongs to the load, as opposed to the reads and writes before and after it.
-    fn is_load(&self) -> bool {
+    pub(crate) fn is_load(&self) -> bool {
         matches!(self.phase, Phase::Warmup | Phase::Load)
     }
-}
-
-/// The result of a request.
-#[derive(Debug)]
-pub(crate) struct RequestResult {
-    pub(crate) outcome: Outcome,
-    answered: u64,
-    /// What a read returned, if the audit could identify it.
-    content: Option<Content>,
-    /// What a conditional write compares: the entity tag, or with Redis the value itself.
-    tag: Option<Vec<u8>>,
 }
 
 /// A connection's task and its next request. The task waits for `wakeup` while it is idle.
@@ -82,9 +79,12 @@ struct ConnectionSlot {
 
 /// The connections to one target.
 #[derive(Debug)]
-struct TargetConnections {
-    address: SocketAddr,
-    target: Target,
+pub(crate) struct TargetConnections {
+    pub(crate) target: Target,
+    pub(crate) dialer: Dialer,
+    pub(crate) wanted: WantedFields,
+    pub(crate) http2: Http2Connections,
+    /// With HTTP/2, this and the following fields are about streams.
     open_connections: Cell<usize>,
     connections_max: usize,
     /// Idle connections. The most recently used one is taken first, so that few connections stay busy.
@@ -92,14 +92,14 @@ struct TargetConnections {
     queue: RefCell<VecDeque<ScheduledRequest>>,
 }
 
-/// A connection with its buffer, and the client session that it represents.
-#[derive(Debug, Default)]
-pub(crate) struct ClientConnection {
-    connection: Option<Connection>,
-    request: Vec<u8>,
-    /// The last session token.
-    token: Option<String>,
-    session: Session,
+/// How the requests of a run reach their targets and keys.
+#[derive(Debug)]
+pub(crate) struct Destinations {
+    /// One for each target.
+    pub(crate) dialers: Vec<Dialer>,
+    pub(crate) keys: Arc<Keys>,
+    /// The response header that names the server.
+    pub(crate) server_header: Option<String>,
 }
 
 /// The state that all tasks of a run share.
@@ -107,8 +107,11 @@ pub(crate) struct ClientConnection {
 pub(crate) struct Engine {
     pub(crate) options: Options,
     pub(crate) clock: Clock,
-    targets: Vec<TargetConnections>,
-    values: Values,
+    pub(crate) targets: Vec<TargetConnections>,
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) values: Values,
+    pub(crate) cookies: RefCell<Cookies>,
+    timeline: Arc<Timeline>,
     pub(crate) stats: RefCell<Stats>,
     pub(crate) recorder: RefCell<Option<Recorder>>,
     /// Number of the last write. Used only without an audit; otherwise the recorder numbers the writes.
@@ -123,24 +126,30 @@ impl Engine {
     pub(crate) fn new(
         options: Options,
         clock: Clock,
-        addresses: Vec<SocketAddr>,
+        timeline: Arc<Timeline>,
+        Destinations { dialers, keys, server_header }: Destinations,
         values: Values,
         recorder: Option<Recorder>,
     ) -> Self {
-        let connections_max = (options.connections / addresses.len()).max(1);
-        let connections_to = |(target, address): (&Target, SocketAddr)| TargetConnections {
-            address,
+        let connections_max = (options.connections / dialers.len()).max(1);
+        let connections_to = |(target, dialer): (&Target, Dialer)| TargetConnections {
             target: target.clone(),
+            dialer,
+            wanted: WantedFields { server: server_header.clone(), cookies: target.keeps_cookies },
+            http2: Http2Connections::new(target.uses_tls()),
             open_connections: Cell::new(0),
             connections_max,
             idle: RefCell::default(),
             queue: RefCell::default(),
         };
         Self {
-            targets: options.targets.iter().zip(addresses).map(connections_to).collect(),
+            targets: options.targets.iter().zip(dialers).map(connections_to).collect(),
             options,
             clock,
+            keys,
             values,
+            cookies: RefCell::default(),
+            timeline,
             stats: RefCell::default(),
             recorder: RefCell::new(recorder),
             numbers: Cell::new(0),
@@ -157,22 +166,28 @@ impl Engine {
     /// Stops the schedule.
     pub(crate) fn stop(&self) {
         self.stopped.set(true);
+        self.timeline.stop();
         self.idle_or_stopped.notify_waiters();
     }
 
     /// Sends every arrival at its scheduled time, without waiting for earlier ones. Returns when all requests have
     /// ended. Fails if the timer failed.
-    pub(crate) async fn drive(self: &Rc<Self>, workload: &mut Workload) -> io::Result<()> {
+    pub(crate) async fn drive(
+        self: &Rc<Self>,
+        schedule: Schedule,
+        workload: &mut Workload,
+    ) -> io::Result<()> {
         let pacer = Pacer::new(self.clock)?;
-        let arrivals = self.options.arrivals();
         let begin = self.clock.now() + 5_000_000;
         self.stats.borrow_mut().begin = begin;
         let measured_from = begin + nanos(self.options.warmup);
-        let interval = 1e9 / self.options.rate;
-        for arrival in 0..arrivals {
-            let due = begin + (arrival as f64 * interval) as u64;
+        self.stats.borrow_mut().periods = self.timeline.has_actions().then(|| Periods::new(measured_from));
+        self.timeline.begin(begin);
+        for arrival in 0..schedule.arrivals() {
+            let (offset, interval) = schedule.time_of(arrival);
+            let due = begin + offset;
             if due > self.clock.now() {
-                let wake_at = if interval < TICK_NS as f64 { due + TICK_NS } else { due };
+                let wake_at = if interval < TICK_NS { due + TICK_NS } else { due };
                 tokio::select! {
                     biased;
                     () = self.wait_for_stop() => break,
@@ -191,7 +206,30 @@ impl Engine {
             self.idle_or_stopped.notified().await;
         }
         self.stats.borrow_mut().measured_ns = self.clock.now().saturating_sub(measured_from);
+        self.timeline.end();
         Ok(())
+    }
+
+    /// Counts a request that has ended.
+    pub(crate) fn count(
+        &self,
+        job: &ScheduledRequest,
+        answered: u64,
+        outcome: &Outcome,
+        server: Option<&str>,
+    ) {
+        self.notice_actions();
+        let ScheduledRequest { phase, due, method, key, .. } = *job;
+        self.stats.borrow_mut().count(&Finished { phase, due, answered, method, key, outcome, server });
+    }
+
+    /// Begins a period for each action that has started since the last call.
+    pub(crate) fn notice_actions(&self) {
+        if let Some(periods) = &mut self.stats.borrow_mut().periods {
+            while let Some(start) = self.timeline.action_start(periods.actions()) {
+                periods.begin(start);
+            }
+        }
     }
 
     /// Waits until the run is stopped.
@@ -258,7 +296,7 @@ impl Engine {
 
     fn refuse(&self, job: &ScheduledRequest, kind: &str) {
         let outcome = Outcome::Failed { kind: kind.to_owned(), unknown: false };
-        self.stats.borrow_mut().count(job.phase, job.due, job.due, job.method, &outcome);
+        self.count(job, job.due, &outcome, None);
     }
 
     /// Passes a request to an idle connection, opens a new one, or queues the request.
@@ -321,210 +359,6 @@ impl Engine {
             then_write: false,
             ..*job
         })
-    }
-
-    /// Sends a request, reads the response, and counts and records the result.
-    pub(crate) async fn perform(
-        &self,
-        client: &mut ClientConnection,
-        job: &ScheduledRequest,
-    ) -> RequestResult {
-        let invoked = Cell::new(0);
-        let sent = Cell::new(false);
-        let time_left = (job.due + nanos(self.options.timeout)).saturating_sub(self.clock.now());
-        let result = if time_left == 0 {
-            Err(())
-        } else {
-            let exchange = self.exchange(client, job, &invoked, &sent);
-            tokio::time::timeout(Duration::from_nanos(time_left), exchange).await.map_err(drop)
-        };
-        let answered = self.clock.now();
-        let (outcome, reply) = match result {
-            Ok(Ok(answered)) => answered,
-            Ok(Err(fault)) => (outcome::of_fault(&fault), Reply::default()),
-            Err(()) => (outcome::timeout(sent.get()), Reply::default()),
-        };
-        if reply.session.is_some() {
-            client.token.clone_from(&reply.session);
-        }
-        if matches!(outcome, Outcome::Failed { .. })
-            && !client.connection.as_ref().is_some_and(Connection::is_open)
-        {
-            client.connection = None;
-        }
-        self.stats.borrow_mut().count(job.phase, job.due, answered, job.method, &outcome);
-        let content = self.record(client, job, invoked.get(), answered, &outcome, reply.staleness_ms);
-        let tag = match &self.targets[job.target_index].target.redis {
-            Some(_) if job.then_write && outcome == Outcome::Done => {
-                client.connection.as_ref().map(|connection| connection.body().to_vec())
-            }
-            _ => reply.etag.map(String::into_bytes),
-        };
-        RequestResult { outcome, answered, content, tag }
-    }
-
-    async fn exchange(
-        &self,
-        client: &mut ClientConnection,
-        job: &ScheduledRequest,
-        invoked: &Cell<u64>,
-        sent: &Cell<bool>,
-    ) -> Result<(Outcome, Reply), ExchangeError> {
-        let TargetConnections { address, target, .. } = &self.targets[job.target_index];
-        let connection = match client.connection.take().filter(Connection::is_usable) {
-            Some(connection) => client.connection.insert(connection),
-            None => {
-                let mut connection = Connection::connect(*address).await?;
-                for (name, command) in target.redis.iter().flat_map(redis::greeting) {
-                    let reply = connection.call(&command, &Cell::new(false)).await?;
-                    if reply.is_error() {
-                        let kind = format!("{name}: {}", redis::error_code(reply));
-                        return Ok((Outcome::Failed { kind, unknown: false }, Reply::default()));
-                    }
-                }
-                client.connection.insert(connection)
-            }
-        };
-        client.request.clear();
-        match target.redis {
-            Some(_) => self.compose_command(job, &mut client.request),
-            None => self.compose(job, target, client.token.as_deref(), &mut client.request),
-        }
-        if let Some(recorder) = self.recorder.borrow_mut().as_mut()
-            && !job.is_initial_read()
-        {
-            match job.method {
-                Method::Delete => recorder.invoke_delete(job.key),
-                _ => recorder.invoke(job.key),
-            }
-        }
-        invoked.set(self.clock.now());
-        if target.redis.is_some() {
-            let reply = connection.call(&client.request, sent).await?;
-            return Ok((redis::outcome(job.method, reply), Reply::default()));
-        }
-        let reply = connection.exchange(&client.request, sent).await?;
-        let outcome = match target.has_key() {
-            true => outcome::of_reply(job.method, &reply, connection.body()),
-            false => outcome::of_page(&reply, connection.body()),
-        };
-        Ok((outcome, reply))
-    }
-
-    fn compose_command(&self, job: &ScheduledRequest, out: &mut Vec<u8>) {
-        if matches!(job.method, Method::Write | Method::ConditionalWrite) {
-            self.values.write(job.key, job.number, out);
-        }
-        let expected = job.condition.as_ref().and_then(|(_, tag)| tag.as_deref());
-        *out = redis::command(job.method, key_name(job.key).as_bytes(), out, expected);
-    }
-
-    fn compose(&self, job: &ScheduledRequest, target: &Target, token: Option<&str>, out: &mut Vec<u8>) {
-        let verb = match job.method {
-            Method::Read => "GET",
-            Method::Write | Method::ConditionalWrite => "PUT",
-            Method::Delete => "DELETE",
-        };
-        let path = target.path(&key_name(job.key));
-        let host = &target.authority;
-        let mut text = |text: &[&str]| text.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
-        text(&[verb, " ", &path, " HTTP/1.1\r\nHost: ", host, "\r\nUser-Agent: ringway-load\r\n"]);
-        if let Some(reads) = target.reads.filter(|_| job.method == Method::Read) {
-            // Before and after the load, the audit needs the current content of a key.
-            let reads = if job.is_load() { reads } else { Reads::Primary };
-            text(&["Ringway-Reads: ", &reads.to_string(), "\r\n"]);
-        }
-        if target.keeps_sessions {
-            text(&["Ringway-Session: ", token.unwrap_or("new"), "\r\n"]);
-        }
-        match &job.condition {
-            Some((_, Some(etag))) => text(&["If-Match: ", &String::from_utf8_lossy(etag), "\r\n"]),
-            Some((_, None)) => text(&["If-None-Match: *\r\n"]),
-            None => {}
-        }
-        if verb == "PUT" {
-            text(&["Content-Length: ", &self.options.value_bytes.to_string(), "\r\n\r\n"]);
-            self.values.write(job.key, job.number, out);
-        } else {
-            text(&["\r\n"]);
-        }
-    }
-
-    /// Records a request for the audit. Returns what a read saw.
-    fn record(
-        &self,
-        client: &mut ClientConnection,
-        job: &ScheduledRequest,
-        invoked: u64,
-        answered: u64,
-        outcome: &Outcome,
-        staleness_ms: Option<u64>,
-    ) -> Option<Content> {
-        let body = client.connection.as_ref().map_or(&[][..], Connection::body);
-        let mut recorder = self.recorder.borrow_mut();
-        let Some(recorder) = recorder.as_mut() else {
-            // Without an audit, the exact content does not matter.
-            return Some(Content::Value(0));
-        };
-        if invoked == 0 {
-            return None;
-        }
-        let key = job.key;
-        if job.is_initial_read() {
-            match outcome {
-                Outcome::Done => recorder.begin(key, &ReadResponse::Body(body)),
-                Outcome::Absent => recorder.begin(key, &ReadResponse::Absent),
-                _ => {}
-            }
-            return None;
-        }
-        let op = |action| Op { action, invoked, answered };
-        let unanswered = |action| Op { action, invoked, answered: UNANSWERED };
-        let write =
-            Action::Write { value: job.number, expects: job.condition.as_ref().map(|(content, _)| *content) };
-        let is_last = job.phase == Phase::FinalReads;
-        let target = &self.targets[job.target_index].target;
-        let mut content = None;
-        let completed: &[Op] = match (job.method, outcome) {
-            (Method::Read, Outcome::Done | Outcome::Absent) => {
-                let response =
-                    if *outcome == Outcome::Done { ReadResponse::Body(body) } else { ReadResponse::Absent };
-                content = recorder.identify(key, &response, answered);
-                match content {
-                    Some(content) if job.is_load() && target.reads_any() => {
-                        let session = target.keeps_sessions.then_some(&mut client.session);
-                        let fresh_until =
-                            staleness_ms.map(|ms| invoked.saturating_sub(ms.saturating_mul(1_000_000)));
-                        recorder.any_read(session, key, op(Action::Read(content)), fresh_until);
-                        &[]
-                    }
-                    Some(content) => &[op(Action::Read(content))],
-                    None => &[],
-                }
-            }
-            (Method::Read, _) => &[],
-            (Method::Write | Method::ConditionalWrite, Outcome::Done | Outcome::Absent) => &[op(write)],
-            (Method::Write | Method::ConditionalWrite, Outcome::Unmet) => match &job.condition {
-                Some((expected, _)) => &[op(Action::Unmet(*expected)), op(Action::Refused(job.number))],
-                None => &[op(Action::Refused(job.number))],
-            },
-            (Method::Write | Method::ConditionalWrite, Outcome::Failed { unknown: false, .. }) => {
-                &[op(Action::Refused(job.number))]
-            }
-            (Method::Write | Method::ConditionalWrite, Outcome::Failed { unknown: true, .. }) => {
-                &[unanswered(write)]
-            }
-            (Method::Delete, Outcome::Failed { unknown: false, .. }) => &[],
-            (Method::Delete, Outcome::Failed { unknown: true, .. }) => &[unanswered(Action::Delete)],
-            (Method::Delete, _) => &[op(Action::Delete)],
-        };
-        recorder.finish(key, completed, is_last);
-        let wrote =
-            matches!(job.method, Method::Write | Method::ConditionalWrite) && *outcome == Outcome::Done;
-        if wrote && target.keeps_sessions {
-            client.session.record(key, job.number, invoked);
-        }
-        content
     }
 
     /// A request outside the schedule, due immediately.

@@ -6,15 +6,11 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::schedule::Schedule;
+use crate::target::{KEY_PLACEHOLDER, PATH_DEFAULT, Target};
 use crate::value::VALUE_BYTES_MIN;
 use crate::workload::{Distribution, Mix};
 
-/// The placeholder for the key in a target's path.
-const KEY_PLACEHOLDER: &str = "{key}";
-/// The path of a target whose URL has none.
-const PATH_DEFAULT: &str = "/kv/{key}";
-/// The port of a `redis://` URL that has none.
-const REDIS_PORT: u16 = 6379;
 /// Maximum number of keys of a run. The audit needs a few hundred bytes for each.
 pub const KEYS_MAX: u32 = 20_000_000;
 /// Maximum number of arrivals per second.
@@ -74,7 +70,7 @@ pub struct Objectives {
 /// An invalid option. The text says what was found and what is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct OptionsError(String);
+pub struct OptionsError(pub(crate) String);
 
 impl Options {
     /// Checks all options.
@@ -122,7 +118,7 @@ impl Options {
         let without_key = self.targets.iter().find(|target| !target.has_key());
         if let Some(target) = without_key.filter(|_| self.audit || self.preload || self.mix.reads < 1.0) {
             return refuse(format!(
-                "{target} gets reads only, as its path has no {KEY_PLACEHOLDER}; writes and an audit need a path like \
+                "{target} gets reads only, as its URL and headers have no {KEY_PLACEHOLDER}; writes and an audit need a path like \
                  {PATH_DEFAULT}"
             ));
         }
@@ -154,16 +150,20 @@ impl Options {
     /// Number of arrivals in the whole run.
     #[must_use]
     pub fn arrivals(&self) -> u64 {
-        ((self.warmup + self.duration).as_secs_f64() * self.rate).round().max(1.0) as u64
+        Schedule::new(self, None).arrivals()
     }
 
     /// Number of keys that inserts may add: one and a half times the expected number of inserts.
     #[must_use]
     pub fn insert_room(&self) -> u32 {
+        self.insert_room_for(self.arrivals())
+    }
+
+    pub(crate) fn insert_room_for(&self, arrivals: u64) -> u32 {
         if self.mix.inserts == 0.0 {
             return 0;
         }
-        let expected = self.arrivals() as f64 * self.mix.inserts * 1.5 + 16.0;
+        let expected = arrivals as f64 * self.mix.inserts * 1.5 + 16.0;
         (expected as u32).min(KEYS_MAX - self.keys)
     }
 }
@@ -208,172 +208,6 @@ impl fmt::Display for Reads {
     }
 }
 
-/// An HTTP/1.1 server, and the path of a key on it, or a fixed path; or an address that speaks the protocol of Redis.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
-    /// `host:port`, as sent in the `Host` header.
-    pub authority: String,
-    before_key: String,
-    /// `None`: every request has the path `before_key`.
-    after_key: Option<String>,
-    /// The requested consistency; `None` sends no header, and the audit then expects `primary`.
-    pub(crate) reads: Option<Reads>,
-    /// Whether each connection is a client with a session, which sends back its last session token.
-    pub(crate) keeps_sessions: bool,
-    /// `None` for HTTP.
-    pub(crate) redis: Option<RedisSession>,
-}
-
-/// How a connection to Redis begins.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RedisSession {
-    pub(crate) user: Option<String>,
-    pub(crate) password: Option<String>,
-    pub(crate) database: u16,
-}
-
-impl Target {
-    fn new(authority: String, before_key: &str, after_key: Option<&str>) -> Self {
-        let (before_key, after_key) = (before_key.to_owned(), after_key.map(str::to_owned));
-        Self { authority, before_key, after_key, reads: None, keeps_sessions: false, redis: None }
-    }
-
-    /// Parses `[USER@]HOST[:PORT][/DATABASE]`.
-    fn of_redis(rest: &str) -> Result<Self, OptionsError> {
-        let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(user, rest)| (Some(user), rest));
-        if user.is_some_and(|user| user.is_empty() || user.contains(':')) {
-            return Err(OptionsError(
-                "write `USER@` or nothing before the host; a password goes into REDISCLI_AUTH".to_owned(),
-            ));
-        }
-        let refuse = || OptionsError("write redis://[USER@]HOST[:PORT][/DATABASE]".to_owned());
-        let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let database = if database.is_empty() { 0 } else { database.parse().map_err(|_| refuse())? };
-        let authority = with_port(authority, REDIS_PORT).ok_or_else(refuse)?;
-        let redis = Some(RedisSession { user: user.map(str::to_owned), password: None, database });
-        Ok(Self { redis, ..Self::new(authority, "", Some("")) })
-    }
-
-    /// Whether the target speaks the protocol of Redis.
-    #[must_use]
-    pub fn is_redis(&self) -> bool {
-        self.redis.is_some()
-    }
-
-    /// Logs in with this password, if the target speaks the protocol of Redis.
-    #[must_use]
-    pub fn with_redis_password(self, password: Option<String>) -> Self {
-        Self { redis: self.redis.map(|session| RedisSession { password, ..session }), ..self }
-    }
-
-    fn check(&self) -> Result<(), OptionsError> {
-        let problem = match &self.redis {
-            Some(_) if self.reads.is_some() || self.keeps_sessions => "--reads and --sessions are for HTTP",
-            Some(RedisSession { user: Some(_), password: None, .. }) => {
-                "set REDISCLI_AUTH to the user's password"
-            }
-            _ => return Ok(()),
-        };
-        Err(OptionsError(format!("{self}: {problem}")))
-    }
-
-    /// Whether the path depends on the key. Only such a target can store values.
-    #[must_use]
-    pub fn has_key(&self) -> bool {
-        self.after_key.is_some()
-    }
-
-    /// The path of a key. The key must already be percent-encoded.
-    #[must_use]
-    pub fn path(&self, key: &str) -> String {
-        match &self.after_key {
-            Some(after_key) => format!("{}{key}{after_key}", self.before_key),
-            None => self.before_key.clone(),
-        }
-    }
-
-    /// Requests reads with this consistency, and audits them accordingly.
-    #[must_use]
-    pub fn with_reads(self, reads: Reads) -> Self {
-        Self { reads: Some(reads), ..self }
-    }
-
-    /// Makes each connection a session, and audits it: a session reads its own writes and never an older state than
-    /// before.
-    #[must_use]
-    pub fn with_sessions(self) -> Self {
-        Self { keeps_sessions: true, ..self }
-    }
-
-    /// Whether any owner may respond to the reads of the load.
-    pub(crate) fn reads_any(&self) -> bool {
-        matches!(self.reads, Some(Reads::Any(_)))
-    }
-
-    /// The path before the key, as prefix for other paths on the same server.
-    pub(crate) fn base(&self) -> &str {
-        self.before_key.trim_end_matches('/')
-    }
-
-    /// An admin listener: a URL without a placeholder for the key.
-    pub fn admin(url: &str) -> Result<Self, OptionsError> {
-        let (authority, path) = split(url)?;
-        Ok(Self::new(authority, &path, None))
-    }
-}
-
-impl FromStr for Target {
-    type Err = OptionsError;
-
-    /// Parses `http://host:port`, optionally with a path. If the path contains `{key}`, each request is for one key.
-    /// Also parses `redis://host:port`, optionally with a user and a database.
-    fn from_str(url: &str) -> Result<Self, OptionsError> {
-        if let Some(rest) = url.strip_prefix("redis://") {
-            return Self::of_redis(rest);
-        }
-        if url.starts_with("rediss://") {
-            return Err(OptionsError("the load has no TLS; use redis://".to_owned()));
-        }
-        let (authority, path) = split(url)?;
-        let path = if matches!(path.as_str(), "" | "/") { PATH_DEFAULT.to_owned() } else { path };
-        Ok(match path.split_once(KEY_PLACEHOLDER) {
-            Some((before, after)) => Self::new(authority, before, Some(after)),
-            None => Self::new(authority, &path, None),
-        })
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.redis {
-            Some(session) => write!(f, "redis://{}/{}", self.authority, session.database),
-            None => write!(f, "http://{}{}", self.authority, self.path(KEY_PLACEHOLDER)),
-        }
-    }
-}
-
-fn split(url: &str) -> Result<(String, String), OptionsError> {
-    let refuse = |why: &str| OptionsError(format!("{url}: {why}"));
-    let rest = url.strip_prefix("http://").ok_or_else(|| refuse("only http:// URLs are understood"))?;
-    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    if authority.contains('@') {
-        return Err(refuse("a user name is not accepted"));
-    }
-    let authority = with_port(authority, 80).ok_or_else(|| refuse("no host and port"))?;
-    if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(refuse("the path holds what must be percent-encoded"));
-    }
-    Ok((authority, path.to_owned()))
-}
-
-/// `HOST:PORT`. `None` without a host, or with a port that is no number from 0 to 65535.
-fn with_port(authority: &str, default: u16) -> Option<String> {
-    let parsed: http::uri::Authority = authority.parse().ok()?;
-    let host = Some(parsed.host()).filter(|host| !host.is_empty())?;
-    let port = if matches!(authority.strip_prefix(host)?, "" | ":") { default } else { parsed.port_u16()? };
-    Some(format!("{host}:{port}"))
-}
-
 /// `uniform`, `zipf` or `zipf:THETA`.
 impl FromStr for Distribution {
     type Err = OptionsError;
@@ -394,34 +228,6 @@ impl FromStr for Distribution {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn target_url_is_parsed_into_authority_and_path() {
-        let target: Target = "http://127.0.0.1:8080".parse().unwrap();
-        assert_eq!((target.authority.as_str(), target.path("a").as_str()), ("127.0.0.1:8080", "/kv/a"));
-        let target: Target = "http://host/x/{key}/y?z".parse().unwrap();
-        assert_eq!((target.authority.as_str(), target.path("a").as_str()), ("host:80", "/x/a/y?z"));
-        assert_eq!(target.to_string(), "http://host:80/x/{key}/y?z");
-        let target: Target = "http://[::1]:8080/{key}".parse().unwrap();
-        assert_eq!(target.authority, "[::1]:8080");
-        let target: Target = "http://shop/users/7/cart?all".parse().unwrap();
-        assert_eq!((target.has_key(), target.path("a").as_str()), (false, "/users/7/cart?all"));
-        assert_eq!(target.to_string(), "http://shop:80/users/7/cart?all");
-        for wrong in ["https://h", "h:80", "http://", "http://u@h", "http://h/ {key}", "http://h:80800"] {
-            assert!(wrong.parse::<Target>().is_err(), "{wrong}");
-        }
-        assert_eq!(Target::admin("http://h:1/").unwrap().base(), "");
-    }
-
-    #[test]
-    fn redis_url_has_a_default_port_and_database_and_no_password() {
-        let shown = |url: &str| url.parse::<Target>().ok().map(|target| target.to_string());
-        assert_eq!(shown("redis://h/").as_deref(), Some("redis://h:6379/0"));
-        assert_eq!(shown("redis://tester@[::1]:7000/3").as_deref(), Some("redis://[::1]:7000/3"));
-        for wrong in ["redis://", "redis://:secret@h", "redis://@h", "redis://h/{key}", "redis://h:63790x"] {
-            assert_eq!(shown(wrong), None, "{wrong}");
-        }
-    }
 
     #[test]
     fn key_distribution_is_uniform_or_zipf() {

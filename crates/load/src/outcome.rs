@@ -21,6 +21,11 @@ pub(crate) enum Method {
 }
 
 impl Method {
+    /// Whether the request carries a value.
+    pub(crate) fn has_value(self) -> bool {
+        matches!(self, Self::Write | Self::ConditionalWrite)
+    }
+
     /// The name in reports.
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -72,7 +77,7 @@ pub(crate) fn of_reply(method: Method, reply: &Reply, body: &[u8]) -> Outcome {
     }
 }
 
-/// The outcome of a `GET` for a fixed path: 2xx and 3xx are successes, as for browsers.
+/// The outcome of a `GET` for a page: 2xx and 3xx are successes, as for browsers.
 pub(crate) fn of_page(reply: &Reply, body: &[u8]) -> Outcome {
     match reply.status {
         200..400 => Outcome::Done,
@@ -90,6 +95,8 @@ fn failed(reply: &Reply, reason: Option<&str>, unknown: bool) -> Outcome {
 pub(crate) fn of_fault(fault: &ExchangeError) -> Outcome {
     let (kind, unknown) = match fault {
         ExchangeError::Connect(error) => (format!("connect: {}", error_text(error)), false),
+        ExchangeError::Tls(_) => ("connect: TLS handshake failed".to_owned(), false),
+        ExchangeError::Unprocessed => ("stream refused".to_owned(), false),
         ExchangeError::Broken(error) => (format!("broken connection: {}", error_text(error)), true),
         ExchangeError::Protocol(what) => (format!("no HTTP: {what}"), true),
         ExchangeError::NoRedis => ("no reply of Redis".to_owned(), true),

@@ -81,7 +81,7 @@ impl ProgressMeter {
         let now = engine.clock.now();
         let requests: u64 = stats.phases.values().map(|tally| tally.requests).sum();
         let mut recent = Histogram::default();
-        stats.seconds.iter().rev().take(RECENT).for_each(|second| recent.add(&second.latency));
+        stats.seconds.iter().rev().take(RECENT).for_each(|second| recent.add(&second.tally.latency));
         let elapsed = if stats.begin == 0 { 0 } else { now.saturating_sub(stats.begin) };
         let tick = RunProgress {
             elapsed: Duration::from_nanos(elapsed),

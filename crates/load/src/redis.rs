@@ -3,8 +3,8 @@
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
-use crate::options::RedisSession;
 use crate::outcome::{Method, Outcome};
+use crate::target::RedisSession;
 
 /// Writes `ARGV[2]` if the key has the value `ARGV[1]`. Answers like `SET` with `NX`.
 const COMPARE_AND_SET: &str =

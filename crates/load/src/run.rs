@@ -3,31 +3,43 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
 use crate::audit::{Auditor, Recorder};
 use crate::clock::Clock;
-use crate::engine::{ClientConnection, Engine};
-use crate::follow::Followers;
-use crate::options::{Options, OptionsError, Target};
+use crate::cookies::CLIENTS_MAX;
+use crate::engine::{Destinations, Engine};
+use crate::exchange::ClientConnection;
+use crate::experiment::Experiment;
+use crate::header::Secrets;
+use crate::keys::Keys;
+use crate::observer::{KeySample, Observations, Observer, Timeline};
+use crate::options::{Options, OptionsError};
 use crate::outcome::{Method, Outcome};
 use crate::progress::{ProgressMeter, RunProgress};
 use crate::random::mix;
+use crate::schedule::Schedule;
+use crate::shell::{CommandResult, Shell};
 use crate::stats::Phase;
 use crate::summary::Summary;
+use crate::target::Target;
+use crate::transport::Dialer;
 use crate::value::Values;
-use crate::workload::{Workload, key_name};
+use crate::workload::Workload;
 
+/// Longest time of a command of the setup.
+const SETUP_TIME_MAX: Duration = Duration::from_secs(300);
 /// Parallel connections that read and write the keys before and after the load.
 const PREPARE_CONNECTIONS: u32 = 64;
 /// Maximum number of attempts to read or write a key before and after the load, and the pause between two attempts.
@@ -38,7 +50,7 @@ const WASTED_TIME_MAX: Duration = Duration::from_secs(60);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// File descriptors needed besides those of the connections.
-const DESCRIPTORS_SPARE: u64 = 64;
+const DESCRIPTORS_SPARE: u64 = 256;
 
 /// Why a run has no verdict.
 #[derive(Debug, Error)]
@@ -72,6 +84,25 @@ pub enum LoadError {
     System(#[from] io::Error),
 }
 
+/// Why an experiment has no verdict.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ExperimentError {
+    /// The load was not possible.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// A command of the setup failed. Nothing was sent.
+    #[error("the setup `{command}` {failure}{}{output}", if output.is_empty() { "" } else { "; its output:\n" })]
+    Setup {
+        /// The command.
+        command: String,
+        /// How the command ended.
+        failure: String,
+        /// The end of the command's output.
+        output: String,
+    },
+}
+
 /// Runs the load on this thread and the audit on another one, and judges the result. `on_progress` receives the
 /// progress every second. When `stop` completes, the load ends early and is judged all the same.
 ///
@@ -79,61 +110,177 @@ pub enum LoadError {
 /// See [`LoadError`]. Failed requests are part of the verdict and not an error of the run.
 pub fn run(
     options: Options,
-    mut on_progress: impl FnMut(&RunProgress),
+    on_progress: impl FnMut(&RunProgress),
     stop: impl Future<Output = ()>,
 ) -> Result<Summary, LoadError> {
     options.check()?;
-    raise_descriptors(options.connections as u64 + DESCRIPTORS_SPARE);
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let local = LocalSet::new();
-    local.block_on(&runtime, async {
-        let targets = resolve(&options.targets).await?;
-        let admins = resolve(&options.admins).await?;
-        let admins: Vec<(Target, SocketAddr)> = options.admins.iter().cloned().zip(admins).collect();
-        let clock = Clock::start();
-        let values = Values::new(mix(options.seed ^ clock.origin_unix_ms), options.value_bytes);
-        let keys = options.keys + options.insert_room();
-        let auditor = if options.audit { Some(Auditor::start()?) } else { None };
-        let counters = auditor.as_ref().map(Auditor::counters);
-        let mut recorder = auditor.map(|auditor| Recorder::new(keys, values, auditor));
-        if options.targets.iter().any(Target::reads_any) {
-            recorder.iter_mut().for_each(Recorder::expect_any_reads);
-        }
-        let engine = Rc::new(Engine::new(options, clock, targets, values, recorder));
-        let followers = Followers::start(&admins, clock);
+    block_on(load(options, &Experiment::default(), None, on_progress, pin!(stop)))?
+}
 
-        let mut stop = pin!(stop);
-        let mut progress = ProgressMeter::new(counters.clone());
-        let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
-        let mut stages = pin!(stages(&engine, keys));
-        let has_started = loop {
-            tokio::select! {
-                ended = &mut stages => break ended?,
-                _ = interval.tick() => on_progress(&progress.tick(&engine)),
-                () = &mut stop, if !engine.stopped.get() => engine.stop(),
+/// Like [`run`], with the commands and further settings of an experiment. Processes that its commands have left in the
+/// background end before this function returns.
+///
+/// # Errors
+/// See [`ExperimentError`]. A failed action is part of the verdict and not an error of the run.
+pub fn run_experiment(
+    options: Options,
+    experiment: &Experiment,
+    on_progress: impl FnMut(&RunProgress),
+    stop: impl Future<Output = ()>,
+) -> Result<Summary, ExperimentError> {
+    options.check().and_then(|()| experiment.check(&options)).map_err(LoadError::from)?;
+    let mut stop = pin!(stop);
+    if experiment.setup.is_empty() && experiment.actions.is_empty() {
+        return Ok(block_on(load(options, experiment, None, on_progress, stop))??);
+    }
+    let admin = options.admins.first().map(|admin| admin.to_string().trim_end_matches('/').to_owned());
+    let secrets = Secrets::of(options.targets.iter().chain(&options.admins));
+    let shell =
+        Arc::new(Shell::new(experiment.scenario.as_deref(), admin, secrets).map_err(LoadError::from)?);
+    block_on(async {
+        let result = match set_up(&shell, &experiment.setup, stop.as_mut()).await {
+            Ok(()) => {
+                load(options, experiment, Some(shell.clone()), on_progress, stop).await.map_err(Into::into)
             }
+            Err(error) => Err(error),
         };
-        if !has_started {
-            return Err(LoadError::Stopped);
+        shell.end().await;
+        result
+    })?
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T, LoadError> {
+    Ok(LocalSet::new().block_on(&Builder::new_current_thread().enable_all().build()?, future))
+}
+
+async fn set_up(
+    shell: &Shell,
+    commands: &[String],
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<(), ExperimentError> {
+    for command in commands {
+        let give_up = async {
+            tokio::time::sleep(SETUP_TIME_MAX).await;
+            format!("was killed after {SETUP_TIME_MAX:?}; to start a server, append `&`")
+        };
+        let CommandResult { failure, output } = tokio::select! {
+            biased;
+            () = &mut stop => return Err(LoadError::Stopped.into()),
+            result = shell.run(command, give_up) => result,
+        };
+        if let Some(failure) = failure {
+            return Err(ExperimentError::Setup { command: shell.secrets.shown(command), failure, output });
         }
-        on_progress(&progress.tick(&engine));
-        let audit = engine.recorder.take().map(|recorder| recorder.into_auditor().finish());
-        debug_assert!(counters.is_none_or(|live| {
-            audit.as_ref().is_some_and(|audit| audit.violated() == live.violated.load(Ordering::Relaxed))
-        }));
-        Ok(Summary::new(&engine, &followers.observations.borrow(), audit))
-    })
+    }
+    Ok(())
+}
+
+async fn load(
+    mut options: Options,
+    experiment: &Experiment,
+    shell: Option<Arc<Shell>>,
+    mut on_progress: impl FnMut(&RunProgress),
+    mut stop: Pin<&mut impl Future<Output = ()>>,
+) -> Result<Summary, LoadError> {
+    raise_descriptors(options.connections as u64 + DESCRIPTORS_SPARE);
+    let (keys, notes) = read_keys(&mut options, experiment)?;
+    let keys = Arc::new(keys);
+    let dialers = dial(&options.targets, &keys.owned_name(0)).await?;
+    let admins = options.admins.iter().cloned().zip(dial(&options.admins, "").await?).collect();
+
+    let (clock, steps) = (Clock::start(), experiment.steps());
+    let timeline = Arc::new(Timeline::new(steps.len()));
+    // A header says more about the period of an action than a census does.
+    let needs_census =
+        options.targets[0].has_key() && (steps.is_empty() || experiment.server_header.is_none());
+    let observer = Observer {
+        clock,
+        timeline: timeline.clone(),
+        admins,
+        pool: experiment.pool.clone(),
+        key_sample: (needs_census && !options.admins.is_empty())
+            .then(|| KeySample::new(&options.targets[0], &keys, options.keys)),
+        warmup: options.warmup,
+        steps,
+        shell,
+    };
+    let observations = observer.start()?;
+
+    let schedule = Schedule::new(&options, experiment.rate_end);
+    let key_count = options.keys + options.insert_room_for(schedule.arrivals());
+    let values = Values::new(mix(options.seed ^ clock.origin_unix_ms), options.value_bytes);
+    let auditor = options.audit.then(|| Auditor::start(keys.clone())).transpose()?;
+    let counters = auditor.as_ref().map(Auditor::counters);
+    let mut recorder = auditor.map(|auditor| Recorder::new(key_count, values, auditor));
+    if options.targets.iter().any(Target::reads_any) {
+        recorder.iter_mut().for_each(Recorder::expect_any_reads);
+    }
+    let destinations = Destinations { dialers, keys, server_header: experiment.server_header.clone() };
+    let engine = Rc::new(Engine::new(options, clock, timeline, destinations, values, recorder));
+
+    let mut progress = ProgressMeter::new(counters.clone());
+    let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
+    let mut stages = pin!(stages(&engine, schedule, key_count, observations));
+    let observations = loop {
+        tokio::select! {
+            ended = &mut stages => break ended?,
+            _ = interval.tick() => on_progress(&progress.tick(&engine)),
+            () = &mut stop, if !engine.stopped.get() => engine.stop(),
+        }
+    };
+    on_progress(&progress.tick(&engine));
+    engine.notice_actions();
+    let audit = engine.recorder.take().map(|recorder| recorder.into_auditor().finish());
+    debug_assert!(counters.is_none_or(|live| {
+        audit.as_ref().is_some_and(|audit| audit.violated() == live.violated.load(Ordering::Relaxed))
+    }));
+    let secrets = Secrets::of(engine.options.targets.iter().chain(&engine.options.admins));
+    Ok(Summary::new(&engine, experiment, &observations, audit, notes).without(&secrets))
+}
+
+/// Reads the file of keys, if there is one, and sets the number of keys. Also returns remarks on the file.
+fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<(Keys, Vec<String>), OptionsError> {
+    let (keys, notes) = experiment.keys_file.as_deref().map(Keys::read).transpose()?.unwrap_or_default();
+    if keys.listed() > 0 {
+        options.keys = keys.listed();
+    }
+    if options.targets.iter().any(|target| target.host.has_key())
+        && let Some(key) = keys.unfit_for_host()
+    {
+        return Err(OptionsError(format!("the key `{key}` cannot be a part of a host name")));
+    }
+    if options.keys > CLIENTS_MAX && options.targets.iter().any(|target| target.keeps_cookies) {
+        return Err(OptionsError(format!("{} keys; --cookies accepts at most {CLIENTS_MAX}", options.keys)));
+    }
+    Ok((keys, notes))
+}
+
+async fn dial(targets: &[Target], first_key: &str) -> Result<Vec<Dialer>, LoadError> {
+    let mut dialers = Vec::with_capacity(targets.len());
+    for target in targets {
+        let dialer = Dialer::new(target, first_key).await?;
+        dialer.check_certificate(target).await?;
+        dialers.push(dialer);
+    }
+    Ok(dialers)
 }
 
 fn advice(kind: &str) -> &'static str {
     match kind {
-        "NOAUTH" | "WRONGPASS" => "put the password into REDISCLI_AUTH",
+        "NOAUTH" | "WRONGPASS" | "AUTH: WRONGPASS" => "put the password into REDISCLI_AUTH",
+        "ERR ringway" => "`ringway status` at the proxy names the cause",
         _ => "is the service ready?",
     }
 }
 
-/// Runs the preparation, the load and the final reads. Returns `false` if the run was stopped before the load.
-async fn stages(engine: &Rc<Engine>, keys: u32) -> Result<bool, LoadError> {
+/// Runs the preparation and the load, waits for the actions, and runs the final reads. `keys` includes those that
+/// inserts may add.
+async fn stages(
+    engine: &Rc<Engine>,
+    schedule: Schedule,
+    keys: u32,
+    observations: oneshot::Receiver<Observations>,
+) -> Result<Observations, LoadError> {
     let options = &engine.options;
     if options.audit {
         each_key(engine, keys, Phase::Preparation, Method::Read).await?;
@@ -142,15 +289,16 @@ async fn stages(engine: &Rc<Engine>, keys: u32) -> Result<bool, LoadError> {
         each_key(engine, options.keys, Phase::Preparation, Method::Write).await?;
     }
     if engine.stopped.get() {
-        return Ok(false);
+        return Err(LoadError::Stopped);
     }
     let mut workload =
-        Workload::new(options.mix, options.distribution, options.keys, options.insert_room(), options.seed);
-    engine.drive(&mut workload).await?;
+        Workload::new(options.mix, options.distribution, options.keys, keys - options.keys, options.seed);
+    engine.drive(schedule, &mut workload).await?;
+    let observations = observations.await.map_err(io::Error::other)?;
     if options.audit {
         each_key(engine, keys, Phase::FinalReads, Method::Read).await?;
     }
-    Ok(true)
+    Ok(observations)
 }
 
 /// Performs the same operation on every key, over several connections.
@@ -160,10 +308,11 @@ async fn each_key(engine: &Rc<Engine>, keys: u32, phase: Phase, method: Method) 
     for _ in 0..PREPARE_CONNECTIONS.min(keys) {
         let (engine, next) = (engine.clone(), next.clone());
         tasks.spawn_local(async move {
-            let (mut client, mut wasted) = (ClientConnection::default(), Duration::ZERO);
+            let mut clients = Vec::from_iter((0..engine.target_count()).map(|_| ClientConnection::default()));
+            let mut wasted = Duration::ZERO;
             while next.get() < keys && !(phase == Phase::Preparation && engine.stopped.get()) {
                 let key = next.replace(next.get() + 1);
-                one_key(&engine, &mut client, &mut wasted, phase, method, key).await?;
+                one_key(&engine, &mut clients, &mut wasted, phase, method, key).await?;
             }
             Ok::<_, LoadError>(())
         });
@@ -178,7 +327,7 @@ async fn each_key(engine: &Rc<Engine>, keys: u32, phase: Phase, method: Method) 
 /// after the load, this is recorded for the verdict. `wasted`: the time that this connection's failures have taken.
 async fn one_key(
     engine: &Rc<Engine>,
-    client: &mut ClientConnection,
+    clients: &mut [ClientConnection],
     wasted: &mut Duration,
     phase: Phase,
     method: Method,
@@ -191,7 +340,8 @@ async fn one_key(
         }
         let started = Instant::now();
         let target_index = (key as usize + attempt) % engine.target_count();
-        let result = engine.perform(client, &engine.job(phase, target_index, method, key)).await;
+        let job = engine.job(phase, target_index, method, key);
+        let result = engine.perform(&mut clients[target_index], &job).await;
         let Outcome::Failed { kind, .. } = result.outcome else { return Ok(()) };
         last_failure = (kind, target_index);
         if phase == Phase::Preparation && engine.stopped.get() {
@@ -208,20 +358,10 @@ async fn one_key(
     }
     let (kind, target_index) = last_failure;
     Err(LoadError::Prepare {
-        key: key_name(key),
+        key: engine.keys.owned_name(key),
         target: engine.options.targets[target_index].to_string(),
         kind,
     })
-}
-
-async fn resolve(targets: &[Target]) -> Result<Vec<SocketAddr>, LoadError> {
-    let mut addresses = Vec::with_capacity(targets.len());
-    for target in targets {
-        let refuse = |error| LoadError::Resolve { authority: target.authority.clone(), error };
-        let mut found = tokio::net::lookup_host(&target.authority).await.map_err(refuse)?;
-        addresses.push(found.next().ok_or_else(|| refuse(io::ErrorKind::NotFound.into()))?);
-    }
-    Ok(addresses)
 }
 
 /// Raises the limit of open files to `needed`, or as far as the system allows. Connections beyond the limit fail and

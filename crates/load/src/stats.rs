@@ -2,12 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use crate::clock::SECOND;
+use crate::cost::Periods;
 use crate::histogram::Histogram;
+use crate::moves::Sightings;
 use crate::outcome::{Method, Outcome};
 
 /// Maximum number of kinds of errors that are counted separately. Further ones are counted as `other`.
 const KINDS_MAX: usize = 64;
-const SECOND: u64 = 1_000_000_000;
+/// Maximum number of servers that are counted separately.
+pub(crate) const SERVERS_MAX: usize = 256;
+/// The name under which further servers are counted.
+pub(crate) const OTHER_SERVERS: &str = "others";
+/// Longest name of a server, in characters.
+const SERVER_NAME_CHARS_MAX: usize = 64;
 
 /// A phase of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +70,38 @@ impl Tally {
     }
 }
 
+/// The requests that were due in one second.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DueSecond {
+    pub(crate) tally: Tally,
+    /// Number of successful reads, and of those that found no value.
+    pub(crate) reads: u64,
+    pub(crate) misses: u64,
+    /// The time at which the last of the requests ended.
+    pub(crate) last_end: u64,
+}
+
+/// The successful responses that arrived in one second.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Responses {
+    pub(crate) count: u64,
+    /// By the number of the server, if responses name it.
+    pub(crate) by_server: Vec<u64>,
+}
+
+/// A request that has ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Finished<'r> {
+    pub(crate) phase: Phase,
+    pub(crate) due: u64,
+    pub(crate) answered: u64,
+    pub(crate) method: Method,
+    pub(crate) key: u32,
+    pub(crate) outcome: &'r Outcome,
+    /// The value of the response's header that names the server.
+    pub(crate) server: Option<&'r str>,
+}
+
 /// All counts of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
@@ -71,7 +111,14 @@ pub(crate) struct Stats {
     /// Number of errors by kind, in the measured phase.
     pub(crate) kinds: BTreeMap<String, u64>,
     /// By second of the schedule, from the first arrival on, warm-up included.
-    pub(crate) seconds: Vec<Tally>,
+    pub(crate) seconds: Vec<DueSecond>,
+    /// By the second in which the response arrived, from the first arrival on.
+    pub(crate) responses: Vec<Responses>,
+    /// The number of each server that a response has named.
+    pub(crate) servers: BTreeMap<String, u16>,
+    pub(crate) sightings: Sightings,
+    /// `None` in a run without actions, and before the first arrival.
+    pub(crate) periods: Option<Periods>,
     /// Number of writes and deletes of the whole run with an unknown outcome.
     pub(crate) unknown: u64,
     /// Number of reads of the measured phase that found no value.
@@ -86,7 +133,8 @@ pub(crate) struct Stats {
 
 impl Stats {
     /// Counts a finished request.
-    pub(crate) fn count(&mut self, phase: Phase, due: u64, answered: u64, method: Method, outcome: &Outcome) {
+    pub(crate) fn count(&mut self, request: &Finished<'_>) {
+        let Finished { phase, due, answered, method, outcome, .. } = *request;
         let is_ok = !matches!(outcome, Outcome::Failed { .. });
         let ns = answered.saturating_sub(due);
         self.phases.entry(phase).or_default().count(ns, is_ok);
@@ -95,11 +143,19 @@ impl Stats {
         {
             self.unknown += 1;
         }
+        let server = request.server.filter(|_| is_ok).map(|name| self.server_number(name));
+        if let Some(server) = server.filter(|_| phase != Phase::FinalReads) {
+            let period = self.periods.as_ref().map_or(0, |periods| periods.of_request(due, answered));
+            self.sightings.see(period, request.key, server, due);
+        }
         if matches!(phase, Phase::Warmup | Phase::Load) {
-            self.second(due).count(ns, is_ok);
+            self.count_by_second(request, is_ok, server);
         }
         if phase != Phase::Load {
             return;
+        }
+        if let Some(periods) = &mut self.periods {
+            periods.count(due, answered, method, outcome);
         }
         self.methods.entry(method).or_default().count(ns, is_ok);
         match outcome {
@@ -114,12 +170,29 @@ impl Stats {
         }
     }
 
-    fn second(&mut self, due: u64) -> &mut Tally {
-        let index = (due.saturating_sub(self.begin) / SECOND) as usize;
-        if self.seconds.len() <= index {
-            self.seconds.resize_with(index + 1, Tally::default);
+    fn count_by_second(&mut self, request: &Finished<'_>, is_ok: bool, server: Option<u16>) {
+        let [due, answered] =
+            [request.due, request.answered].map(|time| (time.saturating_sub(self.begin) / SECOND) as usize);
+        let second = grown_to(&mut self.seconds, due);
+        second.tally.count(request.answered.saturating_sub(request.due), is_ok);
+        second.reads += u64::from(is_ok && request.method == Method::Read);
+        second.misses += u64::from(*request.outcome == Outcome::Absent);
+        second.last_end = second.last_end.max(request.answered);
+        if is_ok {
+            let responses = grown_to(&mut self.responses, answered);
+            responses.count += 1;
+            server.inspect(|server| *grown_to(&mut responses.by_server, usize::from(*server)) += 1);
         }
-        &mut self.seconds[index]
+    }
+
+    /// After a retry, nginx lists the servers that it has tried. The last one has responded.
+    fn server_number(&mut self, header: &str) -> u16 {
+        let last = header.rsplit(',').next().and_then(|last| last.rsplit(" : ").next()).unwrap_or(header);
+        let name: String =
+            last.trim().chars().filter(|c| !c.is_control()).take(SERVER_NAME_CHARS_MAX).collect();
+        let count = self.servers.len();
+        let is_listed = count < SERVERS_MAX || self.servers.contains_key(&name);
+        *self.servers.entry(if is_listed { name } else { OTHER_SERVERS.to_owned() }).or_insert(count as u16)
     }
 
     /// Numbers of requests and errors so far, in warm-up and measured phase.
@@ -130,26 +203,48 @@ impl Stats {
     }
 }
 
+/// The element at an index, after the vector has grown to contain it.
+fn grown_to<T: Default>(list: &mut Vec<T>, index: usize) -> &mut T {
+    if list.len() <= index {
+        list.resize_with(index + 1, T::default);
+    }
+    &mut list[index]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn finished(due: u64, answered: u64, outcome: &Outcome) -> Finished<'_> {
+        Finished { phase: Phase::Load, due, answered, method: Method::Write, key: 0, outcome, server: None }
+    }
+
+    #[test]
+    fn server_is_the_last_one_that_a_header_lists_and_their_number_is_bounded() {
+        let mut stats = Stats::default();
+        let numbers = ["s1", "s2, s1", "s2 : s1", "s1\x1b"].map(|name| stats.server_number(name));
+        assert_eq!(numbers, [0; 4]);
+        (0..1_000).for_each(|number| _ = stats.server_number(&number.to_string()));
+        assert_eq!((stats.servers.len(), stats.servers[OTHER_SERVERS]), (SERVERS_MAX + 1, 256));
+    }
 
     #[test]
     fn errors_beyond_the_maximum_number_of_kinds_count_as_other() {
         let mut stats = Stats::default();
         for n in 0..KINDS_MAX + 5 {
             let outcome = Outcome::Failed { kind: format!("kind {n}"), unknown: true };
-            stats.count(Phase::Load, 1, 2, Method::Write, &outcome);
+            stats.count(&finished(1, 2, &outcome));
         }
         assert_eq!((stats.kinds.len(), stats.kinds["other"], stats.unknown), (KINDS_MAX + 1, 5, 69));
     }
 
     #[test]
-    fn request_is_counted_at_its_scheduled_time_and_not_at_its_end() {
+    fn latency_counts_at_the_scheduled_time_and_throughput_at_the_response() {
         let mut stats = Stats { begin: 5, ..Stats::default() };
-        stats.count(Phase::Load, 5 + SECOND, 5 + 4 * SECOND, Method::Read, &Outcome::Done);
+        stats.count(&finished(5 + SECOND, 5 + 4 * SECOND, &Outcome::Done));
         assert_eq!(stats.seconds.len(), 2);
-        assert_eq!(stats.seconds[1].latency.max().as_secs(), 3);
+        assert_eq!(stats.seconds[1].tally.latency.max().as_secs(), 3);
+        assert_eq!(Vec::from_iter(stats.responses.iter().map(|second| second.count)), [0, 0, 0, 0, 1]);
         assert_eq!(stats.totals(), (1, 0));
     }
 }

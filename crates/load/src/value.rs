@@ -1,5 +1,8 @@
 //! Values that identify the write they come from.
 
+use std::io::Write;
+
+use crate::keys::Keys;
 use crate::random::Random;
 
 /// Length of the line with which every value begins: `ringway-load`, run, key and number in hexadecimal, and a newline.
@@ -25,7 +28,8 @@ impl Values {
     /// cannot be recognised.
     pub(crate) fn write(&self, key: u32, number: u32, out: &mut Vec<u8>) {
         let end = out.len() + self.bytes;
-        out.extend_from_slice(self.opening(key, number).as_bytes());
+        // Writing to a vector cannot fail.
+        let _ = writeln!(out, "ringway-load {:016x} {key:08x} {number:08x}", self.run);
         let mut random = Random::new(self.run ^ (u64::from(key) << 32 | u64::from(number)));
         while out.len() < end {
             out.extend_from_slice(&random.bits().to_le_bytes());
@@ -36,14 +40,14 @@ impl Values {
     /// Returns the number of the write that this value comes from.
     ///
     /// *Errors*: this run did not write the value to this key. The text describes the value.
-    pub(crate) fn number(&self, key: u32, body: &[u8]) -> Result<u32, String> {
+    pub(crate) fn number(&self, key: u32, body: &[u8], keys: &Keys) -> Result<u32, String> {
         let number = Self::parse(body).ok_or_else(|| format!("{} bytes that no load wrote", body.len()))?;
         let (run, written_key, number) = number;
         if run != self.run {
             return Err("a value of another run".to_owned());
         }
         if written_key != key {
-            return Err(format!("value {number} of {}", crate::workload::key_name(written_key)));
+            return Err(format!("value {number} of {}", keys.owned_name(written_key)));
         }
         let mut expected = Vec::with_capacity(self.bytes);
         self.write(key, number, &mut expected);
@@ -51,10 +55,6 @@ impl Values {
             return Err(format!("value {number} damaged ({} of {} bytes)", body.len(), self.bytes));
         }
         Ok(number)
-    }
-
-    fn opening(&self, key: u32, number: u32) -> String {
-        format!("ringway-load {:016x} {key:08x} {number:08x}\n", self.run)
     }
 
     fn parse(body: &[u8]) -> Option<(u64, u32, u32)> {
@@ -76,13 +76,22 @@ mod tests {
         let values = Values::new(7, 100);
         let mut body = Vec::new();
         values.write(3, 9, &mut body);
-        assert_eq!((body.len(), values.number(3, &body)), (100, Ok(9)));
-        assert_eq!(values.number(4, &body).unwrap_err(), "value 9 of k00000003");
-        assert_eq!(Values::new(8, 100).number(3, &body).unwrap_err(), "a value of another run");
-        assert_eq!(values.number(3, &body[..99]).unwrap_err(), "value 9 damaged (99 of 100 bytes)");
+        assert_eq!((body.len(), values.number(3, &body, &Keys::default())), (100, Ok(9)));
+        assert_eq!(values.number(4, &body, &Keys::default()).unwrap_err(), "value 9 of k00000003");
+        assert_eq!(
+            Values::new(8, 100).number(3, &body, &Keys::default()).unwrap_err(),
+            "a value of another run"
+        );
+        assert_eq!(
+            values.number(3, &body[..99], &Keys::default()).unwrap_err(),
+            "value 9 damaged (99 of 100 bytes)"
+        );
         *body.last_mut().unwrap() ^= 1;
-        assert_eq!(values.number(3, &body).unwrap_err(), "value 9 damaged (100 of 100 bytes)");
-        assert_eq!(values.number(3, b"hello").unwrap_err(), "5 bytes that no load wrote");
+        assert_eq!(
+            values.number(3, &body, &Keys::default()).unwrap_err(),
+            "value 9 damaged (100 of 100 bytes)"
+        );
+        assert_eq!(values.number(3, b"hello", &Keys::default()).unwrap_err(), "5 bytes that no load wrote");
     }
 
     #[test]
@@ -90,6 +99,9 @@ mod tests {
         let values = Values::new(u64::MAX, VALUE_BYTES_MIN);
         let mut body = Vec::new();
         values.write(u32::MAX, u32::MAX, &mut body);
-        assert_eq!((body.len(), values.number(u32::MAX, &body)), (VALUE_BYTES_MIN, Ok(u32::MAX)));
+        assert_eq!(
+            (body.len(), values.number(u32::MAX, &body, &Keys::default())),
+            (VALUE_BYTES_MIN, Ok(u32::MAX))
+        );
     }
 }

@@ -1,22 +1,23 @@
 //! A minimal client connection for HTTP/1.1 and RESP, so that one core can drive tens of thousands of requests per
 //! second.
 //!
-//! *Deviation* from a general client: no pipelining, redirects, upgrades or trailers. Interim responses are skipped.
+//! *Deviation* from a general client: no pipelining, redirects or upgrades. Interim responses and trailers are skipped.
 
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
+use std::mem::MaybeUninit;
 
+use ringway_net::tls::HandshakeError;
 use ringway_resp::reply::{Reply as RedisReply, ReplyScanner};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use crate::transport::{Dialer, Stream};
 
 /// Largest body of a response, in bytes.
-const BODY_BYTES_MAX: usize = 128 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 128 << 20;
 /// Largest head of a response, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of header fields of a response.
-const FIELDS_MAX: usize = 64;
+const FIELDS_MAX: usize = 512;
 /// Initial capacity of a connection's buffer. Capacity beyond [`BUFFER_RETAINED_MAX`] is released before the next
 /// request.
 const BUFFER_INITIAL: usize = 4 << 10;
@@ -27,6 +28,10 @@ const BUFFER_RETAINED_MAX: usize = 256 << 10;
 pub(crate) enum ExchangeError {
     /// The connection could not be opened, so nothing was sent.
     Connect(io::Error),
+    /// The TLS handshake failed, so nothing was sent.
+    Tls(Box<HandshakeError>),
+    /// The server said several times that it has not processed the request.
+    Unprocessed,
     /// The connection failed after it was opened.
     Broken(io::Error),
     /// The response is not valid HTTP, or exceeds a limit.
@@ -48,6 +53,41 @@ pub(crate) struct Reply {
     pub(crate) staleness_ms: Option<u64>,
     /// `Ringway-Session`.
     pub(crate) session: Option<String>,
+    /// The value of [`WantedFields::server`].
+    pub(crate) server: Option<String>,
+    /// The values of `Set-Cookie`, if they are wanted.
+    pub(crate) cookies: Vec<String>,
+}
+
+/// The fields of a response that are read only on request.
+#[derive(Debug, Default)]
+pub(crate) struct WantedFields {
+    /// The name of the field that names the server.
+    pub(crate) server: Option<String>,
+    pub(crate) cookies: bool,
+}
+
+impl Reply {
+    /// Keeps what a field says about the response. The fields about its framing are the connection's.
+    pub(crate) fn read_field(&mut self, name: &str, value: &[u8], wanted: &WantedFields) {
+        let text = || String::from_utf8_lossy(value).into_owned();
+        let is = |other: &str| name.eq_ignore_ascii_case(other);
+        if is("etag") {
+            self.etag = Some(text());
+        } else if is("content-type") {
+            self.problem = value.starts_with(b"application/problem+json");
+        } else if is("ringway-outcome") {
+            self.outcome_unknown = value == b"unknown";
+        } else if is("ringway-staleness") {
+            self.staleness_ms = text().parse().ok();
+        } else if is("ringway-session") {
+            self.session = Some(text());
+        } else if wanted.cookies && is("set-cookie") {
+            self.cookies.push(text());
+        } else if wanted.server.as_deref().is_some_and(is) {
+            self.server = Some(text());
+        }
+    }
 }
 
 /// How the end of the body is determined.
@@ -61,7 +101,7 @@ enum Framing {
 /// A connection to a server.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     buffer: Vec<u8>,
     /// Position of the body in the buffer.
     body: std::ops::Range<usize>,
@@ -70,17 +110,15 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn connect(address: SocketAddr) -> Result<Self, ExchangeError> {
-        let stream = TcpStream::connect(address).await.map_err(ExchangeError::Connect)?;
-        stream.set_nodelay(true).map_err(ExchangeError::Connect)?;
+    pub(crate) async fn connect(dialer: &Dialer) -> Result<Self, ExchangeError> {
+        // The state of a handshake is large, and would be a part of every request's future.
+        let stream = Box::pin(dialer.connect()).await?;
         Ok(Self { stream, buffer: Vec::with_capacity(BUFFER_INITIAL), body: 0..0, is_reusable: true })
     }
 
     /// Whether the connection can carry a request: it is open, and no unexpected data has arrived.
-    pub(crate) fn is_usable(&self) -> bool {
-        let mut byte = [0];
-        let blocks = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
-        self.is_reusable && self.stream.try_read(&mut byte).is_err_and(|error| blocks(&error))
+    pub(crate) fn is_usable(&mut self) -> bool {
+        self.is_reusable && self.stream.is_idle()
     }
 
     /// Whether the last exchange succeeded and the server keeps the connection open.
@@ -92,11 +130,12 @@ impl Connection {
     pub(crate) async fn exchange(
         &mut self,
         request: &[u8],
+        wanted: &WantedFields,
         sent: &Cell<bool>,
     ) -> Result<Reply, ExchangeError> {
         self.send(request, sent).await?;
         let (reply, framing, head, keep_alive) = loop {
-            match parse_head(&self.buffer)? {
+            match parse_head(&self.buffer, wanted)? {
                 // An interim response; the final one follows.
                 Some((reply, _, head, _)) if reply.status < 200 => drop(self.buffer.drain(..head)),
                 Some(found) => break found,
@@ -152,7 +191,7 @@ impl Connection {
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_RETAINED_MAX);
         sent.set(true);
-        self.stream.write_all(request).await.map_err(ExchangeError::Broken)
+        self.stream.write(request).await.map_err(ExchangeError::Broken)
     }
 
     /// The body of the last response.
@@ -164,14 +203,14 @@ impl Connection {
         if self.buffer.capacity() - self.buffer.len() < BUFFER_INITIAL / 2 {
             self.buffer.reserve(self.buffer.len().max(BUFFER_INITIAL));
         }
-        match self.stream.read_buf(&mut self.buffer).await.map_err(ExchangeError::Broken)? {
+        match self.stream.read(&mut self.buffer).await.map_err(ExchangeError::Broken)? {
             0 => Err(ExchangeError::Broken(io::ErrorKind::UnexpectedEof.into())),
             _ => Ok(()),
         }
     }
 
     async fn read_to_close(&mut self) -> Result<usize, ExchangeError> {
-        while self.stream.read_buf(&mut self.buffer).await.map_err(ExchangeError::Broken)? > 0 {
+        while self.stream.read(&mut self.buffer).await.map_err(ExchangeError::Broken)? > 0 {
             if self.buffer.len() > BODY_BYTES_MAX {
                 return Err(ExchangeError::Protocol("body too long"));
             }
@@ -196,21 +235,35 @@ impl Connection {
                 return Err(ExchangeError::Protocol("body too long"));
             }
             at += line;
-            while self.buffer.len() < at + size + 2 {
-                self.fill().await?;
-            }
-            if &self.buffer[at + size..at + size + 2] != b"\r\n" {
-                return Err(ExchangeError::Protocol("malformed chunk, or trailers"));
-            }
-            self.buffer.copy_within(at..at + size, end);
-            end += size;
-            at += size + 2;
             if size == 0 {
-                let rest = self.buffer.len() - at;
+                let rest = self.skip_trailers(at).await?;
                 // Data after the response makes the connection unusable. One byte of it stays in the buffer to show
                 // that.
                 self.buffer.truncate(end + usize::from(rest > 0));
                 return Ok(end);
+            }
+            while self.buffer.len() < at + size + 2 {
+                self.fill().await?;
+            }
+            if &self.buffer[at + size..at + size + 2] != b"\r\n" {
+                return Err(ExchangeError::Protocol("malformed chunk"));
+            }
+            self.buffer.copy_within(at..at + size, end);
+            end += size;
+            at += size + 2;
+        }
+    }
+
+    /// Reads until the empty line after the last chunk, whose line ends at `at`. Returns the number of bytes after it.
+    async fn skip_trailers(&mut self, at: usize) -> Result<usize, ExchangeError> {
+        loop {
+            let trailers = &self.buffer[at - 2..];
+            match trailers.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
+                Some(found) => return Ok(trailers.len() - found - 4),
+                None if trailers.len() > HEAD_BYTES_MAX => {
+                    return Err(ExchangeError::Protocol("trailers too long"));
+                }
+                None => self.fill().await?,
             }
         }
     }
@@ -218,12 +271,19 @@ impl Connection {
 
 /// Parses the head of a response; `None` while it is incomplete. Also returns its length, and whether the connection
 /// stays open.
-fn parse_head(bytes: &[u8]) -> Result<Option<(Reply, Framing, usize, bool)>, ExchangeError> {
-    let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
-    let mut response = httparse::Response::new(&mut fields);
-    let head = match response.parse(bytes) {
+fn parse_head(
+    bytes: &[u8],
+    wanted: &WantedFields,
+) -> Result<Option<(Reply, Framing, usize, bool)>, ExchangeError> {
+    let (mut fields, parser) =
+        ([const { MaybeUninit::uninit() }; FIELDS_MAX], httparse::ParserConfig::default());
+    let mut response = httparse::Response::new(&mut []);
+    let head = match parser.parse_response_with_uninit_headers(&mut response, bytes, &mut fields) {
         Ok(httparse::Status::Complete(head)) => head,
         Ok(httparse::Status::Partial) => return Ok(None),
+        Err(httparse::Error::TooManyHeaders) => {
+            return Err(ExchangeError::Protocol("too many header fields"));
+        }
         Err(_) => return Err(ExchangeError::Protocol("malformed head")),
     };
     let mut reply = Reply { status: response.code.unwrap_or(0), ..Reply::default() };
@@ -238,16 +298,8 @@ fn parse_head(bytes: &[u8]) -> Result<Option<(Reply, Framing, usize, bool)>, Exc
             chunked = true;
         } else if is("connection") {
             keep_alive &= !value().to_ascii_lowercase().contains("close");
-        } else if is("etag") {
-            reply.etag = Some(value().into_owned());
-        } else if is("content-type") {
-            reply.problem = field.value.starts_with(b"application/problem+json");
-        } else if is("ringway-outcome") {
-            reply.outcome_unknown = field.value == b"unknown";
-        } else if is("ringway-staleness") {
-            reply.staleness_ms = value().parse().ok();
-        } else if is("ringway-session") {
-            reply.session = Some(value().into_owned());
+        } else {
+            reply.read_field(field.name, field.value, wanted);
         }
     }
     let framing = match (reply.status, chunked, length) {
@@ -262,6 +314,7 @@ fn parse_head(bytes: &[u8]) -> Result<Option<(Reply, Framing, usize, bool)>, Exc
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     async fn answer(parts: &[&'static [u8]]) -> Result<(Reply, Vec<u8>, bool), ExchangeError> {
@@ -277,9 +330,10 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         });
-        let mut connection = Connection::connect(address).await?;
+        let dialer = Dialer::new(&format!("http://{address}").parse().unwrap(), "").await.unwrap();
+        let mut connection = Connection::connect(&dialer).await?;
         let sent = Cell::new(false);
-        let reply = connection.exchange(b"ask!", &sent).await;
+        let reply = connection.exchange(b"ask!", &WantedFields::default(), &sent).await;
         server.await.unwrap();
         assert!(sent.get());
         Ok((reply?, connection.body().to_vec(), connection.is_reusable))
@@ -296,7 +350,8 @@ mod tests {
         let (_, body, open) = answer(&[
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n",
             b"2\r\nlo\r",
-            b"\n0\r\n\r\n",
+            b"\n0\r\nDigest: 7\r",
+            b"\n\r\n",
         ])
         .await
         .unwrap();

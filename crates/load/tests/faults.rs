@@ -268,7 +268,8 @@ fn load_report_contains_events_and_metrics_of_the_cluster() {
     let events: Vec<&str> = summary.events.iter().map(|event| event.subject.as_str()).collect();
     assert_eq!(events, ["n3", "n6"], "told once each, whenever they were heard");
     assert!(summary.partitions_moved.unwrap() >= 1, "{}", summary.to_json());
-    let parts = ["quiet", "moving"].map(|part| summary.by_phase[part].requests);
+    let parts =
+        ["quiet", "moving", "disturbed"].map(|part| summary.by_phase.get(part).map_or(0, |it| it.requests));
     assert_eq!(parts.iter().sum::<u64>(), summary.requests);
     assert!(summary.series.iter().any(|second| second.held == Some(4.0)));
 }

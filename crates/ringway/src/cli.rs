@@ -1,10 +1,11 @@
 //! The command line. Doc comments in this file are the `--help` texts.
 
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringway_admin::text::parse_duration;
 use ringway_load::{OptionsError, Target};
 use ringway_topology::ClusterName;
@@ -13,10 +14,11 @@ use crate::commands::addresses;
 use crate::commands::completion::Shell;
 use crate::commands::init::Setup;
 use crate::commands::keys::KeysArgs;
-use crate::commands::load::LoadArgs;
+use crate::commands::load::{LoadArgs, scenario};
 use crate::commands::move_key::MoveArgs;
 use crate::commands::proxy::KeyPlace;
 use crate::commands::sim::SimArgs;
+use crate::exit::Failure;
 use crate::log::LogFormat;
 
 /// The version with the commit. `build.rs` sets the variable.
@@ -88,15 +90,30 @@ pub(crate) fn admin_option(admin: &str) -> String {
 
 impl Cli {
     /// Parses the command line of this process. Ends the process if the command line is invalid, or asks for help.
-    pub(crate) fn of_process() -> Self {
-        let matches = command().try_get_matches().unwrap_or_else(|error| {
-            // The error quotes the argument, which may be a URL with a password.
-            let arguments =
-                std::env::args_os().map(|word| addresses::without_password(&word.to_string_lossy()));
-            command().try_get_matches_from(arguments).err().unwrap_or(error).exit()
-        });
-        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    ///
+    /// # Errors
+    /// The scenario of `load` is invalid.
+    pub(crate) fn of_process() -> Result<Self, Failure> {
+        let mut arguments = Vec::from_iter(std::env::args_os());
+        let mut matches = parse(&arguments);
+        if let Some(given) = matches.subcommand_matches("load") {
+            let mut all = command();
+            // Building gives each command the common options.
+            all.build();
+            let added = all.find_subcommand("load").map(|load| scenario::flags(load, given)).transpose()?;
+            arguments.extend(added.into_iter().flatten().map(OsString::from));
+            matches = parse(&arguments);
+        }
+        Ok(Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
     }
+}
+
+fn parse(arguments: &[OsString]) -> ArgMatches {
+    command().try_get_matches_from(arguments).unwrap_or_else(|error| {
+        // The error quotes the argument, which may be a URL with a password.
+        let arguments = arguments.iter().map(|word| addresses::without_password(&word.to_string_lossy()));
+        command().try_get_matches_from(arguments).err().unwrap_or(error).exit()
+    })
 }
 
 /// The command line, whose `--help` lists the commands in [`GROUPS`].
@@ -153,7 +170,10 @@ pub(crate) enum Command {
     /// Send requests on a fixed schedule, check the responses, and report latency and errors.
     #[command(after_help = "Examples:
   ringway load --target http://shop.example/users/7/cart
-  ringway load --target http://127.0.0.1:8080 --audit --report load.html")]
+  ringway load --target http://127.0.0.1:8080 --audit --report load.html
+  ringway load --target http://127.0.0.1:8080 --at 5s='ringway drain n3'
+  ringway load --scenario examples/rebalance/servers.yaml --json a.json
+  ringway load --compare a.json b.json --report both.html")]
     Load(Box<LoadArgs>),
     /// Write commented configuration files for a first setup.
     Init(InitArgs),
@@ -255,7 +275,7 @@ pub(crate) struct DemoArgs {
 /// Subcommands of `demo`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DemoCommand {
-    /// Stop a node as SIGTERM does: the node first hands the partitions that it leads to other nodes.
+    /// Stop a node or a Redis server as SIGTERM does. A node first hands the partitions that it leads to other nodes.
     Stop(DemoNodeArgs),
     /// Start a stopped node with its old data.
     Start(DemoNodeArgs),
@@ -406,10 +426,10 @@ pub(crate) struct RestoreArgs {
 /// Parses the URL of a cluster that can store values.
 fn target_with_key(url: &str) -> Result<Target, String> {
     let target: Target = url.parse().map_err(|error: OptionsError| error.to_string())?;
-    if target.is_redis() {
+    if target.is_redis() || target.uses_tls() {
         return Err("only http:// URLs are understood".to_owned());
     }
-    if target.has_key() {
+    if target.has_key_in_path() && !target.authority.contains('{') {
         return Ok(target);
     }
     Err("the path must say where the key goes, as /kv/{key} does".to_owned())

@@ -33,6 +33,7 @@ use ringway_admin::client::{use_certificates, use_pool, use_token_file};
 use ringway_backends::ClientTls;
 
 use crate::cli::{Cli, Command, KvCommand};
+use crate::commands::load::AdminAccess;
 use crate::exit::Failure;
 
 /// The environment variable that holds the value of `--token-file`.
@@ -46,8 +47,10 @@ const CERTIFICATE_VARIABLE: &str = "RINGWAY_ADMIN_CERTIFICATE";
 #[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::of_process();
-    let is_demo = matches!(&cli.command, Command::Demo(args) if args.command.is_none() && !args.redis);
-    let code = match log::init(cli.log_format, is_demo).and_then(|()| run(cli)) {
+    let (log_format, is_demo) = cli.as_ref().map_or((log::LogFormat::Text, false), |cli| {
+        (cli.log_format, matches!(&cli.command, Command::Demo(args) if args.command.is_none() && !args.redis))
+    });
+    let code = match log::init(log_format, is_demo).and_then(|()| run(cli?)) {
         Ok(code) => code,
         Err(failure) => exit::report(&failure),
     };
@@ -60,12 +63,17 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         let value = || std::env::var_os(variable).filter(|file| !file.is_empty());
         option.or_else(|| value().map(Into::into))
     };
-    file(cli.token_file, TOKEN_FILE_VARIABLE).into_iter().for_each(use_token_file);
-    cli.pool.map(|pool| pool.to_string()).into_iter().for_each(use_pool);
-    if let Some(ca) = file(cli.admin_ca, CA_VARIABLE) {
-        let identity = file(cli.admin_certificate, CERTIFICATE_VARIABLE);
-        let identity = identity.map(|file| (file.clone(), file));
-        use_certificates(ClientTls { ca: Some(ca), identity, name: None });
+    let access = AdminAccess {
+        token_file: file(cli.token_file, TOKEN_FILE_VARIABLE),
+        ca: file(cli.admin_ca, CA_VARIABLE),
+        certificate: file(cli.admin_certificate, CERTIFICATE_VARIABLE),
+        pool: cli.pool.map(|pool| pool.to_string()),
+    };
+    access.token_file.iter().cloned().for_each(use_token_file);
+    access.pool.iter().cloned().for_each(use_pool);
+    if access.ca.is_some() {
+        let identity = access.certificate.clone().map(|file| (file.clone(), file));
+        use_certificates(ClientTls { ca: access.ca.clone(), identity, name: None });
     }
     match cli.command {
         Command::Demo(args) => match args.command {
@@ -83,7 +91,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Some(KvCommand::Readmit(args)) => commands::kv::readmit(&args.dir),
             None => commands::kv::run(&args.run),
         },
-        Command::Load(args) => commands::load::run(*args),
+        Command::Load(args) => commands::load::run(*args, access),
         Command::Init(args) => commands::init::run(&args),
         Command::Check(args) => commands::check::run(&args),
         Command::Schema => commands::init::schema(),

@@ -170,7 +170,8 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
-    shell("ringway-load", &["ringway-base", "ringway-linearizability", "ringway-resp"]),
+    // `ringway-load` uses only the TLS client of `ringway-net`.
+    shell("ringway-load", &["ringway-base", "ringway-linearizability", "ringway-net", "ringway-resp"]),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
         "ringway-config",

@@ -17,6 +17,8 @@ use std::thread::{self, JoinHandle};
 use ringway_linearizability::{KeyState, Offence};
 use serde::Serialize;
 
+use crate::keys::Keys;
+
 pub(crate) use any_reads::Session;
 pub(crate) use recorder::{ReadResponse, Recorder};
 pub use ringway_linearizability::{Action, Content, Op, UNANSWERED, ViolationKind};
@@ -115,6 +117,7 @@ pub(crate) struct Auditor {
     messages: mpsc::Sender<Message>,
     counters: Arc<AuditCounters>,
     thread: JoinHandle<AuditReport>,
+    names: Arc<Keys>,
     unchecked: u64,
     /// Number of reads to which any owner could respond.
     any_reads: u64,
@@ -122,14 +125,18 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     /// Starts the thread that checks the windows. Fails if the system refuses a thread.
-    pub(crate) fn start() -> std::io::Result<Self> {
+    pub(crate) fn start(names: Arc<Keys>) -> std::io::Result<Self> {
         let (messages, inbox) = mpsc::channel();
         let counters = Arc::new(AuditCounters::default());
-        let worker =
-            AuditWorker { keys: BTreeMap::new(), report: AuditReport::default(), counters: counters.clone() };
+        let worker = AuditWorker {
+            keys: BTreeMap::new(),
+            names: names.clone(),
+            report: AuditReport::default(),
+            counters: counters.clone(),
+        };
         let thread =
             thread::Builder::new().name("ringway-audit".to_owned()).spawn(move || worker.run(&inbox))?;
-        Ok(Self { messages, counters, thread, unchecked: 0, any_reads: 0 })
+        Ok(Self { messages, counters, thread, names, unchecked: 0, any_reads: 0 })
     }
 
     pub(crate) fn counters(&self) -> Arc<AuditCounters> {
@@ -164,6 +171,7 @@ impl Auditor {
 
 /// The state of the auditor's thread.
 struct AuditWorker {
+    names: Arc<Keys>,
     keys: BTreeMap<u32, KeyState>,
     report: AuditReport,
     counters: Arc<AuditCounters>,
@@ -225,7 +233,7 @@ impl AuditWorker {
         if report.violations.len() < VIOLATIONS_KEPT {
             report.violations.push(Violation {
                 kind: kind.label(),
-                key: crate::workload::key_name(key),
+                key: self.names.owned_name(key),
                 at_seconds: answered as f64 / 1e9,
                 text,
                 history,

@@ -145,7 +145,7 @@ impl Recorder {
     ) -> Option<Content> {
         let ReadResponse::Body(body) = response else { return Some(Content::Absent) };
         let record = &self.records[key as usize];
-        match self.values.number(key, body) {
+        match self.values.number(key, body, &self.auditor.names) {
             Ok(number) if number < record.next => Some(Content::Value(number)),
             _ if record.before.as_deref() == Some(*body) => Some(Content::Value(0)),
             other => {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn key_with_too_many_overlapping_operations_is_paused_until_they_finish() {
-        let mut recorder = Recorder::new(2, Values::new(1, 48), Auditor::start().unwrap());
+        let mut recorder = Recorder::new(2, Values::new(1, 48), Auditor::start(Default::default()).unwrap());
         recorder.begin(0, &ReadResponse::Absent);
         let read = |at| Op { action: Action::Read(Content::Absent), invoked: at, answered: at + 2 };
         recorder.invoke(0);
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn read_value_that_no_recorded_write_stored_is_a_phantom_read() {
         let values = Values::new(1, 48);
-        let mut recorder = Recorder::new(1, values, Auditor::start().unwrap());
+        let mut recorder = Recorder::new(1, values, Auditor::start(Default::default()).unwrap());
         recorder.begin(0, &ReadResponse::Body(b"old"));
         assert_eq!(recorder.number(0), 1);
         let mut body = Vec::new();

@@ -1,9 +1,33 @@
-(()=>{const tip=document.getElementById("tip"),svgs=[...document.querySelectorAll("figure svg")],L=62,R=14,W=960;
-if(!seconds.length)return;const each=seconds.length>1?seconds[1].second-seconds[0].second:1,end=seconds[seconds.length-1].second+each;
-const hide=()=>{tip.style.display="none";document.querySelectorAll(".cursor").forEach(c=>{c.style.visibility="hidden"})};
-svgs.forEach(svg=>{svg.addEventListener("mouseleave",hide);svg.addEventListener("mousemove",e=>{const box=svg.getBoundingClientRect();
-const x=(e.clientX-box.left)/box.width*W,t=(x-L)/(W-L-R)*end,s=seconds[Math.min(seconds.length-1,Math.max(0,Math.floor(t/each)))];
-const at=L+(s.second+.5)/end*(W-L-R);document.querySelectorAll(".cursor").forEach(c=>{c.setAttribute("x1",at);c.setAttribute("x2",at);c.style.visibility="visible"});
-const line=(n,v)=>v===null?"":"\n"+n+" "+v;
-tip.textContent="second "+s.second+line("p50 ms",s.p50)+line("p99 ms",s.p99)+line("slowest ms",s.max)+line("requests",s.requests)+line("errors",s.errors)+line("held",s.held)+line("handoffs",s.handoffs)+line("moved",s.moved);
-tip.style.display="block";const w=tip.offsetWidth;tip.style.left=(e.clientX+16+w>innerWidth?e.clientX-16-w:e.clientX+16)+"px";tip.style.top=Math.min(e.clientY+12,innerHeight-tip.offsetHeight-8)+"px"})})})();
+// Shows the values of the second under the pointer. They come from the table of all numbers.
+(() => {
+  // The margins and the width of a plot, as in plot.rs.
+  const LEFT = 62, RIGHT = 14, WIDTH = 960;
+  const tip = document.getElementById("tip"), table = document.getElementById("numbers");
+  const names = table.tHead.rows[0].cells, rows = table.tBodies[0].rows, end = Number(table.dataset.end);
+  const cursors = document.querySelectorAll(".cursor");
+  if (rows.length === 0) return;
+  const step = rows.length > 1 ? Number(rows[1].cells[0].textContent) : 1;
+  for (const figure of document.querySelectorAll("figure")) {
+    const svg = figure.querySelector("svg"), { first, count } = figure.querySelector("figcaption").dataset;
+    svg.addEventListener("mouseleave", () => {
+      tip.style.display = "none";
+      cursors.forEach((cursor) => { cursor.style.visibility = "hidden"; });
+    });
+    svg.addEventListener("mousemove", (event) => {
+      const box = svg.getBoundingClientRect(), x = (event.clientX - box.left) / box.width * WIDTH;
+      const row = Math.floor((x - LEFT) / (WIDTH - LEFT - RIGHT) * end / step);
+      const cells = rows[Math.min(rows.length - 1, Math.max(0, row))].cells, second = Number(cells[0].textContent);
+      for (const cursor of cursors) {
+        for (const name of ["x1", "x2"]) cursor.setAttribute(name, LEFT + (second + 0.5) / end * (WIDTH - LEFT - RIGHT));
+        cursor.style.visibility = "visible";
+      }
+      const columns = Array.from({ length: Number(count) }, (_, at) => Number(first) + at);
+      const lines = columns.map((at) => `${names[at].textContent}: ${cells[at].textContent}`);
+      tip.textContent = [`second ${second}`, ...lines].join("\n");
+      tip.style.display = "block";
+      const fits = innerWidth > event.clientX + 16 + tip.offsetWidth;
+      tip.style.left = `${fits ? event.clientX + 16 : event.clientX - 16 - tip.offsetWidth}px`;
+      tip.style.top = `${Math.min(event.clientY + 12, innerHeight - tip.offsetHeight - 8)}px`;
+    });
+  }
+})();

@@ -3,19 +3,24 @@
 //! The markup is also well-formed XML. The only script shows the values under the pointer. A table has the same values,
 //! so the page is complete without the script.
 
+mod compare;
+mod page;
 mod plot;
+mod servers;
+mod table;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::audit::AuditReport;
-use crate::follow::Event;
-use crate::histogram::Percentiles;
-use crate::summary::{Part, SecondOf, Summary};
-use plot::{Axis, Curve, Mark, Plot, clock};
+use crate::observer::Event;
+use crate::summary::{ActionResult, SecondOf, Summary};
+pub use compare::{COMPARED_MAX, CompareError, Comparison};
+use page::{escape, list};
+use plot::{Axis, Combine, Curve, Mark, Plot, clock};
+pub use table::{Table, actions_table, moves_text, parts_table};
+use table::{milliseconds, percent};
 
-/// Maximum number of points of a curve. In longer runs, one point covers several seconds.
-const POINTS_MAX: usize = 1_200;
 /// Maximum number of marks in a plot. Events without a mark are only in the list.
 const MARKS_MAX: usize = 60;
 /// Maximum number of marks for partition events. If there are more, none is drawn, because the plots of moves show
@@ -26,19 +31,15 @@ const EVENTS_LISTED: usize = 500;
 /// Maximum number of violations that are shown in full.
 const VIOLATIONS_LISTED: usize = 20;
 
+const THROUGHPUT_UNIT: &str = "successful responses per second, by the time of the response";
+const ERRORS_UNIT: &str = "per second, by the scheduled time";
+const HIT_RATE_UNIT: &str = "percent of the successful reads that found a value";
+
 /// The HTML page.
 #[must_use]
 pub fn html(summary: &Summary) -> String {
-    let mut out = String::with_capacity(64 << 10);
     let verdict = if summary.passed { ("good", "passed") } else { ("bad", "failed") };
-    let _ = writeln!(
-        out,
-        "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/>\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\
-         <title>ringway load: {}</title><style>{}</style></head><body><main>",
-        verdict.1,
-        include_str!("style.css"),
-    );
+    let mut out = page::open(verdict.1, "run");
     let _ = writeln!(
         out,
         "<header><h1>ringway load <span class=\"verdict {}\">{}</span></h1><p class=\"asked\">{}</p></header>",
@@ -47,41 +48,23 @@ pub fn html(summary: &Summary) -> String {
         escape(&asked_for(summary))
     );
     list(&mut out, "bad", &summary.failures);
+    list(&mut out, "note", &summary.notes);
     tiles(&mut out, summary);
-    plots(&mut out, summary);
-    parts(&mut out, summary);
+    if let Some(table) = actions_table(summary) {
+        page::table(&mut out, "What each action cost", &table);
+    }
+    let axis = Axis { end: summary.series.len().max(1) as f64, warmup: summary.options.warmup_seconds };
+    let plots = plots(summary);
+    let marks = action_marks(&summary.actions, 0.0).chain(marks(&summary.events, axis.end));
+    page::figures(&mut out, &plots, &axis, &Vec::from_iter(marks));
+    page::table(&mut out, "Latency by part", &parts_table(summary));
     errors(&mut out, summary);
     if let Some(audit) = &summary.audit {
         audit_section(&mut out, audit);
     }
+    outputs(&mut out, &summary.actions);
     events(&mut out, &summary.events);
-    list(&mut out, "note", &summary.notes);
-    seconds(&mut out, &summary.series);
-    // The data contains only numbers, so it cannot close the script element.
-    let series = serde_json::to_string(&downsampled(&summary.series)).unwrap_or_else(|_| "[]".to_owned());
-    let _ = writeln!(
-        out,
-        "</main><div id=\"tip\"></div><script>/*<![CDATA[*/const seconds={series};{}/*]]>*/</script></body></html>",
-        include_str!("hover.js"),
-    );
-    out
-}
-
-/// Escapes text for HTML and XML.
-fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&#39;"),
-            c if c.is_control() && c != '\n' => out.push('\u{fffd}'),
-            c => out.push(c),
-        }
-    }
-    out
+    page::close(out, &plots, &axis)
 }
 
 fn asked_for(summary: &Summary) -> String {
@@ -93,9 +76,10 @@ fn asked_for(summary: &Summary) -> String {
         .map(|(name, share)| format!("{:.0} % {}", share * 100.0, name.replace('_', "-")))
         .collect();
     format!(
-        "{} at {}/s for {} ({} warm-up), {} keys ({}), values of {} bytes, {}; seed {}",
+        "{} at {}{}/s for {} ({} warm-up), {} keys ({}), values of {} bytes, {}; seed {}",
         options.targets.join(", "),
         options.rate,
+        options.rate_end.map(|end| format!(" to {end}")).unwrap_or_default(),
         clock(options.duration_seconds),
         clock(options.warmup_seconds),
         options.keys,
@@ -104,13 +88,6 @@ fn asked_for(summary: &Summary) -> String {
         if shares.is_empty() { "only writes".to_owned() } else { shares.join(", ") },
         options.seed,
     )
-}
-
-fn list(out: &mut String, class: &str, lines: &[String]) {
-    if !lines.is_empty() {
-        let items: String = lines.iter().map(|line| format!("<li>{}</li>", escape(line))).collect();
-        let _ = writeln!(out, "<ul class=\"{class}\">{items}</ul>");
-    }
 }
 
 /// The most important numbers, in large print.
@@ -128,9 +105,12 @@ fn tiles(out: &mut String, summary: &Summary) {
     let ms = &summary.latency_ms;
     tile("requests", summary.requests.to_string(), false);
     tile("errors", summary.errors.to_string(), summary.errors > 0);
-    tile("p50", format!("{} ms", or_dash(ms.p50)), false);
-    tile("p99", format!("{} ms", or_dash(ms.p99)), false);
-    tile("slowest", format!("{} ms", or_dash(ms.max)), false);
+    if let Some(rate) = summary.miss_rate {
+        tile(&format!("misses: {} of the reads", percent(rate)), summary.absent.to_string(), false);
+    }
+    tile("p50", milliseconds(ms.p50), false);
+    tile("p99", milliseconds(ms.p99), false);
+    tile("slowest", milliseconds(ms.max), false);
     tile("unknown outcomes", summary.unknown.to_string(), false);
     let audited = [
         ("lost", summary.lost),
@@ -146,78 +126,71 @@ fn tiles(out: &mut String, summary: &Summary) {
     if let Some(moved) = summary.partitions_moved {
         tile("partitions moved", moved.to_string(), false);
     }
+    if let Some(moves) = summary.keys_moved.filter(|_| summary.actions.is_empty()) {
+        tile(
+            &format!("keys moved; least possible: {}", percent(moves.least_share)),
+            percent(moves.share),
+            false,
+        );
+    }
     out.push_str("</section>\n");
 }
 
-fn plots(out: &mut String, summary: &Summary) {
-    let series = downsampled(&summary.series);
-    let last = summary.series.last().map_or(0, |second| second.second);
-    let axis = Axis { end: last as f64 + 1.0, warmup: summary.options.warmup_seconds };
-    let curve = |name, class, value: &dyn Fn(&SecondOf) -> Option<f64>| Curve {
-        name,
-        class,
-        points: series.iter().map(|second| (second.second as f64, value(second))).collect(),
+fn plots(summary: &Summary) -> Vec<Plot> {
+    let scheduled = summary.options.warmup_seconds + summary.options.duration_seconds;
+    let series = &summary.series[..whole_seconds(summary.series.len(), scheduled)];
+    let curve = |name, colour, combine, value: fn(&SecondOf) -> Option<f64>| {
+        Curve::new(name, colour, series.len(), combine, |second| value(&series[second]))
     };
-    let if_answered = |second: &SecondOf, value: f64| (second.requests > second.errors).then_some(value);
-    let mut plots = vec![
-        Plot {
-            title: "Latency of successful requests, from their scheduled time",
-            unit: "milliseconds, logarithmic",
-            logarithmic: true,
-            curves: vec![
-                curve("slowest", "c3", &|second| if_answered(second, second.max)),
-                curve("p99", "c2", &|second| if_answered(second, second.p99)),
-                curve("p50", "c1", &|second| if_answered(second, second.p50)),
-            ],
-        },
-        Plot {
-            title: "Throughput",
-            unit: "successful requests per second",
-            logarithmic: false,
-            curves: vec![curve("successful requests", "c1", &|second| {
-                Some((second.requests - second.errors) as f64)
-            })],
-        },
-        Plot {
-            title: "Errors",
-            unit: "per second",
-            logarithmic: false,
-            curves: vec![curve("errors", "c4", &|second| Some(second.errors as f64))],
-        },
+    let latencies = vec![
+        curve("slowest", 3, Combine::Max, |second| Some(second.max)),
+        curve("p99", 2, Combine::Max, |second| Some(second.p99)),
+        curve("p50", 1, Combine::Max, |second| Some(second.p50)),
     ];
-    if series.iter().any(|second| second.held.is_some()) {
-        let curves = vec![curve("held requests", "c1", &|second| second.held)];
-        plots.push(Plot {
-            title: "Requests held",
-            unit: "at the end of each second",
-            logarithmic: false,
-            curves,
-        });
+    let title = "Latency of successful requests, from their scheduled time";
+    let responses = curve("responses", 1, Combine::Mean, |second| Some(second.responses as f64));
+    let errors = curve("errors", 4, Combine::Mean, |second| Some(second.errors as f64));
+    let mut plots = vec![
+        Plot { logarithmic: true, ..Plot::new(title, "milliseconds, logarithmic", "ms", latencies) },
+        Plot::new("Throughput", THROUGHPUT_UNIT, "", vec![responses]),
+        Plot::new("Errors", ERRORS_UNIT, "", vec![errors]),
+    ];
+    if summary.miss_rate.is_some() {
+        let hits = curve("hit rate", 1, Combine::Mean, |second| hit_percent(second.reads, second.misses));
+        plots.push(Plot::new("Hit rate", HIT_RATE_UNIT, "%", vec![hits]));
     }
-    if series.iter().any(|second| second.moved.is_some()) {
-        let curves = vec![curve("moved", "c1", &|second| second.moved)];
-        plots.push(Plot { title: "Partitions moved", unit: "since the start", logarithmic: false, curves });
-    }
-    if series.iter().any(|second| second.handoffs.is_some()) {
-        let curves = vec![curve("handoffs", "c2", &|second| second.handoffs)];
-        plots.push(Plot { title: "Handoffs under way", unit: "partitions", logarithmic: false, curves });
-    }
-    let marks = marks(&summary.events, axis.end);
-    for (index, plot) in plots.iter().enumerate() {
-        let _ = writeln!(
-            out,
-            "<figure><figcaption><b>{}</b> <span>{}</span>{}</figcaption>{}</figure>",
-            escape(plot.title),
-            escape(plot.unit),
-            if plot.curves.len() > 1 { plot.legend() } else { String::new() },
-            plot.svg(&axis, &marks, index == 0)
-        );
-    }
-    if summary.series.iter().all(|second| second.moved.is_none()) {
-        out.push_str(
-            "<p class=\"note\">Moves of partitions are not shown: no admin listener was given (--admin), or none reports them.</p>\n",
-        );
-    }
+    plots.extend(servers::plot("", series.len(), |second| series.get(second).map(|it| &it.servers)));
+    let gauges = [
+        ("Requests held", "at the end of each second", curve("held", 1, Combine::Max, |second| second.held)),
+        ("Partitions moved", "since the start", curve("moved", 1, Combine::Max, |second| second.moved)),
+        ("Handoffs under way", "partitions", curve("handoffs", 2, Combine::Max, |second| second.handoffs)),
+    ];
+    let known =
+        gauges.into_iter().filter(|(.., curve)| curve.points.iter().any(|(_, value)| value.is_some()));
+    plots.extend(known.map(|(title, unit, curve)| Plot::new(title, unit, "", vec![curve])));
+    plots
+}
+
+/// The seconds of a series that are plotted. A last second that the schedule fills only in part would look like a fall.
+fn whole_seconds(length: usize, scheduled_seconds: f64) -> usize {
+    let is_stopped_early = (length as f64) < scheduled_seconds;
+    let is_last_partial = is_stopped_early || length as f64 > scheduled_seconds;
+    if is_last_partial && length > 1 { length - 1 } else { length }
+}
+
+fn hit_percent(reads: u64, misses: u64) -> Option<f64> {
+    (reads > 0).then(|| 100.0 * reads.saturating_sub(misses) as f64 / reads as f64)
+}
+
+/// The marks for the actions that have started, on an axis that begins `offset` seconds after the first arrival.
+fn action_marks(actions: &[ActionResult], offset: f64) -> impl Iterator<Item = Mark> {
+    actions.iter().filter_map(move |action| {
+        Some(Mark {
+            at: action.at_seconds? - offset,
+            label: table::one_line(&action.command),
+            is_action: true,
+        })
+    })
 }
 
 /// The marks for events. Events of the same kind in the same second share one mark.
@@ -236,57 +209,13 @@ fn marks(events: &[Event], end: f64) -> Vec<Mark> {
             }
             _ => format!("{kind} ×{}", events.len()),
         };
-        Mark { at: events[0].at_seconds, label }
+        Mark { at: events[0].at_seconds, label, is_action: false }
     };
     let partition_marks = groups.keys().filter(|(of_partition, _, _)| *of_partition).count();
     let drawn = groups.into_iter().filter(|(key, _)| !key.0 || partition_marks <= PARTITION_MARKS_MAX);
     let mut marks: Vec<Mark> = drawn.take(MARKS_MAX).map(mark).collect();
     marks.sort_by(|a, b| a.at.total_cmp(&b.at));
     marks
-}
-
-/// The values by second. In runs with more than [`POINTS_MAX`] seconds, several seconds are combined: latencies and
-/// gauges by their maximum, counts by their mean.
-fn downsampled(series: &[SecondOf]) -> Vec<SecondOf> {
-    let chunk_size = series.len().div_ceil(POINTS_MAX).max(1);
-    let larger = |a: Option<f64>, b: Option<f64>| a.into_iter().chain(b).reduce(f64::max);
-    let fold = |seconds: &[SecondOf]| {
-        let mut point = seconds[0].clone();
-        for second in &seconds[1..] {
-            point.requests += second.requests;
-            point.errors += second.errors;
-            point.p50 = point.p50.max(second.p50);
-            point.p99 = point.p99.max(second.p99);
-            point.max = point.max.max(second.max);
-            point.held = larger(point.held, second.held);
-            point.handoffs = larger(point.handoffs, second.handoffs);
-            point.moved = larger(point.moved, second.moved);
-        }
-        let count = seconds.len() as u64;
-        point.requests /= count;
-        // The mean is rounded up, so that a single error stays visible.
-        point.errors = point.errors.div_ceil(count).min(point.requests);
-        point
-    };
-    series.chunks(chunk_size).map(fold).collect()
-}
-
-fn parts(out: &mut String, summary: &Summary) {
-    out.push_str(
-        "<h2>Latency by part</h2><table><thead><tr><th>part</th><th>requests</th><th>errors</th><th>p50 ms</th><th>p90</th>\
-         <th>p99</th><th>p99.9</th><th>max</th></tr></thead><tbody>",
-    );
-    for (name, part) in summary.parts() {
-        let Part { requests, errors, latency_ms } = part;
-        let Percentiles { p50, p90, p99, p999, max, .. } = *latency_ms;
-        let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(or_dash);
-        let _ = write!(
-            out,
-            "<tr><th>{}</th><td>{requests}</td><td>{errors}</td><td>{p50}</td><td>{p90}</td><td>{p99}</td><td>{p999}</td><td>{max}</td></tr>",
-            escape(&name.replace('_', " "))
-        );
-    }
-    out.push_str("</tbody></table>\n");
 }
 
 fn errors(out: &mut String, summary: &Summary) {
@@ -335,6 +264,25 @@ fn audit_section(out: &mut String, audit: &AuditReport) {
     }
 }
 
+/// The commands in full, with their output.
+fn outputs(out: &mut String, actions: &[ActionResult]) {
+    if !actions.is_empty() {
+        out.push_str("<h2>Output of the actions</h2>");
+    }
+    for ActionResult { planned_seconds, command, took_seconds, failure, output, .. } in actions {
+        let result =
+            failure.clone().unwrap_or_else(|| format!("took {} s", took_seconds.unwrap_or_default()));
+        let _ = writeln!(
+            out,
+            "<details{}><summary>{planned_seconds} s: <code>{}</code> {}</summary><pre>{}</pre></details>",
+            if failure.is_some() { " open=\"open\"" } else { "" },
+            escape(command),
+            escape(&result),
+            if output.is_empty() { "(no output)".to_owned() } else { escape(output) },
+        );
+    }
+}
+
 fn events(out: &mut String, events: &[Event]) {
     if events.is_empty() {
         return;
@@ -357,29 +305,6 @@ fn events(out: &mut String, events: &[Event]) {
             events.len() - EVENTS_LISTED
         );
     }
-}
-
-/// The values of the plots as a table.
-fn seconds(out: &mut String, series: &[SecondOf]) {
-    out.push_str(
-        "<details><summary>All numbers of the plots</summary><table><thead><tr><th>second</th><th>requests</th><th>errors</th>\
-         <th>p50 ms</th><th>p99</th><th>max</th><th>held</th><th>handoffs</th><th>moved</th></tr></thead><tbody>",
-    );
-    for second in downsampled(series) {
-        let SecondOf { second, requests, errors, p50, p99, max, held, handoffs, moved } = second;
-        let [p50, p99, max] = [p50, p99, max].map(or_dash);
-        let [held, handoffs, moved] = [held, handoffs, moved].map(|value| or_dash(value.unwrap_or(f64::NAN)));
-        let _ = write!(
-            out,
-            "<tr><td>{second}</td><td>{requests}</td><td>{errors}</td><td>{p50}</td><td>{p99}</td><td>{max}</td><td>{held}</td><td>{handoffs}</td><td>{moved}</td></tr>",
-        );
-    }
-    out.push_str("</tbody></table></details>\n");
-}
-
-/// A dash for NaN, which stands for a missing value.
-fn or_dash(value: f64) -> String {
-    if value.is_nan() { "–".to_owned() } else { value.to_string() }
 }
 
 #[cfg(test)]

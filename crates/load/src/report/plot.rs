@@ -2,13 +2,13 @@
 
 use std::fmt::Write;
 
-use super::escape;
+use super::page::escape;
 
 /// Size of a plot, and of the margins around its data, in SVG units.
-pub(super) const WIDTH: f64 = 960.0;
+const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 150.0;
-pub(super) const LEFT: f64 = 62.0;
-pub(super) const RIGHT: f64 = 14.0;
+const LEFT: f64 = 62.0;
+const RIGHT: f64 = 14.0;
 const TOP: f64 = 10.0;
 const BOTTOM: f64 = 24.0;
 /// Height of a row of event labels above the first plot.
@@ -19,12 +19,24 @@ const LETTER_WIDTH: f64 = 6.3;
 /// Longest label, in characters. Longer ones are truncated.
 const LABEL_LETTERS_MAX: usize = 34;
 
+/// Number of colours in the style sheet.
+pub(super) const COLOURS: usize = 8;
+/// Maximum number of points of a curve. In longer runs, one point covers several seconds.
+pub(super) const POINTS_MAX: usize = 1_200;
+
+/// How the values of several seconds become one point.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Combine {
+    Max,
+    Mean,
+}
+
 /// One curve.
 #[derive(Debug)]
 pub(super) struct Curve {
-    pub(super) name: &'static str,
-    /// Class in the style sheet, which sets the colour.
-    pub(super) class: &'static str,
+    pub(super) name: String,
+    /// Number of the colour in the style sheet, from 1 to [`COLOURS`].
+    pub(super) colour: usize,
     /// Values by second; `None` where the value is unknown.
     pub(super) points: Vec<(f64, Option<f64>)>,
 }
@@ -32,17 +44,21 @@ pub(super) struct Curve {
 /// One plot.
 #[derive(Debug)]
 pub(super) struct Plot {
-    pub(super) title: &'static str,
+    pub(super) title: String,
     pub(super) unit: &'static str,
+    /// What follows the name of a curve in the table of all numbers.
+    pub(super) column: String,
     pub(super) logarithmic: bool,
+    pub(super) has_legend: bool,
     pub(super) curves: Vec<Curve>,
 }
 
-/// An event that is marked in every plot.
+/// An event or an action that is marked in every plot.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Mark {
     pub(super) at: f64,
     pub(super) label: String,
+    pub(super) is_action: bool,
 }
 
 /// The time axis, which all plots of a report share.
@@ -83,7 +99,7 @@ impl Scale {
             return Self { low: first, high: last, logarithmic, ticks };
         }
         let high = values.fold(0.0, f64::max);
-        let step = step_for(if high > 0.0 { high } else { 1.0 }, 4.0);
+        let step = if high > 0.0 { step_for(high, 4.0) } else { 1.0 };
         let count = (high / step).ceil().max(1.0);
         let ticks = (0..=count as u32).map(|tick| f64::from(tick) * step).collect();
         Self { low: 0.0, high: count * step, logarithmic, ticks }
@@ -105,6 +121,12 @@ fn step_for(range: f64, parts: f64) -> f64 {
 }
 
 impl Plot {
+    /// A plot with a linear scale.
+    pub(super) fn new(title: &str, unit: &'static str, column: &str, curves: Vec<Curve>) -> Self {
+        let (title, column) = (title.to_owned(), column.to_owned());
+        Self { title, unit, column, logarithmic: false, has_legend: curves.len() > 1, curves }
+    }
+
     /// The plot as an SVG element. With `labelled`, the labels of the marks are above it.
     pub(super) fn svg(&self, axis: &Axis, marks: &[Mark], labelled: bool) -> String {
         let labels = if labelled { place_labels(axis, marks) } else { Vec::new() };
@@ -119,9 +141,9 @@ impl Plot {
         let _ = write!(
             out,
             r#"<svg viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{}, {}"><title>{}</title>"#,
-            escape(self.title),
+            escape(&self.title),
             escape(self.unit),
-            escape(self.title)
+            escape(&self.title)
         );
         if axis.warmup > 0.0 {
             let (from, to) = (axis.x(0.0), axis.x(axis.warmup));
@@ -137,7 +159,8 @@ impl Plot {
             let x = axis.x(mark.at);
             let _ = write!(
                 out,
-                r#"<line class="mark" x1="{x:.1}" y1="{top:.1}" x2="{x:.1}" y2="{bottom:.1}"><title>{}</title></line>"#,
+                r#"<line class="{}" x1="{x:.1}" y1="{top:.1}" x2="{x:.1}" y2="{bottom:.1}"><title>{}</title></line>"#,
+                if mark.is_action { "mark action" } else { "mark" },
                 escape(&mark.label)
             );
         }
@@ -146,7 +169,8 @@ impl Plot {
             let x = axis.x(label.at);
             let _ = write!(
                 out,
-                r#"<line class="mark" x1="{x:.1}" y1="{y:.1}" x2="{x:.1}" y2="{top:.1}"/><text class="label" x="{:.1}" y="{y:.1}" text-anchor="{}">{}</text>"#,
+                r#"<line class="mark" x1="{x:.1}" y1="{y:.1}" x2="{x:.1}" y2="{top:.1}"/><text class="{}" x="{:.1}" y="{y:.1}" text-anchor="{}">{}</text>"#,
+                if label.is_action { "label action" } else { "label" },
                 label.x,
                 if label.leftward { "end" } else { "start" },
                 escape(&label.text)
@@ -162,7 +186,7 @@ impl Plot {
     /// The names and colours of the curves.
     pub(super) fn legend(&self) -> String {
         let entry = |curve: &Curve| {
-            format!(r#"<span class="key"><i class="{}"></i>{}</span>"#, curve.class, escape(curve.name))
+            format!(r#"<span class="key"><i class="c{}"></i>{}</span>"#, curve.colour, escape(&curve.name))
         };
         self.curves.iter().map(entry).collect()
     }
@@ -200,6 +224,28 @@ fn grid(out: &mut String, axis: &Axis, scale: &Scale, top: f64, bottom: f64) {
 }
 
 impl Curve {
+    /// A curve over `seconds` seconds. `value` gives the value of a second; NaN counts as unknown.
+    pub(super) fn new(
+        name: &str,
+        colour: usize,
+        seconds: usize,
+        combine: Combine,
+        value: impl Fn(usize) -> Option<f64>,
+    ) -> Self {
+        let step = seconds.div_ceil(POINTS_MAX).max(1);
+        let point = |first: usize| {
+            let known =
+                (first..seconds.min(first + step)).filter_map(&value).filter(|value| value.is_finite());
+            let known: Vec<f64> = known.collect();
+            let combined = match combine {
+                Combine::Max => known.iter().copied().reduce(f64::max),
+                Combine::Mean => (!known.is_empty()).then(|| known.iter().sum::<f64>() / known.len() as f64),
+            };
+            (first as f64, combined)
+        };
+        Self { name: name.to_owned(), colour, points: (0..seconds).step_by(step).map(point).collect() }
+    }
+
     fn draw(&self, out: &mut String, axis: &Axis, scale: &Scale, top: f64) {
         let mut path = String::new();
         let mut pen_down = false;
@@ -214,7 +260,7 @@ impl Curve {
             pen_down = true;
         }
         if !path.is_empty() {
-            let _ = write!(out, r#"<path class="curve {}" d="{path}"/>"#, self.class);
+            let _ = write!(out, r#"<path class="curve c{}" d="{path}"/>"#, self.colour);
         }
     }
 }
@@ -226,6 +272,7 @@ struct Label {
     x: f64,
     row: usize,
     leftward: bool,
+    is_action: bool,
     text: String,
 }
 
@@ -253,7 +300,7 @@ fn place_labels(axis: &Axis, marks: &[Mark]) -> Vec<Label> {
         if let Some(row) = (0..LABEL_ROWS_MAX).find(|row| is_free(*row, &occupied)) {
             occupied[row].push((from, to));
             (row + 1..LABEL_ROWS_MAX).for_each(|below| occupied[below].push((at - 2.0, at + 2.0)));
-            labels.push(Label { at: mark.at, x, row, leftward, text });
+            labels.push(Label { at: mark.at, x, row, leftward, is_action: mark.is_action, text });
         }
     }
     labels
@@ -268,7 +315,7 @@ fn number(value: f64) -> String {
     }
 }
 
-fn trim(value: f64) -> String {
+pub(super) fn trim(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -303,8 +350,8 @@ mod tests {
     #[test]
     fn missing_value_interrupts_the_curve_of_a_plot() {
         let points = vec![(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(1.0))];
-        let curve = Curve { name: "a", class: "c1", points };
-        let plot = Plot { title: "t", unit: "u", logarithmic: false, curves: vec![curve] };
+        let curve = Curve { name: "a".to_owned(), colour: 1, points };
+        let plot = Plot::new("t", "u", "", vec![curve]);
         let svg = plot.svg(&Axis { end: 4.0, warmup: 1.0 }, &[], true);
         let path = svg.split(" d=\"").nth(1).unwrap().split('"').next().unwrap();
         assert_eq!((path.matches('M').count(), path.matches('L').count()), (2, 1));
@@ -314,8 +361,9 @@ mod tests {
     #[test]
     fn labels_of_a_plot_do_not_overlap() {
         let axis = Axis { end: 60.0, warmup: 0.0 };
-        let marks: Vec<Mark> =
-            (0..40).map(|n| Mark { at: f64::from(n) * 1.5, label: format!("member_dead n{n}") }).collect();
+        let marks: Vec<Mark> = (0..40)
+            .map(|n| Mark { at: f64::from(n) * 1.5, label: format!("member_dead n{n}"), is_action: false })
+            .collect();
         let labels = place_labels(&axis, &marks);
         assert!(labels.len() >= 20, "{}", labels.len());
         for (index, a) in labels.iter().enumerate() {

@@ -1,6 +1,9 @@
 use super::*;
 use crate::audit::Violation;
-use crate::summary::AskedFor;
+use crate::cost::Cost;
+use crate::histogram::Percentiles;
+use crate::moves::KeyMoves;
+use crate::summary::{AskedFor, Part};
 
 fn second(second: usize) -> SecondOf {
     SecondOf {
@@ -13,6 +16,10 @@ fn second(second: usize) -> SecondOf {
         held: Some(if second == 7 { 400.0 } else { 0.0 }),
         handoffs: Some(2.0),
         moved: Some(second as f64 * 10.0),
+        reads: 500,
+        misses: u64::from(second == 4) * 100,
+        responses: 1_000,
+        servers: BTreeMap::from([("n1".to_owned(), 600), ("</svg>".to_owned(), 400)]),
     }
 }
 
@@ -24,6 +31,24 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         subject: subject.to_owned(),
         text: format!("{subject} <b>\"&'\u{1}"),
     };
+    let moves = KeyMoves { compared: 7, moved: 2, share: 0.286, least_share: 0.143 };
+    let cost = Cost {
+        requests: 1_000,
+        steady_after_seconds: Some(2.5),
+        disturbed_by: Some("misses".to_owned()),
+        keys_moved: Some(moves),
+        ..Cost::default()
+    };
+    let action = ActionResult {
+        command: "echo '<script>' && join n6".to_owned(),
+        planned_seconds: 1.0,
+        at_seconds: Some(3.0),
+        took_seconds: Some(0.2),
+        failure: Some("ended with exit code 1".to_owned()),
+        output: "</pre><script>]]>".to_owned(),
+        cost: Some(cost),
+        unsteady: None,
+    };
     Summary {
         version: 1,
         passed: false,
@@ -31,6 +56,7 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         options: AskedFor {
             targets: vec!["http://h:80/kv/{key}?a&b".to_owned()],
             rate: 1_000.0,
+            rate_end: Some(2_000.0),
             duration_seconds: seconds as f64 - 2.0,
             warmup_seconds: 2.0,
             keys: 7,
@@ -40,6 +66,15 @@ pub(crate) fn sample(seconds: usize) -> Summary {
             seed: 1,
             connections: 8,
             timeout_seconds: 20.0,
+            preload: true,
+            keys_file: Some("keys.txt".to_owned()),
+            headers: vec!["X-User".to_owned()],
+            cookies: false,
+            http2: false,
+            reads: Some("any".to_owned()),
+            sessions: false,
+            audit: true,
+            thresholds: BTreeMap::from([("max_error_rate", 0.0)]),
         },
         began_unix_ms: 1_700_000_000_000,
         requests: 20_000,
@@ -50,6 +85,8 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         errors_by_kind: BTreeMap::from([("503 hold_expired".to_owned(), 30)]),
         unknown: 3,
         absent: 4,
+        reads: 10_000,
+        miss_rate: Some(0.000_4),
         conditions_unmet: 5,
         lost: Some(1),
         stale: Some(0),
@@ -64,6 +101,9 @@ pub(crate) fn sample(seconds: usize) -> Summary {
             ("warmup", part()),
         ]),
         partitions_moved: Some(190),
+        keys_moved: Some(moves),
+        baseline: Some(Cost::default()),
+        actions: vec![action],
         events: vec![
             event(-1.0, "member_joined", "n1"),
             event(3.2, "member_joined", "n6"),
@@ -134,13 +174,16 @@ fn assert_well_formed(page: &str) -> BTreeMap<String, usize> {
 fn html_report_of_a_load_run_is_well_formed_and_has_all_plots() {
     let page = html(&sample(22));
     let counts = assert_well_formed(&page);
-    assert_eq!((counts["svg"], counts["figure"]), (6, 6));
-    assert_eq!(page.matches("class=\"curve").count(), 8);
+    assert_eq!((counts["svg"], counts["figure"]), (8, 8));
+    assert_eq!((counts["script"], counts["pre"]), (1, 1), "commands and their output stay text");
+    assert_eq!(page.matches("class=\"curve").count(), 11);
     assert!(page.contains(">member joined n6</text>") && page.contains(">member dead n3</text>"));
     assert!(page.contains(">partition claimed ×2</text>"));
     assert!(!page.contains("n1</text>"), "an event from before the run is only in the list");
-    // Three marks in each of six plots, and a line from each of the three labels.
-    assert_eq!(page.matches("class=\"mark\"").count(), 3 * 6 + 3);
+    // Three events and an action in each of eight plots, and a line from each of the four labels.
+    assert_eq!(page.matches("class=\"mark\"").count(), 3 * 8 + 4);
+    assert_eq!(page.matches("class=\"mark action\"").count(), 8);
+    assert!(page.contains("<td>2.5 s (misses)</td>") && page.contains("<td>28.6 % of 7 (least 14.3 %)</td>"));
     for word in ["lost", "503 hold_expired", "no /v1/events", "&lt;gone&gt;", "failed", "moving"] {
         assert!(page.contains(word), "{word}");
     }
@@ -167,7 +210,8 @@ fn frequent_events_of_one_kind_are_not_marked_in_the_plots() {
 
 #[test]
 fn html_report_of_a_run_without_requests_is_well_formed() {
-    let summary = Summary { series: Vec::new(), events: Vec::new(), audit: None, ..sample(3) };
+    let summary =
+        Summary { series: Vec::new(), events: Vec::new(), audit: None, miss_rate: None, ..sample(3) };
     assert_eq!(assert_well_formed(&html(&summary))["svg"], 3);
 }
 
@@ -175,11 +219,74 @@ fn html_report_of_a_run_without_requests_is_well_formed() {
 fn downsampled_plot_of_a_day_keeps_its_worst_latency() {
     let mut summary = sample(86_400);
     summary.series[50_000].max = 12_345.0;
-    let points = downsampled(&summary.series);
-    assert!(points.len() <= POINTS_MAX);
-    assert!(points.iter().any(|second| second.max >= 12_345.0));
-    assert_eq!(points.iter().map(|second| second.errors).max(), Some(1));
+    let plots = plots(&summary);
+    let highest =
+        |plot: usize| plots[plot].curves[0].points.iter().filter_map(|point| point.1).fold(0.0, f64::max);
+    assert!(plots[0].curves[0].points.len() <= plot::POINTS_MAX);
+    assert_eq!((highest(0), highest(2) > 0.0), (12_345.0, true), "the slowest request and the errors stay");
     assert!(html(&summary).len() < 2 << 20);
+}
+
+#[test]
+fn plot_of_many_servers_shows_the_one_that_joins() {
+    let second = |second: usize| {
+        let servers = (0..30).filter(|server| *server != 17 || second > 4);
+        BTreeMap::from_iter(servers.map(|server| (format!("s{server}"), 30 + (server + second as u64) % 7)))
+    };
+    let series = Vec::from_iter((0..10).map(second));
+    let plot = servers::plot("", 10, |second| series.get(second)).unwrap();
+    let names = Vec::from_iter(plot.curves.iter().map(|curve| curve.name.as_str()));
+    assert!(names.contains(&"s17") && names[7..] == ["mean of 23 others"], "{names:?}");
+}
+
+fn compare(documents: &[serde_json::Value]) -> Result<Comparison, CompareError> {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |(name, document): (&str, &serde_json::Value)| {
+        let file = dir.path().join(format!("{name}.json"));
+        std::fs::write(&file, document.to_string()).unwrap();
+        file
+    };
+    Comparison::read(&Vec::from_iter(["<a>", "b"].into_iter().zip(documents).map(write)))
+}
+
+#[test]
+fn comparison_has_a_column_for_each_run_and_names_the_differences_of_the_experiments() {
+    let (a, mut b) = (sample(22), sample(12));
+    (b.errors, b.actions[0].cost) = (0, None);
+    let comparison = compare(&[a, b].map(|run| serde_json::to_value(run).unwrap())).unwrap();
+    let Table { head, rows } = comparison.table();
+    assert_eq!(head, ["", "<a>", "b"]);
+    for row in [["errors", "30 (0.1 %)", "0"], ["keys moved", "28.6 % of 7 (least 14.3 %)", "-"]] {
+        assert!(rows.iter().any(|found| *found == row), "{row:?} is not in {rows:#?}");
+    }
+    let differences = Vec::from_iter(comparison.notes().into_iter().filter(|note| note.contains("differs")));
+    assert_eq!(differences, ["`duration_seconds` differs: 20.0 in <a>, and 10.0 in b"]);
+    let counts = assert_well_formed(&comparison.html());
+    assert_eq!((counts["figure"], counts["script"], counts.get("a")), (6, 1, None));
+}
+
+#[test]
+fn comparison_takes_a_result_of_an_earlier_release_and_refuses_another_version() {
+    let new = serde_json::to_value(sample(5)).unwrap();
+    let mut old = new.clone();
+    for field in ["reads", "miss_rate", "keys_moved", "baseline", "actions"] {
+        old.as_object_mut().unwrap().remove(field);
+    }
+    for second in old["series"].as_array_mut().unwrap() {
+        second
+            .as_object_mut()
+            .unwrap()
+            .retain(|field, _| ["second", "errors", "p99"].contains(&field.as_str()));
+    }
+    let comparison = compare(&[old.clone(), new.clone()]).unwrap();
+    assert!(comparison.notes().iter().any(|note| note.starts_with("<a> is from an earlier release")));
+    assert_well_formed(&comparison.html());
+    old["version"] = 2.into();
+    for (document, cause) in [(old, "has version 2"), (serde_json::json!({ "metrics": {} }), "no result of")]
+    {
+        let message = compare(&[new.clone(), document]).unwrap_err().to_string();
+        assert!(message.contains("b.json: ") && message.contains(cause), "{message}");
+    }
 }
 
 #[test]
@@ -205,5 +312,9 @@ fn structure_of_the_json_load_report_matches_the_golden_file() {
     let mut found = Vec::new();
     shape("", &document, &mut found);
     let found = format!("{}\n", found.join("\n"));
-    assert_eq!(found, include_str!("../../tests/golden/summary_shape.txt"), "{found}");
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/summary_shape.txt");
+    if std::env::var_os("RINGWAY_REGENERATE").is_some() {
+        std::fs::write(golden, &found).unwrap();
+    }
+    assert_eq!(found, std::fs::read_to_string(golden).unwrap(), "{found}");
 }

@@ -116,11 +116,11 @@ fn read(reader: &mut BufReader<TcpStream>) -> Option<Request> {
         let mut line = String::new();
         reader.read_line(&mut line).ok()?;
         let Some((name, value)) = line.trim_end().split_once(": ") else { break };
-        match name {
-            "If-Match" => request.if_match = Some(value.to_owned()),
-            "If-None-Match" => request.if_none_match = true,
-            "Ringway-Reads" => request.reads_any = value == "any",
-            "Content-Length" => request.body = vec![0; value.parse().expect("loopback works")],
+        match name.to_ascii_lowercase().as_str() {
+            "if-match" => request.if_match = Some(value.to_owned()),
+            "if-none-match" => request.if_none_match = true,
+            "ringway-reads" => request.reads_any = value == "any",
+            "content-length" => request.body = vec![0; value.parse().expect("loopback works")],
             _ => {}
         }
     }
@@ -225,7 +225,7 @@ impl Store {
     fn admin(&mut self, path: &str, fault: Fault) -> Vec<u8> {
         if path == "/metrics" {
             self.scrapes += 1;
-            let (held, epochs) = (if self.scrapes == 2 { 4 } else { 0 }, 100 + self.scrapes);
+            let (held, epochs) = (if self.scrapes >= 2 { 4 } else { 0 }, 100 + self.scrapes);
             return reply(
                 200,
                 "",

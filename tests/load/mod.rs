@@ -4,17 +4,21 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
-#[path = "../crates/load/tests/server/mod.rs"]
+mod actions;
+mod requests;
+mod scenarios;
+#[path = "../../crates/load/tests/server/mod.rs"]
 #[expect(dead_code, reason = "only some of its faults are wanted here")]
 mod server;
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use self::server::{Fault, Server};
 use crate::support::plain::{self, ok};
-use crate::support::{run, run_ok};
+use crate::support::{TIMEOUT, finish_with, ringway, run, run_ok};
 use serde_json::Value;
 
 /// Exit code: an objective was missed, or the audit found a violation.
@@ -28,6 +32,48 @@ struct LoadRun {
     printed: String,
     json: Value,
     page: String,
+}
+
+impl LoadRun {
+    /// Runs `ringway load` in `dir`, and has it write both files. They are empty if the run had no verdict.
+    fn in_dir(dir: &Path, arguments: &[&str]) -> Self {
+        Self::of(ringway(), dir, arguments)
+    }
+
+    fn of(mut command: Command, dir: &Path, arguments: &[&str]) -> Self {
+        command
+            .current_dir(dir)
+            .args(["load", "--json", "load.json", "--report", "load.html"])
+            .args(arguments);
+        let output = finish_with(command, 3 * TIMEOUT, b"");
+        let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
+        Self {
+            code: output.status.code(),
+            printed: String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+            json: serde_json::from_str(&read("load.json")).unwrap_or_default(),
+            page: read("load.html"),
+        }
+    }
+
+    #[track_caller]
+    fn expect(self, code: i32, printed: &str) -> Self {
+        assert!(
+            self.code == Some(code) && self.printed.contains(printed),
+            "{:?}: {}",
+            self.code,
+            self.printed
+        );
+        self
+    }
+
+    /// The number at a JSON pointer.
+    #[track_caller]
+    fn count(&self, pointer: &str) -> u64 {
+        self.json
+            .pointer(pointer)
+            .and_then(Value::as_u64)
+            .unwrap_or_else(|| panic!("{pointer}: {}", self.printed))
+    }
 }
 
 /// Runs a short audited load against a server with this fault, and has it write both files.

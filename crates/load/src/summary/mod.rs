@@ -1,16 +1,26 @@
 //! The result of a run as one document, which is the JSON file and the input of the report.
 
+mod actions;
+mod seconds;
+
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use crate::audit::AuditReport;
+use crate::cost::{Cost, Periods, share};
 use crate::engine::Engine;
-use crate::follow::{ClusterObservations, Event, Sample};
+use crate::experiment::Experiment;
+use crate::header::Secrets;
 use crate::histogram::Percentiles;
-use crate::options::{Objectives, Options, Target};
+use crate::moves::KeyMoves;
+use crate::observer::{Event, Observations};
+use crate::options::{Objectives, Options};
+use crate::outcome::Method;
 use crate::stats::{Phase, Stats, Tally};
 use crate::workload::Distribution;
+pub use actions::ActionResult;
+pub use seconds::SecondOf;
 
 /// Version of the document's format.
 pub(crate) const VERSION: u32 = 1;
@@ -46,6 +56,10 @@ pub struct Summary {
     pub unknown: u64,
     /// Number of reads that found no value.
     pub absent: u64,
+    /// Number of successful reads, with or without a value.
+    pub reads: u64,
+    /// `absent / reads`; `None` without a read, and for a page, whose 404 is an error.
+    pub miss_rate: Option<f64>,
     /// Number of conditional writes whose condition did not hold.
     pub conditions_unmet: u64,
     /// Number of keys whose last acknowledged write was missing at the end. Without an audit, this field and the next
@@ -61,11 +75,17 @@ pub struct Summary {
     pub latency_ms: Percentiles,
     /// Counts and latency by method.
     pub by_method: BTreeMap<&'static str, Part>,
-    /// Counts and latency by phase. `quiet` and `moving` are the measured seconds without and with moving partitions.
-    /// They exist only if an admin listener reports moves.
+    /// Counts and latency by phase. With an admin listener or actions, each measured second is also `moving` if
+    /// partitions moved during its requests, `disturbed` if something else happened, or else `quiet`.
     pub by_phase: BTreeMap<&'static str, Part>,
     /// Number of partitions that changed owners, if an admin listener reports it.
     pub partitions_moved: Option<u64>,
+    /// The keys that have another server at the end of the load, if an admin listener explains keys.
+    pub keys_moved: Option<KeyMoves>,
+    /// The counts of the measured phase before the first action; `None` without actions.
+    pub baseline: Option<Cost>,
+    /// The actions in the order of their times, each with its cost.
+    pub actions: Vec<ActionResult>,
     /// Events of the cluster.
     pub events: Vec<Event>,
     /// Values for every second, warm-up included.
@@ -83,6 +103,8 @@ pub struct AskedFor {
     pub targets: Vec<String>,
     /// Arrivals per second.
     pub rate: f64,
+    /// Arrivals per second at the end of the measured phase, if the rate changes.
+    pub rate_end: Option<f64>,
     /// Length of the measured phase in seconds.
     pub duration_seconds: f64,
     /// Length of the warm-up in seconds.
@@ -101,6 +123,24 @@ pub struct AskedFor {
     pub connections: usize,
     /// Timeout of a request in seconds.
     pub timeout_seconds: f64,
+    /// Whether every key was written before the load.
+    pub preload: bool,
+    /// The file of the keys.
+    pub keys_file: Option<String>,
+    /// The names of the added headers. Their values may be secrets.
+    pub headers: Vec<String>,
+    /// Whether clients sent back their cookies.
+    pub cookies: bool,
+    /// Whether the requests used HTTP/2.
+    pub http2: bool,
+    /// The requested consistency of reads.
+    pub reads: Option<String>,
+    /// Whether each connection was a session.
+    pub sessions: bool,
+    /// Whether the run was audited.
+    pub audit: bool,
+    /// Those of `max_error_rate`, `max_miss_rate` and `p99_ms` that were set.
+    pub thresholds: BTreeMap<&'static str, f64>,
 }
 
 /// Counts and latency of a part of the requests.
@@ -114,48 +154,32 @@ pub struct Part {
     pub latency_ms: Percentiles,
 }
 
-/// Values for one second of the schedule.
-#[derive(Debug, Clone, Serialize)]
-pub struct SecondOf {
-    /// Start of the second, in seconds from the first arrival.
-    pub second: usize,
-    /// Number of requests that were due in this second.
-    pub requests: u64,
-    /// Number of failed requests among those that were due in this second.
-    pub errors: u64,
-    /// Median latency in milliseconds. If no request succeeded, this field and the next two are NaN, which is `null` in
-    /// JSON.
-    pub p50: f64,
-    /// 99th percentile of the latency in milliseconds.
-    pub p99: f64,
-    /// Largest latency in milliseconds.
-    pub max: f64,
-    /// Number of held requests at the end of the second.
-    pub held: Option<f64>,
-    /// Number of handoffs in progress at the end of the second.
-    pub handoffs: Option<f64>,
-    /// Number of partitions that have changed owners since the run began.
-    pub moved: Option<f64>,
-}
-
 impl Summary {
     pub(crate) fn new(
         engine: &Engine,
-        observations: &ClusterObservations,
+        experiment: &Experiment,
+        observations: &Observations,
         audit: Option<AuditReport>,
+        mut notes: Vec<String>,
     ) -> Self {
         let stats = engine.stats.borrow();
         let options = &engine.options;
         let load = stats.phases.get(&Phase::Load).cloned().unwrap_or_default();
-        let series = series(&stats, observations);
-        let mut notes = observations.notes.clone();
+        let series = seconds::series(&stats, &observations.samples);
+        let actions = actions::results(&stats, options, experiment, observations);
+        let reads = stats.methods.get(&Method::Read).map_or(0, |reads| reads.ok);
+        let is_store = options.targets.iter().any(|target| target.is_store);
+        let partitions_moved = series.iter().rev().find_map(|second| second.moved).map(|moved| moved as u64);
+        let censuses = observations.censuses.first().zip(observations.censuses.last());
+        notes.extend(observations.cluster.notes.iter().cloned());
+        notes.extend(actions::notes(&stats, experiment, observations, &actions, partitions_moved.is_some()));
         if engine.stopped.get() {
             notes.push("stopped before the end of the schedule".to_owned());
         }
         let refuses_writes = ["404", "405", "501"].iter().any(|status| stats.kinds.contains_key(*status));
-        if refuses_writes && options.targets.iter().any(Target::has_key) {
+        if refuses_writes && stats.methods.get(&Method::Write).is_some_and(|writes| writes.errors > 0) {
             notes.push(
-                "a target refuses writes; to send only GETs to a web server, name a page: `--target http://HOST/PATH`"
+                "a target refuses writes; to send only GETs to a web server, name a page: `--target http://HOST/`"
                     .to_owned(),
             );
         }
@@ -163,7 +187,7 @@ impl Summary {
             version: VERSION,
             passed: false,
             failures: Vec::new(),
-            options: AskedFor::new(options),
+            options: AskedFor::new(options, experiment),
             began_unix_ms: engine.clock.origin_unix_ms,
             requests: load.requests,
             ok: load.ok,
@@ -173,6 +197,8 @@ impl Summary {
             errors_by_kind: stats.kinds.clone(),
             unknown: stats.unknown,
             absent: stats.absent,
+            reads,
+            miss_rate: (is_store && reads > 0).then(|| share(stats.absent, reads)),
             conditions_unmet: stats.unmet,
             lost: audit.as_ref().map(|audit| audit.lost),
             stale: audit.as_ref().map(|audit| audit.stale),
@@ -184,20 +210,43 @@ impl Summary {
                 .iter()
                 .map(|(method, tally)| (method.label(), Part::of(tally)))
                 .collect(),
-            by_phase: phases(&stats, &series, options),
-            partitions_moved: series.iter().rev().find_map(|second| second.moved).map(|moved| moved as u64),
+            by_phase: seconds::phases(&stats, options, observations, &actions),
+            partitions_moved,
+            keys_moved: censuses.and_then(|(first, last)| first.moves_until(last)),
+            baseline: stats.periods.as_ref().map(Periods::baseline),
+            actions,
             events: events(&stats, observations),
             series,
             audit,
             notes,
         };
-        summary.failures = summary.failures(options.objectives);
+        summary.failures = summary.failures(options.objectives, experiment.miss_rate_max);
         summary.passed = summary.failures.is_empty();
         summary
     }
 
-    fn failures(&self, objectives: Objectives) -> Vec<String> {
-        let mut failures = Vec::new();
+    /// Hides the secrets in the texts that come from commands or from an admin listener.
+    pub(crate) fn without(mut self, secrets: &Secrets) -> Self {
+        let commands = self.actions.iter_mut().map(|action| &mut action.command);
+        commands
+            .chain(&mut self.failures)
+            .chain(&mut self.notes)
+            .for_each(|text| *text = secrets.shown(text));
+        self
+    }
+
+    fn failures(&self, objectives: Objectives, miss_rate_max: Option<f64>) -> Vec<String> {
+        let sentence = |action: &ActionResult| {
+            let ActionResult { planned_seconds, command, .. } = action;
+            Some(format!("the action at {planned_seconds} s, `{command}`, {}", action.failure.as_ref()?))
+        };
+        let mut failures = Vec::from_iter(self.actions.iter().filter_map(sentence));
+        if let Some((rate, max)) = self.miss_rate.zip(miss_rate_max).filter(|(rate, max)| rate > max) {
+            let (absent, reads) = (self.absent, self.reads);
+            failures.push(format!(
+                "a miss rate of {rate:.6}, above {max}: {absent} of {reads} reads found no value"
+            ));
+        }
         if let Some(audit) = &self.audit {
             if audit.violated() > 0 {
                 failures.push(format!(
@@ -244,10 +293,10 @@ impl Summary {
         failures
     }
 
-    /// All parts with their names, in the order of a report: the measured phase with its quiet and moving seconds, its
+    /// All parts with their names, in the order of a report: the measured phase with its kinds of seconds, its
     /// methods, and the other phases.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, &Part)> {
-        let of_load = ["load", "quiet", "moving"];
+        let of_load = ["load", "quiet", "moving", "disturbed"];
         let other_phases = ["preparation", "warmup", "final_reads"];
         of_load
             .into_iter()
@@ -267,11 +316,17 @@ impl Summary {
 }
 
 impl AskedFor {
-    fn new(options: &Options) -> Self {
-        let mix = options.mix;
+    fn new(options: &Options, experiment: &Experiment) -> Self {
+        let (mix, target) = (options.mix, &options.targets[0]);
+        let thresholds = [
+            ("max_error_rate", options.objectives.error_rate_max),
+            ("max_miss_rate", experiment.miss_rate_max),
+            ("p99_ms", options.objectives.p99_max.map(|max| max.as_secs_f64() * 1e3)),
+        ];
         Self {
             targets: options.targets.iter().map(ToString::to_string).collect(),
             rate: options.rate,
+            rate_end: experiment.rate_end,
             duration_seconds: options.duration.as_secs_f64(),
             warmup_seconds: options.warmup.as_secs_f64(),
             keys: options.keys,
@@ -291,6 +346,15 @@ impl AskedFor {
             seed: options.seed,
             connections: options.connections,
             timeout_seconds: options.timeout.as_secs_f64(),
+            preload: options.preload,
+            keys_file: experiment.keys_file.as_ref().map(|file| file.display().to_string()),
+            headers: target.headers.iter().map(|header| header.name.clone()).collect(),
+            cookies: target.keeps_cookies,
+            http2: target.speaks_http2,
+            reads: target.reads.map(|reads| reads.to_string()),
+            sessions: target.keeps_sessions,
+            audit: options.audit,
+            thresholds: thresholds.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
         }
     }
 }
@@ -301,60 +365,10 @@ impl Part {
     }
 }
 
-fn phases(stats: &Stats, series: &[SecondOf], options: &Options) -> BTreeMap<&'static str, Part> {
-    let mut parts: BTreeMap<_, _> =
-        stats.phases.iter().map(|(phase, tally)| (phase.label(), Part::of(tally))).collect();
-    if series.iter().any(|second| second.moved.is_some()) {
-        let mut sums = [Tally::default(), Tally::default()];
-        let mut before = 0.0;
-        for (second, tally) in series.iter().zip(&stats.seconds) {
-            let moved = second.moved.unwrap_or(before);
-            let is_moving = moved > before || second.handoffs.is_some_and(|handoffs| handoffs > 0.0);
-            before = moved;
-            if second.second as f64 >= options.warmup.as_secs_f64() {
-                sums[usize::from(is_moving)].add(tally);
-            }
-        }
-        parts.insert("quiet", Part::of(&sums[0]));
-        parts.insert("moving", Part::of(&sums[1]));
-    }
-    parts
-}
-
-fn series(stats: &Stats, observations: &ClusterObservations) -> Vec<SecondOf> {
-    let first_epochs = observations.samples.iter().find_map(|sample| sample.epochs);
-    let mut samples = observations.samples.iter().peekable();
-    let mut last = Sample::default();
-    let of_second = |(second, tally): (usize, &Tally)| {
-        let end = stats.begin + (second as u64 + 1) * 1_000_000_000;
-        while let Some(sample) = samples.next_if(|sample| sample.at <= end) {
-            // If a listener has not responded, its last values are used.
-            last = Sample {
-                at: sample.at,
-                held: sample.held.or(last.held),
-                handoffs: sample.handoffs.or(last.handoffs),
-                epochs: sample.epochs.or(last.epochs),
-            };
-        }
-        let percentiles = tally.latency.percentiles();
-        SecondOf {
-            second,
-            requests: tally.requests,
-            errors: tally.errors,
-            p50: percentiles.p50,
-            p99: percentiles.p99,
-            max: percentiles.max,
-            held: last.held,
-            handoffs: last.handoffs,
-            moved: last.epochs.zip(first_epochs).map(|(now, first)| (now - first).max(0.0)),
-        }
-    };
-    stats.seconds.iter().enumerate().map(of_second).collect()
-}
-
-fn events(stats: &Stats, observations: &ClusterObservations) -> Vec<Event> {
+fn events(stats: &Stats, observations: &Observations) -> Vec<Event> {
     let begin = i64::try_from(stats.begin).unwrap_or(i64::MAX);
     let mut events: Vec<Event> = observations
+        .cluster
         .events
         .iter()
         .map(|(at, event)| Event {

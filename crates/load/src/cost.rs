@@ -1,0 +1,336 @@
+//! What each action cost the clients. This module has no clock and no sockets; times are nanoseconds of the run.
+//!
+//! The starts of the actions divide the measured phase into *periods*. The first period is the baseline.
+
+use serde::{Deserialize, Serialize};
+
+use crate::clock::SECOND;
+use crate::histogram::Histogram;
+use crate::moves::KeyMoves;
+use crate::outcome::{Method, Outcome};
+
+/// The resolution of a period's history.
+const TICK: u64 = SECOND / 10;
+/// Number of ticks over which rates are compared.
+const TICKS_PER_SAMPLE: usize = 10;
+/// Number of ticks before an action whose miss rate is the normal one.
+const TICKS_OF_REFERENCE: usize = 20;
+/// A request is never slow below this latency.
+pub(crate) const SLOW_MIN: u64 = SECOND / 10;
+/// A miss rate that exceeds the normal one by less than this is normal.
+const MISS_RATE_TOLERANCE: f64 = 0.01;
+/// A disturbance has ended only if the period continues without it for this long.
+const STEADY_TIME_MIN: u64 = SECOND;
+
+/// What clients noticed from the start of an action until the next action, or until the end of the load.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Cost {
+    /// Number of requests.
+    pub requests: u64,
+    /// Number of failed requests.
+    pub errors: u64,
+    /// Number of successful reads, with or without a value.
+    pub reads: u64,
+    /// Number of reads that found no value.
+    pub misses: u64,
+    /// The longest time from a request's scheduled time to its response or its failure, in milliseconds.
+    pub longest_wait_ms: f64,
+    /// Seconds until the last disturbance ended: 0 without one, and `None` if it did not end, or for the baseline.
+    pub steady_after_seconds: Option<f64>,
+    /// The disturbance that lasted longest: `errors`, `waits`, `misses` or `moves`.
+    pub disturbed_by: Option<String>,
+    /// The keys that changed their server, if the servers are known.
+    pub keys_moved: Option<KeyMoves>,
+}
+
+/// The requests of the measured phase, by period.
+#[derive(Debug)]
+pub(crate) struct Periods {
+    /// At least the baseline.
+    periods: Vec<Period>,
+    /// Latency of the baseline's successful requests.
+    baseline: Histogram,
+    /// The latency above which a request is slow. The baseline sets it when the first action starts.
+    slow: u64,
+}
+
+#[derive(Debug)]
+struct Period {
+    start: u64,
+    ticks: Vec<Tick>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Tick {
+    requests: u64,
+    errors: u64,
+    reads: u64,
+    misses: u64,
+    longest: u64,
+    /// The times at which the longest request, the last error and the last miss ended.
+    longest_end: u64,
+    error_end: u64,
+    miss_end: u64,
+}
+
+impl Periods {
+    pub(crate) fn new(measured_from: u64) -> Self {
+        Self {
+            periods: vec![Period { start: measured_from, ticks: Vec::new() }],
+            baseline: Histogram::default(),
+            slow: SLOW_MIN,
+        }
+    }
+
+    /// Number of actions that have started.
+    pub(crate) fn actions(&self) -> usize {
+        self.periods.len() - 1
+    }
+
+    /// Begins the period of the next action.
+    pub(crate) fn begin(&mut self, start: u64) {
+        if self.actions() == 0 {
+            self.slow = SLOW_MIN.max(2 * self.baseline.quantile(0.999).as_nanos() as u64);
+        }
+        self.periods.push(Period { start, ticks: Vec::new() });
+    }
+
+    /// The start of a period.
+    pub(crate) fn start(&self, period: usize) -> Option<u64> {
+        self.periods.get(period).map(|period| period.start)
+    }
+
+    /// The period of a request: 0 before the first action.
+    pub(crate) fn of_request(&self, due: u64, answered: u64) -> usize {
+        self.periods[1..].partition_point(|period| period.start <= self.attribution_time(due, answered))
+    }
+
+    /// Counts a request of the measured phase.
+    pub(crate) fn count(&mut self, due: u64, answered: u64, method: Method, outcome: &Outcome) {
+        let (index, latency) = (self.of_request(due, answered), answered.saturating_sub(due));
+        let time = self.attribution_time(due, answered);
+        let Period { start, ticks } = &mut self.periods[index];
+        let at = (time.saturating_sub(*start) / TICK) as usize;
+        ticks.resize(ticks.len().max(at + 1), Tick::default());
+        let (is_error, is_miss) = (matches!(outcome, Outcome::Failed { .. }), *outcome == Outcome::Absent);
+        ticks[at].add(&Tick {
+            requests: 1,
+            errors: is_error.into(),
+            reads: (method == Method::Read && !is_error).into(),
+            misses: is_miss.into(),
+            longest: latency,
+            longest_end: answered,
+            error_end: if is_error { answered } else { 0 },
+            miss_end: if is_miss { answered } else { 0 },
+        });
+        if index == 0 && !is_error {
+            self.baseline.record(latency);
+        }
+    }
+
+    /// The counts of the baseline.
+    pub(crate) fn baseline(&self) -> Cost {
+        sum(&self.periods[0].ticks).cost()
+    }
+
+    /// The cost of the action whose period this is. `end` is the end of the period. `moves_end` is the time until which
+    /// keys or partitions were seen to move in it.
+    pub(crate) fn cost(&self, period: usize, end: u64, moves_end: u64) -> Cost {
+        let Period { start, ticks } = &self.periods[period];
+        let (samples, normal) = (ticks.chunks(TICKS_PER_SAMPLE).map(sum), self.miss_rate(period));
+        let with_misses = samples.filter(|it| exceeds(it.misses, it.reads, normal, MISS_RATE_TOLERANCE));
+        let disturbances = [
+            (Some(moves_end), "moves"),
+            (ticks.iter().filter(|it| it.longest > self.slow).map(|it| it.longest_end).max(), "waits"),
+            (with_misses.map(|it| it.miss_end).max(), "misses"),
+            (Some(self.errors_end(period)), "errors"),
+        ];
+        let last = disturbances.into_iter().max_by_key(|(until, _)| *until);
+        let last = last.and_then(|(until, cause)| Some((until.filter(|until| until > start)?, cause)));
+        let steady_after_seconds = match last {
+            None => Some(0.0),
+            Some((until, _)) => (until + STEADY_TIME_MIN <= end).then(|| seconds(until - start)),
+        };
+        Cost {
+            steady_after_seconds,
+            disturbed_by: last.map(|(_, cause)| cause.to_owned()),
+            ..sum(ticks).cost()
+        }
+    }
+
+    /// The time until which a period had more errors than the baseline explains; 0 if it never had.
+    pub(crate) fn errors_end(&self, period: usize) -> u64 {
+        let baseline = sum(&self.periods[0].ticks);
+        let normal = share(baseline.errors, baseline.requests);
+        let samples = self.periods[period].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
+        samples
+            .filter(|it| exceeds(it.errors, it.requests, normal, 0.0))
+            .map(|it| it.error_end)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// A request belongs to the period in which it ended, or in which it became slow. So a request in flight belongs to
+    /// the action that breaks or delays it, and not to the action that ends its delay.
+    fn attribution_time(&self, due: u64, answered: u64) -> u64 {
+        answered.min(due + self.slow)
+    }
+
+    /// The miss rate of the last reads before a period.
+    fn miss_rate(&self, period: usize) -> f64 {
+        let earlier = self.periods[..period].iter().rev().flat_map(|period| period.ticks.iter().rev());
+        let last = sum(earlier.filter(|tick| tick.reads > 0).take(TICKS_OF_REFERENCE));
+        share(last.misses, last.reads)
+    }
+}
+
+impl Tick {
+    fn add(&mut self, other: &Self) {
+        self.requests += other.requests;
+        self.errors += other.errors;
+        self.reads += other.reads;
+        self.misses += other.misses;
+        (self.longest, self.longest_end) =
+            (self.longest, self.longest_end).max((other.longest, other.longest_end));
+        self.error_end = self.error_end.max(other.error_end);
+        self.miss_end = self.miss_end.max(other.miss_end);
+    }
+
+    fn cost(&self) -> Cost {
+        let Self { requests, errors, reads, misses, longest, .. } = *self;
+        Cost {
+            requests,
+            errors,
+            reads,
+            misses,
+            longest_wait_ms: (longest / 1_000) as f64 / 1e3,
+            ..Cost::default()
+        }
+    }
+}
+
+/// Nanoseconds as seconds, to the millisecond.
+pub(crate) fn seconds(nanos: u64) -> f64 {
+    (nanos as f64 / 1e6).round() / 1e3
+}
+
+/// `part / whole`, and 0 of nothing.
+pub(crate) fn share(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
+}
+
+fn sum<'t>(ticks: impl IntoIterator<Item = &'t Tick>) -> Tick {
+    let mut sum = Tick::default();
+    ticks.into_iter().for_each(|tick| sum.add(tick));
+    sum
+}
+
+/// Whether `count` of `total` exceeds the normal rate by more than the tolerance and four standard deviations.
+fn exceeds(count: u64, total: u64, normal: f64, tolerance: f64) -> bool {
+    let total = total as f64;
+    count as f64 > total * (normal + tolerance) + 4.0 * (total * normal * (1.0 - normal)).sqrt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+
+    const MS: u64 = 1_000_000;
+
+    /// The costs of 1,000 reads a second for 20 s. `respond` gives the latency and outcome of a millisecond's read.
+    fn costs(starts_ms: &[u64], mut respond: impl FnMut(u64) -> (u64, Outcome)) -> (Cost, Vec<Cost>) {
+        let mut periods = Periods::new(0);
+        let mut requests = Vec::from_iter((0..20_000).map(|due| (due, respond(due))));
+        requests.sort_by_key(|(due, (latency, _))| due + latency);
+        for (due, (latency, outcome)) in requests {
+            while let Some(start) = starts_ms.get(periods.actions()).filter(|start| **start <= due + latency)
+            {
+                periods.begin(start * MS);
+            }
+            periods.count(due * MS, (due + latency) * MS, Method::Read, &outcome);
+        }
+        let cost = |period| periods.cost(period, periods.start(period + 1).unwrap_or(20 * SECOND), 0);
+        (periods.baseline(), (1..=starts_ms.len()).map(cost).collect())
+    }
+
+    fn failed() -> Outcome {
+        Outcome::Failed { kind: "503".to_owned(), unknown: false }
+    }
+
+    #[test]
+    fn action_is_steady_when_its_last_error_wait_or_miss_has_ended() {
+        for seed in 0..60 {
+            let mut random = Random::new(seed);
+            let (start, length) = (3_000 + random.below(3_000), 500 + random.below(8_000));
+            let cause = ["errors", "waits", "misses"][seed as usize % 3];
+            let (baseline, costs) = costs(&[start], |due| match (start - 1..start + length).contains(&due) {
+                true if cause == "errors" => (1, failed()),
+                true if cause == "waits" => (start + length - due, Outcome::Done),
+                true => (1, Outcome::Absent),
+                false => (1, Outcome::Done),
+            });
+            assert_eq!(
+                (baseline.errors, baseline.misses, baseline.longest_wait_ms),
+                (0, 0, 1.0),
+                "seed {seed}"
+            );
+            let Cost { errors, misses, longest_wait_ms, steady_after_seconds, .. } = costs[0];
+            assert_eq!(errors + misses + longest_wait_ms as u64, length + 1 + u64::from(cause != "waits"));
+            assert_eq!(baseline.requests + costs[0].requests, 20_000);
+            assert_eq!(costs[0].disturbed_by.as_deref(), Some(cause), "seed {seed}");
+            // Up to 10 misses in the last second are within the tolerance.
+            let early = seconds(length * MS) - steady_after_seconds.unwrap();
+            assert!((0.0..=0.011).contains(&early), "seed {seed}: {costs:?}, {length}");
+        }
+    }
+
+    #[test]
+    fn crash_of_a_slow_server_gets_the_errors_of_the_requests_in_flight() {
+        let (baseline, costs) = costs(&[5_000], |due| match due {
+            4_001..5_000 => (5_001 - due, failed()),
+            _ => (999, Outcome::Done),
+        });
+        assert_eq!(
+            (baseline.errors, costs[0].errors, costs[0].disturbed_by.as_deref()),
+            (0, 999, Some("errors"))
+        );
+    }
+
+    #[test]
+    fn usual_errors_misses_and_latency_are_no_disturbance() {
+        for seed in 0..20 {
+            let mut random = Random::new(seed);
+            let (_, costs) = costs(&[8_000], |_| match random.below(100) {
+                0..3 => (1, failed()),
+                3..30 => (1, Outcome::Absent),
+                _ => (random.below(400), Outcome::Done),
+            });
+            assert_eq!(
+                (costs[0].steady_after_seconds, &costs[0].disturbed_by),
+                (Some(0.0), &None),
+                "seed {seed}"
+            );
+        }
+    }
+
+    #[test]
+    fn wait_belongs_to_the_action_that_freezes_and_not_to_the_one_that_thaws() {
+        let frozen = |due: u64| if (4_999..9_000).contains(&due) { 9_001 - due } else { 2 };
+        let (baseline, costs) = costs(&[5_000, 9_000], |due| (frozen(due), Outcome::Done));
+        assert_eq!(baseline.longest_wait_ms, 2.0);
+        assert_eq!((costs[0].longest_wait_ms, costs[0].steady_after_seconds), (4_002.0, None));
+        assert!(costs[1].longest_wait_ms <= 101.0 && costs[1].steady_after_seconds < Some(0.01), "{costs:?}");
+    }
+
+    #[test]
+    fn misses_that_stay_are_never_steady_and_do_not_count_against_the_next_action() {
+        let outcome =
+            |due: u64| if due >= 5_000 && due.is_multiple_of(4) { Outcome::Absent } else { Outcome::Done };
+        let (_, costs) = costs(&[5_000, 12_000], |due| (1, outcome(due)));
+        assert_eq!((costs[0].steady_after_seconds, costs[0].disturbed_by.as_deref()), (None, Some("misses")));
+        assert_eq!((costs[1].steady_after_seconds, costs[1].misses), (Some(0.0), 2_000));
+    }
+}

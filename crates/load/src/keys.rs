@@ -1,0 +1,235 @@
+//! The names of the keys: numbered ones, or the lines of a file.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use crate::options::{KEYS_MAX, OptionsError};
+
+/// Largest file of keys, in bytes.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Longest key of a file, in bytes.
+const KEY_BYTES_MAX: usize = 1_024;
+
+/// The names of a run's keys, by index. An index beyond the listed names has a numbered name.
+#[derive(Debug, Default)]
+pub(crate) struct Keys {
+    /// The listed names, without separators.
+    text: String,
+    /// The end of each name in `text`.
+    ends: Vec<u32>,
+}
+
+/// Room for a numbered name: `k` and eight digits.
+pub(crate) type NameBuffer = [u8; 9];
+
+impl Keys {
+    /// Reads a file with one key in each line. Also returns remarks for the user.
+    ///
+    /// *Cost*: linear in the file.
+    pub(crate) fn read(path: &Path) -> Result<(Self, Vec<String>), OptionsError> {
+        let of_file = |text: String| format!("--keys-file {}: {text}", path.display());
+        let parsed = read_text(path).and_then(|text| Self::parse(&text));
+        let (keys, notes) = parsed.map_err(|problem| OptionsError(of_file(problem)))?;
+        Ok((keys, notes.into_iter().map(of_file).collect()))
+    }
+
+    /// Number of listed names.
+    pub(crate) fn listed(&self) -> u32 {
+        self.ends.len() as u32
+    }
+
+    /// The name of a key. A numbered name is written into `buffer`.
+    pub(crate) fn name<'k>(&'k self, key: u32, buffer: &'k mut NameBuffer) -> &'k str {
+        if let Some(end) = self.ends.get(key as usize) {
+            let start = key.checked_sub(1).map_or(0, |before| self.ends[before as usize]);
+            return &self.text[start as usize..*end as usize];
+        }
+        buffer[0] = b'k';
+        let mut rest = key;
+        for digit in buffer[1..].iter_mut().rev() {
+            (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+        }
+        str::from_utf8(buffer).unwrap_or_default()
+    }
+
+    /// Like [`Self::name`], with an allocation.
+    pub(crate) fn owned_name(&self, key: u32) -> String {
+        self.name(key, &mut NameBuffer::default()).to_owned()
+    }
+
+    /// The first listed key that cannot be a part of a host name.
+    pub(crate) fn unfit_for_host(&self) -> Option<String> {
+        let at = self.text.find(|c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c))?;
+        Some(self.owned_name(self.ends.partition_point(|end| *end as usize <= at) as u32))
+    }
+
+    fn parse(text: &str) -> Result<(Self, Vec<String>), String> {
+        let line_end = if text.contains('\n') { '\n' } else { '\r' };
+        let lines = || {
+            let trimmed = text.split(line_end).map(|line| line.trim_start_matches('\u{feff}').trim());
+            (1..).zip(trimmed).filter(|(_, line)| !line.is_empty())
+        };
+        let count = lines().count();
+        if count > KEYS_MAX as usize {
+            return Err(format!("the file has {count} keys; at most {KEYS_MAX} are accepted"));
+        }
+        // A spreadsheet or a database may put each value of an exported column in quotes.
+        let unquoted = |line| str::strip_prefix(line, '"')?.strip_suffix('"').filter(|it| !it.contains('"'));
+        let is_quoted = lines().all(|(_, line)| unquoted(line).is_some());
+        let (mut keys, mut seen, mut repeated) = (Self::default(), HashSet::with_capacity(count), 0);
+        for (number, line) in lines() {
+            let key = unquoted(line).filter(|_| is_quoted).unwrap_or(line);
+            check_key(key).map_err(|problem| format!("line {number} {problem}"))?;
+            // The audit would take two indexes with one name for two keys.
+            if !seen.insert(key) {
+                repeated += 1;
+            } else if !key.is_empty() {
+                keys.text.push_str(key);
+                keys.ends.push(keys.text.len() as u32);
+            }
+        }
+        if keys.ends.is_empty() {
+            return Err("the file has no key; write one key in each line".to_owned());
+        }
+        let mut notes =
+            Vec::from_iter((repeated > 0).then(|| format!("{repeated} repeated keys are left out")));
+        if let Some(separator) =
+            [',', ';', '|', ' '].into_iter().find(|it| lines().all(|l| l.1.contains(*it)))
+        {
+            notes.push(format!(
+                "every key contains `{separator}`; if the file is a table, take one column: cut -d'{separator}' -f1"
+            ));
+        }
+        let is_markup = |line: &str| line.starts_with(['"', '[', '{', '|']) || line.contains("---");
+        if let Some((number, line)) = lines().find(|(_, line)| !is_quoted && is_markup(line)) {
+            notes.push(format!(
+                "line {number} is the key `{line}`; headings, quotes and rules are not removed"
+            ));
+        }
+        Ok((keys, notes))
+    }
+}
+
+fn check_key(key: &str) -> Result<(), String> {
+    if key.len() > KEY_BYTES_MAX {
+        return Err(format!("has {} bytes; a key has at most {KEY_BYTES_MAX}", key.len()));
+    }
+    match key.bytes().find(u8::is_ascii_control) {
+        Some(b'\t') => Err("has a tab; if the file is a table, take one column: cut -f1".to_owned()),
+        Some(byte) => Err(format!("has the control character {byte:#04x}; write one key in each line")),
+        None => Ok(()),
+    }
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark.
+fn read_text(path: &Path) -> Result<String, String> {
+    let too_long = || format!("the file has more than {} MiB", FILE_BYTES_MAX >> 20);
+    let file = File::open(path).map_err(|error| error.to_string())?;
+    if file.metadata().is_ok_and(|metadata| metadata.len() > FILE_BYTES_MAX) {
+        return Err(too_long());
+    }
+    let mut bytes = Vec::new();
+    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| it.to_string())? as u64
+        > FILE_BYTES_MAX
+    {
+        return Err(too_long());
+    }
+    decode(bytes)
+}
+
+fn decode(bytes: Vec<u8>) -> Result<String, String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => {
+            return String::from_utf8(bytes).map_err(|error| {
+                let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+                format!(
+                    "line {} is not UTF-8; save the file as UTF-8",
+                    valid.split(|it| *it == b'\n').count()
+                )
+            });
+        }
+    };
+    let (units, rest) = bytes.as_chunks();
+    let text = char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>();
+    text.ok()
+        .filter(|_| rest.is_empty())
+        .ok_or_else(|| "the file is not valid UTF-16; save it as UTF-8".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::key_name;
+
+    fn names(bytes: &[u8]) -> Result<(Vec<String>, Vec<String>), String> {
+        let (keys, notes) = Keys::parse(&decode(bytes.to_vec())?)?;
+        Ok(((0..keys.listed()).map(|key| keys.owned_name(key)).collect(), notes))
+    }
+
+    #[test]
+    fn key_file_gives_the_same_keys_however_it_was_saved() {
+        let clean = ["acme", "müller & söhne", "#general", "a,b"];
+        let encodings: [fn(&str) -> Vec<u8>; 4] = [
+            |text| text.into(),
+            |text| format!("\u{feff}{text}").into(),
+            |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ];
+        for line_end in ["\n", "\r\n", "\r", "\n\n", " \r\n\t"] {
+            for (quote, last) in [("", ""), ("", line_end), ("\"", line_end)] {
+                let text = clean.map(|key| format!("{quote}{key}{quote}")).join(line_end) + last;
+                for encode in encodings {
+                    assert_eq!(
+                        names(&encode(&text)),
+                        Ok((clean.map(String::from).into(), vec![])),
+                        "{text:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn unusable_key_file_is_refused_with_its_cause() {
+        for (bytes, cause) in [
+            (&b""[..], "has no key"),
+            (b"\xef\xbb\xbf\r\n \r\n", "has no key"),
+            (b"a\nb\tnorth\n", "line 2 has a tab"),
+            (b"a\nb\rc\n", "line 2 has the control character 0x0d"),
+            (b"a\n\nm\xfcller\n", "line 3 is not UTF-8"),
+            (b"\xff\xfea\0b", "not valid UTF-16"),
+            (&[b'a'; KEY_BYTES_MAX + 1], "line 1 has 1025 bytes"),
+        ] {
+            let problem = names(bytes).unwrap_err();
+            assert!(problem.contains(cause), "{problem}");
+        }
+    }
+
+    #[test]
+    fn repeated_keys_and_rows_of_a_table_get_a_note() {
+        let (keys, notes) = names(b"acme,north\nglobex,south\nacme,north\n").unwrap();
+        assert_eq!(keys, ["acme,north", "globex,south"]);
+        assert!(notes[0].starts_with("1 repeated") && notes[1].contains("cut -d','"), "{notes:?}");
+    }
+
+    #[test]
+    fn markup_of_an_export_gets_a_note() {
+        for text in ["user_id\n\"a\"\n\"b\"\n", "[\"a\"]", " id\n----\n a\n(1 row)\n"] {
+            let (_, notes) = names(text.as_bytes()).unwrap();
+            assert!(notes.iter().any(|note| note.ends_with("are not removed")), "{text}: {notes:?}");
+        }
+    }
+
+    #[test]
+    fn key_beyond_the_list_has_a_numbered_name() {
+        let (keys, _) = Keys::parse("acme\nglobex corp\n").unwrap();
+        for key in [2, 10, 1_234_567, KEYS_MAX] {
+            assert_eq!(keys.owned_name(key), key_name(key));
+        }
+        assert_eq!(keys.unfit_for_host().as_deref(), Some("globex corp"));
+    }
+}

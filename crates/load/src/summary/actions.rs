@@ -1,0 +1,108 @@
+//! The result of each action: how its command ended, and what it cost.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::seconds::moving_spans;
+use crate::clock::SECOND;
+use crate::cost::{Cost, seconds};
+use crate::engine::nanos;
+use crate::experiment::{Experiment, Step};
+use crate::observer::Observations;
+use crate::options::Options;
+use crate::stats::Stats;
+
+/// The commands of one time, and their cost.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ActionResult {
+    /// The command. Commands with the same time are joined by `&&`.
+    pub command: String,
+    /// The requested time, in seconds from the start of the measured phase.
+    pub planned_seconds: f64,
+    /// The actual start in seconds from the first arrival, as for events; `None` if the run was stopped before it.
+    pub at_seconds: Option<f64>,
+    /// Duration of the command in seconds.
+    pub took_seconds: Option<f64>,
+    /// Why the action failed.
+    pub failure: Option<String>,
+    /// The end of the command's standard output and standard error.
+    pub output: String,
+    /// What clients noticed; `None` if the action did not start.
+    pub cost: Option<Cost>,
+    /// The time on the run's clock from the start until all was steady.
+    #[serde(skip)]
+    pub(crate) unsteady: Option<Range<u64>>,
+}
+
+pub(super) fn results(
+    stats: &Stats,
+    options: &Options,
+    experiment: &Experiment,
+    observations: &Observations,
+) -> Vec<ActionResult> {
+    let Some(periods) = &stats.periods else { return Vec::new() };
+    let load_end = stats.begin + nanos(options.warmup) + stats.measured_ns.min(nanos(options.duration));
+    let moving = moving_spans(&observations.samples);
+    let result = |(index, step): (usize, Step)| {
+        let (command, planned_seconds, period) =
+            (step.commands.join(" && "), step.at.as_secs_f64(), index + 1);
+        let planned = ActionResult { command, planned_seconds, ..ActionResult::default() };
+        let Some((start, (took, ended))) = periods.start(period).zip(observations.actions.get(index)) else {
+            return ActionResult {
+                failure: Some("did not start: the run was stopped".to_owned()),
+                ..planned
+            };
+        };
+        let end = periods.start(period + 1).unwrap_or(load_end);
+        // A span that contains the next action's start belongs to that action.
+        let is_own = |span: &&Range<u64>| span.end > start && (span.end <= end || end == load_end);
+        let partitions_end = moving.iter().filter(is_own).map(|span| span.end).max().unwrap_or(0);
+        let mut cost = periods.cost(period, end, partitions_end.max(stats.sightings.unsettled_until(period)));
+        cost.keys_moved = match observations.censuses.get(index..=period) {
+            Some([before, after]) => before.moves_until(after),
+            _ => stats.sightings.moves(period, |period| periods.errors_end(period)),
+        };
+        let steady_at = cost.steady_after_seconds.map_or(end, |after| start + (after * SECOND as f64) as u64);
+        ActionResult {
+            at_seconds: Some(seconds(start.saturating_sub(stats.begin))),
+            took_seconds: Some(seconds(*took)),
+            failure: ended.failure.clone(),
+            output: ended.output.clone(),
+            cost: Some(cost),
+            unsteady: Some(start..steady_at.max(start + 1)),
+            ..planned
+        }
+    };
+    experiment.steps().into_iter().enumerate().map(result).collect()
+}
+
+/// Says why the report lacks the servers or the moved keys.
+pub(super) fn notes(
+    stats: &Stats,
+    experiment: &Experiment,
+    observations: &Observations,
+    actions: &[ActionResult],
+    counts_partitions: bool,
+) -> Option<String> {
+    if let Some(name) = experiment.server_header.as_ref().filter(|_| stats.servers.is_empty()) {
+        return Some(format!("no successful response had the header {name}, so the servers are unknown"));
+    }
+    let mut costs = actions.iter().filter_map(|action| action.cost.as_ref());
+    let is_missing =
+        if actions.is_empty() { !counts_partitions } else { costs.any(|it| it.keys_moved.is_none()) };
+    let reason = match observations.censuses.iter().find_map(|census| census.0.as_ref().err()) {
+        _ if !is_missing => return None,
+        Some(reason) => reason,
+        None if actions.is_empty() => return None,
+        None if !observations.censuses.is_empty() => "no key had a server before and after an action",
+        None if stats.servers.is_empty() => "this needs --server-header, or --admin and a target with {key}",
+        None if !stats.sightings.has_affinity() => {
+            "repeated requests for a key do not show that it stays at one server; with many keys, add --preload"
+        }
+        None => "no key was requested after the errors and moves of an action had ended",
+    };
+    Some(format!("the share of moved keys is unknown: {reason}"))
+}

@@ -1,0 +1,149 @@
+//! `--at` and `--setup`: commands, their processes, and what the report says of their cost.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use super::server::{Fault, Server};
+use super::{BAD_INPUT, FAILED, LoadRun};
+use crate::support::plain::{self, ok};
+use crate::support::{Process, eventually, ringway};
+
+/// A short load on a correct server.
+fn load(dir: &Path, more: &[&str]) -> LoadRun {
+    let target = format!("http://{}", Server::start(Fault::None).address);
+    LoadRun::in_dir(dir, &[&["--target", &target, "--rate", "50", "--duration", "1s"], more].concat())
+}
+
+/// Whether the process whose id is in this file runs.
+fn runs(file: &Path) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", fs::read_to_string(file).unwrap().trim()));
+    stat.is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn action_counts_from_the_measured_phase_and_is_marked_in_the_plots() {
+    let dir = tempfile::tempdir().unwrap();
+    let actions = ["--at", "500ms=echo a >> order", "--at", "0.5=echo b >> order; ringway --version"];
+    let run =
+        load(dir.path(), &[&actions[..], &["--warmup", "1s", "--setup", "echo setup > order"]].concat());
+    let run = run.expect(0, "before the first action");
+    assert_eq!(fs::read_to_string(dir.path().join("order")).unwrap(), "setup\na\nb\n");
+    let action = &run.json["actions"][0];
+    assert!(action["at_seconds"].as_f64() >= Some(1.5), "{action}");
+    assert!(action["output"].as_str().unwrap().starts_with("ringway 0."), "{action}");
+    assert_eq!(run.count("/baseline/requests") + run.count("/actions/0/cost/requests"), 50);
+    assert_eq!(run.page.matches("class=\"mark action\"").count(), run.page.matches("<figure>").count());
+}
+
+#[test]
+fn failed_action_fails_the_run_and_shows_its_output_as_text_without_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let fails = r"0s=seq 9000; printf '<b>no n9\033[2J s3cr3t-t0ken'; exit 3";
+    let run = load(
+        dir.path(),
+        &["--header", "Authorization: Bearer s3cr3t-t0ken", "--at", fails, "--at", "0.2=true"],
+    );
+    let run = run.expect(FAILED, "ended with exit code 3").expect(FAILED, "| <b>no n9\u{fffd}[2J (hidden)");
+    assert!(run.page.contains("&lt;b&gt;no n9") && !run.page.contains("<b>no n9"));
+    assert!(run.json["actions"][0]["output"].as_str().unwrap().len() < 4_200);
+    assert!(run.json["actions"][1]["failure"].is_null(), "later actions still run");
+    for text in [&run.printed, &run.page, &run.json.to_string()] {
+        assert!(!text.contains("s3cr3t") && !text.contains('\x1b'), "{text}");
+    }
+}
+
+/// Takes ten seconds, for which an action may outlast the load.
+#[test]
+fn hanging_action_is_killed_and_background_processes_end_with_the_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let [server, frozen] = ["sleep 600 & echo $! > server", "0s=sleep 600 & echo $! > frozen; kill -STOP $!"];
+    let run =
+        load(dir.path(), &["--setup", server, "--at", frozen, "--at", "0.1=echo $$ > hangs; sleep 600"]);
+    assert_eq!(run.expect(FAILED, "was killed 10s after the end of the load").count("/requests"), 50);
+    for file in ["server", "frozen", "hangs"] {
+        eventually(file, || (!runs(&dir.path().join(file))).then_some(()));
+    }
+}
+
+#[test]
+fn sigterm_skips_the_remaining_actions_and_ends_the_setup() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
+    let mut command = ringway();
+    command.current_dir(dir.path()).args([
+        "load",
+        "--rate",
+        "20",
+        "--duration",
+        "1h",
+        "--at",
+        "59m=touch late",
+    ]);
+    command.args(["--setup", "sleep 600 & echo $! > server", "--at", "0s=touch began"]);
+    command.args(["--target", &format!("http://{}", server.address)]);
+    let mut load = Process::start_without_ready_file(command, dir.path(), "load", &[]);
+    eventually("the first action", || dir.path().join("began").exists().then_some(()));
+    load.signal("TERM");
+    assert_eq!(load.wait().code(), Some(FAILED));
+    assert!(load.stdout().contains("`touch late`, did not start"), "{}", load.stdout());
+    assert!(!runs(&dir.path().join("server")) && !dir.path().join("late").exists());
+}
+
+#[test]
+fn invalid_action_is_refused_before_any_command_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    for (action, cause) in [("1s=true", "not before the end"), ("true", "like 5s="), ("5x=true", "no unit")] {
+        load(dir.path(), &["--setup", "touch ran", "--at", action]).expect(BAD_INPUT, cause);
+    }
+    assert!(!dir.path().join("ran").exists());
+    load(dir.path(), &["--setup", "echo no disk; false"]).expect(FAILED, "exit code 1; its output:\nno disk");
+}
+
+/// A cache, which has no value for a key at the first request. Also returns the keys that it was asked for.
+fn cache(name: &'static str) -> (plain::Server, Arc<Mutex<BTreeSet<String>>>) {
+    let keys = Arc::new(Mutex::new(BTreeSet::new()));
+    let seen = keys.clone();
+    let respond = move |head: &str| {
+        let key =
+            head.lines().find_map(|line| line.to_lowercase().strip_prefix("x-user: ").map(str::to_owned));
+        match key.is_some_and(|key| seen.lock().unwrap().insert(key)) {
+            true => "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned(),
+            false => ok("value", ""),
+        }
+    };
+    (plain::Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond)), keys)
+}
+
+#[test]
+fn misses_and_moved_keys_from_the_admin_listener_equal_the_counts_of_the_servers() {
+    let (dir, caches) = (tempfile::tempdir().unwrap(), ["a", "b", "c", "d"].map(cache));
+    for (file, count) in [("proxy.yaml", 3), ("joined.yaml", 4)] {
+        let line = |at: usize| format!("s{at}: '{}', ", caches[at].0.address);
+        let list = String::from_iter((0..count).map(line));
+        let listen = "listen: { data: '127.0.0.1:0', admin: '127.0.0.1:0' }";
+        let text = format!(
+            "{listen}\nbackends: {{ list: {{ {list} }} }}\nroutes: [{{ key: {{ header: X-User }} }}]\n"
+        );
+        fs::write(dir.path().join(file), text).unwrap();
+    }
+    let mut proxy =
+        Process::start(dir.path(), "proxy", &["proxy", super::text(&dir.path().join("proxy.yaml"))]);
+    let [url, admin] = ["url", "admin"].map(|name| proxy.ready()[name].as_str().unwrap().to_owned());
+    let route = ["--target", &format!("{url}/"), "--admin", &admin, "--header", "X-User: user-{key}"];
+    let shape = ["--rate", "200", "--duration", "5s", "--keys", "40", "--max-miss-rate", "0.01"];
+    let join = ["--at", "2s=cp joined.yaml proxy.yaml && ringway reload"];
+    let run =
+        LoadRun::in_dir(dir.path(), &[&route[..], &shape, &join].concat()).expect(FAILED, "a miss rate of");
+    let first_requests = caches.iter().map(|(_, keys)| keys.lock().unwrap().len() as u64);
+    assert_eq!((run.count("/absent"), run.count("/errors")), (first_requests.sum(), 0));
+    // A busy machine may delay the join until after the load, so the new server is sent all keys again.
+    LoadRun::in_dir(dir.path(), &[&route[..], &shape[..6], &["--max-miss-rate", "1"]].concat()).expect(0, "");
+    let moved = caches[3].1.lock().unwrap().len() as u64;
+    assert!(moved > 0 && run.count("/actions/0/cost/keys_moved/compared") == 40);
+    assert_eq!(
+        (run.count("/actions/0/cost/keys_moved/moved"), run.count("/keys_moved/moved")),
+        (moved, moved)
+    );
+    assert!(run.json["partitions_moved"].is_null() && run.page.contains("<b>Servers</b>"));
+}

@@ -1,0 +1,128 @@
+//! `--scenario`, the scenarios in examples/rebalance, and `--compare`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+
+use ringway_testkit::ports::free_port;
+
+use super::server::{Fault, Server};
+use super::{BAD_INPUT, LoadRun, text};
+use crate::support::{ringway, run_ok};
+
+/// Runs an example on free ports. A busy machine may exceed its thresholds, so only the audit and the actions count.
+fn example(dir: &Path, name: &str, proxy: &str, more: &[&str]) -> LoadRun {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../examples/rebalance/{name}.yaml"));
+    let (mut command, port) = (ringway(), free_port());
+    command.env("PORT", port.to_string()).env("ADMIN_PORT", free_port().to_string());
+    command.env("PROXY", proxy).env("REQUEST_LOGS", dir);
+    let flags = ["--scenario", text(&file), "--without", "max_error_rate", "--without", "max_miss_rate"];
+    let run = LoadRun::of(command, dir, &[&flags[..], more].concat()).expect(0, "\nok\n");
+    assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "the proxy ends with the run");
+    run
+}
+
+#[test]
+fn cluster_scenario_moves_keys_without_a_miss() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = example(dir.path(), "cluster", "", &["--rate", "50", "--keys", "200"]);
+    assert_eq!([run.count("/absent"), run.count("/lost"), run.count("/keys_moved/compared")], [0, 0, 200]);
+    assert!(run.count("/keys_moved/moved") > 0 && run.count("/partitions_moved") > 0, "{}", run.printed);
+    assert!(run.page.contains("</i>n5</span>"), "the plot of the servers has the drained node");
+}
+
+#[test]
+fn redis_scenario_restarts_a_server_without_a_miss_or_a_moved_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = example(dir.path(), "redis", "", &["--rate", "100", "--keys", "200"]);
+    assert_eq!([run.count("/absent"), run.count("/lost"), run.count("/keys_moved/compared")], [0, 0, 200]);
+    assert_eq!([0, 1].map(|at| run.count(&format!("/actions/{at}/cost/keys_moved/moved"))), [0, 0]);
+    let held =
+        run.json["series"].as_array().unwrap().iter().map(|second| second["held"].as_f64().unwrap_or(0.0));
+    assert!(held.sum::<f64>() > 0.0, "commands wait for the stopped server");
+    assert!(run.page.contains("r2</span>"), "the plot of the servers has the restarted one");
+}
+
+#[test]
+fn servers_scenario_reports_the_misses_and_moved_keys_that_the_servers_count_behind_each_proxy() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = std::thread::scope(|scope| {
+        let dir = dir.path();
+        let runs = ["ringway", "nginx", "haproxy"].map(|proxy| scope.spawn(move || check_counts(dir, proxy)));
+        runs.map(|run| run.join().unwrap())
+    });
+    let page = dir.path().join("all.html");
+    let printed = run_ok(&["load", "--compare", &files[0], &files[1], &files[2], "--report", text(&page)]);
+    assert_eq!(Vec::from_iter(printed.split_whitespace().take(3)), ["ringway", "nginx", "haproxy"]);
+    assert!(printed.contains("s: servers.py kill s2\n") && !printed.contains("differs"), "{printed}");
+    assert!(fs::read_to_string(page).unwrap().contains("Servers of haproxy"));
+}
+
+/// Runs the scenario behind a proxy, and returns the name of its JSON file.
+fn check_counts(parent: &Path, proxy: &str) -> String {
+    const KEYS: u64 = 60;
+    let dir = parent.join(proxy);
+    fs::create_dir(&dir).unwrap();
+    let run = example(&dir, "servers", proxy, &["--rate", "100", "--keys", &KEYS.to_string()]);
+    let logs =
+        ["s1", "s2", "s3", "s4"].map(|name| fs::read_to_string(dir.join(format!("{name}.log"))).unwrap());
+    // The time, the server and the path of each request, in the order of their times.
+    let (mut requests, mut misses) = (BTreeSet::new(), 0);
+    for (server, log) in logs.iter().enumerate() {
+        for words in
+            log.lines().map(|line| Vec::from_iter(line.split(' '))).filter(|it| it[2].starts_with("/kv/"))
+        {
+            requests.insert((words[0].parse::<u64>().unwrap(), server, words[2]));
+            misses += u64::from(words[3] == "404");
+        }
+    }
+    assert_eq!(run.count("/absent"), misses, "{proxy}");
+    let killed_at = requests.iter().rfind(|(_, server, _)| *server == 1).unwrap().0;
+    let last_until =
+        |end| BTreeMap::from_iter(requests.iter().filter(|it| it.0 <= end).map(|it| (it.2, it.1)));
+    let first = BTreeMap::from_iter(requests.iter().rev().map(|(_, server, path)| (*path, *server)));
+    for (action, servers) in [first, last_until(killed_at), last_until(u64::MAX)].windows(2).enumerate() {
+        let counted = servers[0].iter().filter(|(path, server)| servers[1][*path] != **server).count() as u64;
+        let [moved, compared] =
+            ["moved", "compared"].map(|it| run.count(&format!("/actions/{action}/cost/keys_moved/{it}")));
+        // On a busy machine, a key may get no request between the effect of an action and the next action.
+        let possible = moved..=moved + (KEYS - compared);
+        assert!(moved > 0 && possible.contains(&counted), "{proxy}: {counted}: {}", run.printed);
+    }
+    let file = parent.join(format!("{proxy}.json"));
+    fs::rename(dir.join("load.json"), &file).unwrap();
+    text(&file).to_owned()
+}
+
+#[test]
+fn flags_replace_the_settings_of_a_scenario_however_it_was_saved() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
+    let file = "target: [http://127.0.0.1:1]\nrate: 40\nduration: 250ms\nvalue-bytes: ${UNSET_SIZE:-64}\nworkload: c\n\
+                audit: yes\nsetup: exit 1\nheader: { X-User: '{key}' }\nkeys_file: none\nat:\n  - 0s: echo ${RUN_DIR:+set}\n";
+    let flags = format!(
+        "--scenario s.yaml --target http://{} --read-ratio 0 --keys 7 --without setup",
+        server.address
+    );
+    for file in [file.to_owned(), format!("\u{feff}{}", file.replace('\n', "\r\n"))] {
+        fs::write(dir.path().join("s.yaml"), file).unwrap();
+        let run = LoadRun::in_dir(dir.path(), &Vec::from_iter(flags.split(' '))).expect(0, " 0 lost");
+        let counts =
+            ["/by_method/write/requests", "/options/value_bytes", "/options/keys"].map(|it| run.count(it));
+        assert_eq!((counts, &run.json["options"]["headers"][0]), ([10, 64, 7], &"X-User".into()));
+        assert_eq!(run.json["actions"][0]["output"], "set");
+    }
+}
+
+#[test]
+fn each_problem_of_a_scenario_is_reported_with_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = "rates: 5\nduration: 5 days\nheader:\n  X-User: {key}\n  X-Token: \"s3cr3t\\n\"\naudit: maybe\nat: {soon: ls}\n";
+    fs::write(dir.path().join("s.yaml"), file).unwrap();
+    let printed =
+        LoadRun::in_dir(dir.path(), &["--scenario", "s.yaml"]).expect(BAD_INPUT, "write `rate`").printed;
+    for line in [1, 2, 4, 5, 6, 7] {
+        assert!(printed.contains(&format!("s.yaml:{line}:")), "line {line}: {printed}");
+    }
+    assert!(printed.contains("in quotes") && !printed.contains("s3cr3t"), "{printed}");
+}
