@@ -115,7 +115,7 @@ fn full_disk_drops_access_log_lines_and_fails_no_request() {
     eventually("all are dropped", || (counted(&proxy, "dropped_total") == 20).then_some(()));
     assert_eq!(counted(&proxy, "lines_total"), 0);
     assert!(counted(&proxy, "write_errors_total") >= 4);
-    let log = proxy.process.log();
+    let log = proxy.process.log_with("the access log cannot be written");
     assert_eq!(log.matches("the access log cannot be written").count(), 1, "once a minute: {log}");
 }
 

@@ -386,8 +386,8 @@ fn force_command_restores_service_of_partitions_that_lost_their_quorum() {
     };
     assert!(has_event("force_ordered") && has_event("forced"), "{events}");
     assert!(metrics().contains("ringway_claims_forced_total 128"), "no claim is forced twice");
-    let log = cluster.node("n1").process.log();
-    assert!(log.contains("ERROR") && log.contains("an operator forced this claim"), "{log}");
+    let log = cluster.node("n1").process.log_with("an operator forced this claim");
+    assert!(log.contains("ERROR"), "{log}");
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -581,7 +581,7 @@ fn ownership_claim_with_an_unknown_primary_is_reported_and_not_applied() {
     assert!(problems.iter().any(|problem| problem.as_str().unwrap().contains(&line)), "{problems:?}");
     let shown = &claims(&client, &admin)[&partition];
     assert_eq!((shown.0, &shown.1[0]), (1, &owned[0].0), "the map keeps the claim before it");
-    let log = cluster.proxy.process.log();
+    let log = cluster.proxy.process.log_with("a claim names a primary that is not known here");
     assert_eq!(log.matches("a claim names a primary that is not known here").count(), 1, "{log}");
 
     // The live owners decide a new claim without n9, and no data is lost.

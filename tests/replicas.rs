@@ -48,7 +48,7 @@ fn number_of_replicas_changes_without_a_failed_request() {
         cluster.restart(id);
         cluster.wait_until_settled("the restarted node has caught up");
     }
-    assert!(cluster.node("n2").process.log().contains("cluster.replicas of this member's file"));
+    cluster.node("n2").process.log_with("cluster.replicas of this member's file");
     load.stop_and_verify(&client, &url);
 
     // Every key survives the loss of any node.

@@ -155,7 +155,7 @@ fn proxy_starts_although_the_systemd_notification_socket_is_missing() {
     let args = ["proxy", "--to", &to, "--listen", any, "--admin-listen", any];
     let mut proxy = Process::start_as(command, dir.path(), "proxy", &args);
     proxy.ready();
-    assert!(proxy.log().contains("the service manager cannot be told"), "{}", proxy.log());
+    proxy.log_with("the service manager cannot be told");
     proxy.stop();
 }
 

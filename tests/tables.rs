@@ -124,7 +124,7 @@ fn keys_and_their_aliases_are_routed_to_the_pools_listed_in_a_table() {
     ] {
         replace(dir.path(), "hotels.csv", &text);
         soon(cause, || status(proxy).contains(cause));
-        assert!(proxy.process.log().contains(cause), "{cause}");
+        proxy.process.log_with(cause);
         assert_eq!([of(proxy, "h-new"), of(proxy, "h-7")], ["north", "south"], "{cause}");
     }
     fs::remove_file(dir.path().join("hotels.csv")).unwrap();

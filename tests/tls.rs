@@ -172,8 +172,8 @@ fn sighup_reloads_tls_certificates_and_keeps_the_old_ones_if_invalid() {
     proxy.process.signal("HUP");
     eventually("another failed reload", || (reloads("failed") == 2).then_some(()));
     assert!(is_served(&second) && !is_served(&pem), "the last good ones stay");
-    let log = proxy.process.log();
-    assert!(log.contains("served.key") && log.contains("send SIGHUP again"), "{log}");
+    let log = proxy.process.log_with("send SIGHUP again");
+    assert!(log.contains("served.key"), "{log}");
 
     fs::copy(dir.join("other.key"), &key).expect("a copy");
     proxy.process.signal("HUP");

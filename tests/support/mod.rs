@@ -106,6 +106,11 @@ impl Process {
         let text = self.process.wait_until("its ready file", |_| fs::read_to_string(&self.ready_file).ok());
         serde_json::from_str(&text).expect("the ready file is JSON")
     }
+
+    /// Waits until the log has this text, and returns the log. A status or a metric can be ahead of it.
+    pub fn log_with(&self, part: &str) -> String {
+        eventually(part, || Some(self.log()).filter(|log| log.contains(part))).0
+    }
 }
 
 impl Deref for Process {
