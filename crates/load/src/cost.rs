@@ -139,7 +139,7 @@ impl Periods {
     /// keys or partitions were seen to move in it.
     pub(crate) fn cost(&self, period: usize, end: u64, moves_end: u64) -> Cost {
         let Period { start, ticks } = &self.periods[period];
-        let (samples, normal) = (ticks.chunks(TICKS_PER_SAMPLE).map(sum), self.miss_rate(period));
+        let (samples, normal) = (ticks.chunks(TICKS_PER_SAMPLE).map(sum), self.normal_miss_rate(period));
         let with_misses = samples.filter(|it| exceeds(it.misses, it.reads, normal, MISS_RATE_TOLERANCE));
         let disturbances = [
             (Some(moves_end), "moves"),
@@ -178,11 +178,27 @@ impl Periods {
         answered.min(due + self.slow)
     }
 
+    /// The miss rate before a period. Misses that an earlier action has left behind are not normal.
+    fn normal_miss_rate(&self, period: usize) -> f64 {
+        (2..=period).fold(self.miss_rate(1), |normal, period| {
+            let last = self.last_reads(period);
+            if exceeds(last.misses, last.reads, normal, MISS_RATE_TOLERANCE) {
+                normal
+            } else {
+                self.miss_rate(period)
+            }
+        })
+    }
+
     /// The miss rate of the last reads before a period.
     fn miss_rate(&self, period: usize) -> f64 {
-        let earlier = self.periods[..period].iter().rev().flat_map(|period| period.ticks.iter().rev());
-        let last = sum(earlier.filter(|tick| tick.reads > 0).take(TICKS_OF_REFERENCE));
+        let last = self.last_reads(period);
         share(last.misses, last.reads)
+    }
+
+    fn last_reads(&self, period: usize) -> Tick {
+        let earlier = self.periods[..period].iter().rev().flat_map(|period| period.ticks.iter().rev());
+        sum(earlier.filter(|tick| tick.reads > 0).take(TICKS_OF_REFERENCE))
     }
 }
 
@@ -326,11 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn misses_that_stay_are_never_steady_and_do_not_count_against_the_next_action() {
+    fn misses_that_stay_are_never_steady_also_after_the_next_action() {
         let outcome =
             |due: u64| if due >= 5_000 && due.is_multiple_of(4) { Outcome::Absent } else { Outcome::Done };
         let (_, costs) = costs(&[5_000, 12_000], |due| (1, outcome(due)));
         assert_eq!((costs[0].steady_after_seconds, costs[0].disturbed_by.as_deref()), (None, Some("misses")));
-        assert_eq!((costs[1].steady_after_seconds, costs[1].misses), (Some(0.0), 2_000));
+        assert_eq!((costs[1].steady_after_seconds, costs[1].misses), (None, 2_000));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::audit::AuditCounters;
+use crate::clock::SECOND;
 use crate::engine::Engine;
 use crate::histogram::Histogram;
 
@@ -15,13 +16,13 @@ const RECENT: usize = 3;
 /// The progress at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunProgress {
-    /// Time since the first arrival; zero before it.
+    /// Time since the first arrival; zero before it, and at most `planned`.
     pub elapsed: Duration,
     /// Length of the whole schedule, warm-up included.
     pub planned: Duration,
-    /// Requests that have ended since the last report.
+    /// Requests that have ended in the last `seconds`.
     pub requests: u64,
-    /// Seconds since the last report.
+    /// Seconds since the last report, or since the one before if that is less than half a second.
     pub seconds: f64,
     /// Number of errors so far, warm-up included.
     pub errors: u64,
@@ -67,13 +68,13 @@ impl fmt::Display for RunProgress {
 #[derive(Debug)]
 pub(crate) struct ProgressMeter {
     counters: Option<Arc<AuditCounters>>,
-    requests: u64,
-    at: u64,
+    /// The time and the number of requests at the last report, and at the one before.
+    marks: [(u64, u64); 2],
 }
 
 impl ProgressMeter {
     pub(crate) fn new(counters: Option<Arc<AuditCounters>>) -> Self {
-        Self { counters, requests: 0, at: 0 }
+        Self { counters, marks: [(0, 0); 2] }
     }
 
     pub(crate) fn tick(&mut self, engine: &Engine) -> RunProgress {
@@ -83,11 +84,14 @@ impl ProgressMeter {
         let mut recent = Histogram::default();
         stats.seconds.iter().rev().take(RECENT).for_each(|second| recent.add(&second.tally.latency));
         let elapsed = if stats.begin == 0 { 0 } else { now.saturating_sub(stats.begin) };
+        let planned = engine.options.warmup + engine.options.duration;
+        // The last report can follow the one before at once, and a rate over milliseconds says nothing.
+        let (since, before) = self.marks[usize::from(now < self.marks[0].0 + SECOND / 2)];
         let tick = RunProgress {
-            elapsed: Duration::from_nanos(elapsed),
-            planned: engine.options.warmup + engine.options.duration,
-            requests: requests - self.requests,
-            seconds: now.saturating_sub(self.at) as f64 / 1e9,
+            elapsed: Duration::from_nanos(elapsed).min(planned),
+            planned,
+            requests: requests - before,
+            seconds: now.saturating_sub(since) as f64 / 1e9,
             errors: stats.totals().1,
             p50: recent.quantile(0.5),
             p99: recent.quantile(0.99),
@@ -97,7 +101,7 @@ impl ProgressMeter {
                 (counters.violated.load(Ordering::Relaxed), counters.undecided.load(Ordering::Relaxed))
             }),
         };
-        (self.requests, self.at) = (requests, now);
+        self.marks = [(now, requests), self.marks[0]];
         tick
     }
 }

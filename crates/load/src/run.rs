@@ -33,7 +33,7 @@ use crate::schedule::Schedule;
 use crate::shell::{CommandResult, Shell};
 use crate::stats::Phase;
 use crate::summary::Summary;
-use crate::target::Target;
+use crate::target::{KEY_PLACEHOLDER, Target};
 use crate::transport::Dialer;
 use crate::value::Values;
 use crate::workload::Workload;
@@ -183,7 +183,7 @@ async fn load(
     mut stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<Summary, LoadError> {
     raise_descriptors(options.connections as u64 + DESCRIPTORS_SPARE);
-    let (keys, notes) = read_keys(&mut options, experiment)?;
+    let (keys, mut notes) = read_keys(&mut options, experiment)?;
     let keys = Arc::new(keys);
     let dialers = dial(&options.targets, &keys.owned_name(0)).await?;
     let admins = options.admins.iter().cloned().zip(dial(&options.admins, "").await?).collect();
@@ -193,6 +193,13 @@ async fn load(
     // A header says more about the period of an action than a census does.
     let needs_census =
         options.targets[0].has_key() && (steps.is_empty() || experiment.server_header.is_none());
+    let first_path = options.targets[0].path(KEY_PLACEHOLDER);
+    if needs_census
+        && !options.admins.is_empty()
+        && options.targets.iter().any(|it| it.path(KEY_PLACEHOLDER) != first_path)
+    {
+        notes.push("the moved keys are those of the first target's route".to_owned());
+    }
     let observer = Observer {
         clock,
         timeline: timeline.clone(),
@@ -234,6 +241,12 @@ async fn load(
     debug_assert!(counters.is_none_or(|live| {
         audit.as_ref().is_some_and(|audit| audit.violated() == live.violated.load(Ordering::Relaxed))
     }));
+    let (measured, planned) =
+        (Duration::from_nanos(engine.stats.borrow().measured_ns), engine.options.duration);
+    if measured > planned + (planned / 10).max(Duration::from_secs(1)) {
+        let [measured, planned] = [measured, planned].map(|time| time.as_secs_f64());
+        notes.push(format!("the last request ended after {measured:.1} s, so the rate is over that time and not over {planned} s"));
+    }
     let secrets = Secrets::of(engine.options.targets.iter().chain(&engine.options.admins));
     Ok(Summary::new(&engine, experiment, &observations, audit, notes).without(&secrets))
 }
@@ -241,7 +254,11 @@ async fn load(
 /// Reads the file of keys, if there is one, and sets the number of keys. Also returns remarks on the file.
 fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<(Keys, Vec<String>), OptionsError> {
     let (keys, notes) = experiment.keys_file.as_deref().map(Keys::read).transpose()?.unwrap_or_default();
-    if keys.listed() > 0 {
+    if keys.listed() > 0 && !options.targets.iter().any(Target::has_key) {
+        return Err(OptionsError(format!(
+            "--keys-file needs {KEY_PLACEHOLDER} in the target or in a header"
+        )));
+    } else if keys.listed() > 0 {
         options.keys = keys.listed();
     }
     if options.targets.iter().any(|target| target.host.has_key())

@@ -113,7 +113,7 @@ impl Shell {
     fn start(&self, command: &str) -> io::Result<(Pid, File)> {
         let output = tempfile::tempfile_in(self.directory.path())?;
         let mut sh = Command::new("/bin/sh");
-        sh.args(["-c", "--", command]).envs(self.variables.iter().cloned()).process_group(0);
+        sh.args(["-e", "-c", "--", command]).envs(self.variables.iter().cloned()).process_group(0);
         let child =
             sh.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?).spawn()?;
         let leader = Pid::from_child(&child);

@@ -105,8 +105,9 @@ impl KeySample {
             examples.push((name, key.unwrap_or_default()));
             route = explained.route;
         }
-        let key_of = infer_key(&examples)
-            .ok_or_else(|| format!("the route does not read its key from {KEY_PLACEHOLDER}"))?;
+        let key_of = infer_key(&examples).ok_or_else(|| {
+            format!("the key that the route reads is not {KEY_PLACEHOLDER}, alone or within a fixed text")
+        })?;
         let path = format!("/v1/explain?route={}", utf8_percent_encode(&route, NON_ALPHANUMERIC));
         Ok((path, self.names.iter().map(|name| key_of(name)).collect()))
     }

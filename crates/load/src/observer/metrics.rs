@@ -75,13 +75,16 @@ impl Sample {
     }
 }
 
-/// The responses below 500 from each server since the process started. A server of a pool is named `POOL/SERVER`.
+/// The final responses from each server since the process started. A server of a pool is named `POOL/SERVER`.
 fn response_counters(text: &str, only_pool: Option<&str>) -> BTreeMap<String, u64> {
     let mut counters = BTreeMap::new();
+    // A node refuses a request for a partition that it does not lead with 421, which the metric cannot tell from 404.
+    let has_refusals = series(text).any(|(name, _, value)| name == "ringway_map_epochs" && value > 0.0);
     for (_, labels, value) in series(text).filter(|(name, ..)| *name == "ringway_upstream_answers_total") {
         let name = match (label(labels, "pool"), label(labels, "node"), only_pool) {
             // The proxy may have repeated the request at another server.
             _ if label(labels, "status") == "5xx" => continue,
+            _ if label(labels, "status") == "4xx" && has_refusals => continue,
             (pool, _, Some(only)) if pool != only => continue,
             ("", node, _) | (_, node, Some(_)) => node.to_owned(),
             (pool, node, None) => format!("{pool}/{node}"),
@@ -153,5 +156,7 @@ mod tests {
         }
         let found = sampler.samples.iter().map(|sample| format!("{:?}", sample.responses));
         assert_eq!(Vec::from_iter(found), ["{}", r#"{"a": 10, "p/b": 2}"#, r#"{"a": 6}"#, "{}"]);
+        let of_cluster = line("a", "", "2xx", 3) + &line("a", "", "4xx", 95) + "ringway_map_epochs 70\n";
+        assert_eq!(response_counters(&of_cluster, None), [("a".to_owned(), 3)].into());
     }
 }

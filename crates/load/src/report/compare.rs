@@ -105,7 +105,7 @@ impl Comparison {
                 self.row("misses", SavedRun::misses),
                 self.row("p50", |run| latency(run, "p50")),
                 self.row("p99", |run| latency(run, "p99")),
-                self.row("slowest", |run| latency(run, "max")),
+                self.row("slowest success", |run| latency(run, "max")),
                 self.row("lost writes", |run| Some(run.lost?.to_string())),
                 self.row("stale reads", |run| Some(run.stale?.to_string())),
                 self.row("keys moved", |run| {
@@ -117,7 +117,17 @@ impl Comparison {
         );
         for index in 0..self.runs.iter().map(|(_, run)| run.actions.len()).max().unwrap_or(0) {
             let name = |(_, run): &(_, SavedRun)| Some(action_name(run.actions.get(index)?, run.warmup()));
-            rows.push(self.runs.iter().filter_map(name).take(1).collect());
+            let planned = |(_, run): &(_, SavedRun)| {
+                run.actions.get(index).map(|it| (it.planned_seconds, it.command.clone()))
+            };
+            if self.runs.iter().all(|run| planned(run) == planned(&self.runs[0])) {
+                rows.push(self.runs.iter().filter_map(name).take(1).collect());
+            } else {
+                rows.push(vec![format!("action {}", index + 1)]);
+                rows.extend(
+                    self.row("command", |run| Some(action_name(run.actions.get(index)?, run.warmup()))),
+                );
+            }
             for (at, figure) in COST_NAMES.into_iter().enumerate() {
                 let cells = |run: &SavedRun| {
                     Some(

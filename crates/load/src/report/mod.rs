@@ -110,7 +110,7 @@ fn tiles(out: &mut String, summary: &Summary) {
     }
     tile("p50", milliseconds(ms.p50), false);
     tile("p99", milliseconds(ms.p99), false);
-    tile("slowest", milliseconds(ms.max), false);
+    tile("slowest success", milliseconds(ms.max), false);
     tile("unknown outcomes", summary.unknown.to_string(), false);
     let audited = [
         ("lost", summary.lost),

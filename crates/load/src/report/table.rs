@@ -54,7 +54,7 @@ pub fn moves_text(moves: KeyMoves) -> String {
 /// The start of an action in the measured phase, and its command.
 pub(super) fn action_name(action: &ActionResult, warmup_seconds: f64) -> String {
     let at = action.at_seconds.map_or(action.planned_seconds, |at| at - warmup_seconds);
-    format!("{at:.1} s: {}", one_line(&action.command))
+    format!("{at:.1} s: {}", one_line(&action.command.trim().replace('\n', "; ")))
 }
 
 /// The figures of [`COST_NAMES`].
