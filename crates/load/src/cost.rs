@@ -5,7 +5,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clock::SECOND;
-use crate::histogram::Histogram;
 use crate::moves::KeyMoves;
 use crate::outcome::{Method, Outcome};
 
@@ -21,6 +20,12 @@ pub(crate) const SLOW_MIN: u64 = SECOND / 10;
 const MISS_RATE_TOLERANCE: f64 = 0.01;
 /// A disturbance has ended only if the period continues without it for this long.
 const STEADY_TIME_MIN: u64 = SECOND;
+/// Errors at random times pause for this many of their mean gaps in less than 1 of 100 cases.
+const CALM_GAPS: u64 = 5;
+/// Fewer errors or misses say nothing about their rate.
+const ERRORS_OF_PATTERN_MIN: u64 = 5;
+/// A second of the baseline is an outage if its rate of errors or misses exceeds the usual one by this much.
+const OUTAGE_RATE_MIN: f64 = 0.05;
 
 /// What clients noticed from the start of an action until the next action, or until the end of the load.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -50,8 +55,6 @@ pub struct Cost {
 pub(crate) struct Periods {
     /// At least the baseline.
     periods: Vec<Period>,
-    /// Latency of the baseline's successful requests.
-    baseline: Histogram,
     /// The latency above which a request is slow. The baseline sets it when the first action starts.
     slow: u64,
 }
@@ -77,11 +80,7 @@ struct Tick {
 
 impl Periods {
     pub(crate) fn new(measured_from: u64) -> Self {
-        Self {
-            periods: vec![Period { start: measured_from, ticks: Vec::new() }],
-            baseline: Histogram::default(),
-            slow: SLOW_MIN,
-        }
+        Self { periods: vec![Period { start: measured_from, ticks: Vec::new() }], slow: SLOW_MIN }
     }
 
     /// Number of actions that have started.
@@ -92,7 +91,7 @@ impl Periods {
     /// Begins the period of the next action.
     pub(crate) fn begin(&mut self, start: u64) {
         if self.actions() == 0 {
-            self.slow = SLOW_MIN.max(2 * self.baseline.quantile(0.999).as_nanos() as u64);
+            self.slow = SLOW_MIN.max(2 * self.median_of_baseline(|second| second.longest).longest);
         }
         self.periods.push(Period { start, ticks: Vec::new() });
     }
@@ -125,9 +124,6 @@ impl Periods {
             error_end: if is_error { answered } else { 0 },
             miss_end: if is_miss { answered } else { 0 },
         });
-        if index == 0 && !is_error {
-            self.baseline.record(latency);
-        }
     }
 
     /// The counts of the baseline.
@@ -151,7 +147,10 @@ impl Periods {
         let last = last.and_then(|(until, cause)| Some((until.filter(|until| until > start)?, cause)));
         let steady_after_seconds = match last {
             None => Some(0.0),
-            Some((until, _)) => (until + STEADY_TIME_MIN <= end).then(|| seconds(until - start)),
+            Some((until, cause)) => {
+                let calm = STEADY_TIME_MIN.max(if cause == "errors" { calm_after_errors(ticks) } else { 0 });
+                (until + calm <= end).then(|| seconds(until - start))
+            }
         };
         Cost {
             steady_after_seconds,
@@ -162,7 +161,18 @@ impl Periods {
 
     /// The time until which a period had more errors than the baseline explains; 0 if it never had.
     pub(crate) fn errors_end(&self, period: usize) -> u64 {
-        let baseline = sum(&self.periods[0].ticks);
+        let median = self.median_of_baseline(|second| second.errors);
+        let is_outage = |second: &Tick| {
+            second.errors >= ERRORS_OF_PATTERN_MIN
+                && exceeds(
+                    second.errors,
+                    second.requests,
+                    share(median.errors, median.requests),
+                    OUTAGE_RATE_MIN,
+                )
+        };
+        let seconds = self.periods[0].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
+        let baseline = sum(&Vec::from_iter(seconds.filter(|second| !is_outage(second))));
         let normal = share(baseline.errors, baseline.requests);
         let samples = self.periods[period].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
         samples
@@ -170,6 +180,14 @@ impl Periods {
             .map(|it| it.error_end)
             .max()
             .unwrap_or(0)
+    }
+
+    /// The second of the baseline with the median value. So one bad moment does not become the norm.
+    fn median_of_baseline(&self, value: fn(&Tick) -> u64) -> Tick {
+        let seconds = self.periods[0].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
+        let mut seconds = Vec::from_iter(seconds.filter(|second| second.requests > 0));
+        seconds.sort_by_key(value);
+        seconds.get(seconds.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
     /// A request belongs to the period in which it ended, or in which it became slow. So a request in flight belongs to
@@ -180,7 +198,11 @@ impl Periods {
 
     /// The miss rate before a period. Misses that an earlier action has left behind are not normal.
     fn normal_miss_rate(&self, period: usize) -> f64 {
-        (2..=period).fold(self.miss_rate(1), |normal, period| {
+        let (last, median) = (self.last_reads(1), self.median_of_baseline(|second| second.misses));
+        let usual = share(median.misses, median.reads);
+        let is_outage =
+            last.misses >= ERRORS_OF_PATTERN_MIN && exceeds(last.misses, last.reads, usual, OUTAGE_RATE_MIN);
+        (2..=period).fold(if is_outage { usual } else { self.miss_rate(1) }, |normal, period| {
             let last = self.last_reads(period);
             if exceeds(last.misses, last.reads, normal, MISS_RATE_TOLERANCE) {
                 normal
@@ -225,6 +247,13 @@ impl Tick {
             ..Cost::default()
         }
     }
+}
+
+/// The time without an error after which rare errors have ended, and do not only pause.
+fn calm_after_errors(ticks: &[Tick]) -> u64 {
+    let (all, first) = (sum(ticks), ticks.iter().find(|tick| tick.errors > 0));
+    let first = first.filter(|_| all.errors >= ERRORS_OF_PATTERN_MIN);
+    first.map_or(0, |first| CALM_GAPS * (all.error_end - first.error_end) / all.errors)
 }
 
 /// Nanoseconds as seconds, to the millisecond.
@@ -330,6 +359,40 @@ mod tests {
                 "seed {seed}"
             );
         }
+    }
+
+    #[test]
+    fn lasting_damage_is_never_steady_also_if_it_is_rare_or_the_baseline_had_a_bad_moment() {
+        let steady = |respond: fn(u64) -> (u64, Outcome)| costs(&[5_000], respond).1[0].steady_after_seconds;
+        assert_eq!(
+            steady(|due| (if due / 100 == 20 || due >= 5_000 { 1_000 } else { 1 }, Outcome::Done)),
+            None
+        );
+        assert_eq!(
+            steady(|due| (
+                1,
+                if due / 900 == 2 || (due >= 5_000 && due % 5 == 0) { failed() } else { Outcome::Done }
+            )),
+            None
+        );
+        assert_eq!(
+            steady(|due| (
+                1,
+                if (5_000..18_600).contains(&due) && due % 500 == 0 { failed() } else { Outcome::Done }
+            )),
+            None
+        );
+        assert_eq!(
+            steady(|due| (
+                1,
+                if due / 500 == 8 || (due >= 5_000 && due % 5 == 0) {
+                    Outcome::Absent
+                } else {
+                    Outcome::Done
+                }
+            )),
+            None
+        );
     }
 
     #[test]

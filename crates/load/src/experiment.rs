@@ -68,6 +68,9 @@ impl Experiment {
         if self.miss_rate_max.is_some() && !options.targets.iter().any(|target| target.is_store) {
             return refuse("--max-miss-rate needs {key} in the target; a page's 404 is an error".to_owned());
         }
+        if self.miss_rate_max.is_some() && options.mix.reads == 0.0 {
+            return refuse("--max-miss-rate needs reads; raise --read-ratio".to_owned());
+        }
         match &self.server_header {
             Some(name) if name.parse::<http::HeaderName>().is_err() => {
                 refuse("--server-header takes the name of a response header, such as X-Server".to_owned())

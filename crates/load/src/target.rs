@@ -103,6 +103,13 @@ impl Target {
         self.path.with(key)
     }
 
+    /// Whether the target has no key, but something like `{id}`.
+    pub(crate) fn has_mistyped_key(&self) -> bool {
+        let texts = self.headers.iter().map(|header| header.value.with("")).chain([self.to_string()]);
+        let has_brace = |text: String| (text.contains('{') && !text.contains('"')) || text.contains("%7B");
+        !self.has_key() && texts.into_iter().any(has_brace)
+    }
+
     /// For a load without writes: a URL that ends with `/` means that page, and not `/kv/{key}`.
     #[must_use]
     pub fn for_reads_only(self) -> Self {
@@ -351,6 +358,8 @@ mod tests {
             assert_eq!((target.authority.as_str(), target.path("a").as_str()), (authority, path));
         }
         assert_eq!(target("https://host/x/{key}/y?z").to_string(), "https://host:443/x/{key}/y?z");
+        let mistyped = ["http://h/{id}", "http://h/%7Bkey%7D", "http://h/{key}", "http://h/a"];
+        assert_eq!(mistyped.map(|url| target(url).has_mistyped_key()), [true, true, false, false]);
         assert!(target("http://{key}.shop/cart").has_key() && !target("http://shop/cart").has_key());
         for wrong in [
             "ftp://h",

@@ -34,6 +34,8 @@ use metrics::Sampler;
 
 /// Time before an action at which the servers of the keys are asked for.
 const CENSUS_LEAD: u64 = SECOND / 2;
+/// An action starts without its census this long after its time.
+const CENSUS_DELAY_MAX: u64 = SECOND;
 /// Time that an action may still run after the end of the load.
 const OVERRUN_MAX: Duration = Duration::from_secs(10);
 
@@ -170,7 +172,7 @@ impl Observer {
         sampler.samples
     }
 
-    /// Starts each action at its time, with a census before it. A slow census delays the action.
+    /// Starts each action at its time, with a census before it. A slow census delays the action by up to [`CENSUS_DELAY_MAX`].
     async fn act(&self, admin: Option<&AdminConnection>) -> (Vec<Census>, Vec<(u64, CommandResult)>) {
         let census = async || match (admin?, self.key_sample.as_ref()?) {
             (admin, sample) if admin.responds.get() => Some(sample.take(admin).await),
@@ -189,7 +191,13 @@ impl Observer {
             let prepare = async {
                 // The action before this one gets most of the time between them to take effect.
                 self.clock.sleep_until(at.saturating_sub(CENSUS_LEAD.min((at - earliest) / 4))).await;
-                let census = census().await;
+                let census = tokio::select! {
+                    biased;
+                    census = census() => census,
+                    () = self.clock.sleep_until(at + CENSUS_DELAY_MAX) => {
+                        Some(Census(Err("the admin listener did not respond before an action".to_owned())))
+                    }
+                };
                 self.clock.sleep_until(at).await;
                 census
             };

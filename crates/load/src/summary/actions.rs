@@ -65,6 +65,10 @@ pub(super) fn results(
             Some([before, after]) => before.moves_until(after),
             _ => stats.sightings.moves(period, |period| periods.errors_end(period)),
         };
+        // The load has not seen all that such a command does.
+        if start + took > load_end {
+            cost.steady_after_seconds = None;
+        }
         let steady_at = cost.steady_after_seconds.map_or(end, |after| start + (after * SECOND as f64) as u64);
         ActionResult {
             at_seconds: Some(seconds(start.saturating_sub(stats.begin))),

@@ -18,6 +18,7 @@ use crate::observer::{Event, Observations};
 use crate::options::{Objectives, Options};
 use crate::outcome::Method;
 use crate::stats::{Phase, Stats, Tally};
+use crate::target::Target;
 use crate::workload::Distribution;
 pub use actions::ActionResult;
 pub use seconds::SecondOf;
@@ -173,6 +174,11 @@ impl Summary {
         let censuses = observations.censuses.first().zip(observations.censuses.last());
         notes.extend(observations.cluster.notes.iter().cloned());
         notes.extend(actions::notes(&stats, experiment, observations, &actions, partitions_moved.is_some()));
+        if options.targets.iter().any(Target::has_mistyped_key) {
+            notes.push(
+                "all requests were the same: only `{key}` is replaced, in exactly this spelling".to_owned(),
+            );
+        }
         if engine.stopped.get() {
             notes.push("stopped before the end of the schedule".to_owned());
         }

@@ -43,6 +43,16 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
     }
     let (options, experiment) = args.into_settings(access)?;
     for output in outputs.into_iter().flatten() {
+        if let Some(input) = [&experiment.scenario, &experiment.keys_file]
+            .into_iter()
+            .flatten()
+            .find(|it| is_same_file(output, it))
+        {
+            return Err(Failure::bad_input(format!(
+                "the result would overwrite {}; name another file",
+                input.display()
+            )));
+        }
         check_writable(output)?;
     }
     let mut progress = Progress::new();
@@ -105,6 +115,13 @@ fn show(text: &str, is_stdout_taken: bool) -> Result<(), Failure> {
         return Ok(());
     }
     Ok(print(text)?)
+}
+
+fn is_same_file(output: &OutputTarget, input: &std::path::Path) -> bool {
+    let OutputTarget::File(output) = output else { return false };
+    output
+        .canonicalize()
+        .is_ok_and(|output| input.canonicalize().is_ok_and(|input| input == output && input.is_file()))
 }
 
 fn check_writable(output: &OutputTarget) -> Result<(), Failure> {
