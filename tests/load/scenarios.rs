@@ -45,6 +45,14 @@ fn redis_scenario_restarts_a_server_without_a_miss_or_a_moved_key() {
 }
 
 #[test]
+fn redis_scenario_with_a_join_moves_a_quarter_of_the_keys_without_a_miss() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = example(dir.path(), "redis-join", "", &["--rate", "100", "--keys", "400"]);
+    assert_eq!([run.count("/absent"), run.count("/lost"), run.count("/keys_moved/compared")], [0, 0, 400]);
+    assert!((70..130).contains(&run.count("/keys_moved/moved")), "{}", run.printed);
+}
+
+#[test]
 fn servers_scenario_reports_the_misses_and_moved_keys_that_the_servers_count_behind_each_proxy() {
     let dir = tempfile::tempdir().unwrap();
     let files = std::thread::scope(|scope| {

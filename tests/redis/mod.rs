@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 mod applications;
+mod auditor;
 mod backups;
 pub(crate) mod client;
 mod cluster;
@@ -14,7 +15,9 @@ mod late_writes;
 mod leaders;
 mod limits;
 mod load;
+mod long_moves;
 mod model;
+mod moves;
 mod placement;
 mod primaries;
 mod record;

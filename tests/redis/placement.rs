@@ -18,7 +18,7 @@ fn added_server_gets_no_keys_after_a_reload_or_a_restart_until_it_is_committed()
     one.client().fill(KEYS);
     let longer = config(servers.iter().chain([&fourth]), "", PATIENT);
     assert_has(&one.reload(&longer), "wait for a commit");
-    assert_has(&refused(&["drain", "r1", "--admin", &one.admin]), "keys do not move");
+    assert_has(&refused(&["drain", "r1", "--admin", &one.admin]), "takes no admin commands");
     other.process.stop();
     let other = RedisProxy::start(&longer);
     for proxy in [&one, &other] {
@@ -56,15 +56,15 @@ fn removed_or_drained_server_keeps_its_keys() {
 }
 
 #[test]
-fn changed_rules_wait_for_a_commit_and_another_placement_serves_nothing() {
+fn changed_rules_and_another_placement_wait_for_a_commit() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);
     proxy.client().fill(300);
     let other_placement = config(&servers, "", "    partitions: 1024");
     assert_has(&proxy.reload(&other_placement), "before a restart");
-    let other = RedisProxy::start_unready(&other_placement);
+    let other = RedisProxy::start(&other_placement);
     other.wait_for_status("the keys were placed with `placement: balanced, partitions: 16384");
-    assert_has(&other.client().call("SET k0 lost"), "-ERR ringway: not ready: the keys were placed with");
+    assert_eq!(other.client().found(300), 300);
 
     proxy.reload(&config(&servers, "together: [\"k*\"]", PATIENT));
     proxy.wait_for_status("`redis.together` stays as it was");

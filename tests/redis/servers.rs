@@ -193,12 +193,23 @@ impl RedisProxy {
     pub(crate) fn offered_digest(&self, part: &str) -> String {
         let status = self.wait_for_status(part);
         let offer = status.split_once(part).unwrap().1.split_once("`ringway commit ").unwrap().1;
-        offer.split('`').next().unwrap().to_owned()
+        offer.split(['`', ' ']).next().unwrap().to_owned()
     }
 
     /// Commits the change that `ringway status` offers after this text.
     pub(crate) fn commit_offer(&self, part: &str) {
         self.operate(&["commit", &self.offered_digest(part)]);
+    }
+
+    /// Loads a file, and begins the move that `ringway status` then offers.
+    pub(crate) fn begin_move(&self, config: &str) {
+        self.reload(config);
+        self.operate(&["commit", &self.offered_digest("warning: "), "--move"]);
+    }
+
+    /// Waits until no keys are moving.
+    pub(crate) fn finish_move(&self) {
+        self.operate(&["status", "--wait"]);
     }
 
     /// The value of a series, or 0.

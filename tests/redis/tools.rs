@@ -143,7 +143,7 @@ fn dashboard_shows_the_rate_and_errors_of_redis_commands() {
     assert!(["2xx", "4xx", "5xx"].iter().all(|status| counts.of_status(status) > 0), "{counts:?}");
     let commands = dashboard.totals("Commands", "main", window);
     assert_eq!([commands["main get"].round(), commands["main incr"].round()], [43.0, 5.0], "{commands:?}");
-    dashboard.assert_filled(window, &["Redis", "Redis commands"]);
+    dashboard.assert_filled(window, &["Redis", "Redis commands and moves"]);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn dashboard_shows_every_metric_of_redis() {
     let selectors = names.map(|(name, kind)| {
         format!("ringway_redis_{name}{}{{", if kind == "histogram" { "_bucket" } else { "" })
     });
-    assert_eq!(selectors.inspect(|selector| assert_has(&dashboard, selector)).count(), 6);
+    assert_eq!(selectors.inspect(|selector| assert_has(&dashboard, selector)).count(), 11);
 }
 
 #[test]

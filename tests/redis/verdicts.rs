@@ -277,7 +277,7 @@ fn server_that_leaves_the_list_keeps_its_promoted_primary() {
     });
     former.start_again();
     proxy.reload(&config([&other], "", PATIENT));
-    proxy.wait_for_status("keys cannot move");
+    proxy.wait_for_status("the stored layout stays active");
     // Each inspection asks for the snapshots' setting.
     let inspections = |server: &RedisServer| {
         server

@@ -63,7 +63,10 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "redis-servers" => redis_servers(),
         "redis-applications" => redis_applications(),
         "redis-faults" => redis_faults(),
-        "redis-seeds" => sim::seeds("redis", REDIS_SEEDS),
+        "redis-moves" => redis_moves(),
+        "redis-seeds" => {
+            ["redis", "redis-moves"].iter().try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS))
+        }
         "busy-servers" => busy_servers(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
@@ -111,7 +114,8 @@ fn unknown(problem: &str) -> Result<()> {
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
-         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis\n  \
+         redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
+         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, and as many with moves\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
@@ -233,6 +237,17 @@ fn redis_faults() -> Result<()> {
     check("cargo", &["build", "--locked", "--package", "ringway"])?;
     let program = run::target_dir().join("debug/ringway");
     check("python3", &["-B", "tests/clients/redis/faults/main.py", &program.to_string_lossy()])
+}
+
+/// Audits moves of keys under faults, and times one beside a Redis Cluster.
+fn redis_moves() -> Result<()> {
+    tools::test_tools()?;
+    run_tests(
+        "release",
+        &ALL_PROCESSES,
+        &["redis::long_moves", "--ignored", "--nocapture", "--test-threads", "1"],
+        None,
+    )
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.

@@ -143,6 +143,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Explain
         | AdminPage::ExplainAll
         | AdminPage::Commit(_)
+        | AdminPage::CommitAndMove(_)
         | AdminPage::Order(..)
         | AdminPage::Force
         | AdminPage::ForceOne(_)
@@ -179,6 +180,9 @@ async fn change(
                 None => plans::commit(sources, &map, digest, &by).await,
             }),
         },
+        AdminPage::CommitAndMove(digest) => {
+            json_or_refusal(protocols::commit_and_move(sources, digest, &by).await)
+        }
         AdminPage::Order(id, verb) => json_or_refusal(orders::order(sources, &map, id, *verb, &by).await),
         AdminPage::Force => match force::parse(&body) {
             Ok(request) => json_or_refusal(force::force_partitions(sources, &map, &request, &by).await),
@@ -191,7 +195,10 @@ async fn change(
             Err(refusal) => refusal.into_response(),
         },
         AdminPage::Reload => json_or_refusal(reload(sources, by).await),
-        AdminPage::Pause(paused) => json_or_refusal(orders::pause(sources, &map, *paused, &by).await),
+        AdminPage::Pause(paused) => json_or_refusal(match protocols::pause(sources, *paused, &by).await {
+            Some(result) => result,
+            None => orders::pause(sources, &map, *paused, &by).await,
+        }),
         AdminPage::InstallKey => json_or_refusal(keys::install(sources, &body, &by).await),
         AdminPage::Key(id, verb) => json_or_refusal(keys::order(sources, id, *verb, &body, &by).await),
         AdminPage::Demo(id, verb) => json_or_refusal(orders::demo(sources, id, *verb, &by).await),

@@ -8,7 +8,7 @@ use ringway_topology::Map;
 use crate::answer::AdminRefusal;
 use crate::api::Explanation;
 use crate::explain::{self, RoutingState};
-use crate::{AdminSources, CommitView};
+use crate::{AdminSources, CommitView, PauseView};
 
 /// Why no pool of a process with nothing but pools serves a key. A rolling update must not go on then.
 pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
@@ -30,22 +30,68 @@ pub(super) async fn commit(
     by: &str,
 ) -> Option<Result<CommitView, AdminRefusal>> {
     let protocol = of_digest(sources, digest)?;
-    let result = protocol.commit(digest)?.await;
-    Some(match result {
-        Ok(()) => {
-            let name = protocol.traits().name;
-            tracing::info!(digest, by, "an operator has committed a change of a pool of {name} servers");
-            Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
-        }
-        Err(CommitFailure::Refused(problem)) => {
-            let next = "`ringway status` has the digest of each change that waits";
-            Err(AdminRefusal::conflict("not_committed", problem, next))
-        }
-        Err(CommitFailure::Incomplete(problem)) => {
-            let next = "the change may still become active; see `ringway status`";
-            Err(AdminRefusal::conflict("commit_incomplete", problem, next))
-        }
-    })
+    Some(committed(protocol.commit(digest)?.await, &*protocol, digest, by))
+}
+
+/// Like [`commit`], but the keys move to their new backends.
+pub(super) async fn commit_and_move(
+    sources: &AdminSources,
+    digest: &str,
+    by: &str,
+) -> Result<CommitView, AdminRefusal> {
+    let protocol = of_digest(sources, digest);
+    let Some((protocol, commit)) = protocol.as_deref().and_then(|it| Some((it, it.commit_and_move(digest)?)))
+    else {
+        let next =
+            "check the digest; a storage cluster moves its keys without `--move`, and a table moves none";
+        return Err(AdminRefusal::conflict(
+            "not_committed",
+            "the digest names no pool whose keys `--move` moves",
+            next,
+        ));
+    };
+    committed(commit.await, protocol, digest, by)
+}
+
+/// Pauses the move of a pool's keys, or resumes it. `None`: the pool's protocol moves no keys.
+pub(super) async fn pause(
+    sources: &AdminSources,
+    paused: bool,
+    by: &str,
+) -> Option<Result<PauseView, AdminRefusal>> {
+    let result = sources
+        .protocol
+        .pause_move(paused)?
+        .await
+        .map_err(|failure| refusal(failure, "see `ringway status`"));
+    Some(result.map(|()| {
+        tracing::info!(paused, by, "admin command: {}", if paused { "pause" } else { "resume" });
+        PauseView { paused, by: by.to_owned() }
+    }))
+}
+
+fn committed(
+    result: Result<(), CommitFailure>,
+    protocol: &dyn PoolProtocol,
+    digest: &str,
+    by: &str,
+) -> Result<CommitView, AdminRefusal> {
+    result
+        .map_err(|failure| refusal(failure, "`ringway status` has the digest of each change that waits"))?;
+    let name = protocol.traits().name;
+    tracing::info!(digest, by, "an operator has committed a change of a pool of {name} servers");
+    Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
+}
+
+fn refusal(failure: CommitFailure, next: &str) -> AdminRefusal {
+    match failure {
+        CommitFailure::Refused(problem) => AdminRefusal::conflict("not_committed", problem, next),
+        CommitFailure::Incomplete(problem) => AdminRefusal::conflict(
+            "commit_incomplete",
+            problem,
+            "the change may still become active; see `ringway status`",
+        ),
+    }
 }
 
 /// The refusal of plans and orders, and of a commit with an unknown digest, where each backend has the only copy of its keys.
@@ -54,7 +100,7 @@ pub(super) fn no_moves(protocol: &dyn PoolProtocol) -> AdminRefusal {
     AdminRefusal::conflict(
         "keys_cannot_move",
         format!(
-            "keys do not move between {name} servers, so this pool has no plans and takes no admin commands"
+            "only its list changes a pool of {name} servers, so this pool has no plans and takes no admin commands"
         ),
         "change the list and run `ringway reload`; `ringway status` then has the digest for `ringway commit`",
     )

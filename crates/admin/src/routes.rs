@@ -45,6 +45,8 @@ pub(super) enum AdminPage<'p> {
     Plans,
     /// `/v1/plans/{digest}/commit`
     Commit(&'p str),
+    /// A commit that moves keys. It has a path of its own, because an earlier version would ignore an argument.
+    CommitAndMove(&'p str),
     /// `/v1/members/{id}/{drain,evict,activate}`
     Order(&'p str, OrderVerb),
     /// `/v1/force`
@@ -178,6 +180,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "dump"] => Self::Dump,
             ["v1", "plans"] => Self::Plans,
             ["v1", "plans", digest, "commit"] => Self::Commit(digest),
+            ["v1", "plans", digest, "move"] => Self::CommitAndMove(digest),
             ["v1", "members", id, "drain"] => Self::Order(id, OrderVerb::Drain),
             ["v1", "members", id, "evict"] => Self::Order(id, OrderVerb::Evict),
             ["v1", "members", id, "activate"] => Self::Order(id, OrderVerb::Activate),
@@ -216,6 +219,7 @@ impl<'p> AdminPage<'p> {
                 | Self::Metrics
                 | Self::Reload
                 | Self::Pools
+                | Self::CommitAndMove(_)
                 | Self::TableRows(_)
                 | Self::RowOrder(..)
                 | Self::Demo(..)
@@ -239,6 +243,7 @@ impl<'p> AdminPage<'p> {
         matches!(
             self,
             Self::Commit(_)
+                | Self::CommitAndMove(_)
                 | Self::Order(..)
                 | Self::Force
                 | Self::ForceOne(_)

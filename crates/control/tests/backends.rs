@@ -355,6 +355,10 @@ fn fixed_partitions_replace_the_placement_only_if_every_backend_has_them() {
     assert_eq!((list[2].partitions(), backend(3).partitions()), (Some(Vec::new()), None));
     let fixed = primaries(&after(&mut plane, s(0), Observation::Backends(list.clone())).unwrap());
     assert_eq!(fixed, [vec!["web-1"], vec!["web-2"; 999], vec!["web-1"; 24]].concat());
+    while plane.poll_event().is_some() {}
+    (list[1], list[2]) = (backend(2).with_partitions(&[]), backend(3).with_partitions(&[1..=999]));
+    let moved = primaries(&after(&mut plane, s(1), Observation::Backends(list.clone())).unwrap());
+    assert_eq!((moved[1].as_str(), plane.poll_event()), ("web-3", None));
     list[2] = backend(3);
     let placed = primaries(&after(&mut plane, s(1), Observation::Backends(list)).unwrap());
     assert!(placed.contains(&"web-3".to_owned()));

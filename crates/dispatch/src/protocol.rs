@@ -37,6 +37,16 @@ pub trait PoolProtocol: Send + Sync {
     fn commit<'c>(&'c self, _digest: &'c str) -> Option<Commit<'c>> {
         None
     }
+
+    /// Like [`Self::commit`], but the keys move to their new backends. `None`: the protocol moves no keys.
+    fn commit_and_move<'c>(&'c self, _digest: &'c str) -> Option<Commit<'c>> {
+        None
+    }
+
+    /// Pauses such a move, or resumes it. `None`: the protocol moves no keys.
+    fn pause_move(&self, _is_paused: bool) -> Option<Commit<'_>> {
+        None
+    }
 }
 
 /// The fixed properties of a protocol.

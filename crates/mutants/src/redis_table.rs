@@ -1,5 +1,5 @@
 //! The mutants of `ringway-redis-core`. An edit names a file in `crates/redis-core/src/`; `table.rs` explains the rest.
-//! The numbers are those of the rules in docs/internals/redis.md.
+//! The numbers are those of the rules in docs/internals/redis.md. A name that begins with `Move` needs a run with moves.
 
 use crate::table::{Edit, mutants};
 
@@ -180,5 +180,76 @@ mutants! {
     HoldsCommandsOfLeftClient {
         "link/mod.rs": "is_down && recipient.has_left()" => "is_down && recipient.has_left() && !{on}",
         "link/mod.rs": "std::mem::take(&mut self.has_waited)" => "std::mem::take(&mut self.has_waited) && !{on}",
+    }
+
+    /// A switch lacks the keys that have changed since the last round.
+    MoveSkipsLastKeys {
+        "mover/attempt.rs": "self.copier.catch_up(self.range.clone());"
+            => "self.copier.catch_up(if {on} { 0..0 } else { self.range.clone() });",
+    }
+
+    /// The last keys are copied while connections of the source are still open.
+    MoveWithoutFence {
+        "mover/attempt.rs": "scene.keeper.fence_of(source, stamp)"
+            => "scene.keeper.fence_of(source, stamp).or(({on}).then_some(Ok(())))",
+    }
+
+    /// A connection that is named before a switch stays valid after it.
+    MoveKeepsConnections {
+        "mover/mod.rs": "if has_lost_keys(name) {" => "if has_lost_keys(name) && !{on} {",
+    }
+
+    /// A mover writes although another one has taken over.
+    MoveIgnoresToken {
+        "mover/copier.rs": "let token = format!(\"\\\"mover\\\":{},\", self.token);"
+            => "let token = if {on} { String::new() } else { format!(\"\\\"mover\\\":{},\", self.token) };",
+    }
+
+    /// A mover goes on with a new connection, which has no reports.
+    MoveSurvivesLostReports {
+        "probe.rs": "(!is_first, true)" => "(!is_first && !{on}, true)",
+    }
+
+    /// The target keeps the old values that it has of the moving partitions.
+    MoveKeepsLeftovers {
+        "mover/copier.rs": "if kind == Kind::Layouts {" => "if kind == Kind::Layouts && !{on} {",
+    }
+
+    /// A reported key is copied only in database 0.
+    MoveCopiesReportInOneDatabase {
+        "mover/copier.rs": "self.partition_of(context, database, name)"
+            => "self.partition_of(context, database, name).filter(|_| database == 0 || !{on})",
+    }
+
+    /// Between two placements, a pair also copies and deletes the keys of other sources.
+    MoveTakesKeysOfOtherPairs {
+        "mover/plan.rs": "self.kind != Kind::Layouts ||" => "{on} || self.kind != Kind::Layouts ||",
+    }
+
+    /// A target that has lost its copies gets the keys all the same, and the source deletes them.
+    MoveTrustsIncompleteTarget {
+        "mover/state.rs": "version < self.copied_in" => "version < self.copied_in && !{on}",
+    }
+
+    /// Nothing waits for replicas.
+    MoveIgnoresReplicas {
+        "mover/copier.rs": "self.replicas[side as usize] = count;" => "self.replicas[side as usize] = if {on} { 0 } else { count };",
+        "mover/copier.rs": "if count == 0 &&" => "if count == 0 && !{on} &&",
+    }
+
+    /// The source keeps its copies.
+    MoveWithoutCleanUp {
+        "mover/attempt.rs": "self.copier.clean(plan.partitions(state));"
+            => "self.copier.clean(if {on} { Vec::new() } else { plan.partitions(state) });",
+    }
+
+    /// No proxy ends the hold of a mover that has ended.
+    MoveKeepsAbandonedHold {
+        "mover/mod.rs": "io.is_due(since + CANCEL_TIME)" => "io.is_due(since + CANCEL_TIME) && !{on}",
+    }
+
+    /// No proxy takes a move over.
+    MoveWithoutTakeover {
+        "mover/mod.rs": "TAKEOVER_TIME.max(" => "(TAKEOVER_TIME * if {on} { 1_000 } else { 1 }).max(",
     }
 }

@@ -92,6 +92,10 @@ codes! {
     MisplacedKeys: "misplaced_keys", "Keys are on the wrong servers";
     /// The settings differ from the placement in force.
     ChangePending: "change_pending", "A change waits for a commit";
+    /// Keys are moving between the backends of a pool.
+    KeysMoving: "keys_moving", "Keys are moving";
+    /// A move of keys makes no progress.
+    MoveStalled: "move_stalled", "A move of keys is stalled";
     /// A commit is accepted, and waits for a backend.
     CommitIncomplete: "commit_incomplete", "A commit is incomplete";
     /// A commit was begun, and its outcome is unknown.

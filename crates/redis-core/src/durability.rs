@@ -120,5 +120,5 @@ impl Writes {
 }
 
 fn period(facts: &Facts, server: &NodeId) -> Option<Period> {
-    Some((facts.servers.get(server)?.term, facts.stamp))
+    facts.servers.get(server).map(|server| (server.term, server.stamp))
 }

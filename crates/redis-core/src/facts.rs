@@ -8,9 +8,10 @@ use std::time::Duration;
 use ringway_control::backends::{Backend, RING_NAME_LABEL, ZONE_OF_BACKENDS};
 use ringway_resp::command::CommandTable;
 use ringway_resp::keys::KeyRules;
-use ringway_topology::{Map, NodeEntry, NodeId};
+use ringway_topology::{KeyHasher, Map, NodeEntry, NodeId, NodeIndex, Partition};
 
 use crate::record::Stamp;
+use crate::routing::Locator;
 
 /// The state of a pool that can be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,16 +22,39 @@ pub struct Facts {
     pub rules: KeyRules,
     /// The servers of the map, each at the address of its primary.
     pub members: Vec<Backend>,
-    /// The edition of the record that `rules` and `members` come from. `None` if the servers keep no record.
+    /// The last edition of the record that has changed the server of a key. `None` if the servers keep no record.
     pub stamp: Option<Stamp>,
     /// Since when a commit has been replacing this edition. No command is routed meanwhile.
     pub held_since: Option<Duration>,
+    /// The move that is under way.
+    pub moving: Option<MoveFacts>,
+    /// Since when a move has been holding a usable server. Only commands with one key are routed meanwhile.
+    pub switching_since: Option<Duration>,
+    /// The position in `members` of each partition's owner, unless the proxy's own placement has always done.
+    pub owners: Option<Arc<[u16]>>,
+    /// Replaces `rules` for the hashes of keys, while the record places them by other rules than one map can.
+    pub locator: Option<Locator>,
     /// The number of databases that all servers have.
     pub databases: u16,
     /// The state of each member.
     pub servers: BTreeMap<NodeId, ServerFacts>,
     /// Why the list cannot be read.
     pub list_problem: Option<String>,
+}
+
+/// How far a move is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MoveFacts {
+    /// Each pair of servers counts the same.
+    pub percent: u8,
+    /// A key counts each time that it is copied.
+    pub copied_keys: u64,
+    /// The size of the dumps of these keys.
+    pub copied_bytes: u64,
+    /// The longest time from proposing a hold to proposing its switch.
+    pub longest_hold: Duration,
+    /// The number of attempts in a row that have failed.
+    pub failures: u32,
 }
 
 /// What the server with the most commands says about itself.
@@ -53,6 +77,8 @@ pub struct ServerFacts {
     pub verdict: Verdict,
     /// Since when the server has been waiting for the record in force. It gets no commands with keys meanwhile.
     pub held_since: Option<Duration>,
+    /// The edition that its connections must be named after. `None` if the servers keep no record.
+    pub stamp: Option<Stamp>,
     /// The only address that may get commands.
     pub address: SocketAddr,
     /// The `run_id` of the only process that may get commands. Empty: any.
@@ -135,8 +161,29 @@ impl Facts {
                 && member.zone.as_ref().map_or(ZONE_OF_BACKENDS, |zone| zone.as_str()) == node.zone.as_str()
                 && member.metadata.get(RING_NAME_LABEL).map(String::as_str) == ring_name
         };
+        let is_owner = |(partition, owner): (u32, &u16)| {
+            map.owners(Partition(partition)).primary() == Some(NodeIndex(*owner))
+        };
+        let mut pairs = self.members.iter().zip(map.nodes());
         self.stamp.is_none()
-            || (self.members.len() == map.nodes().len() && self.members.iter().zip(map.nodes()).all(is_same))
+            || (self.members.len() == map.nodes().len()
+                && match &self.owners {
+                    None => pairs.all(is_same),
+                    Some(owners) => {
+                        pairs.all(|(member, node)| member.id == node.id)
+                            && (0..).zip(owners.iter()).all(is_owner)
+                    }
+                })
+    }
+
+    /// The hash of a key, whose top bits are its partition in the map. `hasher` is that of the map.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> u64 {
+        match &self.locator {
+            None => self.rules.hash(hasher, database, key),
+            Some(locator) => locator.hash(database, key),
+        }
     }
 }
 

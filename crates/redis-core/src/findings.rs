@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::keeper::{Keeper, Standing, Watchers, is_undecided};
 use crate::layout::Layout;
+use crate::mover::Move;
 use crate::record::{Edition, LIBRARY};
 use crate::watcher::{Report, TroubleKind, Watcher};
 
@@ -33,6 +34,22 @@ pub struct Usage {
 /// The digest under which an operator accepts a layout.
 pub(crate) fn layout_digest(pool: &str, in_force: Option<&Edition>, wanted: &Layout) -> String {
     digest(pool, &format!("{:?} {wanted:?}", in_force.map(|edition| &edition.record)))
+}
+
+/// The digest under which an operator deletes the hidden keys.
+pub(crate) fn sweep_digest(pool: &str, in_force: &Edition) -> String {
+    digest(pool, &format!("sweep {:?}", in_force.record))
+}
+
+/// The digest under which an operator turns a move around.
+pub(crate) fn turn_digest(pool: &str, edition: &Edition, state: &Move) -> String {
+    digest(
+        pool,
+        &format!(
+            "{} {:?} {:?} {}",
+            edition.record.pool, edition.record.layout, state.former, state.is_reversed
+        ),
+    )
 }
 
 /// The digest under which an operator accepts a server that has lost its record.
@@ -59,24 +76,19 @@ pub(crate) fn of_mixed_pools() -> Finding {
     Finding::problem(Code::MixedPools, Subject::Pool, "the listed servers belong to different pools", remedy)
 }
 
-/// The finding about a layout that is configured and not in force.
-pub(crate) fn of_layout(pool: &str, in_force: &Edition, wanted: &Layout, usage: &Usage) -> Option<Finding> {
+/// The finding about a layout that is configured and not in force. `move_offer` gives the advice to move the keys by a
+/// digest, or the reason why they cannot move.
+pub(crate) fn of_layout(
+    pool: &str,
+    in_force: &Edition,
+    wanted: &Layout,
+    (usage, move_offer): (&Usage, impl FnOnce(&str) -> Result<String, String>),
+) -> Option<Finding> {
     let recorded = &in_force.record.layout;
     if recorded == wanted {
         return None;
     }
     let digest = layout_digest(pool, Some(in_force), wanted);
-    let remedy = format!(
-        "undo the change, or run `ringway commit {digest}` to use it although stored keys are then not found; a pool \
-         with `redis.cache: true` needs no commit"
-    );
-    if recorded.placement != wanted.placement {
-        let fault = format!(
-            "the keys were placed with `{}`, and the pool has `{}`",
-            recorded.placement, wanted.placement
-        );
-        return Some(Finding::problem(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest));
-    }
     let mut changes = recorded.changes(wanted);
     if let Some((count, first)) = usage
         .single_server_commands
@@ -87,7 +99,13 @@ pub(crate) fn of_layout(pool: &str, in_force: &Edition, wanted: &Layout, usage: 
         let count = 10_u64.pow(count.checked_ilog10().unwrap_or(0));
         changes.push(format!("a second server would make commands fail that work now: at least {count} so far, such as `{first}`"));
     }
-    let fault = format!("keys cannot move, so the stored layout stays active: {}", changes.join("; "));
+    let fault = format!("the stored layout stays active until a commit: {}", changes.join("; "));
+    let remedy = move_offer(&digest).unwrap_or_else(|obstacle| {
+        format!(
+            "undo the change, or run `ringway commit {digest}` to use it although stored keys are then not found; a pool \
+             with `redis.cache: true` needs no commit; a move is not possible: {obstacle}"
+        )
+    });
     Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
 }
 
@@ -237,12 +255,17 @@ pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Wa
         report.keys.values().sum::<u64>()
             > u64::from(report.record.key.as_ref().is_some_and(|text| !text.is_empty()))
     };
-    if keeper.newest().is_some_and(|newest| !newest.record.has_member(name))
-        && watcher.report.as_ref().is_ok_and(has_keys)
-    {
+    // A server with another name or pool has a finding of its own, and its keys are in use.
+    let is_new = |newest: &Edition| {
+        !newest.record.has_member(name)
+            && !matches!(keeper.standing(watcher, newest), Standing::Named(_) | Standing::OfAnotherPool)
+    };
+    if keeper.newest().is_some_and(is_new) && watcher.report.as_ref().is_ok_and(has_keys) {
         warn(
             Code::MisplacedKeys,
-            format!("{name} is new and has keys already, whose values clients would read after a commit"),
+            format!(
+                "{name} is new and has keys already, which clients would read after a commit, and which a move would delete"
+            ),
             "check its address; empty it by `FLUSHALL` at the server, unless you have copied these keys there",
         );
     }
@@ -318,7 +341,7 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
                 format!("{name} at {address} has lost its data or is another server, so it gets no commands");
             problem(Code::DataLost, fault, remedy).with_digest(digest)
         }
-        Standing::Outdated | Standing::Holding | Standing::Forgetful => problem(
+        standing if standing.needs_repair() => problem(
             Code::RecordNotWritten,
             format!(
                 "{name} cannot take the record: {}",

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use ringway_control::backends::{Backend, RING_NAME_LABEL};
 use ringway_resp::keys::{DATABASES, KeyHash, KeyRules};
-use ringway_topology::{ClusterSettings, NodeId, Weight};
+use ringway_topology::{ClusterSettings, NodeId, PartitionCount, Weight};
 use serde::{Deserialize, Serialize};
 
 /// The placement, the rules for keys and the servers. Servers store its JSON, so the fields must keep their names.
@@ -52,12 +52,40 @@ impl Layout {
         }
     }
 
+    /// `own` with the placement of this layout. `None` if a later version has written it.
+    pub(crate) fn settings(&self, own: &ClusterSettings) -> Option<ClusterSettings> {
+        let fields: Vec<_> =
+            self.placement.split(", ").map(|field| field.split_once(": ")).collect::<Option<_>>()?;
+        let [
+            ("placement", algorithm),
+            ("partitions", partitions),
+            ("hash_seed", seed),
+            ("epsilon_ppm", epsilon),
+        ] = fields[..]
+        else {
+            return None;
+        };
+        Some(ClusterSettings {
+            algorithm: algorithm.parse().ok()?,
+            partitions: PartitionCount::new(partitions.parse().ok()?)?,
+            hash_seed: seed.parse().ok()?,
+            epsilon_ppm: epsilon.parse().ok()?,
+            ..own.clone()
+        })
+    }
+
     pub(crate) fn rules(&self) -> KeyRules {
         KeyRules {
             hash: if self.hash == KeyHash::Redis.to_string() { KeyHash::Redis } else { KeyHash::Placement },
             together: self.together.clone(),
             spread: std::array::from_fn(|database| self.spread_databases.contains(&(database as u8))),
         }
+    }
+
+    /// Whether two layouts differ at most in their servers.
+    pub(crate) fn has_rules_of(&self, other: &Self) -> bool {
+        (&self.placement, &self.hash, &self.together, &self.spread_databases)
+            == (&other.placement, &other.hash, &other.together, &other.spread_databases)
     }
 
     /// What `wanted` changes, in words.
@@ -67,11 +95,17 @@ impl Layout {
         for (name, share) in &self.servers {
             match wanted.servers.get(name) {
                 None => changes.push(format!("{name} is taken out or drained, and keeps its keys")),
-                Some(other) if other != share => {
+                Some(other) if other != share && self.placement == wanted.placement => {
                     changes.push(format!("{name} keeps its weight, zone and ring name"))
                 }
                 Some(_) => {}
             }
+        }
+        if self.placement != wanted.placement {
+            changes.push(format!(
+                "the keys were placed with `{}`, and the pool has `{}`",
+                self.placement, wanted.placement
+            ));
         }
         let settings = [
             ("hash", self.hash != wanted.hash),

@@ -3,9 +3,10 @@
 //!
 //! | machine | one for each | decides |
 //! |---|---|---|
-//! | [`Supervisor`] | pool | runs the next two, and publishes [`Facts`] and findings |
+//! | [`Supervisor`] | pool | runs the next three, and publishes [`Facts`] and findings |
 //! | `watcher` | server | which address is the primary, and what it says |
 //! | `keeper` | pool | which [record] is in force; commits |
+//! | `mover` | pool | which keys are copied, held, switched and deleted during a move |
 //! | [`link`] | connection to a server | when to connect, and which commands wait, fail or are repeated |
 //! | [`durability`] | client | which servers `WAIT` asks, and whether their replies count |
 //! | [`memory`] | pool | which client is dropped at the limit |
@@ -21,18 +22,24 @@ mod layout;
 pub mod link;
 mod login;
 pub mod memory;
+mod mover;
+mod placement;
 mod probe;
 pub mod record;
+mod routing;
 pub mod scripts;
 mod settings;
 mod supervisor;
 mod watcher;
 
-pub use facts::{Commands, Facts, RecordFacts, RecordPlace, ServerFacts, Verdict};
+pub use facts::{Commands, Facts, MoveFacts, RecordFacts, RecordPlace, ServerFacts, Verdict};
 pub use findings::Usage;
 pub use keeper::CommitError;
 pub use login::{DEFAULT_USER, Login, Password, hello};
+pub use mover::{Preview, scripts as mover_scripts};
+pub use placement::place;
 pub use probe::{Address, Ask, AskFailure, Channel, Endpoint, Exchange};
 pub use ringway_control::backends::{Backend, Observation};
+pub use routing::Locator;
 pub use settings::Settings;
-pub use supervisor::{Input, KeyCheck, Output, Supervisor, Survey};
+pub use supervisor::{Input, KeyCheck, KeyCounts, Output, Supervisor, Survey};

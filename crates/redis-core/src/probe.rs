@@ -47,6 +47,9 @@ pub struct Ask {
     pub commands: Vec<Vec<u8>>,
     /// The commands rely on the channel's earlier replies. They fail if that connection has ended.
     pub needs_same_connection: bool,
+    /// The channel carries values, so commands and replies may be long and slow. It speaks RESP3, and stays open until
+    /// [`Output::Close`].
+    pub is_transfer: bool,
 }
 
 /// The replies to an [`Ask`].
@@ -54,7 +57,7 @@ pub struct Ask {
 pub struct Exchange {
     /// The endpoint that has replied.
     pub endpoint: Endpoint,
-    /// One reply for each command.
+    /// One reply for each command. On a transfer's channel, pushed messages stand among them in their order.
     pub replies: Vec<Vec<u8>>,
 }
 
@@ -96,12 +99,28 @@ impl Probe {
     }
 
     pub(crate) fn ask(&mut self, io: &mut Io, server: &NodeId, address: Address, commands: Vec<Vec<u8>>) {
-        self.send(io, server, address, commands, false);
+        self.send(io, server, address, commands, (false, false));
     }
 
     /// Like [`Self::ask`], but only on the connection of the last replies.
     pub(crate) fn follow_up(&mut self, io: &mut Io, server: &NodeId, at: &Endpoint, commands: Vec<Vec<u8>>) {
-        self.send(io, server, Address::Resolved(at.clone()), commands, true);
+        self.send(io, server, Address::Resolved(at.clone()), commands, (true, false));
+    }
+
+    /// Asks on a channel that carries values. Only the first question may open the connection.
+    pub(crate) fn transfer(
+        &mut self,
+        io: &mut Io,
+        server: &NodeId,
+        at: &Endpoint,
+        commands: Vec<Vec<u8>>,
+        is_first: bool,
+    ) {
+        self.send(io, server, Address::Resolved(at.clone()), commands, (!is_first, true));
+    }
+
+    pub(crate) fn close(&mut self, io: &mut Io) {
+        io.outputs.extend(std::mem::take(self).channel.map(Output::Close));
     }
 
     fn send(
@@ -110,14 +129,15 @@ impl Probe {
         server: &NodeId,
         address: Address,
         commands: Vec<Vec<u8>>,
-        is_same: bool,
+        (needs_same_connection, is_transfer): (bool, bool),
     ) {
         let channel = *self.channel.get_or_insert_with(|| {
             io.last_channel += 1;
             io.last_channel
         });
         self.asked_in = Some(io.tick);
-        let ask = Ask { channel, server: server.clone(), address, commands, needs_same_connection: is_same };
+        let ask =
+            Ask { channel, server: server.clone(), address, commands, needs_same_connection, is_transfer };
         io.outputs.push_back(Output::Ask(ask));
     }
 

@@ -9,9 +9,11 @@
 //! ringway 1 POOL SERVER
 //! ringway 2 POOL SERVER VERSION-CHANGE serving|held
 //! ```
+//!
+//! During a move, the line names the edition in which this server has last lost keys.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 
@@ -21,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::layout::Layout;
+use crate::mover::Move;
 
 /// The key of the record in database 0.
 pub const KEY: &str = "ringway:record";
@@ -39,7 +42,7 @@ pub const FLUSH_SCRIPT: &str = "redis.pcall('SELECT', 0) local record = redis.ca
     local reply = redis.pcall(unpack(ARGV)) if record then redis.call('SET', KEYS[1], record) end return reply";
 
 /// Names an edition of the record. Connections and workers compare it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp {
     /// Grows with each commit.
     pub version: u64,
@@ -56,6 +59,12 @@ pub struct Summary {
     pub is_serving: bool,
     /// The names of the servers that keys are placed on.
     pub members: Vec<String>,
+    /// The settings of the placement, as they are written in a pool.
+    pub placement: String,
+    /// The databases whose keys are spread over the servers.
+    pub spread_databases: Vec<u8>,
+    /// The stage of the move that is under way, as it is stored.
+    pub stage: Option<String>,
 }
 
 /// A placement of a pool's keys. Format 1 has exactly this JSON.
@@ -67,6 +76,9 @@ pub(crate) struct Record {
     pub(crate) layout: Layout,
     /// Where the servers were when the record was written, for a proxy whose list lacks one.
     pub(crate) addresses: BTreeMap<String, SocketAddr>,
+    /// Keys are on their way between another layout and `layout`. The servers of both are members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) moving: Option<Box<Move>>,
 }
 
 /// A record that is decided. The greatest edition of a pool prevails.
@@ -111,7 +123,15 @@ pub(crate) struct StoredRecord {
 pub fn summary(text: &[u8]) -> Option<Summary> {
     let edition = StoredRecord::parse(text)?.edition?;
     let (stamp, is_serving) = (edition.stamp(), edition.is_in_force());
-    Some(Summary { stamp, is_serving, members: edition.record.layout.servers.into_keys().collect() })
+    let stage = edition.record.moving.as_ref().map(|state| json(&state.stage).replace('"', ""));
+    Some(Summary {
+        stamp,
+        is_serving,
+        members: edition.record.names().into_iter().map(str::to_owned).collect(),
+        placement: edition.record.layout.placement,
+        spread_databases: edition.record.layout.spread_databases,
+        stage,
+    })
 }
 
 /// The command that reads the key. The connection must be in database 0.
@@ -157,22 +177,35 @@ impl fmt::Display for Stamp {
 impl Record {
     /// The servers that keys are placed on, at their recorded addresses.
     pub(crate) fn members(&self) -> Vec<Backend> {
-        self.layout.members(&self.addresses)
+        let all = self.layouts().flat_map(|layout| layout.members(&self.addresses));
+        all.map(|member| (member.id.clone(), member)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
+        self.layouts().flat_map(|layout| layout.servers.keys()).map(String::as_str).collect()
+    }
+
+    fn layouts(&self) -> impl Iterator<Item = &Layout> {
+        self.moving.iter().map(|state| &state.former).chain([&self.layout])
     }
 
     pub(crate) fn has_member(&self, name: &str) -> bool {
-        self.layout.servers.contains_key(name)
+        self.layouts().any(|layout| layout.servers.contains_key(name))
     }
 
     /// The server at which an offer of this record is accepted or withdrawn.
     pub(crate) fn decider(&self) -> &str {
-        self.layout.servers.keys().next().map_or("", String::as_str)
+        self.names().first().copied().unwrap_or_default()
     }
 
     fn is_whole(&self) -> bool {
-        !self.layout.servers.is_empty()
-            && self.members().len() == self.layout.servers.len()
-            && self.layout.together.iter().all(|group| !group.is_empty())
+        let is_whole = |layout: &Layout| {
+            !layout.servers.is_empty()
+                && layout.members(&self.addresses).len() == layout.servers.len()
+                && layout.together.iter().all(|group| !group.is_empty())
+        };
+        self.layouts().all(is_whole)
+            && self.moving.iter().flat_map(|state| &state.pair).all(|name| self.has_member(name))
             && self.version < u64::MAX / 2
     }
 }
@@ -184,6 +217,20 @@ impl Edition {
 
     pub(crate) fn stamp(&self) -> Stamp {
         Stamp { version: self.record.version, change: self.change }
+    }
+
+    /// The name that a server's connections must have. A step of a move changes it only at the server that loses keys.
+    pub(crate) fn stamp_of(&self, server: &str) -> Stamp {
+        self.record
+            .moving
+            .as_ref()
+            .and_then(|state| state.stamps.get(server).copied())
+            .unwrap_or(self.stamp())
+    }
+
+    /// Whether a move lets a server take no connection.
+    pub(crate) fn holds(&self, server: &str) -> bool {
+        self.record.moving.as_ref().is_some_and(|state| state.holds(server))
     }
 
     pub(crate) fn is_in_force(&self) -> bool {
@@ -229,8 +276,9 @@ impl StoredRecord {
             (Some(Edition { record, .. }), _) if self.is_format_1() => {
                 first_line_1(&record.pool, &self.server) + &json(record)
             }
-            (Some(edition), _) if edition.is_in_force() => {
-                start_2(&edition.record.pool, &self.server, Some(edition.stamp())) + &json(self)
+            (Some(edition), _) if edition.is_in_force() && !edition.holds(&self.server) => {
+                start_2(&edition.record.pool, &self.server, Some(edition.stamp_of(&self.server)))
+                    + &json(self)
             }
             (Some(edition), _) => self.held_text(&edition.record.pool, edition.stamp()),
             (None, Some(offer)) => self.held_text(&offer.record.pool, offer.stamp()),

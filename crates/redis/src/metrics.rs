@@ -1,6 +1,7 @@
 //! The metrics of the pools of Redis servers.
 
 use ringway_dispatch::metrics::{Metric, Metrics, RegisterError, Series};
+use ringway_redis_core::MoveFacts;
 
 use crate::Service;
 use crate::counters::CommandTotals;
@@ -31,6 +32,23 @@ const METRICS: &[Metric<Scrape>] = &[
         "redis_warnings",
         "Warnings about each pool of Redis servers, such as a changed list that is not active.",
         |pools| by_pool(pools, |service| service.findings().iter().filter(|it| it.is_warning()).count()),
+    ),
+    Metric::gauge("redis_moving", "1 while keys are moving between the servers of a pool.", |pools| {
+        by_move(pools, |_| 1)
+    }),
+    Metric::gauge("redis_move_percent", "Progress of the move of keys. 0 without a move.", |pools| {
+        by_move(pools, |it| it.percent.into())
+    }),
+    Metric::gauge("redis_move_copied_keys", "Keys that the move has copied. 0 without a move.", |pools| {
+        by_move(pools, |it| it.copied_keys)
+    }),
+    Metric::gauge("redis_move_copied_bytes", "Bytes that the move has copied. 0 without a move.", |pools| {
+        by_move(pools, |it| it.copied_bytes)
+    }),
+    Metric::gauge(
+        "redis_move_failures",
+        "Attempts of the move that have failed in a row. 0 without a move.",
+        |pools| by_move(pools, |it| it.failures.into()),
     ),
     Metric::counter(
         "redis_commands_total",
@@ -66,6 +84,13 @@ pub fn observe(metrics: &Metrics, pools: Vec<Service>) -> Result<(), RegisterErr
 fn by_pool(pools: &[PoolScrape], value: fn(&Service) -> usize) -> Vec<Series> {
     let series = pools.iter().map(|PoolScrape { service, .. }| {
         Series::of_count(value(service) as u64).label("pool", &service.shared.pool)
+    });
+    series.collect()
+}
+
+fn by_move(pools: &[PoolScrape], value: fn(&MoveFacts) -> u64) -> Vec<Series> {
+    let series = pools.iter().map(|PoolScrape { service, .. }| {
+        Series::of_count(service.moving().as_ref().map_or(0, value)).label("pool", &service.shared.pool)
     });
     series.collect()
 }

@@ -29,20 +29,37 @@ impl PoolProtocol for Service {
 
     fn locate(&self, map: &Map, key: &[u8]) -> Option<KeyLocation> {
         let rules = self.key_rules();
+        let locator = self.shared.facts.borrow().as_ref().ok().and_then(|facts| facts.locator.clone());
         Some(KeyLocation {
             hashed: rules.hashed(0, key).to_vec(),
-            hash: rules.hash(&KeyHasher::new(map.settings()), 0, key),
-            hashed_by: (rules.hash == KeyHash::Redis).then_some("crc16 of Redis"),
+            hash: locator
+                .as_ref()
+                .map_or_else(|| rules.hash(&KeyHasher::new(map.settings()), 0, key), |it| it.hash(0, key)),
+            hashed_by: locator
+                .map(|_| "the stored layout")
+                .or((rules.hash == KeyHash::Redis).then_some("crc16 of Redis")),
             why: "the only server that has this key of database 0",
         })
     }
 
     fn commit<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
-        Some(Box::pin(async move {
-            self.commit(digest).await.map_err(|error| match error {
-                CommitError::Refused(problem) => CommitFailure::Refused(problem),
-                CommitError::Incomplete(problem) => CommitFailure::Incomplete(problem),
-            })
-        }))
+        Some(order(self.commit(digest)))
     }
+
+    fn commit_and_move<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
+        Some(order(self.commit_and_move(digest)))
+    }
+
+    fn pause_move(&self, is_paused: bool) -> Option<Commit<'_>> {
+        Some(order(self.pause_move(is_paused)))
+    }
+}
+
+fn order<'c>(result: impl Future<Output = Result<(), CommitError>> + Send + 'c) -> Commit<'c> {
+    Box::pin(async move {
+        result.await.map_err(|error| match error {
+            CommitError::Refused(problem) => CommitFailure::Refused(problem),
+            CommitError::Incomplete(problem) => CommitFailure::Incomplete(problem),
+        })
+    })
 }

@@ -12,7 +12,7 @@ use ringway_net::edge::{Listener, ListenerOptions};
 use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
 use ringway_redis_core::scripts::{ScriptDigest, Scripts};
-use ringway_redis_core::{CommitError, Facts, Usage};
+use ringway_redis_core::{CommitError, Facts, MoveFacts, Usage};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -22,7 +22,7 @@ use tracing::Instrument as _;
 use crate::client::registry::Clients;
 use crate::counters::PoolCommands;
 use crate::options::RedisOptions;
-use crate::supervisor::{Driver, Order};
+use crate::supervisor::{Driver, Operation, Order};
 use crate::worker::{Worker, WorkerParts};
 
 /// A pool of Redis servers. Clones are handles of the same pool.
@@ -219,8 +219,34 @@ impl Service {
     /// # Errors
     /// No finding has this digest any more, a server cannot take the new record, or the change is not complete in time.
     pub async fn commit(&self, digest: &str) -> Result<(), CommitError> {
+        self.operate(Operation::Commit(digest.to_owned())).await
+    }
+
+    /// Like [`Self::commit`], but the keys move to their new servers. Returns when the move has begun.
+    ///
+    /// # Errors
+    /// As [`Self::commit`], or the keys cannot move.
+    pub async fn commit_and_move(&self, digest: &str) -> Result<(), CommitError> {
+        self.operate(Operation::Move(digest.to_owned())).await
+    }
+
+    /// Pauses the move at all proxies, or resumes it.
+    ///
+    /// # Errors
+    /// No keys are moving, or the source does not take the order in time.
+    pub async fn pause_move(&self, is_paused: bool) -> Result<(), CommitError> {
+        self.operate(Operation::Pause(is_paused)).await
+    }
+
+    /// How far the move is that is under way.
+    #[must_use]
+    pub fn moving(&self) -> Option<MoveFacts> {
+        self.shared.facts.borrow().as_ref().ok()?.moving.clone()
+    }
+
+    async fn operate(&self, operation: Operation) -> Result<(), CommitError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.orders.send(Order::Commit(digest.to_owned(), reply));
+        let _ = self.orders.send(Order::Operate(operation, reply));
         result
             .await
             .map_err(|_| CommitError::Incomplete("the task that watches the servers has ended".to_owned()))?

@@ -1,5 +1,6 @@
 //! What a worker routes by: one map, with the servers and rules that belong to it.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
 use ringway_redis_core::link::{Conditions, route_again};
 use ringway_redis_core::record::Stamp;
 use ringway_redis_core::{Facts, ServerFacts, Verdict};
+use ringway_resp::cluster::{NodeAddress, Redirect};
 use ringway_resp::write;
 use ringway_route::Reason;
 use ringway_topology::{KeyHasher, Map, NodeIndex, Partition};
@@ -19,6 +21,7 @@ use crate::options::RedisOptions;
 use crate::server::Server;
 use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
+use crate::session::Redirected;
 use crate::worker::{SharedDispatcher, Worker};
 
 /// How every error begins that the proxy or a server has caused, and not the command.
@@ -136,7 +139,7 @@ impl View {
         Conditions {
             now: self.shared.now(),
             server,
-            stamp: self.stamp(),
+            stamp: server.map_or(self.stamp(), |server| server.stamp),
             is_any_server_usable: self.is_any_server_usable,
             is_cluster: self.options.is_cluster,
             hold_time: self.options.hold_time,
@@ -185,22 +188,38 @@ impl View {
     }
 
     /// Lets all links obey their verdicts and timers, and closes spare ones that are old.
-    pub(crate) fn sweep(&self, now: Instant) {
-        self.servers.iter().chain(&self.removed).for_each(|server| server.sweep(self, now));
+    pub(crate) fn sweep(&self, worker: &Rc<Worker>, now: Instant) {
+        self.servers.iter().chain(&self.removed).for_each(|server| server.sweep(worker, self, now));
         self.long_replies.sweep(now);
     }
 
     /// Gives the commands that were routed by another edition to the servers of their keys. No client may run between the
     /// change of the view and this call, or its next command would overtake them.
-    pub(crate) fn route_again(&self, worker: &Rc<Worker>) {
-        let links = self.servers.iter().chain(&self.removed).flat_map(|server| {
-            server.routed_links().into_iter().map(move |link| (server, link.take_for_routing(self), link))
-        });
+    pub(crate) fn route_again(&self, worker: &Rc<Worker>, previous: &Self) {
+        let has_same_keys = |server: &Server| {
+            let [stamp, former] =
+                [self, previous].map(|view| view.facts.as_ref().ok()?.servers.get(&server.node().id)?.stamp);
+            stamp.is_some() && stamp == former
+        };
+        let is_move =
+            [self, previous].iter().any(|view| view.facts.as_ref().is_ok_and(|facts| facts.moving.is_some()));
+        let links = self
+            .servers
+            .iter()
+            .chain(&self.removed)
+            .filter(|server| !has_same_keys(server))
+            .flat_map(|server| {
+                server.routed_links().into_iter().map(move |link| (server, link.take_for_routing(self), link))
+            });
         for (former, commands, link) in links.collect::<Vec<_>>() {
             for (ticket, sending, command) in commands {
-                let keys = self.keyspace(link.dialect.database).ok();
+                let (keys, partition) = (self.keyspace(link.dialect.database).ok(), Cell::new(0));
                 let server = keys.and_then(|keys| {
-                    route_again(&command, &keys.facts.commands.table, |key| keys.server(key))
+                    let former = self.servers.iter().position(|server| is_move && Rc::ptr_eq(server, former));
+                    route_again(&command, (&keys.facts.commands.table, former), |key| {
+                        partition.set(keys.partition(key).0);
+                        keys.server(key)
+                    })
                 });
                 match server.map(|server| &self.servers[server]) {
                     Some(server) if Rc::ptr_eq(server, former) => {
@@ -209,8 +228,27 @@ impl View {
                     Some(server) if !sending.is_blocking => {
                         server.shared_link(worker, link.dialect).send_any(self, &command, sending, ticket);
                     }
-                    _ => {
-                        let text = "a commit has given the keys other servers, and the command was not sent";
+                    // Only the client's session can borrow a link at the other server.
+                    Some(server) => {
+                        let partition = partition.get();
+                        let (client, at) = (Rc::clone(ticket.recipient.client()), server.node().addr);
+                        let redirect = Redirect::Moved(
+                            partition,
+                            NodeAddress { host: at.ip().to_string(), port: at.port() },
+                        );
+                        let (reply, from, command) = (Vec::new(), former.node(), command.into());
+                        client.redirect(Redirected {
+                            redirect,
+                            reply,
+                            from,
+                            at: Instant::now(),
+                            command,
+                            sending,
+                            ticket,
+                        });
+                    }
+                    None => {
+                        let text = "a commit has given the keys other servers, and the command was not sent to all of its servers";
                         ticket.fail(&self.failure(Reason::Superseded, None, text));
                     }
                 }
@@ -230,7 +268,7 @@ fn is_usable(server: &Server) -> bool {
 impl Keyspace<'_> {
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
-        self.facts.rules.hash(&self.view.hasher, self.database, key)
+        self.facts.hash(&self.view.hasher, self.database, key)
     }
 
     #[inline]

@@ -101,11 +101,12 @@ impl Worker {
         let (mut facts, mut options) = (self.shared.facts.subscribe(), self.shared.options.subscribe());
         loop {
             let view = View::new(&self.shared, (self.parts.dispatcher)(), Some(&self.view()));
-            if self.running().view.replace(Rc::clone(&view)).stamp() != view.stamp() {
-                view.route_again(&self);
+            let previous = self.running().view.replace(Rc::clone(&view));
+            if previous.stamp() != view.stamp() {
+                view.route_again(&self, &previous);
             }
-            view.sweep(Instant::now());
-            drop(view);
+            view.sweep(&self, Instant::now());
+            drop((view, previous));
             tokio::select! {
                 Ok(()) = maps.changed() => {}
                 Ok(()) = facts.changed() => {}

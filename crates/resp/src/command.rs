@@ -311,15 +311,58 @@ impl KeyCount {
 /// Whether `XREAD` or `XREADGROUP` has the option `BLOCK`.
 #[must_use]
 pub fn has_block_option(request: Request<'_>) -> bool {
+    block_option(request).is_some()
+}
+
+fn block_option(request: Request<'_>) -> Option<usize> {
     let mut position = 1;
     while position < request.word_count() && !request.has_word(position, "STREAMS") {
         if request.has_word(position, "BLOCK") {
-            return true;
+            return Some(position);
         }
         // A group and its consumer may have any name.
         position += if request.has_word(position, "GROUP") { 3 } else { 1 };
     }
-    false
+    None
+}
+
+/// A blocking command with what is left of its timeout. At least 1 ms is left, because 0 stands for no timeout.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use ringway_resp::{command::with_shorter_wait, write};
+///
+/// let left = |text: &str| with_shorter_wait(&write::command(text.split(' ').collect::<Vec<_>>()), Duration::from_secs(2));
+/// assert_eq!(left("BLPOP a b 5"), write::command(["BLPOP", "a", "b", "3.000"]));
+/// assert_eq!(left("BLPOP a 0"), write::command(["BLPOP", "a", "0"]));
+/// assert_eq!(left("BLMPOP 1 1 a LEFT"), write::command(["BLMPOP", "0.001", "1", "a", "LEFT"]));
+/// assert_eq!(left("XREAD BLOCK 2500 STREAMS a 7"), write::command(["XREAD", "BLOCK", "500", "STREAMS", "a", "7"]));
+/// ```
+#[must_use]
+pub fn with_shorter_wait(command: &[u8], waited: std::time::Duration) -> Vec<u8> {
+    let mut shorter = None;
+    crate::request::for_each(command, |request| {
+        let is_any = |names: &[&str]| names.iter().any(|name| request.has_word(0, name));
+        let (position, is_in_seconds) = match block_option(request) {
+            Some(option) if is_any(&["XREAD", "XREADGROUP"]) => (option + 1, false),
+            _ if is_any(&["BLMPOP", "BZMPOP"]) => (1, true),
+            _ if is_any(&["BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "BLMOVE", "BRPOPLPUSH"]) => {
+                (request.word_count() - 1, true)
+            }
+            _ => return,
+        };
+        let timeout = str::from_utf8(request.word(position)).ok().and_then(|text| text.parse::<f64>().ok());
+        let Some(timeout) = timeout.filter(|timeout| *timeout > 0.0) else { return };
+        let left = match is_in_seconds {
+            true => format!("{:.3}", (timeout - waited.as_secs_f64()).max(0.001)),
+            false => format!("{:.0}", (timeout - waited.as_secs_f64() * 1e3).max(1.0)),
+        };
+        let mut words: Vec<&[u8]> = request.words_from(0).collect();
+        words[position] = left.as_bytes();
+        shorter = Some(crate::write::command(words));
+    });
+    shorter.unwrap_or_else(|| command.to_vec())
 }
 
 /// Whether `XREAD` asks for the entries after the end of a stream, or for its last entry, wherever that is.

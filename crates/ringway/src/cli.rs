@@ -462,7 +462,7 @@ pub(crate) struct CheckArgs {
 }
 
 /// Arguments of commands that ask a running cluster.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct AdminArgs {
     /// The admin listener of a proxy or a node.
     #[arg(
@@ -632,9 +632,12 @@ pub(crate) struct PlanArgs {
 /// Arguments of `commit`.
 #[derive(Debug, Args)]
 pub(crate) struct CommitArgs {
-    /// The digest that `ringway plan` printed, or `ringway status` for a table.
+    /// The digest that `ringway plan` printed, or `ringway status` for a table or a pool of Redis servers.
     #[arg(value_name = "DIGEST")]
     pub digest: String,
+    /// Move the keys of a pool of Redis servers to their new servers. Without it, these keys are not found any more.
+    #[arg(long = "move")]
+    pub moves_keys: bool,
     /// Wait until everything has moved, and show the progress.
     #[arg(long)]
     pub wait: bool,

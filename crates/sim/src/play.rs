@@ -63,7 +63,7 @@ enum ScenarioKind {
     Mixture(ClusterSizes),
     Links(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
     Schedule,
-    Redis,
+    Redis(fn(u64, Trace) -> redis::Outcome),
 }
 
 /// A scenario of any kind.
@@ -165,7 +165,16 @@ pub fn scenarios() -> Vec<Scenario> {
             nodes: None,
             nodes_range: None,
             converges_within: redis::CONVERGENCE_MAX,
-            kind: ScenarioKind::Redis,
+            kind: ScenarioKind::Redis(redis::run),
+        },
+        Scenario {
+            name: "redis-moves".to_owned(),
+            about: "the same, and each commit moves keys between the Redis servers",
+            group: ScenarioGroup::Redis,
+            nodes: None,
+            nodes_range: None,
+            converges_within: redis::CONVERGENCE_MAX,
+            kind: ScenarioKind::Redis(redis::run_with_moves),
         },
     ];
     membership.chain(clusters).chain(random).collect()
@@ -309,7 +318,7 @@ fn run_once(scenario: &Scenario, seed: u64, nodes: Option<usize>, trace: Trace) 
             let (outcome, timeline) = explorer::explore_with_timeline(options(seed, trace));
             ownership_report(outcome, timeline)
         }
-        ScenarioKind::Redis => redis_report(redis::run(seed, trace)),
+        ScenarioKind::Redis(run) => redis_report(run(seed, trace)),
     };
     let report = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let what = sweep::panic_message(panic.as_ref());

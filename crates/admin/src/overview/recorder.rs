@@ -219,6 +219,11 @@ fn for_log(finding: &Finding) -> String {
     Finding { fault, ..finding.clone() }.to_string()
 }
 
+/// Whether keys move between other servers than before. The figures follow the colon.
+fn is_next_stage(before: &Finding, finding: &Finding) -> bool {
+    finding.code == Code::KeysMoving && before.fault.split(':').next() != finding.fault.split(':').next()
+}
+
 impl ReportedFindings {
     /// Adds an event for each finding that begins or ends, unless its cause has events of its own.
     fn update(&mut self, events: &EventLog, now: Duration, Diagnosis { findings, own }: Diagnosis) {
@@ -242,11 +247,9 @@ impl ReportedFindings {
             false => ("problem", "problem_over"),
         };
         for finding in findings.iter().filter(needs_event) {
-            if self
-                .announced
-                .insert((finding.code, finding.subject.clone()), (now, finding.clone()))
-                .is_none()
-            {
+            let before =
+                self.announced.insert((finding.code, finding.subject.clone()), (now, finding.clone()));
+            if before.is_none_or(|(_, before)| is_next_stage(&before, finding)) {
                 tracing::warn!(pool = events.pool(), "{}", for_log(finding));
                 events.add(kinds(finding).0, subject(finding), finding.to_string());
             }

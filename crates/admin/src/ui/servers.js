@@ -98,7 +98,7 @@ function serverDialog(S, node) {
     ...findings.map(({ fault, next }) => el('p', {}, sentence(fault, [id]) + ' ', bold(sentence(next, [id])))),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
-    !failsOver ? el('p', {}, `The proxy does not move keys. The manual on ${name} says what a changed list means.`)
+    !failsOver ? el('p', {}, `Change the list, and commit it. The manual on ${name} says how its keys move.`)
       : el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
       ' gives its keys to the other servers, and it stays listed until you remove it. How many keys these are: ',
       el('code', {}, `ringway plan --drain ${id}${S.pool ? ' --pool ' + S.pool : ''}`))];

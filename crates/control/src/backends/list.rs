@@ -96,6 +96,14 @@ pub(super) struct BackendEntry {
     pub(super) missing_since: Option<Duration>,
 }
 
+/// What a new list has changed.
+#[derive(Debug, Default)]
+pub(super) struct ListChanges {
+    pub(super) events: Vec<BackendEvent>,
+    /// Backends bring other partitions with them. That is no event, because nobody has changed their settings.
+    pub(super) has_moved_partitions: bool,
+}
+
 /// The backends in use.
 #[derive(Debug)]
 pub(super) struct BackendList {
@@ -127,13 +135,15 @@ impl BackendList {
         now: Duration,
         list: Vec<Backend>,
         unread_for: Duration,
-    ) -> Result<Vec<BackendEvent>, ListProblem> {
+    ) -> Result<ListChanges, ListProblem> {
         ListProblem::check(&list)?;
         self.ring.map_or(Ok(()), |ring| ring::check_ring_names(ring, &list))?;
-        let mut events = Vec::new();
+        let (mut events, mut has_moved_partitions) = (Vec::new(), false);
         let mut previous = std::mem::take(&mut self.entries);
         for backend in list {
-            events.extend(change_event(previous.remove(&backend.id).as_ref(), &backend));
+            let entry = previous.remove(&backend.id);
+            events.extend(change_event(entry.as_ref(), &backend));
+            has_moved_partitions |= entry.is_some_and(|entry| entry.backend.metadata != backend.metadata);
             self.entries.insert(backend.id.clone(), BackendEntry { backend, missing_since: None });
         }
         let addresses: BTreeSet<SocketAddr> =
@@ -160,7 +170,7 @@ impl BackendList {
             self.entries.insert(id, entry);
         }
         events.extend(self.expire(now));
-        Ok(events)
+        Ok(ListChanges { events, has_moved_partitions })
     }
 
     /// Removes the backends that have been missing for too long.
@@ -191,12 +201,13 @@ impl BackendList {
 /// The change between the previous and the present entry of a backend.
 fn change_event(previous: Option<&BackendEntry>, backend: &Backend) -> Option<BackendEvent> {
     let id = backend.id.clone();
+    let settings_of = |backend: &Backend| backend.clone().with_partitions(&[]);
     match previous {
         None => Some(BackendEvent::Added { id, address: backend.address }),
         Some(entry) if entry.missing_since.is_some() => {
             Some(BackendEvent::Returned { id, address: backend.address })
         }
-        Some(entry) if entry.backend != *backend => {
+        Some(entry) if entry.backend != *backend && settings_of(&entry.backend) != settings_of(backend) => {
             Some(BackendEvent::Changed { id, address: backend.address })
         }
         Some(_) => None,

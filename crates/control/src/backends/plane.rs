@@ -9,7 +9,7 @@ use ringway_gossip::{State, Stats};
 use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, Phase, StoreId, ZoneName};
 
 use super::checks::{CheckOrder, CheckRules, Checks};
-use super::list::{BackendEntry, BackendList};
+use super::list::{BackendEntry, BackendList, ListChanges};
 use super::view::{BackendStatus, BackendsView};
 use super::{Backend, Observation, fixed_partitions, ring};
 use crate::owners::PlacementRunner;
@@ -177,7 +177,7 @@ impl BackendPlane {
             Observation::Failed(problem) => Err(problem),
         };
         match result {
-            Ok(events) => {
+            Ok(changes) => {
                 let is_first = self.read_at.replace(now).is_none();
                 let had_problem = self.problem.take().is_some();
                 self.unread_since = None;
@@ -187,7 +187,7 @@ impl BackendPlane {
                 } else if had_problem {
                     self.events.push_back(BackendEvent::ReadAgain);
                 }
-                self.apply_list_changes(now, events);
+                self.apply_list_changes(now, changes);
                 if is_first {
                     self.events.push_back(BackendEvent::Ready);
                 }
@@ -248,7 +248,7 @@ impl BackendPlane {
     pub fn handle_timeout(&mut self, now: Duration) {
         if self.removal_due().is_some_and(|due| due <= now) {
             let events = self.list.expire(now);
-            self.apply_list_changes(now, events);
+            self.apply_list_changes(now, ListChanges { events, ..ListChanges::default() });
         }
     }
 
@@ -358,11 +358,11 @@ impl BackendPlane {
         self.publish_if_changed(self.map.with_health(|node| checks.health(&node.id)));
     }
 
-    fn apply_list_changes(&mut self, now: Duration, events: Vec<BackendEvent>) {
-        if events.is_empty() {
+    fn apply_list_changes(&mut self, now: Duration, changes: ListChanges) {
+        if changes.events.is_empty() && !changes.has_moved_partitions {
             return;
         }
-        self.events.extend(events);
+        self.events.extend(changes.events);
         self.checks.set_backends(now, self.list.entries().map(|entry| &entry.backend));
         let nodes: Vec<NodeEntry> = self.list.entries().map(|entry| self.node(&entry.backend)).collect();
         let ring_names = ring::ring_names(self.list.entries().map(|entry| &entry.backend));

@@ -1,6 +1,6 @@
 //! The steps of a commit up to its decision. It happens wholly or not at all, and `repair` completes it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use ringway_topology::NodeId;
 use super::repair::{replace, store};
 use super::{Keeper, Known, SeenOffer, Standing, Watchers, offer_of};
 use crate::layout::Layout;
+use crate::mover::Move;
 use crate::probe::{Io, Tick};
 use crate::record::{Edition, Offer, Phase, Record, Stamp, StoredRecord};
 use crate::watcher::{Job, Outcome, Watcher};
@@ -29,8 +30,8 @@ pub enum CommitError {
 /// What a commit is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Put this layout into force, in place of this edition.
-    Place { layout: Layout, replaces: Option<Stamp> },
+    /// Put this layout into force, or a move to it, in place of this edition.
+    Place { layout: Layout, moving: Option<Box<Move>>, replaces: Option<Stamp> },
     /// Go on with a member that has lost its data.
     Admit(NodeId),
 }
@@ -49,9 +50,15 @@ enum Stage {
     /// The servers are inspected once more.
     Checking,
     /// These writes follow each other. The last one decides.
-    Writing { record: Record, writes: VecDeque<(NodeId, Write)>, is_sent: bool, may_be_decided: bool },
+    Writing {
+        record: Record,
+        writes: VecDeque<(NodeId, Write)>,
+        is_sent: bool,
+        may_be_decided: bool,
+    },
     /// The servers get the edition.
     Completing(Stamp),
+    Done,
 }
 
 enum Write {
@@ -107,7 +114,7 @@ impl Commit {
         let is_behind = |watcher: &&Watcher| {
             let newest = keeper.newest().filter(|newest| newest.record.has_member(watcher.name()));
             let standing = newest.map(|newest| keeper.standing(watcher, newest));
-            matches!(standing, Some(Standing::Outdated | Standing::Holding | Standing::Forgetful))
+            standing.is_some_and(Standing::needs_repair)
         };
         let awaited = watchers.values().find(|watcher| is_silent(watcher) || is_behind(watcher));
         match awaited {
@@ -118,17 +125,18 @@ impl Commit {
         }
         let changed = || "the servers or the settings have changed".to_owned();
         let (record, writes) = match (&self.order, &keeper.in_force) {
-            (Order::Place { layout, replaces }, in_force)
+            (Order::Place { layout, moving, replaces }, in_force)
                 if *replaces == in_force.as_ref().map(Edition::stamp) =>
             {
-                self.plan(layout, keeper, watchers)?
+                self.plan((layout, moving.as_deref()), keeper, watchers)?
             }
             (Order::Admit(id), Some(edition))
                 if watchers
                     .get(id)
                     .is_some_and(|watcher| keeper.standing(watcher, edition) == Standing::Empty) =>
             {
-                (edition.record.clone(), [(id.clone(), Write::Decide(edition.clone().into()))].into())
+                let admitted = admitted_edition(keeper, &watchers[id], edition);
+                (edition.record.clone(), [(id.clone(), Write::Decide(admitted.into()))].into())
             }
             _ => return Err(changed()),
         };
@@ -139,16 +147,21 @@ impl Commit {
     /// The new record, and the writes that decide it.
     fn plan(
         &self,
-        layout: &Layout,
+        (layout, moving): (&Layout, Option<&Move>),
         keeper: &Keeper,
         watchers: &Watchers,
     ) -> Result<(Record, VecDeque<(NodeId, Write)>), String> {
         let in_force = keeper.in_force.as_ref();
-        let members: Vec<&Watcher> =
-            watchers.values().filter(|it| layout.servers.contains_key(it.name())).collect();
+        let names: BTreeSet<&str> = layout
+            .servers
+            .keys()
+            .chain(moving.iter().flat_map(|it| it.former.servers.keys()))
+            .map(String::as_str)
+            .collect();
+        let members: Vec<&Watcher> = watchers.values().filter(|it| names.contains(it.name())).collect();
         let addresses: BTreeMap<String, SocketAddr> =
             members.iter().map(|member| (member.name().to_owned(), member.endpoint.address)).collect();
-        if addresses.len() < layout.servers.len() {
+        if addresses.len() < names.len() {
             return Err("the list has changed".to_owned());
         }
         let mut names_of_processes = BTreeMap::new();
@@ -191,15 +204,19 @@ impl Commit {
                 let of_pool =
                     offered.filter(|offered| offered.pool == record.pool).map(|offered| offered.version);
                 // The servers may be a restored copy. Their snapshots must never bring this edition into the original.
-                let is_copy = watchers
-                    .values()
-                    .any(|it| it.is_unconfirmed() && !layout.servers.contains_key(it.name()));
+                let is_copy = watchers.values().any(|it| it.is_unconfirmed() && !names.contains(it.name()));
                 let pool = if is_copy { edition.pool_of_copy(self.change) } else { record.pool.clone() };
                 (pool, of_pool.fold(record.version, u64::max) + 1)
             }
             None => (format!("{:016x}", self.change), 1),
         };
-        let record = Record { pool, version, layout: layout.clone(), addresses };
+        let record = Record {
+            pool,
+            version,
+            layout: layout.clone(),
+            addresses,
+            moving: moving.cloned().map(Box::new),
+        };
         let decider = members[0].listed.id.clone();
         let lacks_key =
             |watcher: &&&Watcher| watcher.report.as_ref().is_ok_and(|report| report.record.key.is_none());
@@ -208,8 +225,8 @@ impl Commit {
                 involved,
                 Edition { record: record.clone(), change: self.change, phase: Phase::Accepted { sources } },
             ),
-            (Some(_), None) => (Vec::new(), Edition::of_format_1(record.clone())),
-            (Some(watcher), Some(_)) => {
+            (Some(_), None) if moving.is_none() => (Vec::new(), Edition::of_format_1(record.clone())),
+            (Some(watcher), _) => {
                 return Err(format!(
                     "a commit needs the keys `~ringway:*`, which the proxy's user at {} lacks",
                     watcher.name()
@@ -248,11 +265,13 @@ impl Commit {
             match (write, outcome) {
                 (Write::Offer, _) if own_offer && !*is_sent => _ = writes.pop_front(),
                 (Write::Decide(edition), _) if has_edition(watcher, edition) && !*is_sent => {
+                    let is_admission_in_move =
+                        edition.record.moving.is_some() && matches!(self.order, Order::Admit(_));
                     let stamp = edition.stamp();
                     if edition.phase == Phase::Format1 && matches!(self.order, Order::Place { .. }) {
                         keeper.trust_first_members(edition, watchers);
                     }
-                    self.stage = Stage::Completing(stamp);
+                    self.stage = if is_admission_in_move { Stage::Done } else { Stage::Completing(stamp) };
                     return Ok(());
                 }
                 (_, Some(Outcome::Refused(problem))) | (Write::Offer, Some(Outcome::Unknown(problem))) => {
@@ -271,10 +290,19 @@ impl Commit {
         Ok(())
     }
 
+    /// Whether an edition is a step of the move that this commit begins.
+    fn begins(&self, edition: &Edition) -> bool {
+        matches!(&self.order, Order::Place { layout, moving: Some(_), .. } if *layout == edition.record.layout)
+    }
+
     fn complete(&self, keeper: &Keeper, watchers: &Watchers, is_late: bool) -> Progress {
-        let Stage::Completing(stamp) = self.stage else { return Ok(None) };
+        let Stage::Completing(stamp) = self.stage else {
+            return Ok(matches!(self.stage, Stage::Done).then_some(()));
+        };
         let incomplete = |text: String| Err(CommitError::Incomplete(text));
         match keeper.in_force.as_ref().filter(|edition| edition.record.version >= stamp.version) {
+            // The steps of a move follow its commit at once.
+            Some(edition) if edition.record.version > stamp.version && self.begins(edition) => Ok(Some(())),
             Some(edition) if edition.stamp() != stamp => {
                 incomplete("another commit has replaced this one".to_owned())
             }
@@ -295,10 +323,8 @@ impl Keeper {
     pub(crate) fn is_any_member_behind(&self, edition: &Edition, watchers: &Watchers) -> bool {
         let mut members = watchers.values().filter(|watcher| edition.record.has_member(watcher.name()));
         members.any(|member| {
-            matches!(
-                self.standing(member, edition),
-                Standing::Outdated | Standing::Holding | Standing::Forgetful
-            )
+            let standing = self.standing(member, edition);
+            standing.needs_repair() && standing != Standing::Behind
         })
     }
 
@@ -310,6 +336,19 @@ impl Keeper {
             state.known = Some(Known { history, stamp: edition.stamp(), is_offer: true, is_in_force: false });
         }
     }
+}
+
+/// The edition for a server that has lost its data. The target of a move gets one from before its copies, so the source
+/// takes those partitions back.
+fn admitted_edition(keeper: &Keeper, server: &Watcher, edition: &Edition) -> Edition {
+    let mut admitted = edition.clone();
+    let is_lost =
+        |state: &&Move| state.is_missing_at(server.name(), 0) && !keeper.has_kept_data(server, edition);
+    if let Some(state) = edition.record.moving.as_deref().filter(is_lost) {
+        admitted.record.version = state.copied_in - 1;
+        admitted.record.moving = Some(Move { stamps: state.stamps.clone(), ..state.reverted(None) }.into());
+    }
+    admitted
 }
 
 /// The job for a write. `None` if the server's record is not what the commit was planned for.

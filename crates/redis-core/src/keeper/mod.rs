@@ -25,8 +25,9 @@ use ringway_topology::{NodeId, Weight};
 pub(crate) use self::access::Origin;
 pub use self::commit::CommitError;
 pub(crate) use self::commit::{Commit, Order};
-pub(crate) use self::repair::is_undecided;
+pub(crate) use self::repair::{is_undecided, store};
 pub(crate) use self::standing::Standing;
+use crate::mover::Move;
 use crate::probe::{Io, Tick};
 use crate::record::{Edition, Offer, Phase, Record, Stamp};
 use crate::watcher::{Outcome, Watcher};
@@ -53,6 +54,8 @@ pub(crate) struct Keeper {
     skipped_sources: BTreeSet<String>,
     /// A client needs `FUNCTION`, so a record in a library must move to the key.
     pub(crate) needs_functions: bool,
+    /// The members of the last move that this proxy may use. They stay confirmed if no listed server is left after it.
+    followed: BTreeMap<String, SocketAddr>,
 }
 
 struct SeenOffer {
@@ -95,6 +98,25 @@ impl Keeper {
         self.accepted.as_ref().map(|(edition, _)| edition).or(self.in_force.as_ref())
     }
 
+    /// The edition in force and its move, unless a commit is replacing it.
+    pub(crate) fn moving(&self) -> Option<(&Edition, &Move)> {
+        let edition = self.in_force.as_ref().filter(|_| self.accepted.is_none())?;
+        Some((edition, edition.record.moving.as_deref()?))
+    }
+
+    /// Whether a job can begin at a server.
+    pub(crate) fn may_begin(&self, io: &mut Io, watcher: &Watcher) -> bool {
+        watcher.is_idle()
+            && self.servers.get(&watcher.listed.id).is_some_and(|state| io.is_due(state.retry_at))
+    }
+
+    /// The result of this proxy's fence with a stamp, in the server's term. The error is a command that it had to do without.
+    pub(crate) fn fence_of(&self, watcher: &Watcher, stamp: Stamp) -> Option<Result<(), &'static str>> {
+        let state = self.servers.get(&watcher.listed.id)?;
+        let missing_right = state.missing_right.map(|(command, _)| command);
+        (state.fenced == Some((stamp, watcher.term.number))).then(|| missing_right.map_or(Ok(()), Err))
+    }
+
     /// Takes what the watchers have seen. At the start, no record counts before all listed servers have been asked.
     pub(crate) fn observe(&mut self, io: &Io, watchers: &mut Watchers, listed: &[Backend]) {
         self.servers.retain(|id, _| watchers.contains_key(id));
@@ -108,6 +130,15 @@ impl Keeper {
         }
         if self.newest().is_some() || watchers.values().all(|watcher| watcher.reported_in.is_some()) {
             self.follow_newest(io.now, watchers, listed);
+        }
+        if let Some(record) = self.in_force.as_ref().map(|it| &it.record).filter(|it| it.moving.is_some()) {
+            let is_used = |(name, address): &(&String, &SocketAddr)| {
+                watchers
+                    .values()
+                    .any(|it| (it.name(), &it.listed.address, it.origin) == (name, *address, Origin::Record))
+            };
+            self.followed =
+                record.addresses.iter().filter(is_used).map(|(name, at)| (name.clone(), *at)).collect();
         }
         let offers: BTreeSet<u64> =
             watchers.values().filter_map(offer_of).map(|offer| offer.change).collect();
@@ -184,8 +215,9 @@ impl Keeper {
     /// The servers that the records name, each with the origin of its address.
     pub(crate) fn recorded_servers(&self, watchers: &Watchers, listed: &[Backend]) -> Vec<(Backend, Origin)> {
         let listed = listed.iter().filter_map(|listed| watchers.get(&listed.id));
+        let listed = listed.flat_map(|watcher| watcher.addresses().map(|at| (watcher.name(), at)));
         let named: Vec<_> =
-            listed.flat_map(|watcher| watcher.addresses().map(|at| (watcher.name(), at))).collect();
+            listed.chain(self.followed.iter().map(|(name, at)| (name.as_str(), *at))).collect();
         let mut servers = Vec::new();
         let mut add = |name: &str, address: &SocketAddr, origin| {
             let (address, weight, metadata) = (*address, Weight::ONE, BTreeMap::new());
@@ -258,8 +290,7 @@ impl Keeper {
     }
 
     fn is_fenced(&self, watcher: &Watcher, edition: &Edition) -> bool {
-        let fenced = self.servers.get(&watcher.listed.id).and_then(|state| state.fenced);
-        fenced == Some((edition.stamp(), watcher.term.number))
+        self.fence_of(watcher, edition.stamp_of(watcher.name())).is_some()
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Keeper, Standing, Watchers, offer_of};
+use crate::mover::Stage;
 use crate::probe::Io;
 use crate::record::{Edition, Offer, Phase, StoredRecord};
 use crate::watcher::{Job, Watcher};
@@ -19,10 +20,18 @@ impl Keeper {
         let (mut jobs, mut is_urgent) = (Vec::new(), has_live_offer || self.accepted.is_some());
         for (id, watcher) in watchers.iter() {
             let standing = self.newest().map(|newest| (newest, self.standing(watcher, newest)));
+            let is_in_step = matches!(standing, Some((_, Standing::Behind)));
             let job = match standing {
                 Some((newest, Standing::Outdated)) => Some(update(watcher, newest)),
+                // Only the mover gives a hold to the target, behind the last keys.
+                Some((newest, Standing::Behind)) => {
+                    let is_hold =
+                        newest.record.moving.as_ref().is_some_and(|state| state.stage == Stage::Held);
+                    (!is_hold || newest.holds(watcher.name())).then(|| store(watcher, newest.clone()))
+                }
+                Some((_, Standing::Incomplete)) => None,
                 Some((newest, Standing::Empty)) if unfenced.iter().any(|name| name == watcher.name()) => {
-                    Some(Job::Fence { stamp: newest.stamp(), is_repeat: false })
+                    Some(Job::Fence { stamp: newest.stamp_of(watcher.name()), is_repeat: false })
                 }
                 Some((newest, Standing::Forgetful)) => {
                     is_urgent = true;
@@ -31,7 +40,7 @@ impl Keeper {
                 Some((newest, Standing::Holding))
                     if !self.is_fenced(watcher, newest) && newest.record.version > 1 =>
                 {
-                    Some(Job::Fence { stamp: newest.stamp(), is_repeat: false })
+                    Some(Job::Fence { stamp: newest.stamp_of(watcher.name()), is_repeat: false })
                 }
                 Some((newest, Standing::Holding)) => {
                     unfenced.is_empty().then(|| store(watcher, newest.with_phase(Phase::Settled)))
@@ -48,7 +57,8 @@ impl Keeper {
             match job {
                 Some(job) if watcher.is_idle() && io.is_due(state.retry_at) => {
                     // Connections may be opened before the hold is written, so an earlier fence does not count.
-                    state.fenced.take_if(|_| !matches!(job, Job::Fence { .. }) && is_behind(watcher));
+                    let keeps_connections = matches!(job, Job::Fence { .. }) || is_in_step;
+                    state.fenced.take_if(|_| !keeps_connections && is_behind(watcher));
                     jobs.push((id.clone(), job));
                 }
                 Some(_) => {}
@@ -108,7 +118,9 @@ impl Keeper {
                 }
                 false => texts.library.is_some() || edition.record.version > 1,
             };
-            return is_needed.then_some(Job::Fence { stamp: edition.stamp(), is_repeat: true });
+            let stamp = edition.stamp_of(watcher.name());
+            return (is_needed && !edition.holds(watcher.name()))
+                .then_some(Job::Fence { stamp, is_repeat: true });
         }
         let key = texts.library.as_ref().and(texts.key.as_ref())?;
         let text = self.needs_functions.then(|| stored.text())?;
@@ -140,7 +152,7 @@ fn update(watcher: &Watcher, newest: &Edition) -> Job {
 }
 
 /// Gives a server an edition.
-pub(super) fn store(watcher: &Watcher, edition: Edition) -> Job {
+pub(crate) fn store(watcher: &Watcher, edition: Edition) -> Job {
     replace(watcher, &StoredRecord::new(watcher.name(), edition))
 }
 

@@ -21,9 +21,20 @@ pub(crate) enum Standing<'a> {
     Named(&'a str),
     /// It is the right server, and has another edition, or only the offer.
     Outdated,
+    /// It has an earlier step of a move, which gives it no key that this edition does not. Its connections stay valid.
+    Behind,
+    /// It is the target of a move, and has lost keys that the source still has. Or its last inspection precedes them.
+    Incomplete,
     /// It has the edition, and takes no connections yet.
     Holding,
     Current,
+}
+
+impl Standing<'_> {
+    /// Whether the keeper is still to bring the server to the edition.
+    pub(crate) fn needs_repair(self) -> bool {
+        matches!(self, Self::Outdated | Self::Behind | Self::Holding | Self::Forgetful)
+    }
 }
 
 /// As many servers belong to one pool as to another.
@@ -32,7 +43,9 @@ pub(super) struct MixedPools;
 
 impl Keeper {
     pub(crate) fn standing<'a>(&self, watcher: &'a Watcher, edition: &Edition) -> Standing<'a> {
-        let Ok(report) = &watcher.report else { return Standing::Unknown };
+        if watcher.report.is_err() {
+            return Standing::Unknown;
+        }
         let has_offer = |stored: &StoredRecord| {
             stored
                 .offer
@@ -44,22 +57,35 @@ impl Keeper {
             Some(StoredRecord { server, edition: Some(own), .. }) => match own {
                 _ if own.record.pool != edition.record.pool => Standing::OfAnotherPool,
                 _ if server != watcher.name() => Standing::Named(server),
-                _ if own.stamp() != edition.stamp() => Standing::Outdated,
+                _ if edition
+                    .record
+                    .moving
+                    .as_ref()
+                    .is_some_and(|it| it.is_missing_at(server, own.record.version)) =>
+                {
+                    Standing::Incomplete
+                }
+                _ if own.stamp() != edition.stamp() => {
+                    let has_same_keys = own.is_in_force() && own.stamp_of(server) == edition.stamp_of(server);
+                    if has_same_keys { Standing::Behind } else { Standing::Outdated }
+                }
                 _ if own.is_in_force() => Standing::Current,
                 _ => Standing::Holding,
             },
-            _ => {
-                let known = self.servers.get(&watcher.listed.id).and_then(|state| state.known.as_ref());
-                let known = known.filter(|known| !known.is_offer || known.stamp == edition.stamp());
-                let has_kept_data =
-                    known.is_some_and(|known| !known.history.is_empty() && known.history == report.history);
-                if has_kept_data && edition.record.has_member(watcher.name()) {
-                    Standing::Forgetful
-                } else {
-                    Standing::Empty
-                }
-            }
+            // A record that is written back could end a hold unnoticed.
+            _ if edition.record.moving.is_some() => Standing::Empty,
+            _ if self.has_kept_data(watcher, edition) => Standing::Forgetful,
+            _ => Standing::Empty,
         }
+    }
+
+    /// Whether a member without a record has the history under which it had one.
+    pub(super) fn has_kept_data(&self, watcher: &Watcher, edition: &Edition) -> bool {
+        let Ok(report) = &watcher.report else { return false };
+        let known = self.servers.get(&watcher.listed.id).and_then(|state| state.known.as_ref());
+        let known = known.filter(|known| !known.is_offer || known.stamp == edition.stamp());
+        known.is_some_and(|known| !known.history.is_empty() && known.history == report.history)
+            && edition.record.has_member(watcher.name())
     }
 }
 
@@ -99,7 +125,13 @@ mod tests {
     fn edition(pool: &str, version: u64) -> Edition {
         let (placement, hash, together, spread_databases, servers) = Default::default();
         let layout = Layout { placement, hash, together, spread_databases, servers };
-        Edition::of_format_1(Record { pool: pool.to_owned(), version, layout, addresses: BTreeMap::new() })
+        Edition::of_format_1(Record {
+            pool: pool.to_owned(),
+            version,
+            layout,
+            addresses: BTreeMap::new(),
+            moving: None,
+        })
     }
 
     #[test]

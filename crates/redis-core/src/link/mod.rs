@@ -33,6 +33,9 @@ use crate::scripts::{SCRIPTS_MAX, Scripts};
 /// A connection that is to end has this long for each reply that its server owes.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// Pause between two orders to end a blocking command.
+const UNBLOCK_INTERVAL: Duration = Duration::from_millis(20);
+
 /// What a link is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -51,7 +54,7 @@ pub struct Conditions<'a> {
     pub now: Duration,
     /// `None` if the server has left the map.
     pub server: Option<&'a ServerFacts>,
-    /// The edition by which the queued commands are routed.
+    /// The edition by which the queued commands are routed: that of the server, or of the pool if the server has left.
     pub stamp: Option<Stamp>,
     /// Subscribers do without a server that is down, unless all are.
     pub is_any_server_usable: bool,
@@ -74,6 +77,8 @@ pub enum Output<R> {
     Fail(R, Failure),
     /// The connection broke while the server owed the reply to this read. The reply may have been too long for the server.
     Suspect(Bytes),
+    /// Send `CLIENT UNBLOCK` with this id and `ERROR` to the server, on a link for [`Purpose::Rescue`].
+    Unblock(i64),
     /// The server does not have the client's watches or subscriptions. The link is closed.
     LoseState,
     /// The subscriber does without this server for now. The link is closed.
@@ -112,6 +117,8 @@ struct Connection {
     silent_since: Duration,
     /// The connection ends when its server has answered.
     is_finishing: bool,
+    /// When the server may next be told to end a blocking command.
+    unblock_at: Duration,
     /// The serials of the scripts that it has loaded.
     scripts: BTreeSet<u64>,
 }
@@ -284,6 +291,7 @@ impl<R: Recipient> Link<R> {
             greeted,
             silent_since: conditions.now,
             is_finishing: false,
+            unblock_at: Duration::ZERO,
             scripts: BTreeSet::new(),
         };
         (self.connection, self.refused_since, self.needs_reset) = (Some(connection), None, false);
@@ -419,6 +427,10 @@ impl<R: Recipient> Link<R> {
             },
         };
         if must_finish && !std::mem::replace(&mut connection.is_finishing, true) {
+            let is_held = conditions.server.is_some_and(|server| server.held_since.is_some());
+            if is_held && is_blocked && owed.is_some_and(|first| first.effect != Effect::Wait) {
+                self.queue.unblocked_after = Some(now.saturating_sub(connection.silent_since));
+            }
             connection.silent_since = now;
             // Commands that a node redirects must not be overtaken by later ones.
             if conditions.is_cluster {
@@ -426,6 +438,11 @@ impl<R: Recipient> Link<R> {
             } else {
                 self.queue.close_after_sent()
             }
+        }
+        // The order can overtake the command, so it is repeated.
+        if self.queue.unblocked_after.is_some() && now >= connection.unblock_at {
+            connection.unblock_at = now + UNBLOCK_INTERVAL;
+            self.outputs.extend(connection.greeted.id.map(Output::Unblock));
         }
         match connection.is_finishing {
             _ if self.queue.is_closed() => Some(Reason::Misdirected),
@@ -461,13 +478,14 @@ impl<R: Recipient> Link<R> {
 }
 
 /// The one server that has all keys of a command or a transaction, after the routing has changed. `None` if there is no
-/// such server, or if a command has no keys and so may have been meant for the former one.
+/// such server, or if a command has no keys and so may have been meant for the former one. Such a command stays at the
+/// `former` server if it writes nothing, and if that server is a member of the move that has changed the routing.
 pub fn route_again(
     commands: &[u8],
-    table: &CommandTable,
+    (table, former): (&CommandTable, Option<usize>),
     server_of: impl Fn(&[u8]) -> usize,
 ) -> Option<usize> {
-    let (mut servers, mut is_routable) = (BTreeSet::new(), true);
+    let (mut servers, mut is_routable, mut has_only_harmless) = (BTreeSet::new(), true, true);
     request::for_each(commands, |request| {
         let (command, mut has_key) = (table.find(request), false);
         command.inspect(|command| {
@@ -478,7 +496,10 @@ pub fn route_again(
             });
         });
         let is_frame = request.has_word(0, "MULTI") || request.has_word(0, "EXEC");
+        let is_harmless =
+            command.is_some_and(|command| matches!(command.effect, Effect::Read | Effect::Publish));
+        has_only_harmless &= is_harmless && !has_key;
         is_routable &= is_frame || (has_key && command.is_some_and(|command| !command.has_hidden_keys));
     });
-    servers.pop_first().filter(|_| is_routable && servers.is_empty())
+    servers.pop_first().filter(|_| is_routable && servers.is_empty()).or(former.filter(|_| has_only_harmless))
 }

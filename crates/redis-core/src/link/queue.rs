@@ -1,9 +1,10 @@
 //! The commands of one connection that have no reply yet, and what becomes of them when the connection ends.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use ringway_resp::command::Effect;
+use ringway_resp::command::{Effect, with_shorter_wait};
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
@@ -89,6 +90,8 @@ pub(super) struct CommandQueue<R> {
     pub(super) released: VecDeque<(R, Vec<u8>)>,
     /// The server has answered `NOSCRIPT`, so what the connection has loaded is void.
     pub(super) has_lost_script: bool,
+    /// The proxy ends the first command's wait for a hold, after it has waited for this long.
+    pub(super) unblocked_after: Option<Duration>,
     /// Set when the connection is to end: no bytes after this position are written.
     write_end: Option<usize>,
 }
@@ -141,6 +144,7 @@ impl<R> Default for CommandQueue<R> {
             refused,
             released,
             has_lost_script: false,
+            unblocked_after: None,
             write_end: None,
         }
     }
@@ -158,7 +162,7 @@ impl<R: Recipient> CommandQueue<R> {
     #[inline(always)]
     pub(super) fn put_back(&mut self, waiter: Waiter<R>, command: &[u8]) {
         self.bytes.extend_from_slice(command);
-        self.waiters.push_back(waiter);
+        self.waiters.push_back(Waiter { bytes: command.len(), ..waiter });
     }
 
     /// Queues a harmless command that only the open connection needs.
@@ -298,6 +302,12 @@ impl<R: Recipient> CommandQueue<R> {
         self.write_end = self.write_end.map(|end| end.saturating_sub(bytes));
         let Dropped { has_refusal, error, .. } = std::mem::take(&mut self.dropped);
         let waiter = self.waiters.pop_front().ok_or(UnexpectedReply)?;
+        if let Some(waited) =
+            self.unblocked_after.take().filter(|_| may_repeat && reply.0.starts_with(b"-UNBLOCKED"))
+        {
+            self.refused.push((waiter, with_shorter_wait(&self.bytes.split_to(bytes), waited).into()));
+            return Ok(None);
+        }
         let is_transaction = dropped_replies > 0;
         let results = || [reply].into_iter().chain(reply.items().take_while(|_| is_transaction));
         self.has_lost_script |=
@@ -393,7 +403,7 @@ impl<R: Recipient> CommandQueue<R> {
     /// Empties the queue, and forgets its connection.
     pub(super) fn take_all(&mut self) -> Vec<(Waiter<R>, Bytes)> {
         let mut bytes = std::mem::take(&mut self.bytes).freeze();
-        (self.written, self.dropped, self.write_end) = Default::default();
+        (self.written, self.dropped, self.write_end, self.unblocked_after) = Default::default();
         let take = |waiter: Waiter<R>| {
             let command = bytes.split_to(waiter.bytes);
             (waiter, command)

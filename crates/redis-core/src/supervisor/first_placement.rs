@@ -1,17 +1,19 @@
 //! The first placement, which needs no operator if the settings find the keys that the servers hold already.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringway_control::backends::Backend;
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_resp::keys::KeyRules;
-use ringway_topology::NodeId;
+use ringway_topology::{ClusterSettings, NodeId};
 
 use super::{Output, Supervisor};
 use crate::findings;
 use crate::keeper::{CommitError, Order};
 use crate::layout::Layout;
 use crate::probe::Endpoint;
+use crate::record::Record;
 use crate::watcher::{TroubleKind, Watcher};
 
 /// Pause between two searches for misplaced keys, while the first placement is refused.
@@ -24,12 +26,25 @@ const NAMED_SERVERS_MAX: usize = 5;
 /// The order to compare a sample of the stored keys with a placement.
 #[derive(Debug, Clone)]
 pub struct KeyCheck {
+    /// How partitions get their servers.
+    pub placement: ClusterSettings,
     /// The rules of the placement.
     pub rules: KeyRules,
     /// The servers of the placement.
     pub members: Vec<Backend>,
-    /// Each server to ask, with the databases that have keys.
-    pub servers: Vec<(NodeId, Endpoint, Vec<u32>)>,
+    /// The servers to ask.
+    pub servers: Vec<KeyCounts>,
+}
+
+/// A server whose keys are to be examined.
+#[derive(Debug, Clone)]
+pub struct KeyCounts {
+    /// Its name.
+    pub id: NodeId,
+    /// Its primary.
+    pub endpoint: Endpoint,
+    /// The number of keys in each database that has some, without the record.
+    pub keys: BTreeMap<u8, u64>,
 }
 
 /// What a supervisor has found at its start.
@@ -39,8 +54,10 @@ pub struct Survey {
     pub servers: Vec<String>,
     /// The version of the record, if the servers have one.
     pub version: Option<u64>,
-    /// The comparison with the placement that would be in force.
-    pub check: KeyCheck,
+    /// The comparison with the placement that would be in force. `None` while keys are moving.
+    pub check: Option<KeyCheck>,
+    /// The digest whose commit deletes the keys that the layout in force hides.
+    pub sweep_digest: Option<String>,
 }
 
 #[derive(Default)]
@@ -56,6 +73,10 @@ pub(super) struct FirstPlacement {
 }
 
 impl FirstPlacement {
+    pub(super) fn has_misplaced_keys(&self) -> bool {
+        self.misplaced.is_some()
+    }
+
     pub(super) fn take_result(&mut self, now: Duration, result: Result<Option<String>, String>) {
         (self.is_checking, self.is_allowed) = (false, result == Ok(None));
         self.retry_at = now + if result.is_ok() { CHECK_INTERVAL } else { RETRY_PAUSE };
@@ -78,7 +99,16 @@ impl Supervisor {
         self.has_asked_all().then(|| Survey {
             servers: self.watchers.values().filter_map(describe_keys).collect(),
             version: self.keeper.newest().map(|newest| newest.record.version),
-            check: self.key_check(),
+            check: self
+                .keeper
+                .newest()
+                .is_none_or(|newest| newest.record.moving.is_none())
+                .then(|| self.key_check()),
+            sweep_digest: self
+                .keeper
+                .in_force
+                .as_ref()
+                .map(|edition| findings::sweep_digest(&self.settings.pool, edition)),
         })
     }
 
@@ -103,7 +133,10 @@ impl Supervisor {
         let first = &mut self.first_placement;
         let is_checked = first.checked.as_ref() == Some(&self.wanted);
         if std::mem::take(&mut first.is_allowed) && is_checked {
-            self.begin_commit(Order::Place { layout: self.wanted.clone(), replaces: None }, None);
+            self.begin_commit(
+                Order::Place { layout: self.wanted.clone(), moving: None, replaces: None },
+                None,
+            );
         } else if !first.is_checking && (!is_checked || self.io.is_due(first.retry_at)) {
             first.misplaced.take_if(|_| !is_checked);
             (first.checked, first.is_checking) = (Some(self.wanted.clone()), true);
@@ -143,9 +176,10 @@ impl Supervisor {
         }
         if let Some(misplaced) = &self.first_placement.misplaced {
             let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
-            let remedy = format!(
-                "set the placement that has put them there, or run `ringway commit {digest}` to go on without these keys"
-            );
+            let commit = self.move_offer(&digest).unwrap_or_else(|obstacle| {
+                format!("run `ringway commit {digest}` to go on without these keys; a move is not possible: {obstacle}")
+            });
+            let remedy = format!("set the placement that has put them there, or {commit}");
             let fault = format!("the servers hold keys already: {misplaced}");
             return Some(
                 Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy).with_digest(digest),
@@ -162,25 +196,33 @@ impl Supervisor {
     }
 
     fn key_check(&self) -> KeyCheck {
-        let (rules, members) = match self.keeper.newest() {
-            Some(newest) => (newest.record.layout.rules(), newest.record.members()),
-            None => (self.settings.keys.clone(), self.listed.clone()),
+        let (own, record) = (&self.settings.placement, self.keeper.newest().map(|newest| &newest.record));
+        KeyCheck {
+            placement: record.and_then(|record| record.layout.settings(own)).unwrap_or_else(|| own.clone()),
+            rules: record.map_or_else(|| self.settings.keys.clone(), |record| record.layout.rules()),
+            members: record.map_or_else(|| self.listed.clone(), Record::members),
+            servers: self.watchers.values().filter_map(Watcher::key_counts).collect(),
+        }
+    }
+}
+
+impl Watcher {
+    pub(super) fn key_counts(&self) -> Option<KeyCounts> {
+        let report = self.report.as_ref().ok()?;
+        let count = |(database, keys): (&u32, &u64)| {
+            let keys = keys.saturating_sub(u64::from(*database == 0 && report.record.has_key()));
+            u8::try_from(*database).ok().zip(Some(keys).filter(|keys| *keys > 0))
         };
-        let server = |watcher: &Watcher| {
-            let databases = watcher.report.as_ref().ok()?.keys.keys().copied().collect();
-            Some((watcher.listed.id.clone(), watcher.endpoint.clone(), databases))
-        };
-        KeyCheck { rules, members, servers: self.watchers.values().filter_map(server).collect() }
+        let keys = report.keys.iter().filter_map(count).collect();
+        Some(KeyCounts { id: self.listed.id.clone(), endpoint: self.endpoint.clone(), keys })
     }
 }
 
 fn describe_keys(watcher: &Watcher) -> Option<String> {
-    let report = watcher.report.as_ref().ok()?;
-    let own_keys = |database: u32| u64::from(database == 0 && report.record.has_key());
-    let counts =
-        report.keys.iter().map(|(database, keys)| (database, keys.saturating_sub(own_keys(*database))));
-    let counts: Vec<String> = counts
-        .filter(|(_, keys)| *keys > 0)
+    let counts: Vec<String> = watcher
+        .key_counts()?
+        .keys
+        .iter()
         .map(|(database, keys)| format!("{keys} in database {database}"))
         .collect();
     let keys = if counts.is_empty() { "no keys".to_owned() } else { format!("keys: {}", counts.join(", ")) };

@@ -2,6 +2,7 @@
 //! address of its primary, whatever the list says.
 
 mod first_placement;
+mod moves;
 mod publish;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,13 +14,15 @@ use ringway_reason::finding::Finding;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::first_placement::FirstPlacement;
-pub use self::first_placement::{KeyCheck, Survey};
+pub use self::first_placement::{KeyCheck, KeyCounts, Survey};
+use self::moves::Moves;
 use self::publish::Published;
 use crate::cluster::Cluster;
 use crate::facts::Facts;
 use crate::findings::{self, Usage};
 use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Standing, Watchers};
 use crate::layout::Layout;
+use crate::mover::{Mover, Preview, Wish};
 use crate::probe::{Ask, AskFailure, Channel, Exchange, Io};
 use crate::record::Edition;
 use crate::settings::Settings;
@@ -40,8 +43,14 @@ pub enum Input {
     Replies(Channel, Result<Exchange, AskFailure>),
     /// The result of an [`Output::CheckKeys`]: a description of the misplaced keys, if there are any.
     KeysChecked(Result<Option<String>, String>),
+    /// The result of an [`Output::Preview`].
+    Previewed(Box<Preview>),
     /// An operator commits the change with this digest. The number returns in [`Output::Committed`].
     Commit(u64, String),
+    /// Like [`Self::Commit`], but the keys move to their new servers. The result comes when the move has begun.
+    Move(u64, String),
+    /// An operator pauses the move, or resumes it. The number returns in [`Output::Committed`].
+    Pause(u64, bool),
     /// A connection has found something else than the facts say, so the servers are inspected soon.
     Doubt,
     /// A client sends `FUNCTION`, so the record must leave the function library.
@@ -54,13 +63,17 @@ pub enum Input {
 pub enum Output {
     /// Send commands to a server or a sentinel.
     Ask(Ask),
+    /// Reset the connection of a transfer's channel, and drop its open question.
+    Close(Channel),
     /// Examine a sample of the stored keys.
     CheckKeys(KeyCheck),
+    /// Fill this preview with samples of the stored keys.
+    Preview(Box<Preview>),
     /// Give the workers new facts, or the reason why no key can be served.
     Facts(Result<Arc<Facts>, String>),
     /// Show these findings in place of the earlier ones.
     Findings(Vec<Finding>),
-    /// Answer an [`Input::Commit`].
+    /// Answer an operator's order.
     Committed(u64, Result<(), CommitError>),
 }
 
@@ -81,10 +94,19 @@ pub struct Supervisor {
     keeper: Keeper,
     /// The commit under way, with the number of the operator's order. The first placement has none.
     commit: Option<(Commit, Option<u64>)>,
-    orders: VecDeque<(u64, String)>,
+    orders: VecDeque<(u64, Request)>,
+    mover: Mover,
+    moves: Moves,
     first_placement: FirstPlacement,
     usage: Usage,
     published: Published,
+}
+
+/// An operator's order that waits for the one before it.
+enum Request {
+    Commit(String),
+    Move(String),
+    Pause(bool),
 }
 
 impl Supervisor {
@@ -103,6 +125,8 @@ impl Supervisor {
             keeper: Keeper::default(),
             commit: None,
             orders: VecDeque::new(),
+            mover: Mover::new(seed),
+            moves: Moves::default(),
             first_placement: FirstPlacement::default(),
             usage: Usage::default(),
             published: Published::default(),
@@ -122,7 +146,13 @@ impl Supervisor {
             Input::List(observation) => self.take_list(observation),
             Input::Replies(channel, result) => _ = self.io.results.insert(channel, result),
             Input::KeysChecked(result) => self.first_placement.take_result(now, result),
-            Input::Commit(number, digest) => self.orders.push_back((number, digest)),
+            Input::Commit(number, digest) => self.orders.push_back((number, Request::Commit(digest))),
+            Input::Previewed(preview) => self.moves.take_preview(now, preview),
+            Input::Move(number, digest) => {
+                self.moves.expire_preview();
+                self.orders.push_back((number, Request::Move(digest)));
+            }
+            Input::Pause(number, is_paused) => self.orders.push_back((number, Request::Pause(is_paused))),
             Input::Doubt => self.watchers.values_mut().for_each(Watcher::hurry),
             Input::FunctionsNeeded => self.keeper.needs_functions = true,
             Input::Usage(usage) => self.usage = usage,
@@ -171,15 +201,16 @@ impl Supervisor {
         } else if self.settings.has_record() {
             self.keeper.observe(&self.io, &mut self.watchers, &self.listed);
         }
-        self.io.results.clear();
         if self.watch_servers() {
             // New watchers begin in a tick of their own, before anything is decided without them.
             return self.tick();
         }
+        self.update_plans();
         self.take_orders();
         if self.settings.has_record() && !self.settings.is_read_only {
             self.change_record();
         }
+        self.io.results.clear();
         self.publish();
         self.watchers.values_mut().for_each(|watcher| watcher.act(&mut self.io, &self.settings));
     }
@@ -208,13 +239,28 @@ impl Supervisor {
     }
 
     fn take_orders(&mut self) {
+        let is_examining =
+            self.moves.is_previewing() || self.watchers.values().any(|it| it.reported_in.is_none());
         while self.commit.is_none()
-            && let Some((number, digest)) = self.orders.pop_front()
+            && !self.moves.has_wish()
+            && !(is_examining && matches!(self.orders.front(), Some((_, Request::Move(_)))))
+            && let Some((number, request)) = self.orders.pop_front()
         {
-            match self.read_order(&digest) {
-                Ok(Some(order)) => self.begin_commit(order, Some(number)),
-                result => self.io.outputs.push_back(Output::Committed(number, result.map(drop))),
-            }
+            let refusal = |problem| Err(CommitError::Refused(problem));
+            let result = match request {
+                Request::Commit(digest) => match self.read_order(&digest) {
+                    Ok(Some(order)) => {
+                        self.begin_commit(order, Some(number));
+                        None
+                    }
+                    result => Some(result.map(drop)),
+                },
+                Request::Move(digest) => self.order_move(number, &digest).err().map(refusal),
+                Request::Pause(is_paused) => {
+                    self.order_wish(number, Wish::Paused(is_paused)).err().map(refusal)
+                }
+            };
+            self.io.outputs.extend(result.map(|result| Output::Committed(number, result)));
         }
     }
 
@@ -232,6 +278,7 @@ impl Supervisor {
             self.commit = None;
             self.io.is_due(self.io.now + Duration::from_millis(1));
         }
+        self.move_keys();
         let own_change = self.commit.as_ref().map(|(commit, _)| commit.change);
         self.keeper.repair(&mut self.io, &mut self.watchers, own_change);
     }
@@ -255,11 +302,28 @@ impl Supervisor {
             }
         }
         let has_layout = self.settings.has_record() && !self.listed.is_empty();
-        if has_layout && digest == findings::layout_digest(pool, in_force, &self.wanted) {
+        if in_force.is_some_and(|edition| {
+            edition
+                .record
+                .moving
+                .as_ref()
+                .is_some_and(|state| digest == findings::turn_digest(pool, edition, state))
+        }) {
+            return Err(CommitError::Refused(
+                "keys are moving, so only a commit with `--move` can change the layout".to_owned(),
+            ));
+        }
+        let is_moving = in_force.is_some_and(|edition| edition.record.moving.is_some());
+        if has_layout && !is_moving && digest == findings::layout_digest(pool, in_force, &self.wanted) {
             return Ok(Some(Order::Place {
                 layout: self.wanted.clone(),
+                moving: None,
                 replaces: in_force.map(Edition::stamp),
             }));
+        }
+        if let Some(edition) = in_force.filter(|it| !is_moving && digest == findings::sweep_digest(pool, it))
+        {
+            return self.sweep_order(edition).map(Some).map_err(CommitError::Refused);
         }
         let is_meant = |watcher: &&Watcher| {
             in_force.is_some_and(|edition| {

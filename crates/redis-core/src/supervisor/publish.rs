@@ -11,7 +11,7 @@ use ringway_resp::keys::{DATABASES, DATABASES_MAX};
 use super::{Output, Supervisor};
 use crate::facts::{Facts, RecordFacts, RecordPlace, ServerFacts, Verdict};
 use crate::keeper::Standing;
-use crate::record::{Edition, Phase};
+use crate::record::Phase;
 use crate::watcher::{TroubleKind, Watcher};
 use crate::{cluster, findings};
 
@@ -46,7 +46,7 @@ impl Supervisor {
             _ if self.settings.is_cluster => self.cluster.finding(now),
             _ if self.keeper.has_mixed_pools => Some(findings::of_mixed_pools()),
             _ if self.keeper.accepted.is_some() => None,
-            Some(in_force) => findings::of_layout(pool, in_force, &self.wanted, &self.usage),
+            Some(in_force) => self.routing_problem(in_force).or_else(|| self.layout_finding(in_force)),
             None if self.settings.has_record() && !self.settings.is_read_only => {
                 self.first_placement_finding()
             }
@@ -80,6 +80,7 @@ impl Supervisor {
             self.published.facts = Some(facts.clone());
             self.io.outputs.push_back(Output::Facts(facts));
         }
+        all.extend(self.move_findings());
         all.extend(self.lasting_findings());
         if all != self.published.findings {
             self.published.findings.clone_from(&all);
@@ -125,7 +126,7 @@ impl Supervisor {
         let is_in_map = |listed: &&Backend| self.watchers.get(&listed.id).is_some_and(cluster::is_in_map);
         let mut members = in_force.map_or_else(
             || self.listed.iter().filter(is_in_map).cloned().collect(),
-            |edition| edition.record.members(),
+            |edition| self.members_of(edition),
         );
         let (mut servers, mut databases) = (BTreeMap::new(), None::<u16>);
         for member in &mut members {
@@ -139,10 +140,22 @@ impl Supervisor {
         let databases = databases.or(before.map(|facts| facts.databases)).unwrap_or(DATABASES.into());
         Some(Ok(Facts {
             commands: Arc::clone(commands),
-            rules: in_force
-                .map_or_else(|| self.settings.keys.clone(), |edition| edition.record.layout.rules()),
+            rules: match (self.moves.plan(), in_force) {
+                (Some(plan), _) => plan.common_rules(),
+                (None, Some(edition)) => edition.record.layout.rules(),
+                (None, None) => self.settings.keys.clone(),
+            },
             members,
-            stamp: in_force.map(Edition::stamp),
+            stamp: servers.values().filter_map(|server| server.stamp).max(),
+            moving: self.move_facts(),
+            switching_since: in_force.and_then(|edition| {
+                let mut held = servers
+                    .iter()
+                    .filter(|(id, it)| edition.holds(id.as_str()) && it.verdict == Verdict::Usable);
+                held.next()?.1.held_since
+            }),
+            owners: self.moves.routing.as_ref().map(|routing| Arc::clone(&routing.owners)),
+            locator: self.moves.routing.as_ref().and_then(|routing| routing.locator.clone()),
             held_since: self.keeper.accepted.as_ref().map(|(_, since)| *since),
             databases: databases.min(DATABASES_MAX),
             servers,
@@ -177,7 +190,8 @@ impl Supervisor {
                 },
             };
         let is_held = self.keeper.accepted.is_some()
-            || matches!(standing, Some(Standing::Outdated | Standing::Holding));
+            || matches!(standing, Some(Standing::Outdated | Standing::Holding | Standing::Incomplete))
+            || in_force.into_iter().chain(watcher.edition()).any(|edition| edition.holds(watcher.name()));
         let texts = watcher.report.as_ref().ok().map(|report| &report.record);
         let place = match texts.map(|texts| (&texts.key, &texts.library)) {
             Some((None, _)) => RecordPlace::LibraryOnly,
@@ -192,6 +206,7 @@ impl Supervisor {
         ServerFacts {
             verdict,
             held_since: is_held.then(|| former.and_then(|former| former.held_since).unwrap_or(now)),
+            stamp: in_force.map(|edition| edition.stamp_of(watcher.name())),
             address: watcher.endpoint.address,
             process: watcher.term.process.clone(),
             term: watcher.term.number,

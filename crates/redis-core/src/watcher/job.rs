@@ -16,6 +16,8 @@ use crate::record::{self, KEY, LIBRARY, REPLACE_SCRIPT, Stamp};
 const FENCE_GRACE: Duration = Duration::from_millis(1_500);
 /// Pause between two looks at the connections.
 const FENCE_PAUSE: Duration = Duration::from_millis(50);
+/// The same during a move, when proxies notice a hold sooner.
+const FENCE_PAUSE_IN_MOVE: Duration = Duration::from_millis(4);
 /// Where connections cannot be killed, a fence waits this long, which is more than two inspections.
 const BLIND_FENCE_TIME: Duration = Duration::from_secs(3);
 
@@ -46,6 +48,7 @@ pub(super) struct Progress {
     pub(super) job: Job,
     step: Step,
     began: Duration,
+    fence_pause: Duration,
     /// The line of `INFO` with the `master_replid` of the inspection. Empty if the server has none.
     history: String,
     /// A proxy of an earlier version may still be writing, because the user lacks this command.
@@ -92,7 +95,10 @@ impl Progress {
             "" => String::new(),
             id => format!("master_replid:{id}\r"),
         };
-        Self { job, step, began: now, history, missing_right: None }
+        let edition = report.record.stored.as_ref().and_then(|stored| stored.edition.as_ref());
+        let is_moving = edition.is_some_and(|edition| edition.record.moving.is_some());
+        let fence_pause = if is_moving { FENCE_PAUSE_IN_MOVE } else { FENCE_PAUSE };
+        Self { job, step, began: now, fence_pause, history, missing_right: None }
     }
 
     /// The commands of the next step. `kills` come from the last call of [`Self::take`].
@@ -174,7 +180,7 @@ impl Progress {
                 *kills = outdated.filter_map(KillCommand::from_line).collect();
                 match now < self.began + FENCE_GRACE && !is_repeat {
                     _ if kills.is_empty() => done,
-                    true => self.go(Step::List, now + FENCE_PAUSE),
+                    true => self.go(Step::List, now + self.fence_pause),
                     false => self.go(Step::Kill, now),
                 }
             }

@@ -20,7 +20,7 @@ use crate::facts::Commands;
 use crate::keeper::Origin;
 use crate::link::KillCommand;
 use crate::probe::{Address, AskFailure, Endpoint, Exchange, Io, Probe, Tick, is_forbidden};
-use crate::record::{LIBRARY, Stamp, StoredRecord};
+use crate::record::{Edition, LIBRARY, Stamp, StoredRecord};
 use crate::settings::Settings;
 
 /// Pause between two inspections.
@@ -60,6 +60,8 @@ pub(crate) struct Watcher {
     asked: Vec<Question>,
     asked_at: Option<Duration>,
     is_urgent: bool,
+    /// A move shortens the pause between two inspections to this.
+    pub(crate) interval_max: Duration,
     job: Option<RunningJob>,
     /// How the last job has ended, until the keeper takes it.
     pub(crate) outcome: Option<Outcome>,
@@ -120,6 +122,7 @@ impl Watcher {
             asked: Vec::new(),
             asked_at: None,
             is_urgent: false,
+            interval_max: Duration::MAX,
             job: None,
             outcome: None,
         }
@@ -143,6 +146,20 @@ impl Watcher {
     /// The record that the primary has shown last.
     pub(crate) fn stored(&self) -> Option<&StoredRecord> {
         self.report.as_ref().ok()?.record.stored.as_deref()
+    }
+
+    /// The edition in that record.
+    pub(crate) fn edition(&self) -> Option<&Edition> {
+        self.stored()?.edition.as_ref()
+    }
+
+    /// Whether another address can become the primary.
+    pub(crate) fn can_fail_over(&self) -> bool {
+        !matches!(self.primary, PrimaryWatch::Listed)
+    }
+
+    pub(crate) fn has_module(&self, name: &str) -> bool {
+        self.commands.iter().flat_map(|commands| &commands.modules).any(|(own, _)| own == name)
     }
 
     /// Whether the last inspection began in this tick or later.
@@ -227,7 +244,7 @@ impl Watcher {
         }
         let is_urgent = self.is_urgent || self.report.is_err();
         let interval = if is_urgent { URGENT_INSPECTION_INTERVAL } else { INSPECTION_INTERVAL };
-        if self.asked_at.is_none_or(|at| io.is_due(at + interval)) {
+        if self.asked_at.is_none_or(|at| io.is_due(at + interval.min(self.interval_max))) {
             (self.asked, self.asked_at, self.is_urgent) = (self.questions(settings), Some(io.now), false);
             self.needs_eval &= !self.asked.contains(&Question::Eval);
             let commands = self.asked.iter().map(|question| question.command(settings)).collect();
@@ -277,7 +294,7 @@ impl Watcher {
             _ if !self.needs_details && self.forbidden.contains(question) => false,
             RecordKey | SavePoints => settings.has_record(),
             RecordLibrary => settings.has_record() && !has_no_library,
-            ReplicaReadOnly => !matches!(self.primary, PrimaryWatch::Listed),
+            ReplicaReadOnly => self.can_fail_over(),
             ClusterInfo | ClusterNodes => settings.is_cluster,
             Commands => self.needs_details,
             Hello | Info | Ping | Libraries | Notifications | Databases => true,

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringway_resp::cluster::ClusterNode;
 use ringway_resp::command::CommandTable;
@@ -13,6 +14,7 @@ use ringway_resp::{Version, write};
 
 use crate::facts::Commands;
 use crate::login::{REPLICA_PROBLEM, check_login, hello, is_primary};
+use crate::mover::CpuReading;
 use crate::probe::{is_forbidden, refusal, text_of};
 use crate::record::{self, StoredRecord};
 use crate::settings::Settings;
@@ -72,6 +74,7 @@ pub(crate) struct Report {
     /// Number of keys in each database that has some.
     pub(crate) keys: BTreeMap<u32, u64>,
     pub(crate) health: Health,
+    pub(crate) cpu: CpuReading,
     pub(crate) has_save_points: bool,
     /// The server would go on taking writes after it has become a replica.
     pub(crate) is_writable_as_replica: bool,
@@ -102,6 +105,8 @@ pub(crate) struct Health {
     pub(crate) evicts: bool,
     /// The memory is full, and no key can be evicted.
     pub(crate) is_full: bool,
+    /// What is left of `maxmemory`. `None` without a limit.
+    pub(crate) free_bytes: Option<u64>,
     /// The server has reached `maxclients`.
     pub(crate) refuses_clients: bool,
     /// The last snapshot, or the last write to the append-only file, has failed.
@@ -139,6 +144,14 @@ impl Trouble {
     pub(super) fn new(kind: TroubleKind, problem: impl Into<String>) -> Self {
         Self { kind, problem: problem.into() }
     }
+}
+
+fn cpu_reading(info: &str) -> Option<CpuReading> {
+    let seconds = |name| Duration::try_from_secs_f64(info_field(info, name)?.parse().ok()?).ok();
+    Some(CpuReading {
+        at: Duration::from_micros(info_field(info, "server_time_usec")?.parse().ok()?),
+        used: seconds("used_cpu_sys_main_thread")?.saturating_add(seconds("used_cpu_user_main_thread")?),
+    })
 }
 
 /// The reply to `INFO` of a server that has loaded its data.
@@ -192,6 +205,7 @@ impl Answers {
                 .map(|(database, keys, _)| (database, keys))
                 .collect(),
             health: self.health(&info).map_err(refusing)?,
+            cpu: cpu_reading(&info).unwrap_or_default(),
             databases: setting(Question::Databases)
                 .and_then(|count| count.parse::<u64>().ok())
                 .map(|count| u16::try_from(count).unwrap_or(u16::MAX)),
@@ -216,6 +230,7 @@ impl Answers {
             is_cluster_down: info_field(&cluster, "cluster_state") == Some("fail"),
             evicts: limit > 0 && policy.starts_with("allkeys"),
             is_full: limit > 0 && !can_evict && counted_memory > limit,
+            free_bytes: (limit > 0).then(|| limit.saturating_sub(counted_memory)),
             refuses_clients: (1..=number("connected_clients") + number("cluster_connections"))
                 .contains(&number("maxclients")),
             cannot_save: ["rdb_last_bgsave_status", "aof_last_write_status"].map(field).contains(&"err"),

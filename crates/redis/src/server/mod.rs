@@ -36,6 +36,8 @@ pub(crate) struct Server {
     shared: [[OnceCell<Rc<Link>>; 2]; DATABASES_MAX as usize],
     /// Connections that clients have borrowed and returned, with the time of the return.
     spare: RefCell<Vec<(Rc<Link>, Instant)>>,
+    /// The connection that ends blocking commands. No hold stops it.
+    unblocker: OnceCell<Rc<Link>>,
     all: RefCell<Vec<Weak<Link>>>,
 }
 
@@ -44,6 +46,8 @@ struct Target {
     node: Rc<Node>,
     /// `None` if the server has left the map, or if the pool cannot be served.
     facts: Option<ServerFacts>,
+    /// The ids of the connections whose blocking commands must end for a hold.
+    blocked: RefCell<Vec<i64>>,
 }
 
 /// A connection that one client has for itself. Dropping it closes the connection, which ends what the server does for it.
@@ -57,11 +61,15 @@ pub(crate) struct OwnLink {
 
 impl Server {
     pub(crate) fn new(node: Rc<Node>) -> Self {
-        let (target, shared) = (Target { node, facts: None }, std::array::from_fn(|_| Default::default()));
+        let (target, shared) = (
+            Target { node, facts: None, blocked: RefCell::default() },
+            std::array::from_fn(|_| Default::default()),
+        );
         Self {
             target: Rc::new(RefCell::new(target)),
             shared,
             spare: RefCell::default(),
+            unblocker: OnceCell::new(),
             all: RefCell::default(),
         }
     }
@@ -82,6 +90,7 @@ impl Server {
         let unwatched = || ServerFacts {
             verdict: Verdict::Usable,
             held_since: None,
+            stamp: None,
             address: node.addr,
             process: String::new(),
             term: target.facts.as_ref().map_or(0, |facts| facts.term),
@@ -93,7 +102,7 @@ impl Server {
         let facts = pool.and_then(|pool| {
             pool.servers.get(&node.id).cloned().or_else(|| pool.stamp.is_none().then(unwatched))
         });
-        *target = Target { node, facts };
+        (target.node, target.facts) = (node, facts);
     }
 
     /// The connection that all clients with this dialect share.
@@ -139,7 +148,7 @@ impl Server {
     }
 
     /// Ends spare connections that are old, and lets all others obey the verdict and their timers.
-    pub(crate) fn sweep(&self, view: &View, now: Instant) {
+    pub(crate) fn sweep(&self, worker: &Rc<Worker>, view: &View, now: Instant) {
         self.all.borrow_mut().retain(|link| link.strong_count() > 0);
         let mut spare = self.spare.borrow_mut();
         spare.retain(|(link, _)| !link.is_closed());
@@ -149,6 +158,12 @@ impl Server {
         spare.extract_if(.., |(_, since)| now > *since + SPARE_TIME_MAX).for_each(|(link, _)| link.close());
         drop(spare);
         self.links().iter().for_each(|link| link.follow(view));
+        let blocked = self.target.borrow().blocked.take();
+        for id in blocked {
+            let dialect = Dialect { database: 0, version: Version::Resp2 };
+            let link = self.unblocker.get_or_init(|| self.start_link(worker, dialect, Purpose::Rescue));
+            link.send_own(&write::command(["CLIENT", "UNBLOCK", &id.to_string(), "ERROR"]));
+        }
     }
 
     /// The links whose commands are routed by their keys.

@@ -1,4 +1,4 @@
-//! Commands that wait in the session until the record has changed: during a commit, and before the first `FUNCTION`.
+//! Commands that wait in the session until the record has changed: during a commit or a switch of keys, and before the first `FUNCTION`.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Session {
             Action::Session(kind) => matches!(kind, SessionCommand::Exec | SessionCommand::Watch),
             _ => true,
         };
-        let since = match planner.keys.facts.held_since {
+        let since = match planner.keys.facts.held_since.or(planner.keys.facts.switching_since) {
             Some(since) if is_routed => since,
             _ if command.name == "function" && self.needs_library(call) => {
                 let since = *shared.functions_needed_since.get_or_init(|| shared.now());

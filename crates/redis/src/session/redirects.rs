@@ -1,4 +1,4 @@
-//! Commands that a node of a Redis Cluster has sent elsewhere.
+//! Commands that a node of a Redis Cluster has sent elsewhere, and blocking commands whose keys have moved.
 //!
 //! They go on in the order in which they came back, and the client's further commands wait for all replies. So the commands
 //! for one key keep their order.

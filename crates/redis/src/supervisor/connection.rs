@@ -14,12 +14,21 @@ const REPLY_TIME_MAX: Duration = Duration::from_secs(2);
 /// Longest reply. That of `COMMAND` has some hundred kilobytes.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
+/// The least room for one read.
+const READ_BYTES: usize = 16 << 10;
+/// The limits of time and length on a channel that carries values. A string can have 512 MiB.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
+const TRANSFER_BYTES_MAX: usize = 1 << 30;
+
 /// One channel of the supervisor.
 #[derive(Default)]
 pub(super) struct Connection {
     /// Where the channel has last led.
     endpoint: Option<Endpoint>,
     stream: Option<Box<dyn CheckStream>>,
+    /// The bytes after the last reply. They begin a pushed message.
+    input: Vec<u8>,
+    pub(super) is_transfer: bool,
 }
 
 impl Connection {
@@ -30,6 +39,7 @@ impl Connection {
         if self.endpoint.replace(endpoint.clone()).as_ref() != Some(&endpoint) {
             self.stream = None;
         }
+        self.is_transfer = ask.is_transfer;
         if ask.commands.is_empty() {
             return Ok(Exchange { endpoint, replies: Vec::new() });
         }
@@ -47,6 +57,7 @@ impl Connection {
             CheckOrder { id: ask.server, address: endpoint.address, host: endpoint.host.clone(), round: 0 };
         let stream =
             timeout(REPLY_TIME_MAX, open(connector, &order)).await.map_err(|_| "it cannot be reached")??;
+        self.input.clear();
         Ok(Exchange { endpoint, replies: self.exchange(stream, &ask.commands).await?? })
     }
 
@@ -57,7 +68,8 @@ impl Connection {
         commands: &[Vec<u8>],
     ) -> Result<Result<Vec<Vec<u8>>, AskFailure>, AskFailure> {
         let mut replies = Vec::new();
-        let result = timeout(REPLY_TIME_MAX, send(&mut stream, commands, &mut replies)).await;
+        let time_max = if self.is_transfer { TRANSFER_TIME_MAX } else { REPLY_TIME_MAX };
+        let result = timeout(time_max, self.send(&mut stream, commands, &mut replies)).await;
         Ok(match (result.map_err(|_| "it does not respond")?, replies.first()) {
             (Ok(()), _) => {
                 self.stream = Some(stream);
@@ -69,6 +81,42 @@ impl Connection {
             }
             (Err(problem), _) => Err(problem),
         })
+    }
+
+    async fn send(
+        &mut self,
+        stream: &mut Box<dyn CheckStream>,
+        commands: &[Vec<u8>],
+        replies: &mut Vec<Vec<u8>>,
+    ) -> Result<(), AskFailure> {
+        let broken = |error: std::io::Error| error.to_string();
+        match commands {
+            [long, rest @ ..] if long.len() > READ_BYTES => {
+                stream.write_all(long).await.map_err(broken)?;
+                stream.write_all(&rest.concat()).await.map_err(broken)?;
+            }
+            _ => stream.write_all(&commands.concat()).await.map_err(broken)?,
+        }
+        stream.flush().await.map_err(broken)?;
+        let bytes_max = if self.is_transfer { TRANSFER_BYTES_MAX } else { REPLY_BYTES_MAX };
+        let (mut input, mut scanner) = (std::mem::take(&mut self.input), ReplyScanner::default());
+        let (mut start, mut missing) = (0, commands.len());
+        while missing > 0 {
+            if let Some(length) = scanner.scan(&input[start..]).map_err(|error| error.to_string())? {
+                missing -= usize::from(input[start] != b'>');
+                replies.push(input[start..start + length].to_vec());
+                start += length;
+            } else if input.len() > bytes_max {
+                return Err(format!("its reply is longer than {} MiB", bytes_max >> 20));
+            } else {
+                input.reserve(READ_BYTES);
+                if stream.read_buf(&mut input).await.map_err(broken)? == 0 {
+                    return Err("it closes the connection".to_owned());
+                }
+            }
+        }
+        self.input = input[start..].to_vec();
+        Ok(())
     }
 }
 
@@ -90,26 +138,6 @@ async fn open(connector: &CheckConnector, order: &CheckOrder) -> Result<Box<dyn 
     })?;
     // A record whose write has timed out should not arrive minutes later.
     socket.set_zero_linger().map_err(|error| error.to_string())?;
+    socket.set_nodelay(true).map_err(|error| error.to_string())?;
     connector.connect(order, socket).await
-}
-
-async fn send(
-    stream: &mut Box<dyn CheckStream>,
-    commands: &[Vec<u8>],
-    replies: &mut Vec<Vec<u8>>,
-) -> Result<(), AskFailure> {
-    let broken = |error: std::io::Error| error.to_string();
-    stream.write_all(&commands.concat()).await.map_err(broken)?;
-    stream.flush().await.map_err(broken)?;
-    let (mut input, mut scanner) = (Vec::with_capacity(8 << 10), ReplyScanner::default());
-    while replies.len() < commands.len() {
-        if let Some(length) = scanner.scan(&input).map_err(|error| error.to_string())? {
-            replies.push(input.drain(..length).collect());
-        } else if input.len() > REPLY_BYTES_MAX {
-            return Err("its reply does not end".to_owned());
-        } else if stream.read_buf(&mut input).await.map_err(broken)? == 0 {
-            return Err("it closes the connection".to_owned());
-        }
-    }
-    Ok(())
 }

@@ -1,9 +1,7 @@
 //! The first start on servers that hold keys already: would the settings find these keys, and which settings would?
 
-use std::time::Duration;
-
-use ringway_backends::{Backend, Observation, RING_NAME_LABEL};
-use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
+use ringway_backends::{Backend, RING_NAME_LABEL};
+use ringway_redis_core::place;
 use ringway_resp::keys::{KeyHash, KeyRules};
 use ringway_resp::write;
 use ringway_topology::{Algorithm, ClusterSettings, KeyHasher, NodeId, PartitionCount, ProxyRing};
@@ -14,6 +12,8 @@ pub(super) struct SampledKey {
     pub(super) server: NodeId,
     pub(super) database: u8,
     pub(super) key: Vec<u8>,
+    /// The number of stored keys that this one stands for.
+    pub(super) weight: f64,
 }
 
 /// Settings that might have placed the keys.
@@ -29,13 +29,17 @@ pub(super) struct Candidate {
 /// *Cost*: some tenths of a second if keys are misplaced.
 pub(super) fn describe_misplaced(configured: &Candidate, sample: &[SampledKey]) -> Option<String> {
     let misplaced = configured.misplaced(sample);
-    let SampledKey { server, database, key } = misplaced.first()?;
+    let SampledKey { server, database, key, .. } = misplaced.first()?;
     let mut text = format!(
         "{} of {} examined keys are on another server than their place, such as `{}` in database {database} of {server}",
         misplaced.len(),
         sample.len(),
         write::echo(key).escape_debug()
     );
+    let estimate = misplaced.iter().map(|key| key.weight).sum::<f64>().round();
+    if estimate > misplaced.len() as f64 {
+        text += &format!("; that is about {estimate} of all keys");
+    }
     let counted = alternatives(configured, sample)
         .into_iter()
         .map(|(name, other)| (other.misplaced(sample).len(), name));
@@ -72,25 +76,14 @@ fn alternatives(configured: &Candidate, sample: &[SampledKey]) -> [(&'static str
 
 impl Candidate {
     fn misplaced<'s>(&self, sample: &'s [SampledKey]) -> Vec<&'s SampledKey> {
-        let Some(first) = sample.first() else { return Vec::new() };
-        let options = BackendPlaneOptions {
-            settings: self.settings.clone(),
-            id: first.server.clone(),
-            admin: None,
-            version: String::new(),
-            source: String::new(),
-            is_fixed: true,
-            hold_removed: Duration::ZERO,
-            checks: None,
-            seed: 0,
-        };
-        let mut plane = BackendPlane::new(options, Duration::ZERO);
-        plane.handle_observation(Duration::ZERO, Observation::Backends(self.servers.clone()));
-        let (map, hasher) = (plane.poll_publish(), KeyHasher::new(&self.settings));
-        let is_placed = |SampledKey { server, database, key }: &SampledKey| {
+        let (owners, hasher) = (place(&self.settings, &self.servers), KeyHasher::new(&self.settings));
+        let is_placed = |SampledKey { server, database, key, .. }: &SampledKey| {
             let partition = hasher.partition_of(self.rules.hash(&hasher, *database, key));
-            let owner = map.as_ref().and_then(|map| map.node(map.owners(partition).primary()?));
-            owner.is_some_and(|owner| owner.id == *server)
+            owners
+                .get(partition.0 as usize)
+                .copied()
+                .flatten()
+                .is_some_and(|at| self.servers[at].id == *server)
         };
         sample.iter().filter(|key| !is_placed(key)).collect()
     }

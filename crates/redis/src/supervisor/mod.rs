@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_backends::{CheckConnector, Observation};
-use ringway_reason::finding::Finding;
-use ringway_redis_core::{AskFailure, Channel, CommitError, Exchange, Input, Output, Settings, Supervisor};
+use ringway_reason::finding::{Code, Finding};
+use ringway_redis_core::{
+    AskFailure, Channel, CommitError, Exchange, Input, Output, Preview, Settings, Supervisor,
+};
 use ringway_topology::ClusterSettings;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep_until;
 
 use self::connection::Connection;
@@ -29,8 +31,18 @@ const CHANNEL_IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum Order {
     /// Take the listed servers from the first channel, and send those of the map to the second one.
     Follow(mpsc::Receiver<Observation>, mpsc::Sender<Observation>),
+    /// Carry out an operator's order.
+    Operate(Operation, oneshot::Sender<Result<(), CommitError>>),
+}
+
+/// An operator's order.
+#[derive(Debug)]
+pub(crate) enum Operation {
     /// Make the change with this digest.
-    Commit(String, oneshot::Sender<Result<(), CommitError>>),
+    Commit(String),
+    /// The same, and move the keys.
+    Move(String),
+    Pause(bool),
 }
 
 pub(crate) struct Driver {
@@ -40,6 +52,8 @@ pub(crate) struct Driver {
     connector: CheckConnector,
     /// The channels without an open question, and when each was last used.
     idle: BTreeMap<Channel, (Connection, Duration)>,
+    /// The channels of transfers that have an open question.
+    transfers: BTreeMap<Channel, AbortHandle>,
     tasks: JoinSet<Done>,
     commits: BTreeMap<u64, oneshot::Sender<Result<(), CommitError>>>,
     /// What the map is to be made of, and whether it has been sent there.
@@ -49,6 +63,7 @@ pub(crate) struct Driver {
 enum Done {
     Asked(Channel, Connection, Result<Exchange, AskFailure>),
     Checked(Result<Option<String>, String>),
+    Previewed(Box<Preview>),
 }
 
 impl Driver {
@@ -61,8 +76,8 @@ impl Driver {
         let settings = Settings { is_read_only, ..shared.options.borrow().settings(&shared.pool, placement) };
         let seed = getrandom::u64().expect("the system has random numbers");
         let supervisor = Supervisor::new(settings.clone(), seed);
-        let (idle, tasks, commits, observations) = Default::default();
-        Self { shared, settings, supervisor, connector, idle, tasks, commits, observations }
+        let (idle, transfers, tasks, commits, observations) = Default::default();
+        Self { shared, settings, supervisor, connector, idle, transfers, tasks, commits, observations }
     }
 
     /// Runs until all senders of `orders` are gone.
@@ -77,10 +92,14 @@ impl Driver {
                     Some(Order::Follow(new_lists, new_placed)) => {
                         (lists, placed, self.observations.1) = (new_lists, new_placed, false);
                     }
-                    Some(Order::Commit(digest, reply)) => {
+                    Some(Order::Operate(operation, reply)) => {
                         last_commit += 1;
                         self.commits.insert(last_commit, reply);
-                        self.handle(Input::Commit(last_commit, digest));
+                        self.handle(match operation {
+                            Operation::Commit(digest) => Input::Commit(last_commit, digest),
+                            Operation::Move(digest) => Input::Move(last_commit, digest),
+                            Operation::Pause(is_paused) => Input::Pause(last_commit, is_paused),
+                        });
                     }
                     None => return,
                 },
@@ -116,11 +135,15 @@ impl Driver {
     fn take(&mut self, done: Result<Done, tokio::task::JoinError>) {
         match done {
             Ok(Done::Asked(channel, connection, result)) => {
+                if connection.is_transfer && self.transfers.remove(&channel).is_none() {
+                    return;
+                }
                 self.idle.insert(channel, (connection, self.shared.now()));
                 self.handle(Input::Replies(channel, result));
             }
             Ok(Done::Checked(result)) => self.handle(Input::KeysChecked(result)),
-            // Tasks are cancelled only when the runtime ends.
+            Ok(Done::Previewed(preview)) => self.handle(Input::Previewed(preview)),
+            // A task is cancelled when its channel is closed, or the runtime ends.
             Err(error) => error.try_into_panic().map_or((), |panic| std::panic::resume_unwind(panic)),
         }
     }
@@ -138,7 +161,9 @@ impl Driver {
             self.carry_out(output);
         }
         let now = self.shared.now();
-        self.idle.retain(|_, (_, used_at)| now < *used_at + CHANNEL_IDLE_TIME_MAX);
+        self.idle.retain(|_, (connection, used_at)| {
+            connection.is_transfer || now < *used_at + CHANNEL_IDLE_TIME_MAX
+        });
     }
 
     fn carry_out(&mut self, output: Output) {
@@ -147,15 +172,28 @@ impl Driver {
             Output::Ask(ask) => {
                 let (channel, (mut connection, _)) =
                     (ask.channel, self.idle.remove(&ask.channel).unwrap_or_default());
-                self.tasks.spawn(async move {
+                let is_transfer = ask.is_transfer;
+                let task = self.tasks.spawn(async move {
                     let result = connection.ask(&connector, ask).await;
                     Done::Asked(channel, connection, result)
                 });
+                self.transfers.extend(is_transfer.then_some((channel, task)));
+            }
+            Output::Close(channel) => {
+                self.idle.remove(&channel);
+                self.transfers.remove(&channel).inspect(|task| task.abort());
             }
             Output::CheckKeys(check) => {
                 let settings = self.settings.clone();
                 self.tasks.spawn(async move {
                     Done::Checked(sample::check_keys(check, &settings, &connector).await)
+                });
+            }
+            Output::Preview(mut preview) => {
+                let settings = self.settings.clone();
+                self.tasks.spawn(async move {
+                    preview.obstacle = sample::preview(&mut preview, &settings, &connector).await.err();
+                    Done::Previewed(preview)
                 });
             }
             Output::Facts(facts) => {
@@ -186,8 +224,13 @@ impl Driver {
         if self.settings.is_read_only {
             return;
         }
+        let was_moving = before.iter().any(|finding| finding.code == Code::KeysMoving);
         for finding in findings.iter().filter(|finding| !before.contains(finding)) {
-            tracing::warn!("{finding}");
+            match finding.code {
+                Code::KeysMoving if was_moving => tracing::debug!("{finding}"),
+                Code::KeysMoving => tracing::info!("{finding}"),
+                _ => tracing::warn!("{finding}"),
+            }
         }
         if findings.is_empty() && !before.is_empty() {
             tracing::info!("all servers can be used, as they are listed");

@@ -44,8 +44,10 @@ pub async fn survey(
         driver.tick();
     };
     let mut survey = Survey { findings: found.servers, problems: driver.shared.findings.borrow().clone() };
-    if !driver.settings.is_cluster && survey.problems.iter().all(Finding::is_warning) {
-        match check_keys(&driver, found.check, found.version).await {
+    if let Some(check) =
+        found.check.filter(|_| !driver.settings.is_cluster && survey.problems.iter().all(Finding::is_warning))
+    {
+        match check_keys(&driver, check, found.version, found.sweep_digest).await {
             Ok(finding) => survey.findings.push(finding),
             Err(problem) => survey.problems.push(*problem),
         }
@@ -54,7 +56,12 @@ pub async fn survey(
 }
 
 /// Compares a sample of the keys with the placement that would be in force.
-async fn check_keys(driver: &Driver, check: KeyCheck, version: Option<u64>) -> Result<String, Box<Finding>> {
+async fn check_keys(
+    driver: &Driver,
+    check: KeyCheck,
+    version: Option<u64>,
+    sweep_digest: Option<String>,
+) -> Result<String, Box<Finding>> {
     let is_first_placement = version.is_none() && !driver.settings.is_cache;
     Err(Box::new(match sample::check_keys(check, &driver.settings, &driver.connector).await {
         Ok(None) => {
@@ -66,12 +73,19 @@ async fn check_keys(driver: &Driver, check: KeyCheck, version: Option<u64>) -> R
             return Ok(format!("every examined key is at its place{record}"));
         }
         Ok(Some(misplaced)) if is_first_placement => {
-            let remedy = "set the placement that has put them there; until then a proxy serves no key";
+            let remedy = "set the placement that has put them there, or move them as `ringway status` says; until then a proxy serves no key";
             Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
         }
         Ok(Some(misplaced)) => {
             let remedy = "clients do not find these keys; a script, a commit or a client past the proxy has left them there";
-            Finding::warning(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+            let sweep = sweep_digest
+                .map(|digest| format!("; if no script uses them, `ringway commit {digest}` deletes them"));
+            Finding::warning(
+                Code::MisplacedKeys,
+                Subject::Pool,
+                misplaced,
+                format!("{remedy}{}", sweep.unwrap_or_default()),
+            )
         }
         Err(problem) => {
             Finding::problem(Code::NotPlaced, Subject::Pool, problem, "let the proxy's user send `SCAN`")

@@ -101,7 +101,7 @@ pub(crate) async fn pause(paused: bool, args: &AdminArgs) -> Result<ExitCode, Fa
     if args.json {
         print_json(&view)?;
     } else if view.paused {
-        print("paused: no move begins before `ringway resume`; moves in flight and failovers go on\n")?;
+        print("paused: no move begins before `ringway resume`; failovers and copies between nodes go on\n")?;
     } else {
         print("resumed: moves begin again\n")?;
     }

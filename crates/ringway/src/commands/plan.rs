@@ -14,9 +14,10 @@ use ringway_topology::{
     ZoneName,
 };
 
-use crate::cli::{CommitArgs, PlanArgs};
+use crate::cli::{CommitArgs, PlanArgs, StatusArgs};
 use crate::commands::plan_table;
 use crate::commands::progress::{self, Goal};
+use crate::commands::status;
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
 
@@ -74,7 +75,28 @@ fn show(args: &PlanArgs, plan: &PlanView) -> Result<(), Failure> {
 /// nodes; 4 when the admin listener does not answer.
 pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
-    commit_plan(&mut admin, &args.digest, args.wait, args.admin.json).await
+    if !args.moves_keys {
+        return commit_plan(&mut admin, &args.digest, args.wait, args.admin.json).await;
+    }
+    let view: CommitView =
+        admin.change(&format!("/v1/plans/{}/move", args.digest), String::new(), TIMEOUT).await?;
+    if args.wait {
+        return status::run(&StatusArgs {
+            wait: true,
+            timeout: None,
+            watch: false,
+            admin: args.admin.clone(),
+        })
+        .await;
+    } else if args.admin.json {
+        print_json(&view)?;
+    } else {
+        print(&format!(
+            "committed {}\n`ringway status --wait` returns when the keys have moved\n",
+            args.digest
+        ))?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn commit_plan(

@@ -158,12 +158,12 @@ fn output(status: &Status, json: bool) -> Result<Output, Failure> {
     Ok(if status.ok { output } else { Output { code: ExitCode::from(exit::NOT_READY), ..output } })
 }
 
-async fn fetch_status(url: &str, tolerates_failures: bool) -> Result<Status, Failure> {
+async fn fetch_status(url: &str, is_waiting: bool) -> Result<Status, Failure> {
     let mut admin = AdminClient::connect(url).await?;
     let mut pools = pools::fetch(&mut admin).await.unwrap_or_default();
     let mut of_pools = pools.all_findings();
     if pools::has_several_only(&pools) {
-        return Ok(Status::new(of_pools, None, pools, tolerates_failures));
+        return Ok(Status::new(of_pools, None, pools, is_waiting));
     }
     if pools.only {
         // A proxy with a single pool looks like one with a list of servers: the pages below are about this pool.
@@ -173,7 +173,7 @@ async fn fetch_status(url: &str, tolerates_failures: bool) -> Result<Status, Fai
     let (cluster, mut findings) = fetch_cluster(&mut admin).await?;
     of_pools.retain(|finding| !findings.iter().any(|known| known.is_same_as(finding)));
     findings.extend(of_pools);
-    Ok(Status::new(findings, Some(cluster), pools, tolerates_failures))
+    Ok(Status::new(findings, Some(cluster), pools, is_waiting))
 }
 
 impl Status {
@@ -181,17 +181,19 @@ impl Status {
         self.findings.iter().any(|finding| Code::of_label(&finding.code) == Code::NotChecked)
     }
 
-    /// `tolerates_failures`: failed requests are only a warning. Scripts wait between two restarts, and the failures of the
-    /// last minutes must not stop them.
+    /// `is_waiting`: failed requests are only a warning. Scripts wait between two restarts, and the failures of the last
+    /// minutes must not stop them. A move of keys must, because a server may be switched off afterwards.
     fn new(
         mut findings: Vec<FindingView>,
         cluster: Option<Cluster>,
         view: PoolsView,
-        tolerates_failures: bool,
+        is_waiting: bool,
     ) -> Self {
         for finding in &mut findings {
-            if tolerates_failures && Code::of_label(&finding.code).is_of_past_requests() {
-                finding.level = Level::Warning;
+            match Code::of_label(&finding.code) {
+                code if is_waiting && code.is_of_past_requests() => finding.level = Level::Warning,
+                Code::KeysMoving | Code::MoveStalled if is_waiting => finding.level = Level::Problem,
+                _ => {}
             }
         }
         findings.sort_by_key(|finding| finding.level);

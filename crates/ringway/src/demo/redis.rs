@@ -29,6 +29,8 @@ use crate::process::{self, Addresses, RunningProcess as _};
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 /// Longest time until the servers take the data set.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
+/// The list of the servers, which the proxy watches.
+const LIST_FILE: &str = "servers.yaml";
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server. Dropping this ends it, and waits until it has saved its data.
@@ -59,12 +61,12 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
     let count = if existing > 0 { existing } else { usize::from(args.nodes) };
     let servers = (1..=count).map(|number| Server::new(program, dir, format!("r{number}")));
     let mut servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
-    let list: Vec<String> =
-        servers.iter().map(|server| format!("{}: \"{}\"", server.name, server.address)).collect();
+    write_list(dir, &servers)?;
     let listen = free_address(args.listen, SocketAddr::from(([127, 0, 0, 1], 6379)));
     let config = load_text(&format!(
-        "pools: {{ redis: {{ list: {{ {} }}, redis: {{ listen: \"{listen}\" }} }} }}\nlisten: {{ admin: \"{}\" }}\n",
-        list.join(", "),
+        "pools: {{ redis: {{ file: {}, redis: {{ listen: \"{listen}\" }} }} }}\nlisten: {{ admin: \"{}\" }}\n",
+        // Every JSON string is a valid YAML string.
+        serde_json::Value::from(std::path::absolute(dir.join(LIST_FILE))?.to_string_lossy()),
         free_address(args.admin_listen, settings::PROXY_ADMIN)
     ))?;
     let own_urls: String =
@@ -83,7 +85,7 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
         let _ = is_listening.send(try_join_all(servers.iter_mut().map(Server::wait_until_listening)).await);
         while let Some(order) = orders.recv().await {
             // Sending fails if the caller has disconnected.
-            let _ = order.reply.send(carry_out(program, &mut servers, &order.id, order.verb).await);
+            let _ = order.reply.send(carry_out(program, dir, &mut servers, &order.id, order.verb).await);
         }
         pending().await
     };
@@ -97,14 +99,16 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
 
 async fn carry_out(
     program: &str,
-    servers: &mut [Server],
+    dir: &Path,
+    servers: &mut Vec<Server>,
     id: &str,
     verb: DemoVerb,
 ) -> Result<DemoNode, RefusalText> {
+    let next_name = format!("r{}", servers.len() + 1);
     let states = servers.iter_mut().map(|server| (server.is_running(), server.name.as_str()));
-    let index = check_order(&Vec::from_iter(states), id, verb)?;
-    let server = &mut servers[index];
+    let index = check_order(&Vec::from_iter(states.chain([(false, next_name.as_str())])), id, verb)?;
     if matches!(verb, DemoVerb::Stop) {
+        let server = &mut servers[index];
         server.terminate();
         while server.is_running() {
             sleep(RETRY_PAUSE).await;
@@ -112,12 +116,28 @@ async fn carry_out(
         return Ok(DemoNode::stopped(id));
     }
     let started = async {
-        server.start(program)?;
-        server.wait_until_listening().await
+        match servers.get_mut(index) {
+            Some(server) => server.start(program)?,
+            None => servers.push(Server::new(program, dir, next_name)?),
+        }
+        servers[index].wait_until_listening().await?;
+        write_list(dir, servers)
     };
     let next = || "check that its port is free, and that the disk of `--dir` has space".to_owned();
     started.await.map_err(|error| ("not_started", format!("{id} does not start: {error:#}"), next()))?;
-    Ok(DemoNode { running: true, url: Some(format!("redis://{}", server.address)), ..DemoNode::stopped(id) })
+    Ok(DemoNode {
+        running: true,
+        url: Some(format!("redis://{}", servers[index].address)),
+        ..DemoNode::stopped(id)
+    })
+}
+
+fn write_list(dir: &Path, servers: &[Server]) -> anyhow::Result<()> {
+    let lines: Vec<_> =
+        servers.iter().map(|server| format!("{}: \"{}\"\n", server.name, server.address)).collect();
+    let (file, new) = (dir.join(LIST_FILE), dir.join("servers.new"));
+    let written = fs::write(&new, lines.concat()).and_then(|()| fs::rename(&new, &file));
+    written.with_context(|| format!("cannot write {}", file.display()))
 }
 
 impl Server {

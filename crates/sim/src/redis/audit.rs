@@ -12,6 +12,7 @@ use super::clients::{Delivery, Kind, Presence};
 use super::decisions::link::Failure;
 use super::decisions::record::{self, Summary};
 use super::model::Effect;
+use super::moves::{OTHER_DATABASE, Trouble};
 use super::old_proxy::OLD_WRITE;
 use super::proxy::{ASK_TIME_MAX, HOLD_TIME, REPLY_TIME_MAX, owner, shard_of};
 use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
@@ -57,7 +58,7 @@ pub(super) struct Audit {
     /// The newest record that a server has served by, and since when.
     pub(super) serving: Option<(Summary, Duration)>,
     /// The commands of each key.
-    of_key: BTreeMap<Rc<str>, Vec<usize>>,
+    pub(super) of_key: BTreeMap<Rc<str>, Vec<usize>>,
     /// The commands that no replica has yet.
     unreplicated: Vec<usize>,
     /// When the scripts were last flushed, and when each proxy has first heard of that from each server.
@@ -68,13 +69,13 @@ pub(super) struct Audit {
 
 pub(super) struct Command {
     pub(super) kind: Kind,
-    key: Rc<str>,
+    pub(super) key: Rc<str>,
     proxy: usize,
     shard: usize,
     client: Rc<Presence>,
-    at: Duration,
+    pub(super) at: Duration,
     /// The host and the process that have executed it, and whether that host was the primary.
-    executed_by: Option<(usize, u64, bool)>,
+    pub(super) executed_by: Option<(usize, u64, bool)>,
     /// When a link has last written the command.
     sent_at: Option<Duration>,
     is_replicated: bool,
@@ -113,7 +114,7 @@ impl Command {
         }
     }
 
-    fn is_acknowledged_write(&self) -> bool {
+    pub(super) fn is_acknowledged_write(&self) -> bool {
         self.result == Some(Result::Acknowledged) && self.kind != Kind::Publish
     }
 }
@@ -134,7 +135,7 @@ impl Audit {
     }
 }
 
-fn number_in(word: &[u8]) -> Option<usize> {
+pub(super) fn number_in(word: &[u8]) -> Option<usize> {
     parse_integer(word).map(|number| number as usize)
 }
 
@@ -196,21 +197,15 @@ impl World {
                     format!("the old proxy writes to host {host}")
                 });
             }
-            Effect::Pushed { key, value } => {
+            Effect::Pushed { key, value, before } => {
                 let number = number_in(&value).expect("the number of a command");
-                let before = self.hosts[host]
-                    .server
-                    .data
-                    .list(&key)
-                    .iter()
-                    .rev()
-                    .nth(1)
-                    .and_then(|item| number_in(item));
+                let before = before.and_then(|item| number_in(&item));
                 self.check(before.is_none_or(|before| before <= number), Invariant::Once, || {
                     format!("#{number} takes effect after #{before:?}")
                 });
                 self.audit_execution(host, number);
                 self.audit_ownership(host, number, &key);
+                self.audit_predecessor(host, number, before);
                 self.audit.unreplicated.push(number);
             }
             Effect::Published(value) => {
@@ -234,8 +229,11 @@ impl World {
         if is_new && !record.is_serving && std::mem::take(&mut self.loses_next_decision) {
             self.lose_decision(host / 2);
         }
+        self.follow_move(host, &record, is_new);
         if is_new && record.is_serving {
-            self.note(format!("version {} is in force: {:?}", record.stamp.version, record.members));
+            if record.stage.is_none() {
+                self.note(format!("version {} is in force: {:?}", record.stamp.version, record.members));
+            }
             for (shard, state) in self.shards.iter_mut().enumerate() {
                 state.is_wrong_from.take_if(|_| !record.members.contains(&format!("r{shard}")));
             }
@@ -263,7 +261,7 @@ impl World {
         // A server that was skipped, or has lost the hold, cannot know of the commit.
         let is_unaware = self.operator.may_have_skipped(host / 2)
             || shard.lost_at.is_some_and(|at| at + HOLD_TIME > *since);
-        let is_routed = has_key || is_unaware || !self.can_kill();
+        let is_routed = has_key || self.moves.is_some() || is_unaware || !self.can_kill();
         // The bytes of a connection that was given up can arrive at any time.
         let is_noticed = |from: Duration| {
             self.now > from.max(self.proxies[*proxy].running_since + GRACE) && result.is_none()
@@ -315,6 +313,13 @@ impl World {
                 format!("the former primary {host} acknowledges #{number}")
             });
         }
+        let is_spared = self.moves.as_ref().is_some_and(|moves| moves.trouble == Trouble::None)
+            && self.audit.commands[number].client.left_at.get().is_none();
+        self.check(
+            !is_spared || !matches!(result, Result::Refused | Result::Unknown),
+            Invariant::Recovery,
+            || format!("#{number} fails in a move without faults"),
+        );
         self.audit_order(number, result);
         self.audit_service(number, result, reply);
     }
@@ -330,12 +335,17 @@ impl World {
             let deposed_until = shards[*shard]
                 .is_deposed_from
                 .map(|from| from.max(self.proxies[commands[write].proxy].running_since + GRACE));
-            let may_be_lost = [changed_at, shards[*shard].lost_at, deposed_until]
-                .into_iter()
-                .flatten()
-                .any(|loss| loss >= *at)
-                || self.proxies[commands[write].proxy].running_since + GRACE >= *at
-                || self.operator.busy_at + GRACE >= *at;
+            let may_be_lost = match self.moves {
+                Some(_) => self.may_be_lost(write),
+                None => {
+                    [changed_at, shards[*shard].lost_at, deposed_until]
+                        .into_iter()
+                        .flatten()
+                        .any(|loss| loss >= *at)
+                        || self.proxies[commands[write].proxy].running_since + GRACE >= *at
+                        || self.operator.busy_at + GRACE >= *at
+                }
+            };
             let is_unseen =
                 matches!(commands[read].result, Some(Result::Found(found)) if found < Some(write));
             write < read && commands[write].is_acknowledged_write() && is_unseen && !may_be_lost
@@ -358,8 +368,11 @@ impl World {
             return;
         }
         if reply.0.starts_with(b"-NOSCRIPT") {
-            let knows_since = *self.audit.knows_of_flush.entry((proxy, shard)).or_insert(self.now);
-            let is_unavoidable = self.audit.flushed_at.is_some() && at <= knows_since;
+            // Each link learns of a flush by itself, and the other database has links of its own.
+            let has_own_link = self.audit.commands[number].key.starts_with(OTHER_DATABASE);
+            let is_news =
+                has_own_link || at <= *self.audit.knows_of_flush.entry((proxy, shard)).or_insert(self.now);
+            let is_unavoidable = self.audit.flushed_at.is_some() && is_news;
             return self.check(is_unavoidable, Invariant::Recovery, || {
                 format!("#{number} gets NOSCRIPT for a known script")
             });
@@ -387,6 +400,7 @@ impl World {
             let is_awaited =
                 hold_end.is_some_and(|end| sent_at < end) && self.now < sent_at + REPLY_TIME_MAX + GRACE;
             command.result.is_none()
+                && command.kind != Kind::Delete
                 && !is_awaited
                 && command.kind != Kind::Wait
                 && self.proxies[command.proxy].is_running()

@@ -14,6 +14,7 @@ use super::audit::Command;
 use super::decisions::durability::{Wait, Writes};
 use super::decisions::link::{Failure, Recipient, Sending};
 use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
+use super::moves::{OTHER_DATABASE, database_of, uses_other_database};
 use super::proxy::{name, shard_of};
 use super::world::{Event, FAULTS_BEGIN, TEST_PROXY, World};
 
@@ -35,6 +36,8 @@ pub(super) enum Kind {
     /// A write on a link of the client's own, as a long one takes.
     LongPush,
     Wait,
+    /// Deletes one of the keys that the servers had at the start.
+    Delete,
 }
 
 /// One connection of a client. Another one takes its place when it ends.
@@ -134,7 +137,12 @@ impl World {
             }
             return;
         }
-        let key = format!("c{}k{}", self.clients[client].presence.id, self.rng.below(KEYS_PER_CLIENT));
+        let prefix = if self.moves.is_some() && uses_other_database(client) { OTHER_DATABASE } else { 'c' };
+        let key = format!("{prefix}{}k{}", self.clients[client].presence.id, self.rng.below(KEYS_PER_CLIENT));
+        if let Some(stored) = self.key_to_delete().filter(|_| prefix == 'c') {
+            self.send(client, Kind::Delete, &stored);
+            return self.drive_links(proxy);
+        }
         match self.rng.below(8) {
             0 if open == 0 => self.send(client, Wait, &key),
             1 if open == 0 => self.send(client, LongPush, &key),
@@ -169,7 +177,7 @@ impl World {
                 state.writes.add(&name(shard), &facts);
             }
             state.open += 1;
-            let own = state.is_waiting.then_some(client);
+            let own = (state.is_waiting || database_of(key.as_bytes()) > 0).then_some(client);
             return self.queue(proxy, (shard, own), &command, sending, ticket());
         }
         let (command, wait) = (wait_command(), Wait::new(wait_command().request()));
@@ -201,7 +209,9 @@ impl World {
         });
         self.digest.mix(self.now.as_nanos() as u64 ^ ticket.number as u64);
         let is_wait = self.audit.commands[ticket.number].kind == Kind::Wait;
-        if !is_wait {
+        if self.audit.commands[ticket.number].kind == Kind::Delete {
+            self.audit_deletion(ticket.number, &delivery);
+        } else if !is_wait {
             self.audit_delivery(ticket.number, &delivery);
         }
         let state = &mut self.clients[ticket.client];
@@ -243,6 +253,7 @@ fn encode(kind: Kind, key: &str, value: &str) -> (Vec<u8>, Sending) {
         Kind::Push | Kind::LongPush | Kind::Wait => {
             (write::command(["RPUSH", key, value]), Sending::of(Effect::Write))
         }
+        Kind::Delete => (write::command(["DEL", key]), Sending::of(Effect::Write)),
         Kind::Read => (write::command(["LINDEX", key, "-1"]), Sending::of(Effect::Read)),
         Kind::Publish => (write::command(["PUBLISH", key, value]), Sending::of(Effect::Publish)),
         Kind::PushByScript => script(PUSH_SCRIPT),

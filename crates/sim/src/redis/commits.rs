@@ -7,11 +7,13 @@ use ringway_reason::finding::{Code, Subject};
 
 use super::audit::Invariant;
 use super::decisions::{CommitError, Input};
+use super::moves::Scheme;
 use super::proxy::shard_of;
 use super::world::{FAULTS_END, SERVERS, TEST_PROXY, World};
 
 pub(super) struct Operator {
     lists: [Vec<usize>; TEST_PROXY],
+    pub(super) schemes: [Scheme; TEST_PROXY + 1],
     /// The list of each commit of a layout that is not refused.
     commits: BTreeMap<u64, Vec<usize>>,
     /// The proxy and the finding of each commit without a result.
@@ -24,8 +26,8 @@ pub(super) struct Operator {
 
 impl Default for Operator {
     fn default() -> Self {
-        let (commits, open, skipped, busy_at) = Default::default();
-        Self { lists: [vec![0, 1, 2], vec![0, 1, 2]], commits, open, skipped, busy_at }
+        let (schemes, commits, open, skipped, busy_at) = Default::default();
+        Self { lists: [vec![0, 1, 2], vec![0, 1, 2]], schemes, commits, open, skipped, busy_at }
     }
 }
 
@@ -47,15 +49,52 @@ impl Operator {
 impl World {
     /// Adds a server to the list of a proxy, or takes one out, and commits that. `r1` stays, so the lists overlap.
     pub(super) fn change_list(&mut self, proxy: usize) {
+        if self.is_moving() {
+            return self.steer_move(proxy);
+        } else if self.moves.is_some() && self.change_rules(proxy) {
+            return;
+        }
         let (mut list, shard) = (self.members_in_force(), [0, 2, 3][self.rng.below(3)]);
         match list.iter().position(|member| *member == shard) {
             Some(position) => _ = list.remove(position),
             None => list.push(shard),
         }
         list.sort_unstable();
+        self.commit_list(proxy, list, self.scheme_in_force());
+    }
+
+    pub(super) fn commit_list(&mut self, proxy: usize, list: Vec<usize>, scheme: Scheme) {
+        self.edit_file(proxy, list, scheme);
+        match self.moves.is_none() || (self.proxies[proxy].is_running() && !self.needs_restart(proxy)) {
+            true => self.commit(proxy, Code::ChangePending),
+            false => self.after(Duration::from_secs(1), move |world| {
+                if world.proxies[proxy].is_running() {
+                    world.commit(proxy, Code::ChangePending);
+                }
+            }),
+        }
+    }
+
+    fn edit_file(&mut self, proxy: usize, list: Vec<usize>, scheme: Scheme) {
+        if std::mem::replace(&mut self.operator.schemes[proxy], scheme) != scheme || self.needs_restart(proxy)
+        {
+            self.configure(proxy);
+        }
         self.operator.lists[proxy] = list;
         self.give_list(proxy);
-        self.commit(proxy, Code::ChangePending);
+    }
+
+    /// Whether a proxy runs with another placement than its file has.
+    fn needs_restart(&self, proxy: usize) -> bool {
+        self.proxies[proxy].scheme.placement() != self.operator.schemes[proxy].placement()
+    }
+
+    /// Gives an order that no finding offers.
+    pub(super) fn order(&mut self, proxy: usize, code: Code, input: impl FnOnce(u64) -> Input) {
+        let number = self.new_id();
+        self.operator.open.insert(number, (proxy, code));
+        self.operator.busy_at = self.now;
+        self.tell(proxy, input(number));
     }
 
     pub(super) fn members_in_force(&self) -> Vec<usize> {
@@ -78,7 +117,8 @@ impl World {
         }
         self.operator.open.insert(number, (proxy, code));
         self.operator.busy_at = self.now;
-        self.tell(proxy, Input::Commit(number, digest));
+        let is_move = self.moves.is_some() && code == Code::ChangePending && proxy < TEST_PROXY;
+        self.tell(proxy, if is_move { Input::Move(number, digest) } else { Input::Commit(number, digest) });
     }
 
     pub(super) fn take_commit_result(&mut self, proxy: usize, number: u64, result: Result<(), CommitError>) {
@@ -108,7 +148,9 @@ impl World {
     pub(super) fn audit_commits(&mut self) {
         let (members, version) =
             (self.members_in_force(), self.audit.serving.as_ref().map_or(1, |(it, _)| it.stamp.version));
-        let is_committed = version == 1 || self.operator.commits.values().any(|list| *list == members);
+        let is_committed = version == 1
+            || self.moves.is_some()
+            || self.operator.commits.values().any(|list| *list == members);
         self.check(is_committed, Invariant::Commit, || {
             format!("{members:?} is in force, and its commit was refused")
         });
@@ -119,7 +161,7 @@ impl World {
         let is_held = self.proxies[..TEST_PROXY]
             .iter()
             .flat_map(|proxy| &proxy.facts)
-            .any(|facts| facts.held_since.is_some());
+            .any(|facts| facts.held_since.or(facts.switching_since).is_some());
         if is_held || !self.operator.open.is_empty() {
             self.operator.busy_at = self.now;
             let leaving =
@@ -141,14 +183,28 @@ impl World {
                 self.shards[shard_of(name)].calm_since = self.now;
             }
         }
+        // A target that has lost keys waits for its source to take them back.
+        for facts in
+            self.proxies[..TEST_PROXY].iter().flat_map(|proxy| &proxy.facts).filter(|it| it.moving.is_some())
+        {
+            let is_any_away = facts.servers.values().any(|server| server.verdict.obstacle().is_some());
+            for (id, _) in
+                facts.servers.iter().filter(|(_, server)| is_any_away && server.held_since.is_some())
+            {
+                let shard = &mut self.shards[shard_of(id.as_str())];
+                shard.calm_since = if shard.lost_at.is_some() { self.now } else { shard.calm_since };
+            }
+        }
         let is_calm = self.now > FAULTS_END && self.shards.iter().all(|shard| shard.faults == 0);
         if !is_calm || !self.operator.open.is_empty() || self.rng.below(10) > 0 {
             return;
         }
         let (proxy, members) = (self.rng.below(TEST_PROXY), self.members_in_force());
-        if self.operator.lists[proxy] != members {
-            self.operator.lists[proxy] = members;
-            self.give_list(proxy);
+        self.resume_move(proxy);
+        let scheme = self.scheme_in_force();
+        let is_outdated = (&self.operator.lists[proxy], self.operator.schemes[proxy]) != (&members, scheme);
+        if (is_outdated || self.needs_restart(proxy)) && !self.is_moving() {
+            self.edit_file(proxy, members, scheme);
         }
         [Code::DataLost, Code::CommitIncomplete].into_iter().for_each(|code| self.commit(proxy, code));
     }

@@ -7,7 +7,7 @@ use ringway_reason::finding::Code;
 use super::audit::GRACE;
 use super::decisions::record;
 use super::model::Data;
-use super::proxy::ASK_TIME_MAX;
+use super::proxy::{ASK_TIME_MAX, Proxy};
 use super::world::{
     BACKUP_HOST, CONVERGENCE_MAX, Event, FAULTS_BEGIN, FAULTS_END, SENTINELS, SERVERS, TEST_PROXY, Topology,
     World,
@@ -42,7 +42,7 @@ const fn ms(count: u64) -> Duration {
 }
 
 impl World {
-    fn after(&mut self, delay: Duration, step: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn after(&mut self, delay: Duration, step: impl FnOnce(&mut Self) + 'static) {
         self.schedule(delay, Event::Fault(Box::new(step)));
     }
 
@@ -51,7 +51,7 @@ impl World {
             world.hosts.iter_mut().for_each(|host| host.server.has_key_prefix = false);
             (0..SERVERS)
                 .for_each(|shard| world.shards[shard].backup = world.hosts[2 * shard].server.data.clone());
-            if world.rng.below(8) == 0 {
+            if world.rng.below(8) == 0 && world.moves.is_none() {
                 world.start_host(BACKUP_HOST, world.shards[1].backup.clone());
                 world.start_proxy(TEST_PROXY);
                 world.after(ms(1_500), |world| world.commit(TEST_PROXY, Code::ChangePending));
@@ -84,11 +84,47 @@ impl World {
             *self.rng.pick(if is_failover { &FAILOVERS[..] } else { &SERVER_FAULTS }).expect("a fault");
         if self.now > FAULTS_END {
             return;
-        } else if !is_free {
+        } else if !is_free || !self.allows_fault(name) {
             return self.after(ms(300), Self::trouble_server);
         }
+        self.begin_fault(shard, (name, begin), (length, is_failover), Self::trouble_server);
+    }
+
+    /// Begins one of the faults at a server now, if the server and the proxies are free for it.
+    pub(super) fn strike(&mut self, shard: usize) {
+        let (state, length) = (&self.shards[shard], ms([200, 1_000, 4_500][self.rng.below(3)]));
+        let is_settled = |proxy: &Proxy| proxy.is_running() && self.now > proxy.running_since + 3 * GRACE;
+        let is_free =
+            state.faults == 0 && state.is_wrong_from.is_none() && self.now > state.calm_since + GRACE;
+        let is_possible =
+            is_free && self.now < FAULTS_END && self.proxies[..TEST_PROXY].iter().all(is_settled);
+        let is_failover = self.topology != Topology::Plain && self.rng.below(2) == 0;
+        let fault =
+            *self.rng.pick(if is_failover { &FAILOVERS[..] } else { &SERVER_FAULTS }).expect("a fault");
+        if is_possible && self.allows_fault(fault.0) {
+            self.begin_fault(shard, fault, (length, is_failover), |_| {});
+        }
+    }
+
+    /// Lets a server restart from the snapshot in its field `recent`.
+    pub(super) fn lose_last_writes(&mut self, shard: usize) {
+        let restore: ServerFault =
+            |world, shard, length| restart_with(world, shard, length, world.shards[shard].recent.clone());
+        if self.shards[shard].faults == 0 && self.now < FAULTS_END {
+            self.begin_fault(shard, ("loses its last writes", restore), (ms(200), false), |_| {});
+        }
+    }
+
+    fn begin_fault(
+        &mut self,
+        shard: usize,
+        (name, begin): (&'static str, ServerFault),
+        (length, is_failover): (Duration, bool),
+        next: fn(&mut Self),
+    ) {
         self.note(format!("r{shard} at host {} {name}, for {length:?}", self.shards[shard].primary));
         self.count(name);
+        self.note_fault(name);
         (self.shards[shard].faults, self.shards[shard].is_failing_over) = (1, is_failover);
         begin(self, shard, length);
         self.after(length + ms(1), move |world| {
@@ -98,7 +134,7 @@ impl World {
             world.pump_all();
             world.replicate(shard);
             let pause = world.rng.time(Duration::ZERO, ms(5_000));
-            world.after(pause, Self::trouble_server);
+            world.after(pause, next);
         });
     }
 
@@ -112,6 +148,9 @@ impl World {
         let (commits, delay) = (self.rng.below(5), self.rng.time(Duration::ZERO, 14 * self.latency_max));
         (0..commits.min(1) + commits / 4).for_each(|more| self.change_list((proxy + more) % TEST_PROXY));
         let (troubled, kind) = (self.rng.below(TEST_PROXY), self.rng.below(6));
+        if !self.allows_fault("") {
+            return self.after(length, Self::trouble_pool);
+        }
         self.after(delay, move |world| match kind {
             _ if world.shards.iter().any(|shard| shard.is_failing_over) => {}
             0 => world.suspend_proxy(troubled, length),
@@ -150,7 +189,7 @@ impl World {
         }
     }
 
-    fn suspend_proxy(&mut self, proxy: usize, length: Duration) {
+    pub(super) fn suspend_proxy(&mut self, proxy: usize, length: Duration) {
         self.note(format!("p{proxy} is suspended for {length:?}"));
         self.count("proxy suspended");
         self.proxies[proxy].is_frozen = true;
@@ -167,7 +206,7 @@ impl World {
         });
     }
 
-    fn crash_proxy(&mut self, proxy: usize, length: Duration) {
+    pub(super) fn crash_proxy(&mut self, proxy: usize, length: Duration) {
         self.note(format!("p{proxy} crashes, and is down for {length:?}"));
         self.count("proxy crashed");
         self.stop_proxy(proxy);

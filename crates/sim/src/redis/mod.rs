@@ -9,6 +9,7 @@ mod clients;
 mod commits;
 mod faults;
 pub mod model;
+mod moves;
 #[cfg(test)]
 mod mutants;
 mod network;
@@ -50,5 +51,11 @@ pub struct Outcome {
 /// Runs the schedule of a seed.
 #[must_use]
 pub fn run(seed: u64, trace: Trace) -> Outcome {
-    world::World::new(seed, trace).run()
+    world::World::new(seed, false, trace).run()
+}
+
+/// Runs the schedule of a seed in which each commit moves keys.
+#[must_use]
+pub fn run_with_moves(seed: u64, trace: Trace) -> Outcome {
+    world::World::new(seed, true, trace).run()
 }

@@ -4,28 +4,37 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringway_mutants::RedisMutant;
 
-use super::{Violation, run};
+use super::{Violation, run, run_with_moves};
 use crate::sweep::for_each_seed;
 use crate::trace::Trace;
 
 /// Each mutant must fail with a seed below this one. `tests/redis.rs` runs the same seeds with all rules in force.
 const SEEDS: u64 = 400;
-
-fn violation(mutant: Option<RedisMutant>, seed: u64) -> Option<Violation> {
-    RedisMutant::switch_on(mutant);
-    run(seed, Trace::Off).violation
-}
+const SEEDS_WITH_MOVES: u64 = 200;
 
 #[test]
 fn each_disabled_redis_rule_is_detected() {
+    assert_each_is_detected(false, SEEDS);
+}
+
+#[test]
+fn each_disabled_safeguard_of_a_redis_move_is_detected() {
+    assert_each_is_detected(true, SEEDS_WITH_MOVES);
+}
+
+fn assert_each_is_detected(has_moves: bool, seeds: u64) {
+    let violation = |mutant: Option<RedisMutant>, seed: u64| {
+        RedisMutant::switch_on(mutant);
+        (if has_moves { run_with_moves } else { run })(seed, Trace::Off).violation
+    };
     let (jobs, mut missed) = (std::thread::available_parallelism().map_or(1, usize::from), Vec::new());
-    for &mutant in RedisMutant::ALL {
-        let first = AtomicU64::new(SEEDS);
-        for_each_seed(0..SEEDS, jobs, |seed| {
+    for &mutant in RedisMutant::ALL.iter().filter(|it| format!("{it:?}").starts_with("Move") == has_moves) {
+        let first = AtomicU64::new(seeds);
+        for_each_seed(0..seeds, jobs, |seed| {
             violation(Some(mutant), seed).inspect(|_| _ = first.fetch_min(seed, Ordering::Relaxed)).is_none()
         });
         let seed = first.into_inner();
-        match violation(Some(mutant), seed).filter(|_| seed < SEEDS && violation(None, seed).is_none()) {
+        match violation(Some(mutant), seed).filter(|_| seed < seeds && violation(None, seed).is_none()) {
             Some(Violation { invariant, what, .. }) => {
                 println!("{:<30}seed {seed:<5}{invariant:?}: {what}", format!("{mutant:?}"));
             }

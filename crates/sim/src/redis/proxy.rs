@@ -7,9 +7,8 @@ use std::time::Duration;
 use ringway_reason::Reason;
 use ringway_reason::finding::Finding;
 use ringway_resp::Version;
-use ringway_resp::keys::KeyRules;
 use ringway_resp::reply::Reply;
-use ringway_topology::{ClusterSettings, NodeId, PartitionCount, Weight};
+use ringway_topology::{KeyHasher, NodeId, Weight};
 
 use super::clients::{Delivery, Ticket};
 use super::decisions::link::{
@@ -20,6 +19,7 @@ use super::decisions::{
     Address, Ask, Backend, Channel, Exchange, Facts, Input, Observation, Output, Settings, Supervisor,
 };
 use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
+use super::moves::{Scheme, database_of, uses_other_database};
 use super::network::{ConnectionId, Packet};
 use super::world::{
     BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
@@ -41,9 +41,15 @@ pub(super) struct Proxy {
     pub(super) scripts: Scripts,
     /// Since when each server has been in the facts.
     pub(super) member_since: BTreeMap<usize, Duration>,
+    /// With moves, keys are placed as by a real proxy.
+    has_moves: bool,
+    /// The rules that the process has started with.
+    pub(super) scheme: Scheme,
     /// `None` while the process does not run.
     supervisor: Option<Supervisor>,
     channels: BTreeMap<Channel, (ConnectionId, Option<Question>)>,
+    /// The messages that have arrived on each channel between two questions.
+    pushed: BTreeMap<Channel, Vec<Vec<u8>>>,
     /// By server, and by the client that has the link for itself.
     links: BTreeMap<LinkId, (Link<Ticket>, Socket)>,
     abandoned: AbandonedConnections,
@@ -86,7 +92,21 @@ pub(super) fn owner(key: &[u8], shards: impl Iterator<Item = usize>) -> usize {
 
 impl Proxy {
     pub(super) fn route(&self, key: &[u8]) -> Option<usize> {
-        Some(owner(key, self.facts.as_ref()?.members.iter().map(|member| shard_of(member.id.as_str()))))
+        let facts = self.facts.as_ref()?;
+        let shards = facts.members.iter().map(|member| shard_of(member.id.as_str()));
+        Some(match (self.has_moves, &facts.owners) {
+            (false, _) => owner(key, shards),
+            (true, Some(owners)) => {
+                let hasher = KeyHasher::new(&self.scheme.placement());
+                let partition = hasher.partition_of(facts.hash(&hasher, database_of(key), key));
+                shard_of(facts.members[usize::from(owners[partition.0 as usize])].id.as_str())
+            }
+            (true, None) => self.scheme.with_rules(&facts.rules).owner(key, shards),
+        })
+    }
+
+    pub(super) fn sweep_digest(&self) -> Option<String> {
+        self.supervisor.as_ref()?.survey()?.sweep_digest
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -107,15 +127,14 @@ impl World {
         (0..TEST_PROXY).for_each(|proxy| self.start_proxy(proxy));
     }
 
-    pub(super) fn start_proxy(&mut self, proxy: usize) {
+    fn settings(&self, proxy: usize) -> Settings {
         let topology = if proxy == TEST_PROXY { Topology::Plain } else { self.topology };
         let replicas = (0..SERVERS)
             .map(|shard| (name(shard), [2 * shard, 2 * shard + 1].map(|host| address(host).into()).to_vec()));
-        let partitions = PartitionCount::new(16).expect("a power of two");
-        let settings = Settings {
+        Settings {
             pool: "main".to_owned(),
-            placement: ClusterSettings::new("sim".parse().expect("a valid name"), partitions),
-            keys: KeyRules::default(),
+            placement: self.operator.schemes[proxy].placement(),
+            keys: self.operator.schemes[proxy].rules(),
             login: None,
             is_cache: false,
             is_cluster: false,
@@ -126,9 +145,28 @@ impl World {
                 .collect(),
             sentinel_login: None,
             is_read_only: false,
+        }
+    }
+
+    /// Tells a proxy the rules that the operator has written for it. Another placement needs a restart.
+    pub(super) fn configure(&mut self, proxy: usize) {
+        let (state, settings) = (&self.proxies[proxy], self.settings(proxy));
+        if state.scheme.placement() == settings.placement {
+            self.tell(proxy, Input::Configure(settings.into()));
+        } else if self.are_proxies_calm() {
+            self.crash_proxy(proxy, Duration::from_millis(100));
+        }
+    }
+
+    pub(super) fn start_proxy(&mut self, proxy: usize) {
+        let supervisor = Some(Supervisor::new(self.settings(proxy), self.rng.next_u64()));
+        self.proxies[proxy] = Proxy {
+            supervisor,
+            has_moves: self.moves.is_some(),
+            scheme: self.operator.schemes[proxy],
+            running_since: self.now,
+            ..Proxy::default()
         };
-        let supervisor = Some(Supervisor::new(settings, self.rng.next_u64()));
-        self.proxies[proxy] = Proxy { supervisor, running_since: self.now, ..Proxy::default() };
         self.proxies[proxy].learn_scripts();
         self.give_list(proxy);
     }
@@ -170,7 +208,11 @@ impl World {
         while let Some(output) = self.proxies[proxy].supervisor.as_mut().and_then(Supervisor::poll_output) {
             match output {
                 Output::Ask(ask) => self.ask(proxy, ask),
+                Output::Close(channel) => {
+                    self.proxies[proxy].channels.remove(&channel).inspect(|(id, _)| self.close(*id, true));
+                }
                 Output::CheckKeys(_) => self.tell(proxy, Input::KeysChecked(Ok(None))),
+                Output::Preview(preview) => self.tell(proxy, Input::Previewed(preview)),
                 Output::Facts(facts) => self.take_facts(proxy, facts.ok()),
                 Output::Findings(findings) => {
                     self.log(|| {
@@ -212,12 +254,21 @@ impl World {
         }
         let connection = known.unwrap_or_else(|| self.connect(proxy, host_at(endpoint.address)));
         self.send_to_host(connection, ask.commands.concat());
-        let (deadline, is_on_new_connection) = (self.now + ASK_TIME_MAX, known.is_none());
-        let question = Question { ask, replies: Vec::new(), deadline, is_on_new_connection };
+        if ask.is_transfer {
+            self.aim_at_mover(proxy, &ask);
+        }
+        let (deadline, is_on_new_connection) =
+            (self.now + ASK_TIME_MAX * (1 + 4 * u32::from(ask.is_transfer)), known.is_none());
+        let question = Question {
+            ask,
+            replies: self.proxies[proxy].pushed.remove(&channel).unwrap_or_default(),
+            deadline,
+            is_on_new_connection,
+        };
         self.proxies[proxy].channels.insert(channel, (connection, Some(question)));
     }
 
-    fn fail_question(&mut self, proxy: usize, channel: Channel, is_broken: bool) {
+    pub(super) fn fail_question(&mut self, proxy: usize, channel: Channel, is_broken: bool) {
         let Some((connection, question)) = self.proxies[proxy].channels.remove(&channel) else { return };
         self.close(connection, true);
         match question {
@@ -266,10 +317,16 @@ impl World {
     }
 
     fn take_answer(&mut self, proxy: usize, channel: Channel, reply: Vec<u8>) {
-        let Some((_, open)) = self.proxies[proxy].channels.get_mut(&channel) else { return };
-        open.iter_mut().for_each(|question| question.replies.push(reply.clone()));
-        if let Some(Question { ask: Ask { address: Address::Resolved(endpoint), .. }, replies, .. }) =
-            open.take_if(|question| question.replies.len() == question.ask.commands.len())
+        let Proxy { channels, pushed, .. } = &mut self.proxies[proxy];
+        let Some((_, open)) = channels.get_mut(&channel) else { return };
+        open.as_mut()
+            .map_or_else(|| pushed.entry(channel).or_default(), |question| &mut question.replies)
+            .push(reply);
+        let is_reply = |frame: &&Vec<u8>| !frame.starts_with(b">");
+        if let Some(Question { ask: Ask { address: Address::Resolved(endpoint), .. }, replies, .. }) = open
+            .take_if(|question| {
+                question.replies.iter().filter(is_reply).count() == question.ask.commands.len()
+            })
         {
             self.tell(proxy, Input::Replies(channel, Ok(Exchange { endpoint, replies })));
         }
@@ -290,7 +347,14 @@ impl World {
             let members = facts.iter().flat_map(|facts| &facts.members).map(|it| shard_of(it.id.as_str()));
             self.proxies[proxy].member_since =
                 members.map(|shard| (shard, known.get(&shard).copied().unwrap_or(self.now))).collect();
-            let ids: Vec<LinkId> = self.proxies[proxy].links.keys().copied().collect();
+            let has_same_keys = |shard: usize| {
+                let [stamp, former] =
+                    [&facts, &before].map(|facts| facts.as_ref()?.servers.get(&name(shard))?.stamp);
+                stamp.is_some() && stamp == former
+            };
+            let ids: Vec<LinkId> =
+                self.proxies[proxy].links.keys().copied().filter(|id| !has_same_keys(id.0)).collect();
+            let is_move = [&facts, &before].into_iter().flatten().any(|facts| facts.moving.is_some());
             let taken: Vec<_> = ids
                 .into_iter()
                 .map(|id| (id, self.decide(proxy, id, |link, _, _| link.take_for_routing())))
@@ -299,10 +363,10 @@ impl World {
                 taken.into_iter().flat_map(|(id, all)| all.into_iter().flatten().map(move |it| (id, it)))
             {
                 let server_of = |key: &[u8]| self.proxies[proxy].route(key).unwrap_or(0);
-                match facts
-                    .as_ref()
-                    .and_then(|facts| link::route_again(&command, &facts.commands.table, server_of))
-                {
+                match facts.as_ref().and_then(|facts| {
+                    let former = (is_move && facts.servers.contains_key(&name(former.0))).then_some(former.0);
+                    link::route_again(&command, (&facts.commands.table, former), server_of)
+                }) {
                     Some(shard) => self.queue(proxy, (shard, former.1), &command, sending, ticket),
                     None => self.deliver(
                         &ticket,
@@ -359,14 +423,12 @@ impl World {
     ) -> Option<T> {
         let Proxy { links, facts, scripts, abandoned, .. } = &mut self.proxies[proxy];
         let (link, socket) = links.get_mut(&id)?;
+        let mut servers = facts.iter().flat_map(|facts| &facts.servers);
+        let server = servers.find(|(name, _)| shard_of(name.as_str()) == id.0).map(|(_, it)| it);
         let conditions = Conditions {
             now: self.now,
-            server: facts
-                .iter()
-                .flat_map(|facts| &facts.servers)
-                .find(|(name, _)| shard_of(name.as_str()) == id.0)
-                .map(|(_, it)| it),
-            stamp: facts.as_ref().and_then(|facts| facts.stamp),
+            server,
+            stamp: server.map_or(facts.as_ref().and_then(|facts| facts.stamp), |server| server.stamp),
             is_any_server_usable: true,
             is_cluster: false,
             hold_time: HOLD_TIME,
@@ -386,7 +448,10 @@ impl World {
                 link::Output::Abandon(address, kill) => self.proxies[proxy].abandoned.add(address, kill),
                 link::Output::Reply(ticket, reply) => self.deliver(&ticket, Delivery::Reply(reply)),
                 link::Output::Fail(ticket, failure) => self.deliver(&ticket, Delivery::Failed(failure)),
-                link::Output::Suspect(_) | link::Output::LoseState | link::Output::Skip => {}
+                link::Output::Suspect(_)
+                | link::Output::Unblock(_)
+                | link::Output::LoseState
+                | link::Output::Skip => {}
             }
         }
         Some(result)
@@ -414,9 +479,10 @@ impl World {
     }
 
     fn greet(&mut self, proxy: usize, id: LinkId) {
+        let database = u8::from(self.moves.is_some() && id.1.is_some_and(uses_other_database));
         let greeting = self.decide(proxy, id, |link, conditions, (_, abandoned)| {
             let server = conditions.server.filter(|_| link.may_connect(conditions))?;
-            let kind = (Purpose::Commands, Dialect { database: 0, version: Version::Resp2 });
+            let kind = (Purpose::Commands, Dialect { database, version: Version::Resp2 });
             Some((server.address, Greeting::new((&name(id.0), server), conditions, kind, None, abandoned)))
         });
         let Some((address, greeting)) = greeting.flatten() else { return };

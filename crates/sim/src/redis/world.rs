@@ -12,6 +12,7 @@ use super::clients::Client;
 use super::commits::Operator;
 use super::faults::Step;
 use super::model::{Data, Effect, Server};
+use super::moves::Moves;
 use super::network::{ConnectionId, Network, Packet};
 use super::old_proxy::OldProxy;
 use super::proxy::Proxy;
@@ -73,6 +74,8 @@ pub(super) struct Shard {
     is_replicating: bool,
     /// An early snapshot.
     pub(super) backup: Data,
+    /// A snapshot from before the last hold of a move.
+    pub(super) recent: Data,
     /// The number of faults that are under way, and when the last one has ended.
     pub(super) faults: usize,
     pub(super) calm_since: Duration,
@@ -106,6 +109,8 @@ pub(super) struct World {
     pub(super) operator: Operator,
     /// The reply to the next write that decides a commit is kept back.
     pub(super) loses_next_decision: bool,
+    /// `None` if commits move no keys.
+    pub(super) moves: Option<Moves>,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -125,12 +130,16 @@ pub(super) fn host_at(address: SocketAddr) -> usize {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, trace: Trace) -> Self {
+    pub(super) fn new(seed: u64, has_moves: bool, trace: Trace) -> Self {
         let mut rng = Rng::new(seed);
         let topology = [Topology::Plain, Topology::Replicas, Topology::Sentinels][rng.below(3)];
         let forbidden = [vec![], vec![], vec![], vec![], vec!["eval"], vec!["client"]][rng.below(6)].clone();
         let (has_old_proxy, latency_max) =
             (rng.below(4) == 0, Duration::from_millis([1, 3, 20][rng.below(3)]));
+        // A move needs all commands, and begins with a commit that ends the old proxy.
+        let (forbidden, has_old_proxy) =
+            if has_moves { (Vec::new(), false) } else { (forbidden, has_old_proxy) };
+        let moves = has_moves.then(|| Moves::new(seed, &mut rng));
         let (network, proxies, clients, operator, audit, digest, counts, timeline, events) =
             Default::default();
         let mut world = Self {
@@ -147,6 +156,7 @@ impl World {
             clients,
             operator,
             loses_next_decision: false,
+            moves,
             audit,
             digest,
             counts,
@@ -164,6 +174,7 @@ impl World {
             // Without the key, the first placement writes format 1, as commit 8f475c30 does.
             world.hosts[host].server.has_key_prefix = has_old_proxy;
         }
+        world.plant_keys();
         (0..SERVERS)
             .filter(|_| topology != Topology::Plain)
             .for_each(|shard| world.make_replica(2 * shard + 1));
@@ -191,6 +202,7 @@ impl World {
                 Event::Fault(step) => step(&mut self),
             }
         }
+        self.audit_stored_keys();
         let Self { audit, digest, now, timeline, counts, .. } = self;
         Outcome { violation: audit.violation, digest: digest.value(), steps, lasted: now, timeline, counts }
     }
@@ -322,6 +334,9 @@ impl World {
                 }
             }
             self.send_to_proxy(connection, Packet::Bytes(reply));
+        }
+        for (client, report) in self.hosts[host].server.take_reports() {
+            self.send_to_proxy(client, Packet::Bytes(report));
         }
         let has_written = self.hosts[host].server.data.offset != offset && self.topology != Topology::Plain;
         if let Some(shard) = self.shards.get_mut(host / 2).filter(|_| has_written)

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use ringway_dispatch::Node;
 use ringway_dispatch::metrics::HoldGuard;
 use ringway_net::clock;
+use ringway_redis_core::Verdict;
 use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output};
 pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending};
 use ringway_resp::Version;
@@ -36,6 +37,8 @@ use crate::worker::Worker;
 
 /// Pause between two attempts to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+/// Pause between two looks whether a hold has ended.
+const HOLD_PAUSE: Duration = Duration::from_millis(5);
 
 /// The client that gets the messages of a link.
 pub(crate) struct Subscriber {
@@ -226,6 +229,7 @@ impl Link {
                 ticket.fail(&view.failure(reason, Some(node.pool.name()), &text));
             }
             Output::Suspect(read) => view.long_replies.suspect(&read),
+            Output::Unblock(id) => self.target.borrow().blocked.borrow_mut().push(id),
             Output::LoseState => {
                 self.close();
                 self.subscriber
@@ -257,10 +261,18 @@ impl Link {
                     let reason = poll_fn(|cx| connection.poll(cx)).await;
                     self.decide(&worker.view(), |state, _| state.end(reason));
                 }
-                None if self.has_commands() => sleep(CONNECT_PAUSE).await,
+                None if self.has_commands() => sleep(self.connect_pause()).await,
                 None => {}
             }
         }
+    }
+
+    /// A hold usually ends within milliseconds, and no connection is tried meanwhile.
+    fn connect_pause(&self) -> Duration {
+        let target = self.target.borrow();
+        let is_held =
+            target.facts.as_ref().is_some_and(|it| it.held_since.is_some() && it.verdict == Verdict::Usable);
+        if is_held { HOLD_PAUSE } else { CONNECT_PAUSE }
     }
 
     async fn connect<'l>(&'l self, worker: &'l Rc<Worker>) -> Option<Connection<'l>> {

@@ -11,12 +11,12 @@ const NULL: &[u8] = b"$-1\r\n";
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 pub(super) fn is_write(name: &str, request: Request<'_>) -> bool {
-    matches!(name, "del" | "flushall" | "rpush" | "set")
+    matches!(name, "del" | "flushall" | "restore" | "rpush" | "set" | "unlink")
         || (name == "function" && !request.has_word(1, "LIST"))
 }
 
 pub(super) fn needs_memory(name: &str, request: Request<'_>) -> bool {
-    matches!(name, "rpush" | "set") || (name == "function" && request.has_word(1, "LOAD"))
+    matches!(name, "restore" | "rpush" | "set") || (name == "function" && request.has_word(1, "LOAD"))
 }
 
 impl Server {
@@ -31,7 +31,9 @@ impl Server {
         match name {
             "hello" => self.hello(id),
             "ping" => b"+PONG\r\n".to_vec(),
-            "info" => write::string(self.info()),
+            "info" if request.has_word(1, "keyspace") => write::string(self.keyspace()),
+            "info" => write::string(self.info() + &self.keyspace()),
+            "scan" => self.scan(client.database, request),
             "command" => command_table(),
             "config" => {
                 write::command([request.word(2), if request.has_word(2, "databases") { b"16" } else { b"" }])
@@ -62,19 +64,24 @@ impl Server {
         let (key, value) = ((database, Rc::from(request.word(1))), request.word(2));
         self.data.offset +=
             u64::from(self.source.is_none() && (name == "publish" || is_write(name, request)));
+        if is_write(name, request) {
+            self.changed.push((name != "flushall").then(|| Rc::clone(&key.1)));
+        }
         match (name, self.data.keys.get_mut(&key)) {
             ("get" | "lindex", None) => NULL.to_vec(),
             ("get", Some(Value::Text(text))) => write::string(text),
             ("lindex", Some(Value::List(list))) => list.last().map_or(NULL.to_vec(), write::string),
             ("get" | "lindex", Some(_)) | ("rpush", Some(Value::Text(_))) => write::error(WRONG_TYPE),
-            ("del", _) => write::integer(u8::from(self.data.keys.remove(&key).is_some())),
+            ("restore", _) => self.restore(key, request.word(3)),
+            ("del" | "unlink", _) => write::integer(u8::from(self.data.keys.remove(&key).is_some())),
             ("set", _) => {
                 self.effects.push(Effect::Set(value.into()));
                 self.data.keys.insert(key, Value::Text(value.into()));
                 write::OK.to_vec()
             }
             ("rpush", _) => {
-                self.effects.push(Effect::Pushed { key: key.1.to_vec(), value: value.to_vec() });
+                let before = self.data.list(database, &key.1).last().cloned();
+                self.effects.push(Effect::Pushed { key: key.1.to_vec(), value: value.to_vec(), before });
                 let Value::List(list) =
                     self.data.keys.entry(key).or_insert_with(|| Value::List(Rc::default()))
                 else {
@@ -111,8 +118,9 @@ impl Server {
             None => "master".to_owned(),
         };
         format!(
-            "run_id:{}\r\nrole:{role}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\nused_memory:2\r\nmaxmemory:{}\r\n",
+            "run_id:{}\r\nrole:{role}\r\nconnected_slaves:{}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\nused_memory:2\r\nmaxmemory:{}\r\n",
             self.process,
+            u8::from(self.replica_offset.is_some()),
             self.data.history,
             self.former_history,
             u8::from(self.is_full)
@@ -132,6 +140,10 @@ impl Server {
             "list" => {
                 let others = self.clients.iter().map(|(id, client)| line(*id, client));
                 write::string(others.chain([line(id, client)]).collect::<String>())
+            }
+            "tracking" => {
+                client.tracked = Some(request.word(5).to_vec());
+                write::OK.to_vec()
             }
             "kill" => {
                 let id = parse_integer(request.word(3)).unwrap_or(0) as u64;
@@ -189,6 +201,7 @@ fn command_table() -> Vec<u8> {
     };
     let commands = [
         ("rpush", "write", 1),
+        ("del", "write", 1),
         ("lindex", "readonly", 1),
         ("evalsha", "noscript", 0),
         ("publish", "pubsub", 0),

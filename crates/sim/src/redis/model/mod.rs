@@ -3,6 +3,7 @@
 
 mod commands;
 mod scripts;
+mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -40,6 +41,8 @@ pub(super) enum Effect {
     Pushed {
         key: Vec<u8>,
         value: Vec<u8>,
+        /// The last item before this one.
+        before: Option<Rc<[u8]>>,
     },
     Published(Vec<u8>),
     /// A text was set: only records are texts.
@@ -70,6 +73,8 @@ pub struct Server {
     pub(super) scripts: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(super) effects: Vec<Effect>,
     clients: BTreeMap<u64, Client>,
+    /// The keys that have changed since the last reports. `None` stands for a flush.
+    changed: Vec<Option<Rc<[u8]>>>,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +87,8 @@ struct Client {
     watched: Vec<(Vec<u8>, Option<Value>)>,
     /// The offset after this client's last write.
     offset: u64,
+    /// The prefix of the keys whose changes the client is told.
+    tracked: Option<Vec<u8>>,
     /// The end of a `WAIT`.
     waits_until: Option<Duration>,
 }
@@ -103,9 +110,14 @@ impl Data {
         self.library.as_deref()
     }
 
-    /// The items of a list in database 0.
-    pub(super) fn list(&self, key: &[u8]) -> &[Rc<[u8]>] {
-        if let Some(Value::List(list)) = self.keys.get(&(0, key.into())) { list } else { &[] }
+    /// The items of a list.
+    pub(super) fn list(&self, database: u8, key: &[u8]) -> &[Rc<[u8]>] {
+        if let Some(Value::List(list)) = self.keys.get(&(database, key.into())) { list } else { &[] }
+    }
+
+    /// Stores a list of one item.
+    pub(super) fn plant(&mut self, database: u8, key: &[u8], item: &[u8]) {
+        self.keys.insert((database, key.into()), Value::List(Rc::new(vec![item.into()])));
     }
 
     pub(super) fn evict(&mut self, key: &str) {

@@ -2,8 +2,9 @@
 
 use ringway_resp::reply::Reply;
 use ringway_resp::request::{OwnedRequest, Request};
-use ringway_resp::write;
+use ringway_resp::{parse_integer, write};
 
+use super::super::decisions::mover_scripts;
 use super::super::decisions::record::REPLACE_SCRIPT;
 use super::{Server, commands};
 use crate::digest::Digest;
@@ -72,6 +73,24 @@ impl Run<'_> {
                 self.call(&[b"del", key])?;
                 if !second.is_empty() {
                     self.call(&[b"set", key, second])?;
+                }
+                Ok(write::integer(1))
+            }
+            mover_scripts::READ_SCRIPT => Ok(self.server.read_values(request)),
+            mover_scripts::WRITE_SCRIPT => {
+                let has = |text: &[u8], part| {
+                    String::from_utf8_lossy(text).contains(&*String::from_utf8_lossy(part))
+                };
+                self.database = 0;
+                if !has(&self.call(&[b"get", key])?, first) || !has(self.server.info().as_bytes(), second) {
+                    return Ok(write::integer(0));
+                }
+                self.database = parse_integer(third).unwrap_or(0) as u8;
+                for triple in request.words_from(7).collect::<Vec<_>>().chunks_exact(3) {
+                    match triple[2] {
+                        b"" => self.call(&[b"unlink", triple[0]])?,
+                        dump => self.call(&[b"restore", triple[0], triple[1], dump])?,
+                    };
                 }
                 Ok(write::integer(1))
             }

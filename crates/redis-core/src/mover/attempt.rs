@@ -1,0 +1,310 @@
+//! One attempt of one proxy to move one pair. It ends with any doubt, and the next one copies again what has not moved.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::copier::{BATCH_KEYS_MAX, Context, Copier, Counts, Side};
+use super::plan::Plan;
+use super::state::{Kind, Move, Progress, Stage};
+use crate::keeper::{Keeper, Standing, Watchers, store};
+use crate::probe::Io;
+use crate::record::{Edition, Stamp};
+use crate::settings::Settings;
+use crate::watcher::{Job, Watcher};
+
+/// The switch must be sent within this time after the hold was proposed. Other proxies cancel a hold later than that.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(2_200);
+/// A range is held only if its changed keys were last copied within this time.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(500);
+/// The same for their number, unless the range is one partition.
+const ROUND_KEYS_MAX: u64 = 2 * BATCH_KEYS_MAX as u64;
+/// A range is halved after this many rounds that were too long.
+const ROUNDS_MAX: u32 = 2;
+/// The mover shows by a new edition this often that it is at work.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Attempt {
+    pub(super) token: u64,
+    /// The term and the `master_replid` of the source and of the target.
+    terms: [(u64, String); 2],
+    copier: Copier,
+    step: Step,
+    /// The partitions that are held next.
+    range: Range<u32>,
+    /// The largest number of partitions in a range.
+    width: usize,
+    /// When the last hold was proposed.
+    held_at: Option<Duration>,
+    /// The progress of earlier attempts.
+    before: Progress,
+    longest_hold: Duration,
+}
+
+enum Step {
+    /// The target gets the record with the token.
+    Claiming,
+    /// Keys that move in must not be at the target already, because nobody knows which value is the right one.
+    Comparing,
+    Copying,
+    /// Changed keys are copied, which measures how long a hold would take.
+    CatchingUp {
+        since: Duration,
+        copied_keys: u64,
+        rounds: u32,
+    },
+    Holding,
+    Fencing(Stamp),
+    CopyingLastKeys(Stamp),
+    /// The target gets the record with the hold, behind its keys.
+    Preparing(Stamp),
+    Switching(Stamp),
+    /// The target gets the record of the switch.
+    HandingOver,
+    /// The replicas of the target confirm that record.
+    Securing,
+    Cleaning,
+}
+
+/// What an attempt works with in one tick.
+pub(super) struct Scene<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) settings: &'a Settings,
+    pub(super) keeper: &'a Keeper,
+    pub(super) edition: &'a Edition,
+    pub(super) state: &'a Move,
+    /// When this proxy has first seen the edition.
+    pub(super) since: Duration,
+    /// No keys are switched before this time.
+    pub(super) first_switch_at: Duration,
+}
+
+/// What an attempt needs next.
+pub(super) enum Need {
+    Nothing,
+    /// The source must decide this state.
+    Decision(Box<Move>),
+    Job(Side, Job),
+    /// The step is done, and the next one can begin at once.
+    NextStep,
+}
+
+impl Attempt {
+    pub(super) fn new(token: u64, state: &Move, servers: [&Watcher; 2]) -> Self {
+        let terms = servers.map(term_of);
+        Self {
+            token,
+            copier: Copier::new(token, terms.clone().map(|(_, history)| history)),
+            terms,
+            step: Step::Claiming,
+            range: 0..0,
+            width: usize::MAX,
+            held_at: None,
+            before: state.progress.clone(),
+            longest_hold: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn end(mut self, io: &mut Io) {
+        self.copier.close(io);
+    }
+
+    /// Takes the next steps. The error says why the attempt must end.
+    pub(super) fn advance(
+        &mut self,
+        io: &mut Io,
+        scene: &Scene<'_>,
+        watchers: &Watchers,
+    ) -> Result<Need, String> {
+        let servers = super::servers_of(scene.state, watchers).ok_or("a server has left the list")?;
+        self.check(io, scene, servers)?;
+        let context = Context {
+            plan: scene.plan,
+            pair: scene.plan.pair_of(scene.state),
+            settings: scene.settings,
+            servers,
+        };
+        while self.copier.advance(io, &context)? {
+            match self.take_step(io, scene, servers)? {
+                Need::NextStep => {}
+                Need::Nothing => break,
+                need => return Ok(need),
+            }
+        }
+        let is_due = self.held_at.is_none() && io.is_due(scene.since + HEARTBEAT_INTERVAL);
+        Ok(if is_due { self.decide(scene.state.clone(), servers) } else { Need::Nothing })
+    }
+
+    /// The servers must be those that the attempt has begun with, and a hold must last without a gap.
+    fn check(&self, io: &mut Io, scene: &Scene<'_>, servers: [&Watcher; 2]) -> Result<(), String> {
+        for (server, term) in servers.into_iter().zip(&self.terms) {
+            // A server that is busy with a large key misses inspections.
+            let is_same =
+                server.term.number == term.0 && (server.report.is_err() || term_of(server) == *term);
+            let standing = scene.keeper.standing(server, scene.edition);
+            if !is_same
+                || !matches!(
+                    standing,
+                    Standing::Current | Standing::Behind | Standing::Incomplete | Standing::Unknown
+                )
+            {
+                return Err(format!("{} has another process, primary or record", server.name()));
+            }
+        }
+        let is_switched = matches!(self.step, Step::Switching(hold) if scene.state.copied_in == hold.version);
+        if let Step::Fencing(hold)
+        | Step::CopyingLastKeys(hold)
+        | Step::Preparing(hold)
+        | Step::Switching(hold) = self.step
+            && !is_switched
+            && !has(servers[0], hold)
+        {
+            return Err(format!("{} has not kept the hold", servers[0].name()));
+        }
+        match self.held_at {
+            Some(since) if !is_switched && io.is_due(since + HOLD_TIME_MAX) => {
+                Err(format!("the last keys could not be copied within {HOLD_TIME_MAX:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Goes on after the copier has done its work.
+    fn take_step(&mut self, io: &mut Io, scene: &Scene<'_>, servers: [&Watcher; 2]) -> Result<Need, String> {
+        let (Scene { plan, edition, state, .. }, [source, target]) = (scene, servers);
+        let of_target = target.edition().and_then(|edition| edition.record.moving.as_deref());
+        let needs_comparison = state.kind == Kind::MovingIn && !state.is_compared;
+        self.step = match self.step {
+            Step::Claiming if of_target.is_none_or(|own| own.mover != Some(self.token)) => {
+                return Ok(Need::Nothing);
+            }
+            Step::Claiming => {
+                self.copier.greet();
+                if needs_comparison {
+                    self.copier.compare(plan.pending(state));
+                }
+                Step::Comparing
+            }
+            Step::Comparing if needs_comparison => {
+                return Ok(self.decide(Move { is_compared: true, ..Move::clone(state) }, servers));
+            }
+            Step::Comparing => {
+                let pending = plan.pending(state);
+                if !pending.is_empty() {
+                    self.copier.copy(pending, state.kind);
+                }
+                Step::Copying
+            }
+            Step::Copying if !io.is_due(scene.first_switch_at) => return Ok(Need::Nothing),
+            Step::HandingOver if of_target.is_none_or(|own| own.boundary != state.boundary) => {
+                return Ok(Need::Nothing);
+            }
+            Step::Copying | Step::HandingOver => self.begin_round(io.now, scene, 0),
+            Step::CatchingUp { since, copied_keys, rounds } => {
+                let is_one_partition = plan.next_range(state, 1).as_ref() == Some(&self.range);
+                let is_short =
+                    is_one_partition || self.copier.counts.copied_keys - copied_keys <= ROUND_KEYS_MAX;
+                if is_short && io.now <= since + ROUND_TIME_MAX {
+                    self.held_at = Some(io.now);
+                    Step::Holding
+                } else if rounds < ROUNDS_MAX {
+                    self.begin_round(io.now, scene, rounds + 1)
+                } else if is_one_partition {
+                    let partition = plan.pending(state)[0];
+                    return Err(format!(
+                        "the changed keys of partition {partition} take more than {ROUND_TIME_MAX:?} to copy"
+                    ));
+                } else {
+                    self.width = self.width.min(plan.pending(state).len()) / 2;
+                    self.begin_round(io.now, scene, ROUNDS_MAX - 1)
+                }
+            }
+            Step::Holding if state.stage != Stage::Held => {
+                return Ok(self.decide(Move { stage: Stage::Held, ..Move::clone(state) }, servers));
+            }
+            Step::Holding => Step::Fencing(edition.stamp()),
+            Step::Fencing(stamp) => match scene.keeper.fence_of(source, stamp) {
+                None => return Ok(Need::Job(Side::Source, Job::Fence { stamp, is_repeat: false })),
+                Some(Err(command)) => return Err(format!("{} refuses `{command}`", source.name())),
+                Some(Ok(())) => {
+                    self.copier.catch_up(self.range.clone());
+                    Step::CopyingLastKeys(stamp)
+                }
+            },
+            Step::CopyingLastKeys(hold) if !has(target, hold) => {
+                return Ok(Need::Job(Side::Target, store(target, Edition::clone(edition))));
+            }
+            Step::CopyingLastKeys(hold) => {
+                self.copier.confirm(Side::Target);
+                self.copier.confirm(Side::Source);
+                Step::Preparing(hold)
+            }
+            Step::Preparing(hold) => Step::Switching(hold),
+            Step::Switching(hold) if state.copied_in != hold.version => {
+                let boundary = if state.is_reversed { self.range.start } else { self.range.end };
+                let next =
+                    Move { boundary, copied_in: hold.version, stage: Stage::Copying, ..Move::clone(state) };
+                self.longest_hold = self.longest_hold.max(io.now - self.held_at.unwrap_or(io.now));
+                (self.before.problem, self.before.failures) = (None, 0);
+                return Ok(self.decide(next, servers));
+            }
+            Step::Switching(_) => {
+                self.copier.forget(&self.range);
+                self.held_at = None;
+                Step::HandingOver
+            }
+            Step::Securing if state.stage != Stage::Cleaning => {
+                return Ok(
+                    self.decide(Move { stage: Stage::Cleaning, copied_in: 0, ..Move::clone(state) }, servers)
+                );
+            }
+            Step::Securing => {
+                self.copier.clean(plan.partitions(state));
+                Step::Cleaning
+            }
+            Step::Cleaning => {
+                return Ok(Need::Decision(
+                    plan.after(&self.with_progress(Move::clone(state), source)).into(),
+                ));
+            }
+        };
+        Ok(Need::NextStep)
+    }
+
+    /// Copies the changed keys of the next range. Without one, the pair has moved.
+    fn begin_round(&mut self, now: Duration, scene: &Scene<'_>, rounds: u32) -> Step {
+        let range = scene.plan.next_range(scene.state, self.width);
+        range.iter().for_each(|range| self.copier.catch_up(range.clone()));
+        self.copier.confirm(Side::Target);
+        let Some(range) = range else { return Step::Securing };
+        self.range = range;
+        Step::CatchingUp { since: now, copied_keys: self.copier.counts.copied_keys, rounds }
+    }
+
+    fn decide(&self, state: Move, [source, _]: [&Watcher; 2]) -> Need {
+        Need::Decision(self.with_progress(state, source).into())
+    }
+
+    fn with_progress(&self, state: Move, source: &Watcher) -> Move {
+        let Counts { copied_keys, copied_bytes, scanned_keys } = self.copier.counts;
+        let stored_keys = source.report.as_ref().map_or(0, |report| report.keys.values().sum());
+        let is_scanning = matches!(self.step, Step::Claiming | Step::Comparing | Step::Copying);
+        let percent =
+            if is_scanning { (100 * scanned_keys).checked_div(stored_keys).unwrap_or(0) } else { 100 };
+        let progress = Progress {
+            copied_keys: self.before.copied_keys + copied_keys,
+            copied_bytes: self.before.copied_bytes + copied_bytes,
+            scanned_percent: percent.min(100) as u8,
+            longest_hold_ms: self.before.longest_hold_ms.max(self.longest_hold.as_millis() as u64),
+            ..self.before.clone()
+        };
+        Move { progress, ..state }
+    }
+}
+
+fn term_of(server: &Watcher) -> (u64, String) {
+    (server.term.number, server.report.as_ref().map(|report| report.history.clone()).unwrap_or_default())
+}
+
+fn has(server: &Watcher, stamp: Stamp) -> bool {
+    server.edition().is_some_and(|edition| edition.stamp() == stamp)
+}

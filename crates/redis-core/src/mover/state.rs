@@ -1,0 +1,140 @@
+//! The part of a record that says how far a move is. Each change of it is a new edition, which the source decides.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::layout::Layout;
+use crate::record::Stamp;
+
+/// A move from [`Self::former`] to the layout of the record. Servers store its JSON, so the fields must keep their names.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Move {
+    /// A target with an earlier version of the record lacks keys that it owns. 0 once the source may delete its copies.
+    /// This field is the first, so that a switch prevails over a cancelled hold of the same version.
+    pub(crate) copied_in: u64,
+    pub(crate) kind: Kind,
+    pub(crate) former: Layout,
+    /// The server of some partitions in the former layout, and in the new one. Pairs move in the order of their names.
+    pub(crate) pair: [String; 2],
+    /// The pair's partitions below this one are at its second server.
+    pub(crate) boundary: u32,
+    /// The boundary at which the source has last owned all keys that it stores.
+    pub(crate) origin: u32,
+    pub(crate) stage: Stage,
+    /// In [`Kind::MovingIn`]: the target had none of the source's keys before the first copy.
+    pub(crate) is_compared: bool,
+    /// The move is being taken back.
+    pub(crate) is_reversed: bool,
+    pub(crate) is_paused: bool,
+    /// The token of the one attempt that may write at the source and at the target.
+    pub(crate) mover: Option<u64>,
+    /// The edition in which each server has last lost keys. Its connections have that name. Missing: this edition.
+    pub(crate) stamps: BTreeMap<String, Stamp>,
+    pub(crate) progress: Progress,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    /// Keys move from their places in the former layout.
+    Layouts,
+    /// Keys move from wherever they are. The former layout only names the servers, so no key can be served meanwhile.
+    MovingIn,
+    /// Each server is a pair of its own, and deletes the keys that it does not own.
+    Sweep,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    Copying,
+    /// The source takes no connection, while the last keys of a range are copied.
+    Held,
+    /// The target owns all partitions of the pair, and the source deletes its copies.
+    Cleaning,
+    /// Only the commit of the final layout is left.
+    Done,
+}
+
+/// What all proxies show about a move. No decision about keys depends on it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// A key counts each time that it is copied.
+    pub(crate) copied_keys: u64,
+    pub(crate) copied_bytes: u64,
+    /// The share of the source's keys that the running attempt has examined, in percent.
+    pub(crate) scanned_percent: u8,
+    pub(crate) longest_hold_ms: u64,
+    /// Why the last attempt has ended early.
+    pub(crate) problem: Option<String>,
+    /// The number of attempts in a row that have ended early.
+    pub(crate) failures: u32,
+}
+
+impl Move {
+    pub(super) fn new(kind: Kind, former: Layout, pair: [String; 2]) -> Self {
+        Self {
+            copied_in: 0,
+            kind,
+            former,
+            pair,
+            boundary: 0,
+            origin: 0,
+            stage: Stage::Copying,
+            is_compared: false,
+            is_reversed: false,
+            is_paused: false,
+            mover: None,
+            stamps: BTreeMap::new(),
+            progress: Progress::default(),
+        }
+    }
+
+    /// The server that gives keys away.
+    pub(crate) fn source(&self) -> &str {
+        &self.pair[usize::from(self.is_reversed)]
+    }
+
+    /// The server that gets keys.
+    pub(crate) fn target(&self) -> &str {
+        &self.pair[usize::from(!self.is_reversed)]
+    }
+
+    pub(crate) fn holds(&self, server: &str) -> bool {
+        self.stage == Stage::Held && self.source() == server
+    }
+
+    /// Whether a server with this version of the record has lost keys that it was given, and that the source still has.
+    pub(crate) fn is_missing_at(&self, server: &str, version: u64) -> bool {
+        self.target() == server && version < self.copied_in
+    }
+
+    /// The same state without a mover and without a hold.
+    pub(super) fn released(&self) -> Self {
+        let stage = if self.stage == Stage::Held { Stage::Copying } else { self.stage };
+        Self { stage, mover: None, ..self.clone() }
+    }
+
+    /// The same routing, with the other direction. The former target must have all its keys.
+    pub(super) fn reversed(&self) -> Self {
+        Self {
+            is_reversed: !self.is_reversed,
+            origin: self.boundary,
+            copied_in: 0,
+            stage: Stage::Copying,
+            progress: Progress { problem: None, failures: 0, scanned_percent: 0, ..self.progress },
+            ..self.released()
+        }
+    }
+
+    /// The state in which the source owns again what the target has lost. `of_target` is in the target's own record.
+    pub(crate) fn reverted(&self, of_target: Option<&Self>) -> Self {
+        let course = |state: &Self| (state.pair.clone(), state.is_reversed, state.origin);
+        let (low, high) = (self.origin.min(self.boundary), self.origin.max(self.boundary));
+        let kept =
+            of_target.filter(|own| course(own) == course(self) && (low..=high).contains(&own.boundary));
+        let (boundary, copied_in) = kept.map_or((self.origin, 0), |own| (own.boundary, own.copied_in));
+        Self { boundary, copied_in, stamps: BTreeMap::new(), ..self.released() }
+    }
+}

@@ -1,0 +1,75 @@
+//! What the target's `INFO` tells a copier: its clock, and whether it evicts keys to make room for the copies.
+
+use std::time::Duration;
+
+use ringway_resp::reply::info_field;
+
+/// A target that would evict keys gets no further copies from this share of its `maxmemory` on, in percent.
+const EVICTING_FILL_MAX: u64 = 90;
+
+#[derive(Default)]
+pub(super) struct Target {
+    /// How far its clock is ahead of the proxy's. A reply takes time, so the greatest reading is the best.
+    clock_lead: Option<Duration>,
+    /// `evicted_keys` before the first copy.
+    evicted_keys: u64,
+}
+
+impl Target {
+    /// Takes a reply to `INFO`. The error is a sentence about the server.
+    pub(super) fn observe(&mut self, now: Duration, info: &str, has_copies: bool) -> Result<(), String> {
+        let number = |name| info_field(info, name).and_then(|text| text.parse::<u64>().ok());
+        let lead = number("server_time_usec").map(|time| Duration::from_micros(time).saturating_sub(now));
+        self.clock_lead = self.clock_lead.max(lead);
+        let [evicted_keys, used, limit] =
+            ["evicted_keys", "used_memory", "maxmemory"].map(|it| number(it).unwrap_or(0));
+        let may_evict =
+            limit > 0 && info_field(info, "maxmemory_policy").is_some_and(|it| it != "noeviction");
+        if !has_copies {
+            self.evicted_keys = evicted_keys;
+        } else if evicted_keys != self.evicted_keys || (may_evict && used > limit / 100 * EVICTING_FILL_MAX) {
+            return Err("it is nearly full, and evicts keys then; raise its `maxmemory`".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The time by the target's clock at which a key expires, in milliseconds. So a copy that waits lives no longer.
+    pub(super) fn expiry(&self, now: Duration, time_to_live_ms: i64) -> Result<i64, String> {
+        let lead = self
+            .clock_lead
+            .ok_or("it has keys that expire, and the target's `INFO` lacks `server_time_usec`")?;
+        Ok(time_to_live_ms.saturating_add((now + lead).as_millis() as i64 + 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_follows_the_clock_of_the_target_and_not_a_late_reply() {
+        let mut target = Target::default();
+        assert!(target.expiry(Duration::ZERO, 1).is_err());
+        for (now, clock) in [(1, 101), (5, 102)] {
+            let info = format!("server_time_usec:{clock}000000\r\n");
+            target.observe(Duration::from_secs(now), &info, false).unwrap();
+        }
+        assert_eq!(target.expiry(Duration::from_secs(7), 500), Ok(107_501));
+    }
+
+    #[test]
+    fn copies_end_when_the_target_has_evicted_a_key_or_soon_would() {
+        let goes_on = |policy: &str, used: u64, evicted: u64| {
+            let info = |used, evicted| {
+                format!(
+                    "maxmemory:1000\r\nmaxmemory_policy:{policy}\r\nused_memory:{used}\r\nevicted_keys:{evicted}\r\n"
+                )
+            };
+            let mut target = Target::default();
+            target.observe(Duration::ZERO, &info(990, 7), false).unwrap();
+            target.observe(Duration::ZERO, &info(used, evicted), true).is_ok()
+        };
+        assert!(goes_on("volatile-lru", 800, 7) && goes_on("noeviction", 990, 7));
+        assert!(!goes_on("volatile-lru", 950, 7) && !goes_on("volatile-lru", 800, 8));
+    }
+}

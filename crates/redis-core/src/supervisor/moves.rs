@@ -1,0 +1,360 @@
+//! The operator's side of a move: what would move, whether it can, and how far it is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_control::backends::Backend;
+use ringway_reason::finding::{Code, Finding, Subject};
+
+use super::{Output, Supervisor};
+use crate::facts::MoveFacts;
+use crate::findings;
+use crate::keeper::{CommitError, Order, Standing};
+use crate::layout::Layout;
+use crate::mover::{Kind, Move, Plan, Preview, Stage, Wish};
+use crate::placement::Placement;
+use crate::record::Edition;
+use crate::routing::Routing;
+use crate::watcher::Watcher;
+
+/// An order to pause, resume or take back a move has its result after this time.
+const WISH_TIME_MAX: Duration = Duration::from_secs(8);
+/// The last commit of a move is tried again after one to two times this pause.
+const FINISH_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two previews of one change, and the same while something keeps the keys from moving.
+const PREVIEW_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(5)];
+
+#[derive(Default)]
+pub(super) struct Moves {
+    /// The plan of the record in force. A proxy has none until its own placement first fails to route by a record.
+    plan: Option<Arc<Plan>>,
+    pub(super) routing: Option<Routing>,
+    /// The plan that `commit --move` would carry out.
+    proposal: Option<Arc<Plan>>,
+    /// The last preview of `proposal`, and when the next one is due.
+    preview: Option<(Box<Preview>, Duration)>,
+    is_previewing: bool,
+    /// An operator's order with its number and its deadline.
+    wish: Option<(Wish, u64, Duration)>,
+    finish_at: Option<Duration>,
+}
+
+impl Moves {
+    pub(super) fn has_wish(&self) -> bool {
+        self.wish.is_some()
+    }
+
+    pub(super) fn plan(&self) -> Option<&Plan> {
+        self.plan.as_deref()
+    }
+
+    pub(super) fn is_previewing(&self) -> bool {
+        self.is_previewing
+    }
+
+    /// Makes the next preview due, because an order will rely on it.
+    pub(super) fn expire_preview(&mut self) {
+        self.preview.iter_mut().for_each(|(_, due_at)| *due_at = Duration::ZERO);
+    }
+
+    pub(super) fn take_preview(&mut self, now: Duration, preview: Box<Preview>) {
+        let interval = PREVIEW_INTERVALS[usize::from(preview.obstacle.is_some())];
+        (self.preview, self.is_previewing) = (Some((preview, now + interval)), false);
+    }
+}
+
+impl Supervisor {
+    /// Computes the plans, the routing and the preview if what they depend on has changed.
+    pub(super) fn update_plans(&mut self) {
+        let record = self.keeper.in_force.as_ref().map(|edition| &edition.record);
+        let has_own_placement = record.is_none_or(|it| it.layout.placement == self.wanted.placement);
+        self.moves.plan = record.and_then(|record| match &record.moving {
+            Some(state) => self.plan(state.kind, [&state.former, &record.layout]),
+            None if has_own_placement && self.moves.plan.is_none() => None,
+            None => self.plan(Kind::Layouts, [&record.layout; 2]),
+        });
+        let known = self.moves.routing.take();
+        self.moves.routing = self.moves.plan.as_ref().zip(record).and_then(|(plan, record)| {
+            let known = known.filter(|routing| routing.is_for(plan, record, &self.wanted));
+            known.or_else(|| Routing::new(plan, record, &self.wanted, self.settings.placement.partitions))
+        });
+        self.moves.proposal = match record {
+            _ if self.listed.is_empty() => None,
+            Some(record) if record.moving.is_some() || record.layout == self.wanted => None,
+            Some(record) => self.plan(Kind::Layouts, [&record.layout, &self.wanted]),
+            None if self.first_placement.has_misplaced_keys() => {
+                let all: Vec<_> =
+                    self.listed.iter().map(|it| Backend { drain: false, ..it.clone() }).collect();
+                let former = Layout::new(&self.settings.placement, &self.settings.keys, &all);
+                self.plan(Kind::MovingIn, [&former, &self.wanted])
+            }
+            None => None,
+        };
+        self.update_preview();
+    }
+
+    /// The plan between two layouts. Known plans and placements are used again.
+    fn plan(&self, kind: Kind, layouts: [&Layout; 2]) -> Option<Arc<Plan>> {
+        let known = self.moves.plan.iter().chain(&self.moves.proposal);
+        if let Some(plan) = known.clone().find(|plan| plan.is_for(kind, layouts)) {
+            return Some(Arc::clone(plan));
+        }
+        let place = |layout: &Layout| {
+            let same = known.clone().flat_map(|plan| &plan.placements).find(|it| it.layout == *layout);
+            same.cloned().or_else(|| Placement::new(&self.settings.placement, layout).map(Arc::new))
+        };
+        let former = place(layouts[0])?;
+        let next = if layouts[0] == layouts[1] { Arc::clone(&former) } else { place(layouts[1])? };
+        Some(Arc::new(Plan::new(kind, [former, next])))
+    }
+
+    fn update_preview(&mut self) {
+        let Moves { proposal, preview, is_previewing, .. } = &mut self.moves;
+        preview
+            .take_if(|(preview, _)| proposal.as_ref().is_none_or(|plan| !Arc::ptr_eq(plan, &preview.plan)));
+        let is_due = preview.as_ref().is_none_or(|(_, due_at)| self.io.now >= *due_at);
+        if !is_due || *is_previewing || self.settings.is_read_only {
+            return;
+        }
+        if let Some(plan) = &self.moves.proposal
+            && let Ok(servers) = self.movable_servers(plan)
+        {
+            let counts = servers.into_iter().filter_map(Watcher::key_counts).collect();
+            self.io.outputs.push_back(Output::Preview(Preview::new(plan, counts).into()));
+            self.moves.is_previewing = true;
+        }
+    }
+
+    /// The servers that an edition places keys on. Each one has its partitions if the map cannot place them itself.
+    pub(super) fn members_of(&self, edition: &Edition) -> Vec<Backend> {
+        self.moves
+            .routing
+            .as_ref()
+            .map_or_else(|| edition.record.members(), |routing| routing.members.clone())
+    }
+
+    /// Begins the move that a digest stands for, or turns the one in force around.
+    pub(super) fn order_move(&mut self, number: u64, digest: &str) -> Result<(), String> {
+        let changed = || "the servers or the settings have changed".to_owned();
+        let (pool, edition) = (&self.settings.pool, self.keeper.in_force.as_ref());
+        if let Some((edition, state)) = edition.and_then(|it| Some((it, it.record.moving.as_deref()?))) {
+            let is_meant =
+                self.wants_back(edition, state) && digest == findings::turn_digest(pool, edition, state);
+            return if is_meant {
+                self.order_wish(number, Wish::Reversed(!state.is_reversed))
+            } else {
+                Err(changed())
+            };
+        }
+        if self.listed.is_empty() || digest != findings::layout_digest(pool, edition, &self.wanted) {
+            return Err(changed());
+        }
+        let (layout, replaces) = (self.wanted.clone(), edition.map(Edition::stamp));
+        let moving = self.movable_plan()?.start().map(Box::new);
+        self.begin_commit(Order::Place { layout, moving, replaces }, Some(number));
+        Ok(())
+    }
+
+    /// The commit that deletes the hidden keys.
+    pub(super) fn sweep_order(&self, edition: &Edition) -> Result<Order, String> {
+        let layout = edition.record.layout.clone();
+        let plan =
+            self.plan(Kind::Sweep, [&layout; 2]).ok_or("this proxy does not know the stored placement")?;
+        Ok(Order::Place { layout, moving: plan.start().map(Box::new), replaces: Some(edition.stamp()) })
+    }
+
+    pub(super) fn order_wish(&mut self, number: u64, wish: Wish) -> Result<(), String> {
+        match self.keeper.newest().and_then(|edition| edition.record.moving.as_ref()) {
+            None => return Err("no keys are moving".to_owned()),
+            Some(state) if state.stage == Stage::Done => return Err("all keys have moved already".to_owned()),
+            Some(_) => self.moves.wish = Some((wish, number, self.io.now + WISH_TIME_MAX)),
+        }
+        Ok(())
+    }
+
+    /// The plan to the wanted layout. The error says why keys cannot move so.
+    fn movable_plan(&self) -> Result<&Plan, String> {
+        let plan =
+            self.moves.proposal.as_ref().ok_or("no key is known to be at another server than its new one")?;
+        let servers = self.movable_servers(plan)?;
+        let Some((preview, _)) = &self.moves.preview else { return Ok(plan) };
+        let lack_of_room = |server: &&Watcher| {
+            preview.lack_of_room(server.name(), server.report.as_ref().ok()?.health.free_bytes?)
+        };
+        servers.iter().find_map(lack_of_room).or_else(|| preview.obstacle.clone()).map_or(Ok(plan), Err)
+    }
+
+    /// The servers that would give or get keys. The error says why one of them cannot.
+    fn movable_servers(&self, plan: &Plan) -> Result<Vec<&Watcher>, String> {
+        let names: BTreeSet<&str> = plan.pairs().flatten().collect();
+        let check = |name: &str| {
+            let server = self.watcher(name).and_then(|server| Some((server, server.report.as_ref().ok()?)));
+            match server.ok_or_else(|| format!("{name} cannot be used"))? {
+                (_, report) if report.health.evicts => Err(format!(
+                    "{name} could evict keys unnoticed; set its `maxmemory-policy` to `noeviction`"
+                )),
+                (server, report) if !server.has_eval() || report.record.key.is_none() => {
+                    Err(format!("the proxy's user at {name} lacks `EVAL`, or the keys `~ringway:*`"))
+                }
+                (server, _) => Ok(server),
+            }
+        };
+        names.into_iter().map(check).collect()
+    }
+
+    /// The advice to commit a digest with `--move`. The error says why keys cannot move.
+    pub(super) fn move_offer(&self, digest: &str) -> Result<String, String> {
+        self.movable_plan()?;
+        let preview = self.moves.preview.as_ref().map(|(preview, _)| preview);
+        let (amount, details) =
+            preview.map_or(("the keys".to_owned(), String::new()), |it| (it.amount(), it.details()));
+        Ok(format!(
+            "run `ringway commit {digest} --move` to move {amount}; without `--move` they are not found any more{details}"
+        ))
+    }
+
+    /// Takes the next steps of the move in force.
+    pub(super) fn move_keys(&mut self) {
+        let (state, wish) = (self.keeper.moving().map(|(_, state)| state), self.moves.wish);
+        if let Some((wish, number, deadline)) = wish {
+            let result = match state {
+                Some(state) if wish.is_met_by(state) => Some(Ok(())),
+                Some(state) if state.stage == Stage::Done => {
+                    Some(Err(CommitError::Refused("all keys have moved already".to_owned())))
+                }
+                _ => self.io.is_due(deadline).then(|| {
+                    Err(CommitError::Incomplete(
+                        "the servers of the move have not confirmed the order".to_owned(),
+                    ))
+                }),
+            };
+            self.moves.wish.take_if(|_| result.is_some());
+            self.io.outputs.extend(result.map(|result| Output::Committed(number, result)));
+        }
+        let (plan, wish) = (self.moves.plan.as_deref(), self.moves.wish.map(|(wish, ..)| wish));
+        self.mover.advance(&mut self.io, (plan, &self.settings), (&self.keeper, &mut self.watchers), wish);
+        let done =
+            self.keeper.moving().filter(|(_, state)| state.stage == Stage::Done && self.commit.is_none());
+        let Some((edition, state)) = done else { return self.moves.finish_at = None };
+        // The pause varies, so that two proxies do not refuse each other again.
+        let pause = FINISH_PAUSE + FINISH_PAUSE * u32::from(self.seed as u8) / 256;
+        if self.io.is_due(*self.moves.finish_at.get_or_insert(self.io.now + pause)) {
+            let (layout, replaces) = (destination(edition, state).clone(), Some(edition.stamp()));
+            self.begin_commit(Order::Place { layout, moving: None, replaces }, None);
+        }
+    }
+
+    pub(super) fn move_facts(&self) -> Option<MoveFacts> {
+        let (state, plan) =
+            (self.keeper.in_force.as_ref()?.record.moving.as_deref()?, self.moves.plan.as_ref()?);
+        let ((done, pairs), progress) = (plan.pairs_done(state), &state.progress);
+        let of_pair = if state.stage == Stage::Copying { progress.scanned_percent } else { 100 };
+        Some(MoveFacts {
+            percent: ((100 * done + usize::from(of_pair)) / pairs.max(1)) as u8,
+            copied_keys: progress.copied_keys,
+            copied_bytes: progress.copied_bytes,
+            longest_hold: Duration::from_millis(progress.longest_hold_ms),
+            failures: progress.failures,
+        })
+    }
+
+    /// Why this proxy cannot route by an edition.
+    pub(super) fn routing_problem(&self, edition: &Edition) -> Option<Finding> {
+        let record = &edition.record;
+        let problem =
+            |code, fault: String, remedy: &str| Finding::problem(code, Subject::Pool, fault, remedy);
+        if record.moving.as_ref().is_some_and(|state| state.kind == Kind::MovingIn) {
+            let fault = "no key is served until all keys are at their places".to_owned();
+            return Some(problem(Code::NotPlaced, fault, "`ringway status --wait` returns then"));
+        }
+        let needs_routing = record.moving.is_some() || record.layout.placement != self.wanted.placement;
+        (needs_routing && self.moves.routing.is_none()).then(|| {
+            let fault = format!("this proxy cannot route by the stored `{}`", record.layout.placement);
+            problem(Code::ChangePending, fault, "upgrade this proxy, or give it that placement")
+        })
+    }
+
+    /// The finding about a layout that is configured and not in force.
+    pub(super) fn layout_finding(&self, edition: &Edition) -> Option<Finding> {
+        let pool = &self.settings.pool;
+        let Some(state) = &edition.record.moving else {
+            return findings::of_layout(
+                pool,
+                edition,
+                &self.wanted,
+                (&self.usage, |digest| self.move_offer(digest)),
+            );
+        };
+        let fault = "keys are moving to another layout than this proxy's file has";
+        let warning = |remedy: &str| Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy);
+        if self.wants_back(edition, state) && state.stage != Stage::Done {
+            let digest = findings::turn_digest(pool, edition, state);
+            let remedy =
+                format!("update the file; or run `ringway commit {digest} --move` to move the keys back");
+            return Some(warning(&remedy).with_digest(digest));
+        }
+        (self.wanted != *destination(edition, state)).then(|| warning("wait until they have moved"))
+    }
+
+    /// Whether this proxy's file has the layout that a move leads away from.
+    fn wants_back(&self, edition: &Edition, state: &Move) -> bool {
+        let origin = if state.is_reversed { &edition.record.layout } else { &state.former };
+        state.kind == Kind::Layouts && self.wanted == *origin
+    }
+
+    /// The findings about the move in force.
+    pub(super) fn move_findings(&self) -> Vec<Finding> {
+        let moving = self.keeper.in_force.as_ref().and_then(|it| Some((it, it.record.moving.as_deref()?)));
+        let (Some((edition, state)), Some(facts), Some(plan)) =
+            (moving, self.move_facts(), self.moves.plan())
+        else {
+            return Vec::new();
+        };
+        let ((done, pairs), (source, target)) = (plan.pairs_done(state), (state.source(), state.target()));
+        let fault = match state.kind {
+            Kind::Sweep => {
+                format!("hidden keys are being deleted at {source}: server {} of {pairs}", done + 1)
+            }
+            _ => format!(
+                "keys are moving {}from {source} to {target}: {} %, pair {} of {pairs}, {} keys copied, longest hold {} ms",
+                if state.is_reversed { "back " } else { "" },
+                facts.percent,
+                done + 1,
+                facts.copied_keys,
+                facts.longest_hold.as_millis()
+            ),
+        };
+        let remedy = "keep all servers running until `ringway status --wait` returns";
+        let mut findings = vec![Finding::warning(Code::KeysMoving, Subject::Pool, fault, remedy)];
+        let needed = match state.stage {
+            Stage::Done => destination(edition, state).servers.keys().map(String::as_str).collect(),
+            _ => vec![source, target],
+        };
+        let is_unusable = |name: &&str| {
+            let standing = self.watcher(name).map(|watcher| self.keeper.standing(watcher, edition));
+            standing.is_none_or(|it| it == Standing::Unknown || findings::describe_standing(it).is_some())
+        };
+        let warning =
+            |code, fault: String, remedy: &str| Finding::warning(code, Subject::Pool, fault, remedy);
+        findings.extend(if state.is_paused {
+            Some(warning(Code::MovesPaused, "the move is paused".to_owned(), "`ringway resume` continues it"))
+        } else if let Some(name) = needed.into_iter().find(is_unusable) {
+            Some(warning(Code::MoveStalled, format!("the move waits for {name}"), "repair that server"))
+        } else {
+            let remedy = "no key is lost, and a proxy tries again; remove the cause, or take the move back";
+            let fault = |problem| format!("the last attempt to move keys has failed: {problem}");
+            state.progress.problem.as_ref().map(|problem| warning(Code::MoveStalled, fault(problem), remedy))
+        });
+        findings
+    }
+
+    fn watcher(&self, name: &str) -> Option<&Watcher> {
+        self.watchers.values().find(|watcher| watcher.name() == name)
+    }
+}
+
+/// The layout that a move leads to.
+fn destination<'e>(edition: &'e Edition, state: &'e Move) -> &'e Layout {
+    if state.is_reversed { &state.former } else { &edition.record.layout }
+}
