@@ -207,9 +207,10 @@ fn preview_names_the_amount_the_largest_keys_and_the_leftovers() {
 fn move_is_refused_before_it_begins_if_the_target_cannot_take_the_keys() {
     let source = RedisServer::start();
     let proxy = RedisProxy::start(&config([&source], "", PATIENT));
-    proxy.client().call("SETRANGE large 30000000 x");
+    proxy.client().call("SETRANGE large 30000000 x; SELECT 5; SET key 1");
     for (lines, cause) in [
         ("maxmemory 1gb\nmaxmemory-policy allkeys-lru", "r2 could evict keys unnoticed"),
+        ("databases 4", "r1 has keys in database 5, and r2 has `databases 4`"),
         ("maxmemory 20mb", "which exceeds its `maxmemory`"),
         ("rename-command RESTORE \"\"", "r2 refuses a value of r1"),
     ] {
@@ -298,4 +299,38 @@ fn keys_that_a_commit_has_hidden_are_counted_and_deleted() {
     proxy.operate(&["commit", digest]);
     proxy.finish_move();
     assert_eq!((proxy.client().found(1_500), stored(&servers)), (found, found));
+}
+
+#[test]
+fn pool_of_one_server_behaves_like_one_server_while_that_is_replaced() {
+    let (old, new) = (RedisServer::start(), RedisServer::start());
+    let proxy = RedisProxy::start(&config([&old], "", PATIENT));
+    let mut client = proxy.client();
+    // So many streams would make a move of several servers hold ever smaller ranges.
+    client.call_each(0..1_100, "XADD stream# 1-1 f 1");
+    proxy.begin_move(&config([&new], "", PATIENT).replace("r1:", "r2:"));
+    let mut rounds = 0;
+    while rounds == 0 || proxy.metric("ringway_redis_moving{pool=\"main\"}") > 0.0 {
+        rounds += 1;
+        let counts = client.call_each(0..20, "EVAL \"return redis.call('INCR', 'undeclared#')\" 2 a b");
+        assert_eq!(counts, vec![rounds.to_string(); 20]);
+    }
+    proxy.finish_move();
+    assert_eq!((client.call("DBSIZE"), stored([&old])), ("1120".to_owned(), 0));
+}
+
+#[test]
+fn returning_server_gets_the_present_functions_and_each_proxy_waits_for_the_move() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let load = |value| {
+        format!(
+            "FUNCTION LOAD REPLACE \"#!lua name=app\nredis.register_function('f', function() return {value} end)\""
+        )
+    };
+    assert_eq!([0, 1].map(|at| servers[at].client().call(&load(at))), ["app"; 2]);
+    let [proxy, other] = [(); 2].map(|()| RedisProxy::in_front_of(&servers[..1]));
+    proxy.begin_move(&config(&servers, "", PATIENT));
+    other.operate(&["status", "--wait"]);
+    assert!(!servers[0].client().call("GET ringway:record").contains("\"stage\""));
+    assert_eq!(other.client().call_each(0..20, "FCALL f 1 k#"), ["0"; 20]);
 }

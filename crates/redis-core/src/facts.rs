@@ -55,6 +55,8 @@ pub struct MoveFacts {
     pub longest_hold: Duration,
     /// The number of attempts in a row that have failed.
     pub failures: u32,
+    /// One server has all keys at every step.
+    pub replaces_only_server: bool,
 }
 
 /// What the server with the most commands says about itself.

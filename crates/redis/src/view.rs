@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringway_dispatch::metrics::StatusClass;
 use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
-use ringway_redis_core::link::{Conditions, route_again};
+use ringway_redis_core::link::{Conditions, keeps_keys_visible, route_again};
 use ringway_redis_core::record::Stamp;
 use ringway_redis_core::{Facts, ServerFacts, Verdict};
 use ringway_resp::cluster::{NodeAddress, Redirect};
@@ -201,8 +201,8 @@ impl View {
                 [self, previous].map(|view| view.facts.as_ref().ok()?.servers.get(&server.node().id)?.stamp);
             stamp.is_some() && stamp == former
         };
-        let is_move =
-            [self, previous].iter().any(|view| view.facts.as_ref().is_ok_and(|facts| facts.moving.is_some()));
+        let facts = [self, previous].map(|view| view.facts.as_deref().ok());
+        let is_move = keeps_keys_visible(facts);
         let links = self
             .servers
             .iter()
@@ -286,9 +286,14 @@ impl Keyspace<'_> {
         if self.view.options.is_cluster { partition.0 as usize } else { self.view.owner(partition) }
     }
 
+    /// Whether the pool has two servers, and one of them has all keys.
+    pub(crate) fn is_replacing_only_server(&self) -> bool {
+        self.facts.moving.as_ref().is_some_and(|moving| moving.replaces_only_server)
+    }
+
     /// The servers that have keys of the database.
     pub(crate) fn servers(&self) -> Range<usize> {
-        match self.facts.rules.is_spread(self.database) {
+        match self.facts.rules.is_spread(self.database) && !self.is_replacing_only_server() {
             true => 0..self.view.servers.len(),
             false => self.server(b"")..self.server(b"") + 1,
         }

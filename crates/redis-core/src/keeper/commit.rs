@@ -114,7 +114,9 @@ impl Commit {
         let is_behind = |watcher: &&Watcher| {
             let newest = keeper.newest().filter(|newest| newest.record.has_member(watcher.name()));
             let standing = newest.map(|newest| keeper.standing(watcher, newest));
-            standing.is_some_and(Standing::needs_repair)
+            // A source that has lost its data during a hold cannot end it, so the other servers stay behind.
+            let may_be_behind = matches!(self.order, Order::Admit(_));
+            standing.is_some_and(|it| it.needs_repair() && !(may_be_behind && it == Standing::Behind))
         };
         let awaited = watchers.values().find(|watcher| is_silent(watcher) || is_behind(watcher));
         match awaited {

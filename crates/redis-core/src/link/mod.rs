@@ -26,7 +26,7 @@ pub(crate) use self::greeting::is_named_before;
 pub use self::greeting::{Dialect, Greeted, Greeting};
 use self::queue::CommandQueue;
 pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
-use crate::facts::{ServerFacts, Verdict};
+use crate::facts::{Facts, ServerFacts, Verdict};
 use crate::record::{self, Stamp};
 use crate::scripts::{SCRIPTS_MAX, Scripts};
 
@@ -477,9 +477,17 @@ impl<R: Recipient> Link<R> {
     }
 }
 
+/// Whether a change between these facts is a step of a move, or leaves the servers as they are.
+#[must_use]
+pub fn keeps_keys_visible(facts: [Option<&Facts>; 2]) -> bool {
+    let has_same_servers =
+        matches!(facts, [Some(one), Some(other)] if one.servers.keys().eq(other.servers.keys()));
+    has_same_servers || facts.into_iter().flatten().any(|facts| facts.moving.is_some())
+}
+
 /// The one server that has all keys of a command or a transaction, after the routing has changed. `None` if there is no
 /// such server, or if a command has no keys and so may have been meant for the former one. Such a command stays at the
-/// `former` server if it writes nothing, and if that server is a member of the move that has changed the routing.
+/// `former` server if it writes nothing, and if the change [keeps the keys visible](keeps_keys_visible).
 pub fn route_again(
     commands: &[u8],
     (table, former): (&CommandTable, Option<usize>),

@@ -119,6 +119,7 @@ impl Attempt {
         self.check(io, scene, servers)?;
         let context = Context {
             plan: scene.plan,
+            is_target_new: !scene.plan.is_in_both_layouts(scene.state.target()),
             pair: scene.plan.pair_of(scene.state),
             settings: scene.settings,
             servers,
@@ -200,18 +201,22 @@ impl Attempt {
             }
             Step::Copying | Step::HandingOver => self.begin_round(io.now, scene, 0),
             Step::CatchingUp { since, copied_keys, rounds } => {
-                let is_one_partition = plan.next_range(state, 1).as_ref() == Some(&self.range);
+                let is_indivisible =
+                    plan.replaces_only_server() || plan.next_range(state, 1).as_ref() == Some(&self.range);
                 let is_short =
-                    is_one_partition || self.copier.counts.copied_keys - copied_keys <= ROUND_KEYS_MAX;
+                    is_indivisible || self.copier.counts.copied_keys - copied_keys <= ROUND_KEYS_MAX;
                 if is_short && io.now <= since + ROUND_TIME_MAX {
                     self.held_at = Some(io.now);
                     Step::Holding
                 } else if rounds < ROUNDS_MAX {
                     self.begin_round(io.now, scene, rounds + 1)
-                } else if is_one_partition {
-                    let partition = plan.pending(state)[0];
+                } else if is_indivisible {
+                    let place = match plan.replaces_only_server() {
+                        true => source.name().to_owned(),
+                        false => format!("partition {}", plan.pending(state)[0]),
+                    };
                     return Err(format!(
-                        "the changed keys of partition {partition} take more than {ROUND_TIME_MAX:?} to copy"
+                        "the changed keys and the streams of {place} take more than {ROUND_TIME_MAX:?} to copy"
                     ));
                 } else {
                     self.width = self.width.min(plan.pending(state).len()) / 2;
@@ -249,7 +254,8 @@ impl Attempt {
             }
             Step::Switching(_) => {
                 self.copier.forget(&self.range);
-                self.held_at = None;
+                // One busy partition must not keep all later ranges small.
+                (self.held_at, self.width) = (None, self.width.saturating_mul(2));
                 Step::HandingOver
             }
             Step::Securing if state.stage != Stage::Cleaning => {

@@ -45,6 +45,8 @@ pub(super) enum Side {
 pub(super) struct Context<'a> {
     pub(super) plan: &'a Plan,
     pub(super) pair: Pair,
+    /// The target has not got the clients' commands, so its functions may be outdated.
+    pub(super) is_target_new: bool,
     pub(super) settings: &'a Settings,
     pub(super) servers: [&'a Watcher; 2],
 }
@@ -235,6 +237,7 @@ impl Copier {
                 ];
                 let [of_source, of_target] =
                     reports.map(|report| report.and_then(|it| it.libraries.as_ref()));
+                let of_target = of_target.filter(|_| !context.is_target_new);
                 let is_missing =
                     |name: &String| name != LIBRARY && of_target.is_none_or(|it| !it.contains(name));
                 let has_search = context.servers[0].has_module("search");

@@ -158,16 +158,17 @@ impl Mover {
             self.end_attempt(io);
         }
         let own_failure = self.failed.as_ref().filter(|(token, _)| state.mover == Some(*token));
+        let held_ms = if state.stage == Stage::Held { (io.now - since).as_millis() as u64 } else { 0 };
+        let longest_hold_ms = state.progress.longest_hold_ms.max(held_ms);
         if let Some((_, problem)) = own_failure {
             let (problem, failures) = (Some(problem.clone()), state.progress.failures.saturating_add(1));
-            return Need::Decision(
-                Move { progress: Progress { problem, failures, ..state.progress }, ..state.released() }
-                    .into(),
-            );
+            let progress = Progress { problem, failures, longest_hold_ms, ..state.progress };
+            return Need::Decision(Move { progress, ..state.released() }.into());
         }
         let pause = match (state.stage, state.mover, state.progress.failures) {
             (Stage::Held, ..) if io.is_due(since + CANCEL_TIME) => {
-                return Need::Decision(state.released().into());
+                let progress = Progress { longest_hold_ms, ..state.progress.clone() };
+                return Need::Decision(Move { progress, ..state.released() }.into());
             }
             (Stage::Held | Stage::Done, ..) => return Need::Nothing,
             (_, Some(_), _) => TAKEOVER_TIME.max((self.source_silent_at + RETURN_TIME).saturating_sub(since)),

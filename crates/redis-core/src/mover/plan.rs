@@ -52,6 +52,15 @@ impl Plan {
         self.kind == kind && self.placements.each_ref().map(|placement| &placement.layout) == layouts
     }
 
+    /// Whether one server takes the place of the only one. Its clients may use any keys together, so all switch at once.
+    pub(crate) fn replaces_only_server(&self) -> bool {
+        self.kind == Kind::Layouts && self.positions.iter().all(|servers| servers.len() == 1)
+    }
+
+    pub(super) fn is_in_both_layouts(&self, server: &str) -> bool {
+        self.placements.iter().all(|placement| placement.layout.servers.contains_key(server))
+    }
+
     /// The state at the start. `None` if no key changes its server.
     pub(crate) fn start(&self) -> Option<Move> {
         Some(Move::new(self.kind, self.placements[0].layout.clone(), self.pairs().next()?.map(str::to_owned)))

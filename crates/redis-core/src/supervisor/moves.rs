@@ -200,6 +200,17 @@ impl Supervisor {
                 (server, _) => Ok(server),
             }
         };
+        let report = |name: &str| self.watcher(name)?.report.as_ref().ok();
+        for [source, target] in plan.pairs() {
+            let last_in_use = report(source).and_then(|it| it.keys.keys().next_back());
+            if let Some((last, count)) = last_in_use.zip(report(target).and_then(|it| it.databases))
+                && *last >= u32::from(count)
+            {
+                return Err(format!(
+                    "{source} has keys in database {last}, and {target} has `databases {count}`"
+                ));
+            }
+        }
         names.into_iter().map(check).collect()
     }
 
@@ -256,6 +267,7 @@ impl Supervisor {
             copied_bytes: progress.copied_bytes,
             longest_hold: Duration::from_millis(progress.longest_hold_ms),
             failures: progress.failures,
+            replaces_only_server: plan.replaces_only_server(),
         })
     }
 
@@ -340,9 +352,21 @@ impl Supervisor {
         findings.extend(if state.is_paused {
             Some(warning(Code::MovesPaused, "the move is paused".to_owned(), "`ringway resume` continues it"))
         } else if let Some(name) = needed.into_iter().find(is_unusable) {
-            Some(warning(Code::MoveStalled, format!("the move waits for {name}"), "repair that server"))
+            let remedy = match self.listed.iter().any(|listed| listed.id.as_str() == name) {
+                true => "repair that server",
+                false => "repair that server; if it has another primary, list it again with `drain: true`",
+            };
+            Some(warning(Code::MoveStalled, format!("the move waits for {name}"), remedy))
         } else {
-            let remedy = "no key is lost, and a proxy tries again; remove the cause, or take the move back";
+            let remedy = match (state.kind, state.is_reversed) {
+                (Kind::Layouts, false) => {
+                    "no key is lost, and a proxy tries again; remove the cause, or take the move back"
+                }
+                (Kind::Layouts, true) => {
+                    "no key is lost, and a proxy tries again; remove the cause, or commit the new list again"
+                }
+                _ => "no key is lost, and a proxy tries again; remove the cause",
+            };
             let fault = |problem| format!("the last attempt to move keys has failed: {problem}");
             state.progress.problem.as_ref().map(|problem| warning(Code::MoveStalled, fault(problem), remedy))
         });

@@ -170,7 +170,8 @@ impl Planner<'_> {
 
     /// Whether the pool has one server, so that a command works which a second server would break. Counts the command.
     pub(crate) fn relies_on_one_server(&self, command: &Command) -> bool {
-        let has_one_server = self.view.servers.len() == 1 && !self.view.options.is_cluster;
+        let has_one_server = (self.view.servers.len() == 1 && !self.view.options.is_cluster)
+            || self.keys.is_replacing_only_server();
         if has_one_server {
             self.view.shared.count_single_server_command(&command.name);
         }
@@ -203,6 +204,7 @@ impl Planner<'_> {
             .fold(Partitions::None, Partitions::and);
         match (partitions, self.reach(command, request)) {
             (Partitions::One(_), _) => Ok(partitions),
+            _ if self.keys.is_replacing_only_server() => Ok(Partitions::One(self.keys.partition(b""))),
             (_, Some(Reach::Nothing)) => Ok(Partitions::None),
             (Partitions::Several, _) => Err(write::CROSSSLOT.to_vec()),
             (Partitions::None, Some(Reach::AllKeys)) => Err(refusal(&format!(

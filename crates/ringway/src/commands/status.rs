@@ -37,6 +37,8 @@ const ATTEMPTS_MAX: usize = 6;
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Pause between two checks of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Every proxy knows of a commit after this time. It inspects its servers each second.
+const COMMIT_SEEN_WITHIN: Duration = Duration::from_millis(1_500);
 /// Shortest time between two lines of `--wait` that differ only in the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Largest number of moves that are listed.
@@ -89,7 +91,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     let deadline = args.timeout.map(|timeout| Clock::now() + timeout);
     let mut last_reported = String::new();
     let mut copying = CopyProgress::default();
-    let mut rechecks = 1..ATTEMPTS_MAX;
+    let (mut rechecks, mut fine_since) = (1..ATTEMPTS_MAX, None);
     loop {
         let result = fetch_status(&args.admin.admin, args.wait).await;
         // A proxy is ready a moment before the first health checks end.
@@ -103,6 +105,14 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
             Err(failure) if failure.is_unreachable() => failure.to_string(),
             Err(_) => String::new(),
         };
+        // A proxy learns of another proxy's commit only when it asks its servers again.
+        let may_be_outdated = result.as_ref().is_ok_and(Status::has_commits);
+        let since = *fine_since.get_or_insert_with(Clock::now);
+        if is_waiting && reason.is_empty() && may_be_outdated && Clock::now() < since + COMMIT_SEEN_WITHIN {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        fine_since = None;
         if !is_waiting || reason.is_empty() {
             let Output { text, code } = output(&result?, args.admin.json)?;
             print(&text)?;
@@ -177,6 +187,12 @@ async fn fetch_status(url: &str, is_waiting: bool) -> Result<Status, Failure> {
 }
 
 impl Status {
+    /// Whether a pool changes its layout by commits, which any proxy can make.
+    fn has_commits(&self) -> bool {
+        self.pools.iter().any(|pool| !pool.protocol.fails_over)
+            || self.cluster.as_ref().is_some_and(|cluster| !cluster.members.protocol().fails_over)
+    }
+
     fn has_unchecked_servers(&self) -> bool {
         self.findings.iter().any(|finding| Code::of_label(&finding.code) == Code::NotChecked)
     }

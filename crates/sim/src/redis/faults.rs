@@ -207,6 +207,9 @@ impl World {
     }
 
     pub(super) fn crash_proxy(&mut self, proxy: usize, length: Duration) {
+        if self.proxies[proxy].is_down() {
+            return;
+        }
         self.note(format!("p{proxy} crashes, and is down for {length:?}"));
         self.count("proxy crashed");
         self.stop_proxy(proxy);

@@ -109,6 +109,10 @@ impl Proxy {
         self.supervisor.as_ref()?.survey()?.sweep_digest
     }
 
+    pub(super) fn is_down(&self) -> bool {
+        self.supervisor.is_none()
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.supervisor.is_some() && !self.is_frozen
     }
@@ -354,7 +358,7 @@ impl World {
             };
             let ids: Vec<LinkId> =
                 self.proxies[proxy].links.keys().copied().filter(|id| !has_same_keys(id.0)).collect();
-            let is_move = [&facts, &before].into_iter().flatten().any(|facts| facts.moving.is_some());
+            let is_move = link::keeps_keys_visible([facts.as_deref(), before.as_deref()]);
             let taken: Vec<_> = ids
                 .into_iter()
                 .map(|id| (id, self.decide(proxy, id, |link, _, _| link.take_for_routing())))
