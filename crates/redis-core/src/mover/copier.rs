@@ -15,7 +15,7 @@ use super::pace::Pace;
 use super::plan::{Pair, Plan};
 use super::scripts::{READ_SCRIPT, WRITE_SCRIPT};
 use super::state::Kind;
-use super::target::Target;
+use super::target::{ClockLead, Target};
 use crate::durability::MARKER;
 use crate::login::hello;
 use crate::probe::{Io, Probe, refusal};
@@ -72,6 +72,7 @@ pub(super) struct Copier {
     changed: KeySet,
     /// A server does not report that a consumer group has read or acknowledged entries. So streams always count as changed.
     streams: KeySet,
+    source_clock: ClockLead,
     target: Target,
     paces: [Pace; 2],
     /// When the last command was sent, how long the servers have worked since the last pause, and when that pause ends.
@@ -100,6 +101,8 @@ enum Operation {
     Greet(Side),
     /// Gives the target the functions and the notification setting of the source.
     Equip,
+    /// Fails if a client has changed the functions, because [`Self::Equip`] may have undone that at the target.
+    CompareFunctions,
     /// Turns the source's reports on.
     Track,
     /// Scans each database of a server, for [`Self::Scan`].
@@ -152,6 +155,7 @@ impl Copier {
         }
         self.operations.push_back(Operation::Track);
         self.operations.push_back(Operation::ScanAll(Purpose::Copy));
+        self.operations.push_back(Operation::CompareFunctions);
     }
 
     /// Copies the keys of a range that have changed up to now.
@@ -214,11 +218,14 @@ impl Copier {
             }
             self.sent_at = io.now;
             let (side, mut commands) = self.commands(context, operation);
-            commands.push(if side == Side::Source {
-                write::command(["INFO", "keyspace"])
-            } else {
-                write::command(["INFO"])
-            });
+            // Times to live need the source's clock.
+            commands.push(
+                if side == Side::Source && !matches!(operation, Operation::Read(..) | Operation::Greet(_)) {
+                    write::command(["INFO", "keyspace"])
+                } else {
+                    write::command(["INFO"])
+                },
+            );
             let (server, is_first) =
                 (context.servers[side as usize], matches!(operation, Operation::Greet(_)));
             self.probes[side as usize].transfer(io, &server.listed.id, &server.endpoint, commands, is_first);
@@ -263,6 +270,10 @@ impl Copier {
                     || write::command([b"FUNCTION".as_slice(), b"RESTORE", &self.functions, b"REPLACE"]);
                 (Side::Target, set.into_iter().chain((!self.functions.is_empty()).then(restore)).collect())
             }
+            Operation::CompareFunctions => (
+                Side::Source,
+                Vec::from_iter((!self.functions.is_empty()).then(|| write::command(["FUNCTION", "DUMP"]))),
+            ),
             Operation::Track => (Side::Source, vec![write::command(["CLIENT", "TRACKING", "ON", "BCAST"])]),
             Operation::Scan { purpose, database, cursor } => {
                 let count = (2 * BATCH_KEYS_MAX).to_string();
@@ -314,9 +325,10 @@ impl Copier {
             return Err("it replies to no command".to_owned());
         };
         let info = String::from_utf8_lossy(info.text().unwrap_or_default());
-        if side == Side::Target {
-            self.target.observe(now, &info, self.counts.copied_keys > 0)?;
-        }
+        let replied_at = match side {
+            Side::Source => self.source_clock.observe(now, &info),
+            Side::Target => self.target.observe(now, &info, self.counts.copied_keys > 0).map(|()| now)?,
+        };
         let in_use =
             info.lines().filter_map(keyspace_line).filter_map(|(number, ..)| u8::try_from(number).ok());
         self.databases[side as usize].extend(in_use);
@@ -341,7 +353,12 @@ impl Copier {
                 keys.extend(self.streams.take(&range));
                 self.do_next(reads(keys));
             }
-            Operation::Read(database, keys) => self.take_values(now, context.plan, database, keys, last)?,
+            Operation::Read(database, keys) => {
+                self.take_values(replied_at, context.plan, database, keys, last)?
+            }
+            Operation::CompareFunctions if last.text().unwrap_or_default() != self.functions => {
+                return Err("its functions have changed".to_owned());
+            }
             Operation::Write(..) if last.integer() != Some(1) => {
                 return Err("its record or its data are not those that the move has begun with".to_owned());
             }
@@ -433,7 +450,7 @@ impl Copier {
 
     fn take_values(
         &mut self,
-        now: Duration,
+        read_at: Duration,
         plan: &Plan,
         database: u8,
         mut keys: Vec<Vec<u8>>,
@@ -449,7 +466,7 @@ impl Copier {
             let dump = found[2].text().ok_or("it replies to a read with other values")?;
             // For `RESTORE`, 0 stands for no expiry.
             let time_to_live = found[0].integer().filter(|time| *time >= 0);
-            let expiry = time_to_live.map_or(Ok(0), |time| self.target.expiry(now, time))?;
+            let expiry = time_to_live.map_or(Ok(0), |time| self.target.expiry(read_at, time))?;
             if found[1].text() == Some(b"stream") {
                 self.streams.insert(plan.partitions_of(database, key)[1], database, key);
             }

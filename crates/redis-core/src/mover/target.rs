@@ -7,10 +7,24 @@ use ringway_resp::reply::info_field;
 /// A target that would evict keys gets no further copies from this share of its `maxmemory` on, in percent.
 const EVICTING_FILL_MAX: u64 = 90;
 
+/// How far a server's clock is ahead of the proxy's. A reply takes time, so the greatest reading is the best.
+#[derive(Default)]
+pub(super) struct ClockLead(Option<Duration>);
+
+impl ClockLead {
+    /// Takes a reply to `INFO`. Returns the proxy's time at which the server has written it.
+    pub(super) fn observe(&mut self, now: Duration, info: &str) -> Duration {
+        let time = info_field(info, "server_time_usec")
+            .and_then(|text| text.parse().ok())
+            .map(Duration::from_micros);
+        self.0 = self.0.max(time.map(|time| time.saturating_sub(now)));
+        time.zip(self.0).map_or(now, |(time, lead)| time.saturating_sub(lead))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Target {
-    /// How far its clock is ahead of the proxy's. A reply takes time, so the greatest reading is the best.
-    clock_lead: Option<Duration>,
+    clock_lead: ClockLead,
     /// `evicted_keys` before the first copy.
     evicted_keys: u64,
 }
@@ -19,8 +33,7 @@ impl Target {
     /// Takes a reply to `INFO`. The error is a sentence about the server.
     pub(super) fn observe(&mut self, now: Duration, info: &str, has_copies: bool) -> Result<(), String> {
         let number = |name| info_field(info, name).and_then(|text| text.parse::<u64>().ok());
-        let lead = number("server_time_usec").map(|time| Duration::from_micros(time).saturating_sub(now));
-        self.clock_lead = self.clock_lead.max(lead);
+        self.clock_lead.observe(now, info);
         let [evicted_keys, used, limit] =
             ["evicted_keys", "used_memory", "maxmemory"].map(|it| number(it).unwrap_or(0));
         let may_evict =
@@ -34,11 +47,12 @@ impl Target {
     }
 
     /// The time by the target's clock at which a key expires, in milliseconds. So a copy that waits lives no longer.
-    pub(super) fn expiry(&self, now: Duration, time_to_live_ms: i64) -> Result<i64, String> {
+    pub(super) fn expiry(&self, read_at: Duration, time_to_live_ms: i64) -> Result<i64, String> {
         let lead = self
             .clock_lead
+            .0
             .ok_or("it has keys that expire, and the target's `INFO` lacks `server_time_usec`")?;
-        Ok(time_to_live_ms.saturating_add((now + lead).as_millis() as i64 + 1))
+        Ok(time_to_live_ms.saturating_add((read_at + lead).as_millis() as i64 + 1))
     }
 }
 
@@ -55,6 +69,8 @@ mod tests {
             target.observe(Duration::from_secs(now), &info, false).unwrap();
         }
         assert_eq!(target.expiry(Duration::from_secs(7), 500), Ok(107_501));
+        let late = target.clock_lead.observe(Duration::from_secs(9), "server_time_usec:103000000\r\n");
+        assert_eq!(late, Duration::from_secs(3));
     }
 
     #[test]
