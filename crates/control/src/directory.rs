@@ -8,7 +8,7 @@ use crate::records::{
     BINDING_KEY_PREFIX, BindingRecord, CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord,
     ENDED_KEY_PREFIX, EndedRecord, Impairment, KEPT_KEY_PREFIX, KeptKeys, MEMBER_KEY_PREFIX, MemberRecord,
     NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, Record,
-    RecordProblem, ReplicaOrder,
+    RecordProblem, ReplicaOrder, SERVER_KEY_PREFIX, ServerRecord,
 };
 
 /// The decoded records, ascending by id. Claims, starts, the bootstrap record and the keyring are stored elsewhere.
@@ -22,6 +22,7 @@ pub(crate) struct Directory {
     keys_on_disk: BoundedMap<String, KeptKeys>,
     conditions: BoundedMap<NodeId, ConditionRecord>,
     causes: BoundedMap<NodeId, ConditionRecord>,
+    servers: BoundedMap<NodeId, ServerRecord>,
     pause: Option<Pause>,
     replicas: Option<ReplicaOrder>,
 }
@@ -41,6 +42,8 @@ pub(crate) enum Change {
     Condition,
     /// A node's binding to a bootstrap list changed.
     Binding,
+    /// An announced server changed.
+    Server,
     /// An operator gave an order about a node.
     Order(Order),
     /// An operator paused or resumed moves.
@@ -74,6 +77,7 @@ impl Directory {
             keys_on_disk: BoundedMap::new(members_max),
             conditions: BoundedMap::new(nodes_max),
             causes: BoundedMap::new(nodes_max),
+            servers: BoundedMap::new(nodes_max),
             pause: None,
             replicas: None,
         }
@@ -114,6 +118,11 @@ impl Directory {
             let order = Order::decode(value)?;
             let changed = self.orders.put(check_id(&order.node, id)?, order.clone())?;
             return Ok(if changed { Change::Order(order) } else { Change::Nothing });
+        }
+        if let Some(id) = key.strip_prefix(SERVER_KEY_PREFIX) {
+            let record = ServerRecord::decode(value)?;
+            let changed = self.servers.put(check_id(&record.server.id, id)?, record)?;
+            return Ok(if changed { Change::Server } else { Change::Nothing });
         }
         if let Some(id) = key.strip_prefix(ENDED_KEY_PREFIX) {
             let ended = EndedRecord::decode(value)?;
@@ -176,6 +185,22 @@ impl Directory {
         self.orders.entries.get(id).filter(|order| order.store == store)
     }
 
+    /// The order about a node, whatever store it names.
+    pub(crate) fn order_by_name(&self, id: &NodeId) -> Option<&Order> {
+        self.orders.entries.get(id)
+    }
+
+    /// Every announced server, ascending by name.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &ServerRecord> {
+        self.servers.entries.values()
+    }
+
+    /// Whether one node can take the keys of another. In a group of companions, both must announce the same pool.
+    pub(crate) fn are_in_one_pool(&self, one: &NodeId, other: &NodeId) -> bool {
+        let pool = |id| self.servers.entries.get(id).map(|record| &record.server.pool);
+        pool(one) == pool(other)
+    }
+
     /// The store with which a node ended.
     pub(crate) fn ended(&self, id: &NodeId) -> Option<StoreId> {
         self.ended.entries.get(id).copied()
@@ -220,7 +245,7 @@ impl Directory {
     pub(crate) fn rejected(&self) -> u64 {
         let nodes =
             self.nodes.rejected + self.bindings.rejected + self.conditions.rejected + self.causes.rejected;
-        let nodes = nodes + self.orders.rejected + self.ended.rejected;
+        let nodes = nodes + self.orders.rejected + self.ended.rejected + self.servers.rejected;
         nodes + self.members.rejected + self.keys_on_disk.rejected
     }
 

@@ -10,6 +10,8 @@
 //! 3. It is a node that remembers the cluster: its record file comes from a process that knew the whole cluster. So a
 //!    cluster can restart after all its first nodes were replaced, when no node has a bootstrap list.
 //! 4. It is a node with neither seeds nor a bootstrap list: a cluster of one.
+//! 5. It is the companion that founds a group ([`crate::servers`]), and has met no ready member for
+//!    [`FOUNDING_PATIENCE`].
 //!
 //! A member also has to be sure that no other process has its id. A copied data directory, for example, may satisfy
 //! rules 2 and 3 while the original process is alive. Three checks prevent that:
@@ -37,6 +39,10 @@ use crate::records::MemberKind;
 /// timers, waits for an answer of another process with the same id.
 pub const SEEDS_PATIENCE: Duration = Duration::from_millis(1_500);
 
+/// How long a companion waits before it founds a group. It may have lost its directory. The members of a running group
+/// look for it once in [`crate::plane::SEARCH_GAP`] on average.
+pub const FOUNDING_PATIENCE: Duration = Duration::from_secs(3);
+
 /// The maximum number of names in one reason.
 const NAMES_SHOWN_MAX: usize = 8;
 
@@ -48,6 +54,8 @@ pub(crate) struct Gate {
     seeds_configured: bool,
     /// Until when this member waits for its seeds.
     seeds_deadline: Duration,
+    /// When this member founds a group.
+    founds_at: Option<Duration>,
     earlier_process: EarlierProcess,
     /// Whether there was a full state exchange with any member.
     pub(crate) has_synced: bool,
@@ -92,6 +100,7 @@ impl Gate {
             bootstrap,
             seeds_configured,
             seeds_deadline,
+            founds_at: None,
             earlier_process,
             has_synced: false,
             has_synced_with_ready: false,
@@ -104,9 +113,18 @@ impl Gate {
     }
 
     /// When the result of [`Self::check`] may change through time alone.
-    pub(crate) fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self, now: Duration) -> Option<Duration> {
         let is_waiting = self.seeds_configured && (!self.bootstrap.is_empty() || self.remembers_cluster());
-        is_waiting.then_some(self.seeds_deadline)
+        is_waiting
+            .then_some(self.seeds_deadline)
+            .into_iter()
+            .chain(self.founds_at)
+            .filter(|at| *at > now)
+            .min()
+    }
+
+    pub(crate) fn found_group(&mut self, now: Duration) {
+        self.founds_at.get_or_insert(now + FOUNDING_PATIENCE);
     }
 
     /// Whether the member may serve. The error says what it waits for.
@@ -115,7 +133,7 @@ impl Gate {
         if let Some((id, address)) = contest {
             return Err(format!("asking at {address} whether another process has the id {id}"));
         }
-        if self.has_synced_with_ready {
+        if self.has_synced_with_ready || self.founds_at.is_some_and(|at| at <= now) {
             return Ok(());
         }
         if self.bootstrap.is_empty() && !self.remembers_cluster() {

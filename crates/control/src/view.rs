@@ -13,6 +13,7 @@ use crate::backends::BackendsView;
 use crate::keys::KeyringView;
 use crate::plane::names;
 use crate::records::{Impairment, MemberKind, Order, Pause, RecordProblem, ReplicaOrder, StartRecord};
+use crate::servers::AnnouncedServer;
 
 /// Whether a member may serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +103,8 @@ pub struct ClusterView {
     pub taken_at: Duration,
     /// The list of backends, for a router that has one; `None` in a gossip group.
     pub backends: Option<BackendsView>,
+    /// The servers that companions announce: all of a group, or those of one list. `None` without companions.
+    pub servers: Option<Vec<AnnouncedServer>>,
 }
 
 /// A living member with a partly broken network path. `Display` says how to repair it.

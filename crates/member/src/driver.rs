@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::ownership::Wishes;
+use ringway_control::servers::is_group;
 use ringway_control::{ClaimHint, ClusterView, Command, MemberAddresses, Plane, PlaneEvent, Readiness};
 use ringway_gossip::{Keyring, Transmit, Via};
 use ringway_topology::{ClusterUuid, SnapshotCell};
@@ -332,7 +333,8 @@ impl Driver {
         if let Some(map) = self.plane.poll_publish() {
             // If only claims have changed, log at debug level: one line per moved partition would flood the log, and
             // metrics already count the moves.
-            if self.outputs.snapshot.load().nodes() == map.nodes() {
+            // Nobody routes by the map of a group of companions.
+            if self.outputs.snapshot.load().nodes() == map.nodes() || is_group(map.settings()) {
                 tracing::debug!(digest = %map.digest(), "claims published");
             } else {
                 tracing::info!(digest = %map.digest(), nodes = map.nodes().len(), "map published");

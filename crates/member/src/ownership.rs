@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ringway_control::ownership::Claim;
 use ringway_control::{
-    ClaimHint, Command, Impairment, KeyOrder, KeyRefusal, KeysOrdered, Nonce, Order, Pause, PlaneEvent,
-    ReplicaOrder,
+    ClaimHint, Command, CompanionCommand, Impairment, KeyOrder, KeyRefusal, KeysOrdered, Nonce, Order, Pause,
+    PlaneEvent, ReplicaOrder,
 };
 use ringway_topology::{Owner, Partition};
 use tokio::sync::{Notify, broadcast, mpsc, oneshot};
@@ -108,6 +108,11 @@ impl MemberHandle {
     /// Makes the group refuse a node's store, whose disk was set back. The node ends, and needs an empty directory.
     pub async fn refuse_store(&self, owner: Owner) {
         self.command(Command::RefuseStore(owner)).await;
+    }
+
+    /// Passes on a step in the life of the server that this member announces.
+    pub async fn companion(&self, command: CompanionCommand) {
+        self.command(Command::Companion(command)).await;
     }
 
     /// Orders a change of the cluster's keys, based on the keyring that this member uses. Returns `None` if the member

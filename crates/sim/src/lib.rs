@@ -11,6 +11,7 @@
 //! - [`cluster`] runs whole clusters with their control planes, by random faults or by scenarios that are data.
 //! - [`gossip`] runs up to thousands of gossip members, and measures them.
 //! - [`redis`] runs proxies in front of Redis servers, replicas and sentinels.
+//! - [`companions`] runs the group in which ordinary servers are announced.
 //! - [`sweep`] runs many seeds in parallel.
 //!
 //! Four modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
@@ -60,6 +61,7 @@ macro_rules! texts {
 pub mod checkers;
 pub mod clock;
 pub mod cluster;
+pub mod companions;
 pub mod digest;
 pub mod digests;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! All scenarios of the simulator by name, and one kind of report for all of them. `ringway sim` is built on this
 //! module.
 //!
-//! There are six kinds of scenarios: membership ([`crate::gossip`]), a whole cluster with fixed faults
-//! ([`crate::cluster::scenario`]), with random faults ([`crate::cluster`]) or with broken links
+//! There are seven kinds of scenarios: membership ([`crate::gossip`]), announced servers ([`crate::companions`]), a
+//! whole cluster with fixed faults ([`crate::cluster::scenario`]), with random faults ([`crate::cluster`]) or with broken links
 //! ([`crate::cluster::links`]), a random schedule of one partition ([`crate::explorer`]), and proxies in front of Redis
 //! ([`crate::redis`]). The report of a violation contains the last events before it. If the run did
 //! not record these events, it is repeated with a tape.
@@ -20,7 +20,7 @@ use crate::gossip;
 use crate::gossip::meters::quantile;
 use crate::story::Timeline;
 use crate::trace::{Tape, Trace};
-use crate::{cluster, redis, sweep};
+use crate::{cluster, companions, redis, sweep};
 
 /// Largest number of members. Larger groups take too long per virtual second for interactive use.
 pub const MEMBERS_MAX: usize = 10_000;
@@ -63,6 +63,7 @@ enum ScenarioKind {
     Mixture(ClusterSizes),
     Links(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
     Schedule,
+    Companions,
     Redis(fn(u64, Trace) -> redis::Outcome),
 }
 
@@ -177,7 +178,16 @@ pub fn scenarios() -> Vec<Scenario> {
             kind: ScenarioKind::Redis(redis::run_with_moves),
         },
     ];
-    membership.chain(clusters).chain(random).collect()
+    let announced = Scenario {
+        name: "announce".to_owned(),
+        about: "seven companions and two proxies keep their lists through random splits, restarts and orders",
+        group: ScenarioGroup::Membership,
+        nodes: None,
+        nodes_range: None,
+        converges_within: companions::CONVERGENCE_MAX,
+        kind: ScenarioKind::Companions,
+    };
+    membership.chain([announced]).chain(clusters).chain(random).collect()
 }
 
 /// The scenario with this name. Otherwise the most similar names, best first.
@@ -318,6 +328,7 @@ fn run_once(scenario: &Scenario, seed: u64, nodes: Option<usize>, trace: Trace) 
             let (outcome, timeline) = explorer::explore_with_timeline(options(seed, trace));
             ownership_report(outcome, timeline)
         }
+        ScenarioKind::Companions => companions::run(seed, trace),
         ScenarioKind::Redis(run) => redis_report(run(seed, trace)),
     };
     let report = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
@@ -413,7 +424,7 @@ fn redis_report(outcome: redis::Outcome) -> Report {
 }
 
 impl Report {
-    fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self {
             scenario: String::new(),
             seed: 0,

@@ -20,7 +20,7 @@ use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES
 const PROGRESS: u64 = 100;
 
 /// What `cargo test` plays: a scenario, its number of seeds, and the events without which its runs prove nothing.
-const SHORT: [(&str, u64, &[&str]); 6] = [
+const SHORT: [(&str, u64, &[&str]); 7] = [
     (
         "schedule",
         300,
@@ -31,6 +31,11 @@ const SHORT: [(&str, u64, &[&str]); 6] = [
     ("mixed-links", 12, &["takeover", "crash", "slow"]),
     ("narrow-links", 6, &["takeover", "node flaps", LARGE_VALUES]),
     ("membership-mixture", 6, &[]),
+    (
+        "announce",
+        100,
+        &["split", "restart of everything", "lost directory", "other address", "eviction seen"],
+    ),
 ];
 
 /// Plays a scenario with these seeds, up to the first violation. Returns how often each event happened.

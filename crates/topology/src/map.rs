@@ -26,11 +26,20 @@ pub enum Health {
     Suspect,
     /// The suspicion ran out without a refutation. The node may still refute it.
     Dead,
-    /// The node has left the group in an orderly way. Its record stays until the node is drained or evicted.
+    /// The node has left the group in an orderly way, or its companion has announced its stop. Its record stays until
+    /// the node is drained or evicted.
     Left,
     /// Only the node's record is known, from a peer or from disk. The node has not been seen in the group
     /// yet.
     Unknown,
+}
+
+impl Health {
+    /// Whether the node is known not to run.
+    #[must_use]
+    pub fn is_down(self) -> bool {
+        matches!(self, Self::Dead | Self::Left)
+    }
 }
 
 /// Whether a node should own partitions.

@@ -9,6 +9,25 @@ use ringway_topology::{Health, NodeId};
 use super::Backend;
 use super::view::LastCheck;
 
+/// The label in [`Backend::metadata`] that stores [`Backend::stop_reason`].
+pub const STOPPED_LABEL: &str = "ringway stopped";
+
+impl Backend {
+    /// The same backend, of which its source knows that it does not run. It keeps its keys, and gets neither requests nor
+    /// health checks.
+    #[must_use]
+    pub fn stopped(mut self, reason: &str) -> Self {
+        self.metadata.insert(STOPPED_LABEL.to_owned(), reason.to_owned());
+        self
+    }
+
+    /// Why the backend does not run, if its source says so.
+    #[must_use]
+    pub fn stop_reason(&self) -> Option<&str> {
+        self.metadata.get(STOPPED_LABEL).map(String::as_str)
+    }
+}
+
 /// The schedule of health checks, and the thresholds for their results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckRules {
@@ -49,6 +68,8 @@ pub(super) struct BackendHealth {
     address: SocketAddr,
     host: Option<String>,
     is_alive: bool,
+    /// [`Backend::stop_reason`] is set.
+    is_stopped: bool,
     /// Whether the backend has had a check result. The first result decides the health by itself. Otherwise a backend
     /// that is down at the start would be used until `fall` checks have failed.
     is_decided: bool,
@@ -91,7 +112,7 @@ impl Checks {
         self.rules = rules;
         let mut backends = std::mem::take(&mut self.backends);
         self.schedule.clear();
-        for (id, backend) in &mut backends {
+        for (id, backend) in backends.iter_mut().filter(|(_, backend)| !backend.is_stopped) {
             let is_alive = backend.is_alive || rules.is_none();
             if is_alive != backend.is_alive {
                 backend.since = now;
@@ -116,24 +137,27 @@ impl Checks {
         let mut previous = std::mem::take(&mut self.backends);
         let mut schedule: BTreeMap<NodeId, Duration> =
             std::mem::take(&mut self.schedule).into_iter().map(|(due, id)| (id, due)).collect();
-        for Backend { id, address, host, .. } in backends {
-            let is_same = |backend: &BackendHealth| (backend.address, &backend.host) == (*address, host);
+        for listed @ Backend { id, address, host, .. } in backends {
+            let is_stopped = listed.stop_reason().is_some();
+            let is_same =
+                |it: &BackendHealth| (it.address, &it.host, it.is_stopped) == (*address, host, is_stopped);
             let known = previous.remove(id).filter(is_same);
             let due = match &known {
                 Some(_) => schedule.remove(id),
-                None => Some(self.first_check_due(now)),
+                None => (!is_stopped).then(|| self.first_check_due(now)),
             };
             self.schedule.extend(due.map(|due| (due, id.clone())));
             let backend = known.unwrap_or_else(|| BackendHealth {
                 address: *address,
                 host: host.clone(),
                 is_alive: true,
+                is_stopped,
                 is_decided: false,
                 contradictions: 0,
                 round: None,
                 check_began: now,
                 last_check: None,
-                problem: None,
+                problem: listed.stop_reason().map(str::to_owned),
                 since: now,
             });
             self.backends.insert(id.clone(), backend);
@@ -213,7 +237,11 @@ impl Checks {
 
 impl BackendHealth {
     fn health(&self) -> Health {
-        if self.is_alive { Health::Alive } else { Health::Dead }
+        match (self.is_stopped, self.is_alive) {
+            (true, _) => Health::Left,
+            (false, true) => Health::Alive,
+            (false, false) => Health::Dead,
+        }
     }
 }
 

@@ -207,6 +207,12 @@ fn change_event(previous: Option<&BackendEntry>, backend: &Backend) -> Option<Ba
         Some(entry) if entry.missing_since.is_some() => {
             Some(BackendEvent::Returned { id, address: backend.address })
         }
+        Some(entry) if entry.backend.stop_reason() != backend.stop_reason() => {
+            Some(match backend.stop_reason() {
+                Some(reason) => BackendEvent::Stopped { id, reason: reason.to_owned() },
+                None => BackendEvent::Returned { id, address: backend.address },
+            })
+        }
         Some(entry) if entry.backend != *backend && settings_of(&entry.backend) != settings_of(backend) => {
             Some(BackendEvent::Changed { id, address: backend.address })
         }

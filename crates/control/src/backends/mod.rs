@@ -30,7 +30,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ringway_topology::{NodeId, Weight, ZoneName};
 
-pub use checks::{CheckOrder, CheckRules};
+pub use checks::{CheckOrder, CheckRules, STOPPED_LABEL};
 pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
@@ -53,7 +53,7 @@ pub struct Backend {
     pub zone: Option<ZoneName>,
     /// Whether the backend is drained: it gives its keys to the others and stays in the list.
     pub drain: bool,
-    /// Labels for people. [`RING_NAME_LABEL`] and [`PARTITIONS_LABEL`] have a meaning.
+    /// Labels for people. [`RING_NAME_LABEL`], [`PARTITIONS_LABEL`] and [`STOPPED_LABEL`] have a meaning.
     pub metadata: BTreeMap<String, String>,
 }
 

@@ -94,6 +94,13 @@ pub enum BackendEvent {
         /// The setting that configures the new source, such as `backends.list`.
         source: String,
     },
+    /// The source says that a backend does not run. [`Self::Returned`] ends that.
+    Stopped {
+        /// The name of the backend.
+        id: NodeId,
+        /// [`Backend::stop_reason`].
+        reason: String,
+    },
     /// Health checks of a backend succeed again.
     Up {
         /// The name of the backend.
@@ -334,6 +341,7 @@ impl BackendPlane {
             },
             isolated_since: None,
             taken_at: now,
+            servers: None,
             backends: Some(BackendsView {
                 source: self.source.clone(),
                 is_former_list: self.is_former_list,
@@ -403,16 +411,20 @@ impl BackendPlane {
 
     fn backend_member(&self, entry: &BackendEntry) -> MemberStatus {
         let id = &entry.backend.id;
-        let is_alive = self.checks.health(id) == Health::Alive;
+        let state = match self.checks.health(id) {
+            Health::Alive => State::Alive,
+            Health::Left => State::Left,
+            _ => State::Dead,
+        };
         MemberStatus {
             id: id.to_string(),
             kind: Some(MemberKind::Node),
             gossip: entry.backend.address,
             admin: None,
-            state: if is_alive { State::Alive } else { State::Dead },
+            state,
             generation: 0,
             incarnation: 0,
-            ready: is_alive,
+            ready: state == State::Alive,
             version: String::new(),
             impairment: None,
             since: self.checks.get(id).map_or(self.started_at, |backend| backend.since),

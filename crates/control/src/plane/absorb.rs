@@ -122,6 +122,7 @@ impl Plane {
         self.is_health_stale = true;
         self.is_gate_stale = true;
         self.search.is_stale = true;
+        self.companion.is_stale = true;
         self.view_changed = true;
         self.mark_eligible_stale();
         self.emit(event);
@@ -150,6 +151,7 @@ impl Plane {
             }
             Ok(Change::Member) => self.mark_eligible_stale(),
             Ok(Change::Condition) => self.mark_eligible_stale(),
+            Ok(Change::Server) => {}
             Ok(Change::Keys) => {
                 self.view_changed = true;
                 return;
@@ -178,6 +180,7 @@ impl Plane {
             Err(AbsorbError::OverLimit) => self.emit(PlaneEvent::RecordOverLimit { key: key.to_owned() }),
         }
         self.records_changed |= is_lasting(key);
+        self.companion.is_stale = true;
         self.is_gate_stale = true;
         self.view_changed = true;
     }

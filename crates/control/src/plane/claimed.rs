@@ -387,8 +387,10 @@ impl Plane {
             return;
         };
         let phase_of = |id: &NodeId| self.directory.order(id).map_or(OrderPhase::Active, |order| order.phase);
+        let is_peer_in =
+            |phase, id: &NodeId| phase_of(id) == phase && self.directory.are_in_one_pool(id, &order.node);
         let remaining =
-            self.directory.nodes().filter(|node| phase_of(&node.id) == OrderPhase::Active).count();
+            self.directory.nodes().filter(|node| is_peer_in(OrderPhase::Active, &node.id)).count();
         // In `derived` ownership, further owners are only stand-ins.
         let needed = if self.claimed.is_some() { usize::from(self.map.settings().replicas) } else { 1 };
         if remaining >= needed {
@@ -396,7 +398,7 @@ impl Plane {
         }
         let is_leaving = |node: &&NodeEntry| {
             matches!(node.health, Health::Alive | Health::Suspect)
-                && phase_of(&node.id) == OrderPhase::Leaving
+                && is_peer_in(OrderPhase::Leaving, &node.id)
         };
         if self.map.nodes().iter().filter(is_leaving).map(|node| &node.id).max() == Some(&order.node) {
             let by = format!("{}: too few nodes would remain", order.node);
@@ -413,7 +415,8 @@ impl Plane {
         let since = owns_nothing.then(|| self.owns_nothing_since.unwrap_or(now));
         self.owns_nothing_since = since;
         let is_drained = since.is_some_and(|since| since + ORDERED_STABLE <= now);
-        if is_drained && !self.is_drained {
+        // A companion runs on after a drain.
+        if is_drained && !self.is_drained && !crate::servers::is_group(&self.settings) {
             self.emit(PlaneEvent::Drained);
         }
         self.view_changed |= std::mem::replace(&mut self.is_drained, is_drained) != is_drained;

@@ -26,6 +26,7 @@
 //! | `search` | looks for nodes that are missing from the group |
 //! | `starts` | refuses a data directory that is an older copy |
 //! | `departures` | removes drained and evicted nodes from the map |
+//! | `companion` | announces an ordinary server, and evicts absent ones |
 //! | `keys` | new encryption keys: first to disk, then in use |
 //! | `claimed` | `claimed` ownership: forming a cluster, claims and hints, orders of operators |
 //!
@@ -37,6 +38,7 @@
 
 mod absorb;
 mod claimed;
+mod companion;
 mod departures;
 mod keys;
 mod options;
@@ -52,6 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use claimed::Claimed;
+use companion::Companion;
 use departures::Departures;
 use keys::KeyringState;
 use options::check;
@@ -76,6 +79,7 @@ use crate::view::{
     PlaneEvent, PlaneStats, Readiness,
 };
 
+pub use companion::CompanionCommand;
 pub(crate) use options::names;
 pub use options::{
     CLAIM_GAP, CLAIMED_PARTITIONS_MAX, ClaimHint, Command, DEBOUNCE_MAX_DEFAULT, DEBOUNCE_MIN_DEFAULT,
@@ -108,6 +112,7 @@ pub struct Plane {
     keys: KeyringState,
     search: Search,
     departures: Departures,
+    companion: Companion,
 
     gate: Gate,
     is_gate_stale: bool,
@@ -162,11 +167,13 @@ impl Plane {
         let mut gossip =
             Gossip::new(gossip, settings.name.as_str(), terms, identity.clone(), keyring, seed, now);
         gossip.always_seal(KEYRING_KEY);
-        let has_started = claimed.is_some() && !options.starts.is_empty();
+        // A companion never trusts its own records while another member can give it newer ones.
+        let is_companion = options.kind == MemberKind::Node && crate::servers::is_group(&settings);
+        let has_started = is_companion || (claimed.is_some() && !options.starts.is_empty());
         let gate = Gate::new(
             options.kind,
             options.bootstrap,
-            options.seeds_configured,
+            options.seeds_configured || is_companion,
             EarlierProcess { has_started, remembers_cluster },
             now,
         );
@@ -179,7 +186,8 @@ impl Plane {
             keys,
             search,
             departures,
-            gate_due: gate.due(),
+            companion: Companion::default(),
+            gate_due: gate.due(now),
             gate,
             is_gate_stale: true,
             contested_at: None,
@@ -293,6 +301,7 @@ impl Plane {
                 self.publish_condition(now);
             }
             Command::Stopping => self.stop(now),
+            Command::Companion(command) => self.handle_companion_command(now, command),
         }
         self.process_events(now);
     }
@@ -327,6 +336,7 @@ impl Plane {
             claimed,
             drain,
             departures,
+            self.companion.due,
         ];
         due.into_iter().flatten().chain(self.search.due()).min()
     }
@@ -458,6 +468,7 @@ impl Plane {
             isolated_since: self.gossip.isolated_since(),
             taken_at: now,
             backends: None,
+            servers: self.announced_servers(),
         }
     }
 

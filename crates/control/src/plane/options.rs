@@ -9,6 +9,7 @@ use ringway_topology::settings::CONTRACT_VERSION;
 use ringway_topology::{ClusterSettings, ClusterUuid, Epoch, NODES_MAX, NodeId, Owner, Ownership, Partition};
 use thiserror::Error;
 
+use super::CompanionCommand;
 use crate::ownership::Claim;
 use crate::records::{
     BOOTSTRAP_NODES_MAX, Binding, Impairment, MemberKind, NodeRecord, Nonce, Order, Pause, ReplicaOrder,
@@ -187,6 +188,8 @@ pub enum Command {
     Impaired(Option<Impairment>),
     /// Publish that this node is stopping, and hand over the partitions that it leads.
     Stopping,
+    /// A step in the life of an announced server.
+    Companion(CompanionCommand),
 }
 
 /// The addresses of a member.

@@ -37,6 +37,7 @@ impl Plane {
         self.publish(now);
         self.withdraw_excess_drain(now);
         self.check_drain(now);
+        self.tend_servers(now);
         has_updates
     }
 
@@ -123,6 +124,7 @@ impl Plane {
                 let readiness = Readiness::NotReady { reason };
                 self.view_changed |= self.readiness != readiness;
                 self.readiness = readiness;
+                self.gate_due = self.gate.due(now);
                 self.resync(now)
             }
         }

@@ -15,6 +15,7 @@
 //! | `ended/<id>` | [`EndedRecord`]: the end of a drained or evicted node | the map | yes |
 //! | `condition/<id>` | [`ConditionRecord`]: whether a node's disk is full, slow or failing | the primaries | no |
 //! | `start/<id>` | [`StartRecord`]: the latest start of a store | its node, to detect an older copy | yes |
+//! | `server/<id>` | [`ServerRecord`]: an ordinary server that a companion announces | proxies | yes |
 //! | `keyring` | the encryption keys of the cluster: see [`keyring`] | members with a key | no |
 //! | `keyring/<id>` | [`KeptKeys`]: the marks of the keys that a member has on disk | orders about the keys | no |
 //!
@@ -33,6 +34,7 @@ mod ended;
 mod formation;
 pub mod keyring;
 mod orders;
+mod server;
 mod start;
 
 use std::net::SocketAddr;
@@ -52,6 +54,7 @@ pub use keyring::{KEPT_KEY_PREFIX, KEYRING_KEY, KeptKeys};
 pub use orders::{
     BY_TEXT_BYTES_MAX, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, ReplicaOrder,
 };
+pub use server::{Announcement, SERVER_KEY_PREFIX, ServerRecord};
 pub use start::{Nonce, START_KEY_PREFIX, StartRecord};
 
 /// The prefix of the keys of node records.
@@ -69,8 +72,14 @@ const FORMAT: u8 = 1;
 /// Whether nodes store the record on disk for their next process.
 #[must_use]
 pub fn is_lasting(key: &str) -> bool {
-    let prefixes =
-        [NODE_KEY_PREFIX, BINDING_KEY_PREFIX, ORDER_KEY_PREFIX, ENDED_KEY_PREFIX, START_KEY_PREFIX];
+    let prefixes = [
+        NODE_KEY_PREFIX,
+        BINDING_KEY_PREFIX,
+        ORDER_KEY_PREFIX,
+        ENDED_KEY_PREFIX,
+        START_KEY_PREFIX,
+        SERVER_KEY_PREFIX,
+    ];
     [BOOTSTRAP_KEY, PAUSE_KEY, REPLICAS_KEY].contains(&key)
         || prefixes.iter().any(|prefix| key.starts_with(prefix))
 }

@@ -1,0 +1,157 @@
+//! What a member does in a group of companions ([`crate::servers`]): it announces its server, and gives the orders that
+//! `--leave` and `--evict-after` stand for.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringway_gossip::State;
+use ringway_topology::NodeId;
+
+use super::Plane;
+use crate::records::{Announcement, MemberKind, Order, OrderPhase, Record, ServerRecord};
+use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, STORE};
+
+/// [`Order::by`] of the order that ends one of [`BY_LEAVE`] or [`BY_ABSENCE`].
+const BY_RETURN: &str = "its return";
+/// A member that is cut off finds that out about one other member after the other, in this time for each.
+const PROBE_TIME: Duration = Duration::from_secs(2);
+
+/// What a companion tells its plane.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CompanionCommand {
+    /// This companion is the first seed. It founds the group unless it meets a ready member in time.
+    Found,
+    /// The server has passed its check. The caller has asked [`servers::admit`]. A member that is not ready publishes
+    /// nothing.
+    Announce(Announcement),
+    /// Drain the server until the next start.
+    Leave,
+    /// The server stops, and keeps its keys.
+    Stop,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Companion {
+    /// What this process has announced.
+    record: Option<ServerRecord>,
+    is_leaving: bool,
+    /// The last order of an operator about this server. An eviction across a split may overwrite it unseen.
+    operators_order: Option<Order>,
+    /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
+    absent_since: BTreeMap<NodeId, Duration>,
+    /// Whether members or records have changed.
+    pub(super) is_stale: bool,
+    pub(super) due: Option<Duration>,
+}
+
+impl Plane {
+    /// All announced servers, ascending by name. `None` in a storage cluster.
+    pub(super) fn announced_servers(&self) -> Option<Vec<AnnouncedServer>> {
+        servers::is_group(&self.settings).then(|| {
+            let server = |record: &ServerRecord| AnnouncedServer {
+                record: record.clone(),
+                order: self.directory.order_by_name(&record.server.id).cloned(),
+                companion: self.gossip.member(record.server.id.as_str()).map(|member| member.state),
+                has_moved: self
+                    .directory
+                    .node(&record.server.id)
+                    .is_some_and(|it| it.data != record.server.address),
+                displaced_by: None,
+            };
+            let mut all: Vec<_> = self.directory.servers().map(server).collect();
+            servers::settle_addresses(&mut all);
+            all
+        })
+    }
+
+    pub(super) fn handle_companion_command(&mut self, now: Duration, command: CompanionCommand) {
+        match command {
+            CompanionCommand::Found => {
+                self.gate.found_group(now);
+                self.is_gate_stale = true;
+            }
+            CompanionCommand::Announce(server) if self.readiness.is_ready() => {
+                let turns = self.directory.servers().filter(|other| other.server.address == server.address);
+                let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
+                self.publish_server(now, ServerRecord { server, address_turn, is_stopped: false });
+            }
+            CompanionCommand::Announce(_) => {}
+            CompanionCommand::Leave => {
+                self.companion.is_leaving = true;
+                let is_active = self.order_here().is_none_or(|order| order.phase == OrderPhase::Active);
+                if let Some(id) = self.node.clone().filter(|_| is_active && self.companion.record.is_some()) {
+                    self.order_server(now, id, OrderPhase::Leaving, BY_LEAVE);
+                }
+            }
+            CompanionCommand::Stop => {
+                if let Some(record) = self.companion.record.clone() {
+                    self.publish_server(now, ServerRecord { is_stopped: true, ..record });
+                }
+            }
+        }
+    }
+
+    fn publish_server(&mut self, now: Duration, record: ServerRecord) {
+        // `gossip_record` reports a refusal.
+        let _ = self.publish_record(now, record.key(), record.encode());
+        (self.companion.record, self.companion.is_stale) = (Some(record), true);
+    }
+
+    /// Gives the orders that are due. Only for a member that is ready.
+    pub(super) fn tend_servers(&mut self, now: Duration) {
+        let is_due = self.companion.due.take_if(|due| *due <= now).is_some();
+        if !(std::mem::take(&mut self.companion.is_stale) || is_due) || self.kind != MemberKind::Node {
+            return;
+        }
+        let Some(all) = self.announced_servers() else { return };
+        let is_serving =
+            self.companion.record.as_ref().is_some_and(|it| !it.is_stopped) && !self.companion.is_leaving;
+        let is_temporary = |order: &Order| [BY_LEAVE, BY_ABSENCE].contains(&order.by.as_str());
+        match self.order_here().cloned() {
+            Some(order) if !is_temporary(&order) => self.companion.operators_order = Some(order),
+            Some(order) if is_serving => {
+                let standing =
+                    self.companion.operators_order.clone().filter(|it| it.phase != OrderPhase::Active);
+                let (phase, by) =
+                    standing.map_or((OrderPhase::Active, BY_RETURN.to_owned()), |it| (it.phase, it.by));
+                self.order_server(now, order.node, phase, &by);
+            }
+            _ => {}
+        }
+        self.evict_absent_servers(now, &all);
+    }
+
+    /// Both sides of a split network must not evict each other, so time counts only while a majority is present.
+    fn evict_absent_servers(&mut self, now: Duration, all: &[AnnouncedServer]) {
+        let before = std::mem::take(&mut self.companion.absent_since);
+        self.companion.due = None;
+        let expected = || all.iter().filter(|server| server.is_listed());
+        if 2 * expected().filter(|server| server.companion == Some(State::Alive)).count()
+            <= expected().count()
+        {
+            return;
+        }
+        let round_time = PROBE_TIME * expected().count() as u32;
+        for server in all.iter().filter(|server| server.is_listed() && !server.has_companion()) {
+            let Some(evict_after) = server.record.server.evict_after else { continue };
+            let since = before.get(server.id()).copied().unwrap_or(now);
+            let end = since + evict_after.max(round_time);
+            // An operator's drain must outlast the server's return.
+            let is_drained =
+                server.order.as_ref().is_some_and(|it| it.phase == OrderPhase::Leaving && it.by != BY_LEAVE);
+            if end > now {
+                self.companion.absent_since.insert(server.id().clone(), since);
+                self.companion.due = Some(self.companion.due.map_or(end, |due| due.min(end)));
+            } else {
+                let by = if is_drained { "--evict-after, after a drain" } else { BY_ABSENCE };
+                self.order_server(now, server.id().clone(), OrderPhase::Evicted, by);
+            }
+        }
+    }
+
+    fn order_server(&mut self, now: Duration, node: NodeId, phase: OrderPhase, by: &str) {
+        let weight = self.directory.order_by_name(&node).and_then(|order| order.weight);
+        let order = Order { node, store: STORE, phase, weight, by: by.to_owned() };
+        self.spread_order(now, order.key(), order.encode());
+    }
+}

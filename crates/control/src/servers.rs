@@ -1,0 +1,298 @@
+//! Ordinary servers that *companions* (`ringway announce`) announce in a gossip group, and the lists that proxies make of
+//! them. docs/internals/announce.md has the rules.
+//!
+//! Companions are the nodes of a group of their own, and proxies are its routers. The group's map is not used.
+//!
+//! *Invariant.* A list follows from records alone. So gossip's verdict on a companion moves no key, and members with equal
+//! records have equal lists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv6Addr, SocketAddr};
+
+use ringway_gossip::State;
+use ringway_topology::{
+    ClusterName, ClusterSettings, NodeId, PartitionCount, Phase, StoreId, Weight, ZoneName,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::backends::{Backend, ZONE_OF_BACKENDS};
+use crate::records::{Announcement, NodeRecord, Order, OrderPhase, ServerRecord};
+
+/// The cluster name of every group of companions.
+const GROUP_NAME: &str = "ringway-announce";
+/// The store of every announced server. So an order outlasts a lost directory.
+pub const STORE: StoreId = StoreId(0);
+/// [`Order::by`] of the drain that a companion orders when it stops. It ends when the companion runs again.
+pub const BY_LEAVE: &str = "--leave";
+/// [`Order::by`] of the eviction after [`Announcement::evict_after`]. It ends when the companion is back.
+pub const BY_ABSENCE: &str = "--evict-after";
+
+/// The settings of a group of companions.
+#[must_use]
+pub fn group_settings() -> ClusterSettings {
+    let name = GROUP_NAME.parse().expect("a valid name");
+    ClusterSettings::new(name, PartitionCount::new(1).expect("a power of two"))
+}
+
+/// Whether members with these settings form a group of companions.
+#[must_use]
+pub fn is_group(settings: &ClusterSettings) -> bool {
+    settings.name.as_str() == GROUP_NAME
+}
+
+/// The record that makes a companion a node of the group. No list depends on it, because a member publishes it before
+/// it knows whether its name is free.
+#[must_use]
+pub fn node_record(server: &Announcement) -> NodeRecord {
+    NodeRecord {
+        id: server.id.clone(),
+        zone: ZoneName::new(ZONE_OF_BACKENDS).expect("a valid name"),
+        weight: Weight::ONE,
+        store: STORE,
+        data: server.address,
+        peer: None,
+        phase: Phase::Active,
+    }
+}
+
+/// What a member knows of an announced server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AnnouncedServer {
+    /// The last record of its companion.
+    pub record: ServerRecord,
+    /// The last order about it.
+    pub order: Option<Order>,
+    /// Gossip's verdict on its companion. `None`: this member has never met it, or has forgotten it.
+    pub companion: Option<State>,
+    /// Its companion has started with another address, and has not announced that yet.
+    pub has_moved: bool,
+    /// Another server that has announced the same address later.
+    pub displaced_by: Option<NodeId>,
+}
+
+impl AnnouncedServer {
+    /// The name of the server.
+    #[must_use]
+    pub fn id(&self) -> &NodeId {
+        &self.record.server.id
+    }
+
+    /// Whether the server is active, drained or evicted.
+    #[must_use]
+    pub fn phase(&self) -> OrderPhase {
+        self.order.as_ref().map_or(OrderPhase::Active, |order| order.phase)
+    }
+
+    /// Whether its companion is alive, or only suspected.
+    #[must_use]
+    pub fn has_companion(&self) -> bool {
+        matches!(self.companion, Some(State::Alive | State::Suspect))
+    }
+
+    /// Whether the server is in its pool's list. A drained server stays until it stops, because it may still have values.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        match self.phase() {
+            OrderPhase::Active => true,
+            OrderPhase::Leaving => !self.record.is_stopped && self.displaced_by.is_none(),
+            OrderPhase::Evicted => false,
+        }
+    }
+
+    /// The server as an entry of a list.
+    #[must_use]
+    pub fn backend(&self) -> Backend {
+        let server = &self.record.server;
+        let backend = Backend {
+            id: server.id.clone(),
+            address: server.address,
+            host: None,
+            weight: self.order.as_ref().and_then(|order| order.weight).unwrap_or(server.weight),
+            zone: server.zone.clone(),
+            drain: self.phase() != OrderPhase::Active,
+            metadata: BTreeMap::new(),
+        };
+        match &self.displaced_by {
+            Some(other) => Backend { address: address_of_none(&server.id), ..backend }
+                .stopped(&format!("{other} has taken its address {}", server.address)),
+            None if self.record.is_stopped => backend.stopped("its companion has announced its stop"),
+            None => backend,
+        }
+    }
+}
+
+/// An address that reaches no server, from the discard prefix of RFC 6666. A list needs another one for each entry.
+fn address_of_none(id: &NodeId) -> SocketAddr {
+    (Ipv6Addr::from_bits(0x100 << 112 | u128::from(xxh3_64(id.as_str().as_bytes()))), 9).into()
+}
+
+/// Sets [`AnnouncedServer::displaced_by`] of all servers.
+pub(crate) fn settle_addresses(servers: &mut [AnnouncedServer]) {
+    let mut holders: BTreeMap<SocketAddr, (u64, NodeId)> = BTreeMap::new();
+    for server in servers.iter() {
+        let turn = (server.record.address_turn, server.id().clone());
+        let holder = holders.entry(server.record.server.address).or_insert_with(|| turn.clone());
+        *holder = turn.max(holder.clone());
+    }
+    for server in servers {
+        let (_, holder) = &holders[&server.record.server.address];
+        server.displaced_by = (holder != server.id()).then(|| holder.clone());
+    }
+}
+
+/// The servers of a pool, also those that are not listed. Without a name, the group must have only one pool.
+///
+/// # Errors
+/// No server of the pool is listed. The message names the other pools.
+pub fn of_pool(all: &[AnnouncedServer], pool: Option<&ClusterName>) -> Result<Vec<AnnouncedServer>, String> {
+    let pools: BTreeSet<&str> = all
+        .iter()
+        .filter(|server| server.is_listed())
+        .map(|server| server.record.server.pool.as_str())
+        .collect();
+    let names = || pools.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+    let pool = match (pool.map(ClusterName::as_str), pools.first()) {
+        (_, None) => return Err("the group has no server; start one with `ringway announce`".to_owned()),
+        (Some(pool), _) if pools.contains(pool) => pool,
+        (Some(pool), _) => {
+            return Err(format!("no server is announced with `--pool {pool}`; the group has {}", names()));
+        }
+        (None, Some(only)) if pools.len() == 1 => only,
+        (None, _) => return Err(format!("the group has the pools {}; name one in `gossip.pool`", names())),
+    };
+    Ok(all.iter().filter(|server| server.record.server.pool.as_str() == pool).cloned().collect())
+}
+
+/// The list of these servers.
+#[must_use]
+pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
+    servers.iter().filter(|server| server.is_listed()).map(AnnouncedServer::backend).collect()
+}
+
+/// Checks that a server can be announced without taking the name or the address of another one.
+///
+/// # Errors
+/// The conflict, and the next step.
+pub fn admit(all: &[AnnouncedServer], server: &Announcement) -> Result<(), String> {
+    let Announcement { id, pool, address, .. } = server;
+    let own = all.iter().find(|known| known.id() == id && known.is_listed());
+    if let Some(other) = own.map(|own| &own.record.server.pool).filter(|other| *other != pool) {
+        return Err(format!(
+            "the name {id} belongs to a server of the pool `{other}`; choose another --name, or run `ringway evict {id} \
+             --pool {other}` first"
+        ));
+    }
+    // Machines exchange addresses in restarts, and a server that evicts itself expects successors.
+    let is_in_way = |other: &&AnnouncedServer| {
+        let is_replaceable = own.is_some() || other.record.server.evict_after.is_some();
+        let is_running =
+            other.companion == Some(State::Alive) && !other.record.is_stopped && !other.has_moved;
+        other.id() != id
+            && other.record.server.address == *address
+            && other.displaced_by.is_none()
+            && (is_running || (other.phase() == OrderPhase::Active && !is_replaceable))
+    };
+    match all.iter().find(is_in_way) {
+        None => Ok(()),
+        Some(other) => Err(format!(
+            "the address {address} belongs to the server {0}; correct --serve, or keep its keys with `--name {0}`, or \
+             stop it and run `ringway evict {0}`",
+            other.id()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backends::ListProblem;
+
+    /// `NAME:POOL:PORT:TURN`, then any of `stopped`, `alive`, `moved`, `drained`, `evicted` and `expiring`.
+    fn server(text: &str) -> AnnouncedServer {
+        let parts: Vec<&str> = text.split(':').collect();
+        let (id, has): (NodeId, _) = (parts[0].parse().unwrap(), |word| parts.contains(&word));
+        let phase = [("drained", OrderPhase::Leaving), ("evicted", OrderPhase::Evicted)];
+        let order = |phase| Order { node: id.clone(), store: STORE, phase, weight: None, by: String::new() };
+        let server = Announcement {
+            id: id.clone(),
+            pool: parts[1].parse().unwrap(),
+            address: ([10, 0, 0, 1], parts[2].parse().unwrap()).into(),
+            zone: None,
+            weight: Weight::ONE,
+            evict_after: has("expiring").then_some(std::time::Duration::MAX),
+        };
+        AnnouncedServer {
+            record: ServerRecord {
+                server,
+                address_turn: parts[3].parse().unwrap(),
+                is_stopped: has("stopped"),
+            },
+            order: phase.into_iter().find(|(word, _)| has(word)).map(|(_, phase)| order(phase)),
+            companion: has("alive").then_some(State::Alive),
+            has_moved: has("moved"),
+            displaced_by: None,
+        }
+    }
+
+    fn group(text: &str) -> Vec<AnnouncedServer> {
+        let mut servers: Vec<_> = text.split(' ').map(server).collect();
+        settle_addresses(&mut servers);
+        servers
+    }
+
+    #[test]
+    fn stopped_or_displaced_server_keeps_its_keys_and_a_drained_one_leaves_when_it_stops() {
+        let servers =
+            group("a:p:1:1 b:p:1:2 c:p:1:3:evicted d:p:4:1:stopped e:p:5:1:drained f:p:6:1:drained:stopped");
+        let backends = list(&servers);
+        assert_eq!(ListProblem::check(&backends), Ok(()));
+        let row =
+            |it: &Backend| (it.id.to_string(), it.address.is_ipv4(), it.stop_reason().is_some(), it.drain);
+        let expected = [
+            ("a", false, true, false),
+            ("b", false, true, false),
+            ("d", true, true, false),
+            ("e", true, false, true),
+        ];
+        assert_eq!(
+            backends.iter().map(row).collect::<Vec<_>>(),
+            expected.map(|(id, has_address, is_stopped, drain)| (
+                id.to_owned(),
+                has_address,
+                is_stopped,
+                drain
+            ))
+        );
+    }
+
+    #[test]
+    fn pool_without_a_name_is_the_only_one_of_the_group() {
+        let count = |text, pool: &str| of_pool(&group(text), pool.parse().ok().as_ref()).map(|all| all.len());
+        assert_eq!(count("a:p:1:1 b:p:2:1:evicted c:q:3:1:evicted", ""), Ok(2));
+        assert_eq!(count("a:p:1:1 c:q:3:1", "q"), Ok(1));
+        assert!(count("a:p:1:1 c:q:3:1", "").unwrap_err().contains("the pools `p`, `q`"));
+        assert!(count("a:p:1:1", "q").unwrap_err().contains("`--pool q`; the group has `p`"));
+    }
+
+    #[test]
+    fn name_or_address_of_another_server_is_refused() {
+        for (known, new, refusal) in [
+            ("a:p:1:1", "a:q:2:0", "the name a"),
+            ("a:p:1:1:evicted", "a:q:1:0", ""),
+            ("a:p:1:1:stopped", "b:p:1:0", "the address"),
+            ("a:p:1:1:alive:expiring", "b:p:1:0", "the address"),
+            ("a:p:1:1:alive:drained", "b:p:1:0", "the address"),
+            ("a:p:1:1:expiring", "b:p:1:0", ""),
+            ("a:p:1:1:evicted", "b:p:1:0", ""),
+            ("a:p:1:1 b:p:2:1", "b:p:1:0", ""),
+            ("a:p:1:1:alive b:p:2:1", "b:p:1:0", "the address"),
+            ("a:p:1:1:alive:moved b:p:2:1", "b:p:1:0", ""),
+        ] {
+            let problem = admit(&group(known), &server(new).record.server).err().unwrap_or_default();
+            assert!(
+                problem.starts_with(refusal) && problem.is_empty() == refusal.is_empty(),
+                "{known} + {new}"
+            );
+        }
+    }
+}
