@@ -129,7 +129,7 @@ impl Nodes {
                 if let Some((index, entry)) = map.node_by_id(id) {
                     table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
                     // Each worker has its own pause, so they would return to a restarted server one after the other.
-                    let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health == Health::Dead);
+                    let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health.is_down());
                     if self.are_plain && was_dead && entry.health == Health::Alive {
                         node.outlier.take();
                     }

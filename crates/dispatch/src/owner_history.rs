@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition, SnapshotCell};
+use ringway_topology::{Map, NodeId, NodeIndex, Partition, SnapshotCell};
 use tokio::time::Instant;
 
 use crate::rooms::{FORMER_OWNER_TIME, Rooms};
@@ -125,7 +125,7 @@ impl OwnerHistory {
             Some((current, _)) => std::mem::replace(current, Arc::clone(map)),
             None => return maps.current = Some((Arc::clone(map), now)),
         };
-        let has_dead_node = |map: &Map| map.nodes().iter().any(|node| node.health == Health::Dead);
+        let has_dead_node = |map: &Map| map.nodes().iter().any(|node| node.health.is_down());
         if has_dead_node(&previous) || has_dead_node(map) {
             self.record_failure();
         }

@@ -324,7 +324,10 @@ impl<'r> RoutedRequest<'r> {
             self.preferred_server.and_then(|server| server.find(map, map.owners(self.partition).as_slice()));
         let has_session = |node| self.has_session && !self.pool.is_silent(node, None);
         let preferred = server.map(|node| Preferred { node, has_session: has_session(node) });
-        let (partition, reach, loads) = (self.partition, self.reach(), &*self.pool.nodes);
+        // Another server would say that the only copy of a value does not exist.
+        let is_only_copy = self.pool.ask_former_owner.is_some() && map.settings().replicas == 1;
+        let reach = if is_only_copy && !self.progress.is_keyless { Reach::OnlyOwners } else { self.reach() };
+        let (partition, loads) = (self.partition, &*self.pool.nodes);
         PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }
     }
 

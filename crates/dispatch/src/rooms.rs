@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringway_route::candidates::Side;
 use ringway_route::{HealthView, PickReason, room};
-use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition};
+use ringway_topology::{Map, NodeId, NodeIndex, Partition};
 use tokio::time::Instant;
 
 use crate::nodes::Node;
@@ -206,7 +206,7 @@ impl Pool {
         of_room.map(|(address, _)| address).or_else(|| match request.progress.pick_reason {
             _ if owner.id == server.id => self.owner_history().former_address(request.partition, &owner.id),
             Some(PickReason::NextOwner | PickReason::StandIn) => Some(owner.data),
-            _ => (owner.health == Health::Dead).then_some(owner.data),
+            _ => owner.health.is_down().then_some(owner.data),
         })
     }
 }

@@ -54,8 +54,10 @@ impl TunnelNode {
             Some(1..) if self.was_primary => return NodeState::Replaced,
             Some(_) => {}
         }
-        let is_dead = map.node_by_id(&self.id).is_some_and(|(_, node)| node.health == Health::Dead);
-        let is_avoided = is_dead && HealthView::judge(map, self.dead_percent_max) == HealthView::Trusted;
+        let is_avoided = match map.node_by_id(&self.id).map(|(_, node)| node.health) {
+            Some(Health::Dead) => HealthView::judge(map, self.dead_percent_max) == HealthView::Trusted,
+            health => health == Some(Health::Left),
+        };
         if is_avoided { NodeState::Dead } else { NodeState::Serves }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | request | what the router does |
 //! |---|---|
-//! | a read that gets 404 or 410 | sends it to these servers, one after the other |
+//! | a read that gets 404 or 410 | sends it to these servers, one after the other, and then to the owner again |
 //! | a `DELETE` | sends it to these servers first |
 //! | a `PUT` with `If-None-Match` | reads the value at these servers first; if one has it, that server gets the `PUT` |
 //! | any other `PUT` that succeeded | deletes the value at these servers, but never at the one that took the `PUT` |
@@ -174,13 +174,16 @@ async fn find_elsewhere(
     owner: &AttemptTarget,
 ) -> Option<NodeResponse> {
     let until = wait_end(exchange);
-    for target in servers(core, exchange, Holders::Likely, &owner.node.id) {
+    let others = servers(core, exchange, Holders::Likely, &owner.node.id);
+    // A store that hands its keys over may have moved the value to the owner meanwhile.
+    let again = (!others.is_empty()).then_some(owner);
+    for target in others.iter().chain(again) {
         if !exchange.request_body.replayable() {
             break;
         }
-        exchange.routed.begin_attempt(&target);
-        let attempt_request = exchange.attempt_request(core, &target);
-        let outcome = send(core, exchange, &target, attempt_request, until).await;
+        exchange.routed.begin_attempt(target);
+        let attempt_request = exchange.attempt_request(core, target);
+        let outcome = send(core, exchange, target, attempt_request, until).await;
         match outcome {
             Ok(response)
                 if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED =>
@@ -188,6 +191,7 @@ async fn find_elsewhere(
                 count(core, FormerOwner::Found);
                 return Some(response);
             }
+            _ if std::ptr::eq(target, owner) => {}
             Ok(_) => count(core, FormerOwner::Absent),
             Err(_) => count(core, FormerOwner::Failed),
         }
@@ -289,8 +293,8 @@ async fn send(
 enum Holders {
     /// Those that took requests for the key before.
     Known,
-    /// These, and while the lists before the start matter, the servers that most likely took them then: the key's next
-    /// owner, and servers that give their keys away.
+    /// These, and while the lists before the start matter, all others. The key's next owner and the servers that give
+    /// their keys away come first, because they most likely took the requests then.
     Likely,
 }
 
@@ -315,7 +319,7 @@ fn servers(
         let EarlierServers { mut ids, is_incomplete } = pool.owner_history().earlier_servers(partition, time);
         if is_incomplete && holders == Holders::Likely {
             let leaving = map.nodes().iter().filter(|node| node.phase == Phase::Leaving);
-            for node in owners().take(2).chain(leaving) {
+            for node in owners().take(2).chain(leaving).chain(map.nodes().iter().take(SERVERS_MAX + 1)) {
                 if !ids.contains(&node.id) {
                     ids.push(node.id.clone());
                 }

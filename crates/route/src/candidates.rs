@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use ringway_topology::{Health, Map, NodeIndex, Partition, Phase, REPLICAS_MAX};
+use ringway_topology::{Map, NodeIndex, Partition, Phase, REPLICAS_MAX};
 
 use crate::pick::{HealthView, NodeLoads, PickReason, stand_in};
 
@@ -128,7 +128,7 @@ pub fn candidates<'o, L: NodeLoads>(
     let is_up = |pool: &PoolOrder<'_, L>| pool.pool_health() == PoolHealth::Up;
     // A drained server keeps its sessions.
     let session = own.preferred.filter(|it| it.has_session).and_then(|it| own.map.node(it.node));
-    let is_own_up = is_up(own) || session.is_some_and(|node| node.health != Health::Dead);
+    let is_own_up = is_up(own) || session.is_some_and(|node| !node.health.is_down());
     if backup.is_some_and(|backup| is_up(backup) && (is_room_at_backup || !is_own_up)) {
         pools.reverse();
     }
@@ -169,8 +169,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
     /// Whether any server passes its checks and takes keys.
     #[must_use]
     pub fn pool_health(&self) -> PoolHealth {
-        let is_up =
-            self.map.nodes().iter().any(|node| node.phase == Phase::Active && node.health != Health::Dead);
+        let is_up = self.map.nodes().iter().any(|node| node.phase == Phase::Active && !node.health.is_down());
         if is_up { PoolHealth::Up } else { PoolHealth::Down }
     }
 

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use ringway_topology::map::ClaimTable;
-use ringway_topology::{ClusterSettings, NodeEntry, NodeId, PartitionCount, StoreId, Weight};
+use ringway_topology::{ClusterSettings, Health, NodeEntry, NodeId, PartitionCount, StoreId, Weight};
 
 use super::*;
 use crate::pick::{Access, PickContext, PickOutcome, TriedOwners, pick};

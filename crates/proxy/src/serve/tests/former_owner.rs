@@ -31,15 +31,23 @@ fn methods(node: &FakeNode) -> Vec<String> {
 }
 
 #[test]
+fn value_that_moves_to_its_owner_between_two_questions_is_found() {
+    run(async {
+        let (_owner, _former, _cluster, router) = pair(&[ABSENT, OK], &[ABSENT]).await;
+        assert_eq!(call(&router, get()).await, (200, "ok".to_owned()));
+    });
+}
+
+#[test]
 fn value_missing_at_its_owner_is_read_from_the_earlier_owner() {
     run(async {
-        let (owner, former, cluster, router) = pair(&[ABSENT, ABSENT, OK], &[OK, ABSENT]).await;
+        let (owner, former, cluster, router) = pair(&[ABSENT, ABSENT, ABSENT, OK], &[OK, ABSENT]).await;
         assert_eq!(call(&router, get()).await, (200, "ok".to_owned()));
         assert_eq!(call(&router, get()).await, (404, "none".to_owned()));
         assert_eq!(call(&router, get()).await.0, 200);
         assert_eq!(
             (owner.requests().len(), former.requests().len()),
-            (3, 2),
+            (4, 2),
             "only a miss is asked for again"
         );
         assert!(cluster.counted("ringway_former_owner_requests_total{outcome=\"found\"} 1"));
