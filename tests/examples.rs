@@ -17,6 +17,11 @@ fn redis_example_shards_keys_over_three_servers() {
 }
 
 #[test]
+fn own_store_example_finds_all_keys_after_a_join_and_a_drain() {
+    assert_prints("own-store", "blob-1 has handed all its keys over");
+}
+
+#[test]
 fn tenants_example_moves_a_tenant_when_its_row_changes() {
     assert_prints("tenants", "acme     -> south");
 }

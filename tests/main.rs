@@ -5,6 +5,7 @@
 
 mod access_log;
 mod admin_access;
+mod announce;
 mod backends;
 mod bad_input;
 mod balancer;

@@ -16,6 +16,7 @@ fn write_named_files(dir: &Path) {
         ("cert.pem ca.pem choir.pem", certificate.as_str()),
         ("key.pem choir.key", &key),
         ("clients.password redis.password", "a long password\n"),
+        ("group.key", &"1f".repeat(32)),
         ("hotels.csv", "h-118,north\nh-204,south\n"),
         ("shards.csv", "0-511,s1\n512-1023,s2\n"),
     ] {

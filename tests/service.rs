@@ -163,7 +163,7 @@ fn proxy_starts_although_the_systemd_notification_socket_is_missing() {
 #[test]
 fn systemd_accepts_every_setting_in_the_shipped_unit_files() {
     let dir = tempfile::tempdir().unwrap();
-    for unit in ["ringway-proxy.service", "ringway-kv.service"] {
+    for unit in ["ringway-proxy.service", "ringway-kv.service", "ringway-announce.service"] {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/systemd").join(unit);
         // The program must exist where the unit expects it.
         let text = fs::read_to_string(shipped).unwrap();

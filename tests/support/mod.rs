@@ -244,7 +244,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub proxy: Proxy,
     mode: Mode,
-    gossip: Vec<u16>,
+    pub gossip: Vec<u16>,
     // Declared last and so dropped last: when a test panics, processes print their logs from this directory.
     pub dir: tempfile::TempDir,
 }

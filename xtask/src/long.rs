@@ -32,6 +32,8 @@ const CLUSTERS: u64 = 1_000;
 const MIXTURES: u64 = 10_000;
 /// Number of schedules that `redis-seeds` simulates.
 const REDIS_SEEDS: u64 = 10_000;
+/// Number of simulated schedules of companions.
+const COMPANION_SEEDS: u64 = 5_000;
 /// Number of generated requests that `spellings` sends.
 const SPELLINGS: u32 = 100_000;
 /// Number of rooms that `rooms` opens.
@@ -68,6 +70,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
             ["redis", "redis-moves"].iter().try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS))
         }
         "busy-servers" => busy_servers(),
+        "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
         "mutants" => mutants(),
@@ -116,6 +119,7 @@ fn unknown(problem: &str) -> Result<()> {
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, and as many with moves\n  \
+         companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
@@ -248,6 +252,12 @@ fn redis_moves() -> Result<()> {
         &["redis::long_moves", "--ignored", "--nocapture", "--test-threads", "1"],
         None,
     )
+}
+
+/// Measures a large group of companions, and simulates small ones.
+fn companions() -> Result<()> {
+    run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], None)?;
+    sim::seeds("announce", COMPANION_SEEDS)
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.

@@ -69,7 +69,8 @@ pub(super) async fn answer(
     match pools::state_for(state, pool, &page).await {
         Ok(state)
             if !state.sources.protocol.traits().fails_over
-                && matches!(page, AdminPage::Plans | AdminPage::Order(..) | AdminPage::Commit(_)) =>
+                && (matches!(page, AdminPage::Plans | AdminPage::Commit(_))
+                    || matches!(page, AdminPage::Order(..)) && state.sources.view().servers.is_none()) =>
         {
             protocols::no_moves(&*state.sources.protocol).into_response()
         }

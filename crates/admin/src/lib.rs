@@ -14,6 +14,7 @@
 #![allow(rustdoc::private_intra_doc_links, reason = "these docs are for people who change the program")]
 
 mod access;
+mod announced;
 mod answer;
 pub mod api;
 mod browser;

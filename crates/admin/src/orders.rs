@@ -6,10 +6,10 @@ use ringway_member::MemberHandle;
 use ringway_topology::{Map, NodeEntry, NodeId, Ownership};
 use serde::{Deserialize, Serialize};
 
-use super::AdminSources;
 use super::answer::AdminRefusal;
 use super::desired::{is_alive_or_suspect, order_for, phase_of};
 use super::routes::{DemoVerb, OrderVerb};
+use super::{AdminSources, announced};
 use crate::plan::parse_name;
 use crate::text;
 
@@ -31,6 +31,9 @@ pub struct OrderView {
     /// The cluster has `derived` ownership: the node's keys get other owners at once, and their values are not copied.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub is_without_data: bool,
+    /// The node is an ordinary server with a companion. It does not end after a drain.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_announced: bool,
 }
 
 /// The result of a pause or a resume.
@@ -54,7 +57,8 @@ pub(super) async fn order(
     by: &str,
 ) -> Result<OrderView, AdminRefusal> {
     member(sources)?;
-    let node = find_node(map, id)?;
+    let outside_map = announced::outside_map(&sources.view(), map, id);
+    let node = outside_map.as_ref().map_or_else(|| find_node(map, id), Ok)?;
     let target = OrderTarget { sources, map, node };
     let phase = match verb {
         OrderVerb::Drain => target.may_drain()?,
@@ -85,6 +89,7 @@ pub(super) async fn spread_order(
         owned: owned(map, node),
         health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
         is_without_data: map.settings().ownership == Ownership::Derived,
+        is_announced: sources.view().servers.is_some(),
     };
     member(sources)?.order(order).await;
     Ok(view)
@@ -143,8 +148,9 @@ pub(super) async fn demo(
 /// # Errors
 /// The backends come from a list. The operator must change the list instead.
 pub(super) fn member(sources: &AdminSources) -> Result<&MemberHandle, AdminRefusal> {
-    sources.member.as_ref().ok_or_else(|| {
-        let view = sources.view();
+    let view = sources.view();
+    let member = if view.servers.is_some() { &sources.group } else { &sources.member };
+    member.as_ref().ok_or_else(|| {
         let source = view.backends.as_ref().map_or("backends", |backends| backends.source.as_str());
         AdminRefusal::conflict(
             "listed_backends",
@@ -160,6 +166,11 @@ pub(super) fn require_claimed_ownership(sources: &AdminSources, map: &Map) -> Re
     member(sources)?;
     match map.settings().ownership {
         Ownership::Claimed => Ok(()),
+        Ownership::Derived if sources.view().servers.is_some() => Err(AdminRefusal::conflict(
+            "listed_backends",
+            "the proxy moves no data between announced servers, and keeps no copies",
+            "`ringway drain` gives a server's keys to the others, and `ringway activate` gives them back",
+        )),
         Ownership::Derived => Err(AdminRefusal::conflict(
             "derived_ownership",
             "this cluster runs `derived` ownership: partitions change hands by the node records alone, and no data moves",
@@ -317,7 +328,9 @@ pub(super) fn require_enough_nodes(
             && is_alive_or_suspect(node)
             && !without.contains(&node.id)
     };
-    let remaining = map.nodes().iter().filter(remains).count();
+    // A pool whose keys wait for a commit has servers that its map lacks.
+    let waiting = announced::all_outside_map(&view, map);
+    let remaining = map.nodes().iter().chain(&waiting).filter(remains).count();
     // In `derived` ownership, further owners are only stand-ins.
     let replicas = if map.settings().ownership == Ownership::Claimed { usize::from(replicas) } else { 1 };
     if remaining >= replicas {
@@ -331,10 +344,13 @@ pub(super) fn require_enough_nodes(
     Err(AdminRefusal::conflict(
         "too_few_nodes",
         format!("{subject} {remaining} live nodes, and every partition needs {replicas} owners"),
-        format!(
-            "join {} more first, each started with `gossip.seeds` and no `bootstrap`",
-            nodes_text(replicas - remaining)
-        ),
+        match view.servers {
+            Some(_) => "announce another server first".to_owned(),
+            None => format!(
+                "join {} more first, each started with `gossip.seeds` and no `bootstrap`",
+                nodes_text(replicas - remaining)
+            ),
+        },
     ))
 }
 

@@ -149,6 +149,14 @@ fn orders_of(
     changes: &Changes,
     by: &str,
 ) -> Result<Vec<Order>, AdminRefusal> {
+    let needs_start = !changes.join.is_empty() || !changes.zone.is_empty() || changes.placement.is_some();
+    if needs_start && sources.view().servers.is_some() {
+        return Err(AdminRefusal::conflict(
+            "join_is_a_start",
+            "only drains and weights of announced servers can be committed",
+            "`ringway announce` adds a server and sets its `--zone`; the proxies' files have the placement",
+        ));
+    }
     if let Some(join) = changes.join.first() {
         return Err(AdminRefusal::conflict(
             "join_is_a_start",

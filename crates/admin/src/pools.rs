@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::answer::AdminRefusal;
 use super::api::{Level, PoolView};
 use super::routes::AdminPage;
-use super::{AdminSources, AdminState, ClusterSources, Routing, overview, protocols};
+use super::{AdminSources, AdminState, ClusterSources, Routing, announced, overview, protocols};
 
 /// The state of a pool that is not asleep, as its pages read it.
 pub struct PoolState(Arc<AdminState>);
@@ -174,7 +174,8 @@ pub(super) async fn state_for(
         return Ok(Arc::clone(state));
     }
     let names = pools.map(|pools| pools.names()).unwrap_or_default();
-    let name = match (pool, names.as_slice()) {
+    let of_group = announced::pool_for(state, page);
+    let name = match (pool.or(of_group.as_deref()), names.as_slice()) {
         (Some(name), _) => name,
         // A proxy with a single pool looks like one with a list of servers.
         (None, [only]) if state.sources.has_pools_only => only,

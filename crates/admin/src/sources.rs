@@ -63,6 +63,8 @@ pub struct AdminSources {
     pub events: EventLog,
     /// Spreads orders to the other members; `None` with listed backends.
     pub member: Option<MemberHandle>,
+    /// Spreads orders in the process's group of companions, if it has one.
+    pub group: Option<MemberHandle>,
     /// Cache of the desired placement.
     pub desired: PlacementCache,
     /// Recently previewed plans.
@@ -84,7 +86,7 @@ pub struct AdminSources {
 impl AdminSources {
     /// Creates the sources that every process has. The caller fills in the others.
     pub fn new(id: String, cluster: ClusterSources, routing: Routing) -> Self {
-        let ClusterSources { snapshot, views, member, events } = cluster;
+        let ClusterSources { snapshot, views, member, group, events } = cluster;
         Self {
             id,
             snapshot,
@@ -100,6 +102,7 @@ impl AdminSources {
             reloader: None,
             events,
             member,
+            group,
             desired: PlacementCache::default(),
             plans: RecentPlans::default(),
             store: None,
@@ -129,6 +132,8 @@ pub struct ClusterSources {
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Spreads operators' orders. `None` for listed backends, because operators change the list instead.
     pub member: Option<MemberHandle>,
+    /// Spreads orders in the process's group of companions, if it has one.
+    pub group: Option<MemberHandle>,
     /// Recent events.
     pub events: EventLog,
 }
@@ -137,15 +142,21 @@ impl From<&Member> for ClusterSources {
     fn from(member: &Member) -> Self {
         let events = EventLog::default();
         events::follow(member, events.clone());
-        Self { snapshot: member.snapshot(), views: member.views(), member: Some(member.handle()), events }
+        Self {
+            snapshot: member.snapshot(),
+            views: member.views(),
+            member: Some(member.handle()),
+            group: None,
+            events,
+        }
     }
 }
 
 impl ClusterSources {
     /// The state of a list of servers, whose events are added to `events`.
-    pub fn of_backends(backends: &Backends, events: EventLog) -> Self {
+    pub fn of_backends(backends: &Backends, group: Option<MemberHandle>, events: EventLog) -> Self {
         events::follow_backends(backends, events.clone());
-        Self { snapshot: backends.snapshot(), views: backends.views(), member: None, events }
+        Self { snapshot: backends.snapshot(), views: backends.views(), member: None, group, events }
     }
 }
 

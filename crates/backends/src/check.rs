@@ -128,8 +128,11 @@ impl fmt::Debug for CheckConnector {
 }
 
 impl HealthOptions {
-    /// Checks a backend. Fails if the backend has failed the check. The message says why.
-    pub(crate) async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
+    /// Checks a backend.
+    ///
+    /// # Errors
+    /// The backend has failed the check. The message says why.
+    pub async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
         let address = SocketAddr::new(order.address.ip(), self.port.unwrap_or(order.address.port()));
         if let Some(problem) = connector.refusal.as_ref().and_then(|refusal| refusal(order)) {
             return Err(problem);

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
 use crate::check::{CheckConnector, HealthOptions};
+use crate::gossip::GroupViews;
 use crate::report;
 use crate::resolve::{ListAdditions, ListFaults};
 use crate::ring_name::RingNamePattern;
@@ -81,6 +82,21 @@ pub struct BackendsOptions {
 /// the lists that maps are made of.
 pub type ListFilter = Arc<dyn Fn(mpsc::Receiver<Observation>, mpsc::Sender<Observation>) + Send + Sync>;
 
+/// What a list can use besides its settings.
+#[derive(Clone, Default)]
+pub struct ListContext {
+    /// All lists pass this filter.
+    pub filter: Option<ListFilter>,
+    /// The group that [`Source::Gossip`] reads.
+    pub group: Option<GroupViews>,
+}
+
+impl std::fmt::Debug for ListContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ListContext").finish_non_exhaustive()
+    }
+}
+
 /// The backends of a router. A task follows their list and health, and ends when this value is dropped.
 #[derive(Debug)]
 pub struct Backends {
@@ -112,6 +128,13 @@ impl Backends {
     /// Does the same as [`Self::start_section`], but all lists pass the filter.
     #[must_use]
     pub fn start_filtered(section: String, options: BackendsOptions, filter: Option<ListFilter>) -> Self {
+        Self::start_with(section, options, ListContext { filter, group: None })
+    }
+
+    /// Does the same as [`Self::start_section`], with a filter and a group.
+    #[must_use]
+    pub fn start_with(section: String, options: BackendsOptions, context: ListContext) -> Self {
+        let ListContext { filter, group } = context;
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
         let BackendSettings { source, ring_name, hold_removed, health } = backends.clone();
         let ring = settings.algorithm.ring();
@@ -137,7 +160,7 @@ impl Backends {
         let (failure_sender, failure) = watch::channel(None);
         let (changes_sender, changes) = mpsc::channel(1);
         let (settings_sender, settings) = watch::channel(backends);
-        let additions = ListAdditions { ring_name, ring, ..ListAdditions::default() };
+        let additions = ListAdditions { ring_name, ring, group, ..ListAdditions::default() };
         let driver = Driver {
             plane,
             section,
@@ -322,7 +345,7 @@ struct Driver {
 impl Driver {
     /// Repeats: handles timeouts, starts due checks, publishes the plane's output, and waits for the next input.
     async fn run(mut self) {
-        let mut source_ended = false;
+        let (mut source_ended, mut group) = (false, self.additions.group.clone());
         loop {
             let now = Clock::now();
             self.plane.handle_timeout(now);
@@ -330,7 +353,9 @@ impl Driver {
             self.publish_changes(now);
             self.reply_to_reloads(now);
             let pause = self.pause(now);
+            let is_announced = matches!(self.settings.borrow().source, Source::Gossip(_));
             tokio::select! {
+                Some(()) = async { group.as_mut()?.changed().await.ok() }, if is_announced => self.is_view_stale = true,
                 observation = self.observations.recv(), if !source_ended => {
                     source_ended = observation.is_none();
                     let source_failure = || Observation::Failed("the task that reads it has ended".to_owned());
@@ -435,6 +460,11 @@ impl Driver {
             backends.unresolved = unresolved.get();
             backends.unusable = unusable.get();
             backends.renamed = renamed.get();
+        }
+        if let (Source::Gossip(options), Some(group)) =
+            (&self.settings.borrow().source, &self.additions.group)
+        {
+            options.complete(&mut view, &group.borrow());
         }
         self.views.send_replace(Arc::new(view));
         (self.viewed_at, self.is_view_stale) = (now, false);

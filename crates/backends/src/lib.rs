@@ -25,7 +25,7 @@
 //! | [`etcd`] | the keys with a prefix, and every change |
 //! | [`consul`] | the instances of a service, and every change |
 //! | [`zookeeper`] | the children of a node, and every change |
-
+//! | [`gossip`] | the records of companions, at every change |
 //!
 //! # Example
 //! ```
@@ -60,6 +60,7 @@ mod driver;
 mod endpoint;
 pub mod etcd;
 pub mod file;
+pub mod gossip;
 mod list;
 mod listing;
 mod members;
@@ -77,10 +78,11 @@ pub mod zookeeper;
 pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpProbe, Probe};
 pub use consul::ConsulOptions;
 pub use dns::{DnsOptions, DnsRecords};
-pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListFilter};
+pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListContext, ListFilter};
 pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
 pub use file::{FileEntry, FileOptions, ParseEntries, ParseList, TolerantFileOptions};
+pub use gossip::{GossipOptions, GroupViews};
 pub use list::{BackendAddress, ListedBackend};
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};

@@ -35,6 +35,9 @@ pub(crate) fn log(event: &BackendEvent) {
         BackendEvent::SourceReplaced { source } => {
             tracing::info!(source, "the list of another source is in use");
         }
+        BackendEvent::Stopped { id, reason } => {
+            tracing::info!(backend = %id, reason, "backend stopped; it keeps its keys")
+        }
         BackendEvent::Up { id } => tracing::info!(backend = %id, "backend up: its health checks succeed"),
         BackendEvent::Down { id, problem } => {
             tracing::warn!(backend = %id, problem, "backend down: its health checks fail");

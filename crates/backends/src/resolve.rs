@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use crate::gossip::GroupViews;
 use crate::list::{BackendAddress, ListedBackend};
 use crate::listing::{Listing, Reading};
 use crate::reachable::{one_family, reachable_addresses};
@@ -102,6 +103,8 @@ pub(crate) struct ListAdditions {
     /// The last usable list. It outlasts a reload, so that an unusable entry moves no keys then either.
     pub(crate) last_backends: SharedValue<Vec<Backend>>,
     pub(crate) faults: ListFaults,
+    /// The process's group of companions, if it has one.
+    pub(crate) group: Option<GroupViews>,
 }
 
 /// Runs a source. `read` reads the source and sends lists with host names. `observations` receives these lists with IP

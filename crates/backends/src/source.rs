@@ -5,6 +5,7 @@ use std::fmt;
 use ringway_control::backends::Observation;
 use tokio::sync::mpsc;
 
+use crate::gossip::{self, GossipOptions, GroupViews};
 use crate::list::{BackendAddress, ListedBackend};
 use crate::listing::{Listing, Reading};
 use crate::resolve::{self, ListAdditions};
@@ -31,6 +32,8 @@ pub enum Source {
     Consul(ConsulOptions),
     /// The children of a node in ZooKeeper.
     ZooKeeper(ZooKeeperOptions),
+    /// The servers that companions announce in a gossip group.
+    Gossip(GossipOptions),
 }
 
 /// The setting that names the source, for messages.
@@ -43,6 +46,7 @@ impl fmt::Display for Source {
             Self::Etcd(_) => "backends.etcd",
             Self::Consul(_) => "backends.consul",
             Self::ZooKeeper(_) => "backends.zookeeper",
+            Self::Gossip(_) => "backends.gossip",
         })
     }
 }
@@ -70,7 +74,7 @@ impl Source {
     /// Like [`Self::run`], but applies `additions` to every list.
     pub(crate) async fn run_with(self, additions: ListAdditions, observations: mpsc::Sender<Observation>) {
         let resolver = match &self {
-            Self::List(_) => ResolverOptions::default(),
+            Self::List(_) | Self::Gossip(_) => ResolverOptions::default(),
             Self::File(options) => options.resolver.clone(),
             Self::TolerantFile(options) => options.resolver.clone(),
             Self::Dns(options) => options.resolver.clone(),
@@ -78,11 +82,12 @@ impl Source {
             Self::Consul(options) => options.resolver.clone(),
             Self::ZooKeeper(options) => options.resolver.clone(),
         };
-        resolve::run(resolver, additions, observations, |readings| self.send_readings(readings)).await;
+        let group = additions.group.clone();
+        resolve::run(resolver, additions, observations, |readings| self.send_readings(group, readings)).await;
     }
 
     /// Reads the source until the receiver is dropped.
-    async fn send_readings(self, readings: mpsc::Sender<Reading>) {
+    async fn send_readings(self, group: Option<GroupViews>, readings: mpsc::Sender<Reading>) {
         match self {
             Self::List(backends) => {
                 if readings.send(Ok(Listing::from(backends))).await.is_ok() {
@@ -95,6 +100,7 @@ impl Source {
             Self::Etcd(options) => etcd::follow_prefix(options, readings).await,
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
+            Self::Gossip(options) => gossip::follow_group(options, group, readings).await,
         }
     }
 }

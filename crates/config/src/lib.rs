@@ -43,12 +43,12 @@ pub use flags::{CheckValue, Flag, FlagForm, read_flags};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::settings::{Listen, Loaded};
 pub use problem::{Mark, PROBLEMS_MAX, Problem, Problems, Severity};
-pub use read::parse_admin_tokens;
+pub use read::{listen_ip, parse_admin_tokens};
 pub use schema::json_schema;
 pub use settings::{
-    AdminSettings, AdminTls, BackendSettings, Config, GossipSettings, ImportSettings, KvConfig,
-    ListenAddresses, LoadedConfig, NodeSettings, PoolSettings, ProxyConfig, RouterSettings, RowSource,
-    TableSettings,
+    AdminSettings, AdminTls, BackendSettings, Config, GossipSettings, GroupSettings, ImportSettings,
+    KvConfig, ListenAddresses, LoadedConfig, NodeSettings, PoolSettings, ProxyConfig, RouterSettings,
+    RowSource, TableSettings,
 };
 pub use table_file::{TABLE_BYTES_MAX, TableFile};
 pub use tree::{DEPTH_MAX, FILE_BYTES_MAX, NODES_MAX};

@@ -65,12 +65,23 @@ pub struct ProxyConfig {
     /// The list of ordinary servers behind the proxy. A proxy with such a list does not use gossip. `None`: the proxy
     /// learns its nodes by gossip, or has pools only.
     pub backends: Option<BackendSettings>,
+    /// The group of companions that lists with the source `gossip` read. `None`: there is no such list.
+    pub group: Option<GroupSettings>,
     /// Further services behind the proxy, by name.
     pub pools: BTreeMap<String, PoolSettings>,
     /// Tables that say in which pool a key lives, by name.
     pub tables: BTreeMap<String, TableSettings>,
     /// Whether all servers are in `pools`: every route names one of them.
     pub has_pools_only: bool,
+}
+
+/// How a proxy joins a group of companions.
+#[derive(Debug, Clone)]
+pub struct GroupSettings {
+    /// The seeds and the keys.
+    pub gossip: GossipSettings,
+    /// The address for gossip. With port 0, the system chooses the port.
+    pub listen: SocketAddr,
 }
 
 /// A table that says in which pool a key lives.

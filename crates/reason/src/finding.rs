@@ -142,6 +142,8 @@ codes! {
     NotChecked: "not_checked", "The servers have not been checked yet";
     /// A backend or a storage node is not alive.
     BackendDown: "backend_down", "{} is down";
+    /// A server runs, and the process that announces it does not.
+    CompanionDown: "companion_down", "The companion of {} is down";
     /// So many nodes look dead that all are tried.
     HealthIgnored: "health_ignored", "Most servers look dead";
     /// The source of the list fails, and an earlier list stays in use.

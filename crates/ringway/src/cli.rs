@@ -11,6 +11,7 @@ use ringway_load::{OptionsError, Target};
 use ringway_topology::ClusterName;
 
 use crate::commands::addresses;
+use crate::commands::announce::{AnnounceArgs, ChildArgs};
 use crate::commands::completion::Shell;
 use crate::commands::init::Setup;
 use crate::commands::keys::KeysArgs;
@@ -31,11 +32,11 @@ const ABOUT_COLUMN: usize = 14;
 const COMMON_OPTIONS: &str = "Common options";
 /// The commands in the groups in which `ringway --help` lists them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Run", &["proxy", "kv", "demo"]),
+    ("Run", &["proxy", "announce", "kv", "demo"]),
     ("Configure", &["init", "check", "reload", "schema", "completion"]),
     ("Watch", &["status", "top", "events", "explain", "members"]),
     (
-        "Change a storage cluster",
+        "Change a cluster",
         &["plan", "commit", "drain", "evict", "activate", "pause", "resume", "keys", "force"],
     ),
     ("Change a table", &["move"]),
@@ -164,6 +165,14 @@ pub(crate) enum Command {
   ringway proxy --to 3001,3002 --key sticky_cookie:visit
   ringway proxy proxy.yaml")]
     Proxy(ProxyArgs),
+    /// Run beside any server, and announce it to the proxies by gossip.
+    ///
+    /// The server joins the pool that --pool names (default: `default`) after its first good check. It keeps its keys
+    /// through restarts, until it is drained or evicted. With a COMMAND, the exit code is that of the server.
+    #[command(after_help = "Examples:
+  ringway announce --name blob-1 --pool blobs --serve 8000 --dir state \\
+    --listen 10.0.0.11:7946 --join 10.0.0.11:7946 -- ./my-store")]
+    Announce(Box<AnnounceArgs>),
     /// Run a reference storage node from a YAML file, or back up and restore its data.
     #[command(args_conflicts_with_subcommands = true)]
     Kv(KvArgs),
@@ -219,9 +228,9 @@ pub(crate) enum Command {
   ringway move shops shop-812 --to pod-7 --check
   ringway move shops shop-812 --to pod-7 -- ./copy-last-changes shop-812")]
     Move(MoveArgs),
-    /// Move all partitions away from a running node, which then ends.
+    /// Move all partitions away from a running node, which then ends, or from an announced server.
     Drain(OrderArgs),
-    /// Remove a dead node for good, and copy its partitions to other nodes.
+    /// Remove a dead node or announced server for good. A node's partitions are copied to other nodes.
     Evict(OrderArgs),
     /// Undo a drain or an eviction.
     Activate(OrderArgs),
@@ -241,6 +250,9 @@ pub(crate) enum Command {
     /// Write a man page for each command into a directory. For packages.
     #[command(hide = true)]
     Man(ManArgs),
+    /// Become a server that ends with its companion. For `announce`.
+    #[command(hide = true)]
+    AnnouncedChild(ChildArgs),
 }
 
 /// Arguments of `demo`.

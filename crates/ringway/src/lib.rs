@@ -67,7 +67,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         token_file: file(cli.token_file, TOKEN_FILE_VARIABLE),
         ca: file(cli.admin_ca, CA_VARIABLE),
         certificate: file(cli.admin_certificate, CERTIFICATE_VARIABLE),
-        pool: cli.pool.map(|pool| pool.to_string()),
+        pool: cli.pool.as_ref().map(ToString::to_string),
     };
     access.token_file.iter().cloned().for_each(use_token_file);
     access.pool.iter().cloned().for_each(use_pool);
@@ -82,6 +82,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             None => commands::runtime()?.block_on(demo::run(args)),
         },
         Command::Proxy(args) => commands::proxy::run(&args),
+        Command::Announce(args) => commands::announce::run(*args, cli.pool),
+        Command::AnnouncedChild(args) => commands::announce::become_child(&args),
         Command::Kv(args) => match args.command {
             Some(KvCommand::Dump(args)) => match &args.dir {
                 Some(dir) => commands::kv::dump(dir),

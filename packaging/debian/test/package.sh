@@ -23,7 +23,7 @@ key=http://127.0.0.1:8080/kv/greeting
 
 say "install: nothing runs before an administrator wants it"
 dpkg --install package.deb < /dev/null
-for unit in ringway-kv ringway-proxy; do
+for unit in ringway-announce ringway-kv ringway-proxy; do
     ! systemctl is-active --quiet $unit || fail "$unit was started"
     ! systemctl is-enabled --quiet $unit || fail "$unit was enabled"
 done

@@ -517,6 +517,9 @@ pub struct BackendsView {
     pub missing: Vec<String>,
     /// The problem of each backend whose last health check failed.
     pub failing: BTreeMap<String, String>,
+    /// The companion of each server, if the source is `gossip`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub companions: BTreeMap<String, CompanionView>,
     /// The problems in the responses that clients get, and those that the protocol finds.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub answers: Vec<FindingView>,
@@ -526,6 +529,17 @@ pub struct BackendsView {
     /// `is_NAME: true` for a protocol without failover, and the fields of later versions.
     #[serde(flatten)]
     pub flags: BTreeMap<String, serde_json::Value>,
+}
+
+/// The process that announces a server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompanionView {
+    /// `alive`, `suspect`, `dead`, `left` or `unknown`.
+    pub state: String,
+    /// The announced address of the server.
+    pub address: String,
+    /// The server's phase: `active`, `leaving` or `evicted`.
+    pub phase: String,
 }
 
 impl BackendsView {

@@ -96,6 +96,7 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     let state = format!("{} {}", node.id, text::state_of(&node.health));
     let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
     let fault = match (members.backends.is_some(), map.cluster.replicas) {
+        (true, 1) => format!("{state}, and requests for its keys fail"),
         (true, _) if is_other_up() => format!("{state}, and other servers get its requests"),
         (true, _) => format!("{state}, and no other server is up"),
         (false, 1) => {
@@ -113,6 +114,15 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         return problem(fault, "start it again, unless `ringway status` at another member shows it alive");
     }
     let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
+    let is_announced = members.backends.as_ref().is_some_and(|list| list.companions.contains_key(&node.id));
+    if let Some(reason) = failed_check.filter(|_| is_announced) {
+        let check = if node.health == "left" { "" } else { "it fails its health check: " };
+        let remedy = format!(
+            "start it again; if it is gone for good, `ringway evict {}` gives its keys away",
+            node.id
+        );
+        return problem(format!("{fault}; {check}{reason}"), &remedy);
+    }
     match (node.health.as_str(), failed_check) {
         (_, Some(reason)) => problem(
             format!("{fault}; it fails its health check: {reason}"),

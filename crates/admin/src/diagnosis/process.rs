@@ -11,7 +11,7 @@ use super::requests::RequestHistory;
 use super::unusual::UnusualNode;
 use crate::api::{MapView, MembersView, MissingPoolView, NodeView, TableView};
 use crate::hot::HotView;
-use crate::{CertificateDates, text};
+use crate::{CertificateDates, announced, text};
 
 /// For this long after the last message that could not be decrypted, its sender is named.
 const UNDECRYPTED_SHOWN: Duration = Duration::from_secs(60);
@@ -72,7 +72,8 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
             .for_each(|slow| slow.remedy = Some(remedy.to_owned()));
     }
     findings.extend(hot_key);
-    findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, members.backends.is_some())));
+    findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, own.view)));
+    findings.extend(announced::findings(own.view, map));
     if let Some(backends) = &own.view.backends {
         findings.extend(unresolved_hosts(&backends.unresolved));
         findings.extend(unusable_entries(&backends.source, &backends.unusable));
@@ -164,9 +165,15 @@ fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
 }
 
 /// A drain that was forgotten keeps a server out of use.
-fn drained_node(node: &NodeView, is_listed: bool) -> Option<Finding> {
+fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
     let id = &node.id;
-    let (fault, remedy) = match (node.phase.as_str(), is_listed) {
+    let (fault, remedy) = match (node.phase.as_str(), view.backends.is_some()) {
+        ("leaving", true) if view.servers.is_some() => (
+            format!("{id} is drained: other servers get its keys"),
+            format!(
+                "stop it when it has handed its values over; `ringway activate {id}` takes the drain back"
+            ),
+        ),
         ("leaving", true) => (
             format!("{id} is drained: other servers have its keys"),
             "take `drain: true` out of the list to use the server again".to_owned(),

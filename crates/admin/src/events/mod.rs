@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringway_backends::{BackendEvent, Backends};
-use ringway_control::PlaneEvent;
 use ringway_control::ownership::{Event, MovePhase};
+use ringway_control::{ClusterView, Order, PlaneEvent};
 use ringway_member::Member;
 use ringway_node::OwnerHandle;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::sync::watch;
 
 use self::groups::{GroupView, Groups};
 use crate::text;
@@ -154,7 +155,23 @@ pub fn follow(member: &Member, log: EventLog) {
 
 /// Adds the events of listed backends to the log.
 pub fn follow_backends(backends: &Backends, log: EventLog) {
+    tokio::spawn(log_orders(backends.views(), log.clone()));
     tokio::spawn(log_each(backends.events_since_start(), log, backend_event));
+}
+
+/// Adds the orders about announced servers that arrive after the first list.
+async fn log_orders(mut views: watch::Receiver<Arc<ClusterView>>, log: EventLog) {
+    let mut known: Option<Vec<Order>> = None;
+    while views.changed().await.is_ok() {
+        let view = Arc::clone(&views.borrow_and_update());
+        let orders = &view.ownership.orders;
+        let new = orders.iter().filter(|order| known.as_ref().is_some_and(|known| !known.contains(order)));
+        for (kind, subject, text) in new.filter_map(|order| plane_event(&PlaneEvent::Ordered(order.clone())))
+        {
+            log.add(kind, subject, text);
+        }
+        known = view.readiness.is_ready().then(|| orders.clone());
+    }
 }
 
 /// Adds the events of a node's partitions to the log.
@@ -328,6 +345,9 @@ fn backend_event(event: &BackendEvent) -> Option<EventText> {
         BackendEvent::Up { id } => entry("backend_up", id, format!("{id} passes its health checks")),
         BackendEvent::Down { id, problem } => {
             entry("backend_down", id, format!("{id} fails its health checks: {problem}"))
+        }
+        BackendEvent::Stopped { id, reason } => {
+            entry("backend_stopped", id, format!("{id} gets no requests, and keeps its keys: {reason}"))
         }
     }
 }

@@ -143,7 +143,7 @@ const EVENT_LEVELS = Object.fromEntries(Object.entries({
     'requests_succeed', 'warning_over'],
   busy: ['ordered', 'resumed', 'replicas_ordered'],
   warn: ['member_suspect', 'replaced', 'path_broken', 'backend_missing', 'backends_unreadable', 'restarted',
-    'warning'],
+    'backend_stopped', 'warning'],
   bad: ['member_dead', 'isolated', 'forced', 'alarm', 'fatal', 'id_conflict', 'backend_down', 'requests_fail'],
 }).flatMap(([level, kinds]) => kinds.map((kind) => [kind, level])));
 /* Several events of these kinds within a moment are one line, so that they do not hide rare events. */

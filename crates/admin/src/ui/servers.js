@@ -83,7 +83,9 @@ async function explainToReader(S, text) {
 function serverDialog(S, node) {
   const { id, data, minute } = node, others = S.nodes.filter((n) => n.up && n.takesPart && n !== node).length;
   const { last_check: check } = node, { fails_over: failsOver, unit, name } = S.protocol;
-  const figures = [`Address ${data}`, node.check_problem ? `health check fails: ${node.check_problem}` : '',
+  const companion = S.backends.companions?.[id], isStopped = companion && node.health === 'left';
+  const figures = [`Address ${companion?.address ?? data}`, companion ? `companion ${companion.state}` : '',
+    node.check_problem ? `${isStopped ? '' : 'health check fails: '}${node.check_problem}` : '',
     check ? `last health check at ${clock(check.at_ms, S.at)}, in ${millis(check.took_ms)}` : '',
     many(node.connections || 0, 'open connection'),
     minute?.requests ? `${failuresText(node)} of ${num(minute.requests)} ${unit} failed in the last minute` : ''];
@@ -98,7 +100,10 @@ function serverDialog(S, node) {
     ...findings.map(({ fault, next }) => el('p', {}, sentence(fault, [id]) + ' ', bold(sentence(next, [id])))),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
-    !failsOver ? el('p', {}, `Change the list, and commit it. The manual on ${name} says how its keys move.`)
+    companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other servers.'
+      : ', and a commit with --move, give its keys to the other servers.', ' Then stop its companion. For a server that is '
+      + 'gone: ', el('code', {}, `ringway evict ${id}`))
+    : !failsOver ? el('p', {}, `Change the list, and commit it. The manual on ${name} says how its keys move.`)
       : el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
       ' gives its keys to the other servers, and it stays listed until you remove it. How many keys these are: ',
       el('code', {}, `ringway plan --drain ${id}${S.pool ? ' --pool ' + S.pool : ''}`))];

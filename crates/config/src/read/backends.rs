@@ -14,7 +14,7 @@ use ringway_proxy::{FailureLimits, RoutingOptions};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, ProxyRing, Weight};
 
 use super::network::{HOST_AND_PORT_PATTERN, Network, in_brackets};
-use super::{cluster, sources};
+use super::{cluster, group, sources};
 use crate::problem::echo;
 use crate::section::{Field, NamedEntry, Section};
 use crate::settings::BackendSettings;
@@ -29,13 +29,14 @@ const STATUSES_MAX: usize = 64;
 type ReadSource = fn(&Field<'_>) -> Option<Source>;
 
 /// The keys that name a list of backends, and what reads each.
-const SOURCES: [(&str, ReadSource); 6] = [
+const SOURCES: [(&str, ReadSource); 7] = [
     ("list", |field| Some(Source::List(read_list(field)))),
     ("file", sources::file),
     ("dns", sources::dns),
     ("etcd", sources::etcd),
     ("consul", sources::consul),
     ("zookeeper", sources::zookeeper),
+    ("gossip", group::source),
 ];
 
 const SERVER_LINES: &str = "`NAME: ADDRESS` lines";
@@ -74,12 +75,16 @@ pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) ->
                 given_sources.get(1).map_or("", |(name, ..)| *name),
                 format!("names {} lists of servers", given_sources.len()),
             )
-            .accepted("one of list, file, dns, etcd, consul or zookeeper")
+            .accepted("one of list, file, dns, etcd, consul, zookeeper or gossip")
             .because("requests go to the servers of one list")
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
         return None;
     };
     let source = read(field)?;
+    if matches!(source, Source::Gossip(_)) {
+        group::warn_of_hold_removed(section);
+        hold_removed = Duration::ZERO;
+    }
     Some(BackendSettings { source, ring_name, hold_removed, health })
 }
 
@@ -109,6 +114,7 @@ pub(super) fn check(
     cluster: Option<&ClusterSettings>,
     network: &Network,
     settings: &BackendSettings,
+    has_group: bool,
 ) {
     let because = "a proxy learns its servers from a list or by gossip, not from both";
     if root.field("gossip").is_some() {
@@ -117,7 +123,7 @@ pub(super) fn check(
             .because(because)
             .remedy("take `gossip` out, or `backends` if the servers are ringway's storage nodes");
     }
-    for key in ["gossip", "advertise"].into_iter().filter(|key| root.has("listen", key)) {
+    for key in ["gossip", "advertise"].into_iter().filter(|key| root.has("listen", key) && !has_group) {
         root.refuse_in("listen", key, "has no effect with `backends`")
             .accepted("`data` and `admin`")
             .because(because)
@@ -145,13 +151,6 @@ pub(super) fn check_servers(
     let (servers, placement) = places;
     if let Source::List(list) = &settings.source {
         warn_of_own_address(parent, servers, network, list);
-    }
-    if cluster.replicas == 1 && parent.has(servers, "misses") {
-        parent
-            .refuse_in(servers, "misses", "needs two owners for each key")
-            .accepted("`replicas` of 2 or more")
-            .because("after a server joins, the former owner of its keys is their second owner")
-            .remedy("take out `replicas: 1`, or `misses`");
     }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);

@@ -13,7 +13,7 @@ use crate::settings::GossipSettings;
 use crate::units::{DAY, HOUR, MINUTE, MS, SECOND};
 
 /// Largest number of seeds. A single seed that answers is enough.
-const SEEDS_MAX: usize = 256;
+pub(super) const SEEDS_MAX: usize = 256;
 
 /// The ranges are those of [`ringway_gossip::Config`], whose `validate` checks how the timers relate to each other.
 pub(super) fn rows() -> Row<GossipSettings> {
@@ -139,7 +139,7 @@ fn accept_plain(section: &Section<'_>, settings: &mut GossipSettings) {
 }
 
 /// Reads `HOST:PORT`. The host is a name or an IP address.
-fn seed(field: &Field<'_>) -> Option<String> {
+pub(super) fn seed(field: &Field<'_>) -> Option<String> {
     field.has_pattern(HOST_AND_PORT_PATTERN);
     let text = field.text()?;
     let is_valid = text.parse::<SocketAddr>().is_ok_and(|address| address.port() != 0)
@@ -165,7 +165,7 @@ fn seed(field: &Field<'_>) -> Option<String> {
 }
 
 /// Reads a keyring file. No message may contain a key.
-fn keyring(field: &Field<'_>, settings: &mut GossipSettings) {
+pub(super) fn keyring(field: &Field<'_>, settings: &mut GossipSettings) {
     let Some(path) = field.path() else { return };
     let because = "any process with the key can join the cluster";
     let accepted = "one 32-byte key per line, in hex or base64";

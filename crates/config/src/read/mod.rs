@@ -9,6 +9,7 @@ mod cluster;
 mod edge;
 mod front_door;
 mod gossip;
+mod group;
 mod key;
 mod key_of_former_proxy;
 mod network;
@@ -28,6 +29,7 @@ mod tables;
 mod upstream_tls;
 
 pub use admin::parse_admin_tokens;
+pub use group::listen_ip;
 use ringway_proxy::ProxyOptions;
 pub(crate) use sources::check_server_list;
 
@@ -159,8 +161,9 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     cluster::router_rows().read(root, &mut router);
     let mut network = network::read(root);
     let admin = admin::read(root);
-    if has_backends {
-        // The proxy does not listen for gossip. Port 0 does not conflict with any other listener.
+    let group = group::read(root, &network, has_backends);
+    if has_backends && !(group.is_some() && root.has("listen", "gossip")) {
+        // The proxy needs no fixed port for gossip. Port 0 does not conflict with any other listener.
         network.listen.gossip.set_port(0);
     }
     let mut edge = edge::read(root, &network);
@@ -197,7 +200,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     routing.zone.clone_from(&router.zone);
     checks::check_common(root, &network, &admin, &edge, &routing);
     match &backends {
-        Some(backends) => backends::check(root, cluster.as_ref(), &network, backends),
+        Some(backends) => backends::check(root, cluster.as_ref(), &network, backends, group.is_some()),
         None if has_pools_only => {}
         None if has_backends => return None,
         None => checks::proxy(root, &network, &routing),
@@ -213,6 +216,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
         advertise,
         proxy: ProxyOptions { edge, routing },
         backends,
+        group,
         pools,
         tables,
         has_pools_only,

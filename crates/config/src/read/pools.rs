@@ -18,7 +18,7 @@ use crate::settings::{BackendSettings, PoolSettings, TableSettings};
 use crate::suggest::nearest;
 
 /// Largest number of pools.
-const POOLS_MAX: usize = 1_024;
+pub(super) const POOLS_MAX: usize = 1_024;
 /// Largest number of addresses in a list without names.
 const ADDRESSES_MAX: usize = 256;
 
@@ -46,6 +46,9 @@ pub(super) fn read(
         let mut pool = pool(&entry.value, &general, network)?;
         // Status pages show it.
         pool.cluster.name = name.clone();
+        if let Source::Gossip(options) = &mut pool.backends.source {
+            options.pool.get_or_insert_with(|| name.clone());
+        }
         Some((name.to_string(), pool))
     });
     pools.collect()
@@ -100,7 +103,7 @@ fn may_wait(routing: &RoutingOptions) -> bool {
 
 /// The remedy for a setting of a gossip cluster.
 fn foreign_to_pool(key: &str) -> Option<&'static str> {
-    matches!(key, "gossip" | "ownership" | "cluster").then_some(
+    matches!(key, "ownership" | "cluster").then_some(
         "a pool has backends; a proxy can follow one gossip cluster, with `cluster` and `gossip` at the top of the \
          file and routes without `pool`",
     )

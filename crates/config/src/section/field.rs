@@ -153,6 +153,14 @@ impl<'t> Field<'t> {
         matches!(&self.node.kind, Kind::Mapping(entries) if entries.iter().any(|entry| entry.key == key))
     }
 
+    /// The mapping under this key, for a second reader. The first one has reported its unknown keys.
+    pub(crate) fn checked_section(&self, key: &str) -> Option<Section<'t>> {
+        let Kind::Mapping(entries) = &self.node.kind else { return None };
+        let field = self.section_of(entries).field(key)?;
+        let Kind::Mapping(entries) = &field.node.kind else { return None };
+        Some(field.section_of(entries))
+    }
+
     /// The entries of a mapping with at most `max` keys, which the user chooses. Refuses other values, and returns no
     /// entries for them.
     pub(crate) fn entries(&self, max: usize, accepted: &str) -> Vec<NamedEntry<'t>> {

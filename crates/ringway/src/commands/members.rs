@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use ringway_admin::api::{MemberView, MembersView};
+use ringway_admin::api::{BackendsView, CompanionView, MemberView, MembersView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::text::table;
 
@@ -35,6 +35,7 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
 
 fn render(view: &MembersView) -> String {
     let table = match &view.backends {
+        Some(backends) if !backends.companions.is_empty() => announced(&view.members, backends),
         Some(backends) => servers(&view.members, &backends.failing),
         None => members(&view.members),
     };
@@ -71,4 +72,18 @@ fn servers(members: &[MemberView], failing: &BTreeMap<String, String>) -> String
         ["server", "state", "for", "problem of the last health check"],
         &servers.map(row).collect::<Vec<_>>(),
     )
+}
+
+/// Servers with their companions. An evicted server has no state, because no proxy checks it.
+fn announced(members: &[MemberView], list: &BackendsView) -> String {
+    let row = |(id, companion): (&String, &CompanionView)| {
+        let member = members.iter().find(|member| member.id == *id && member.kind == "node");
+        let (state, since) =
+            member.map_or(("-", "-".to_owned()), |it| (&it.state, format!("{:.0} s", it.since_seconds)));
+        let problem = list.failing.get(id).map_or("-", String::as_str);
+        [id, &companion.address, &companion.phase, state, &since, &companion.state, problem]
+            .map(str::to_owned)
+    };
+    let header = ["server", "address", "phase", "state", "for", "companion", "problem"];
+    table(header, &list.companions.iter().map(row).collect::<Vec<_>>())
 }

@@ -1,6 +1,7 @@
 //! One file per command, and the helpers that they share: the runtime, printing, loading the configuration.
 
 pub(crate) mod addresses;
+pub(crate) mod announce;
 pub(crate) mod check;
 pub(crate) mod completion;
 pub(crate) mod demo;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use ringway_admin::api::MapView;
+use ringway_admin::api::{MapView, MembersView};
 use ringway_admin::client::{AdminClient, TIMEOUT};
 use ringway_admin::{OrderVerb, OrderView, PauseView};
 
@@ -51,9 +51,12 @@ async fn order_under_way(
         OrderVerb::Activate => return Ok(None),
     };
     let map: MapView = admin.get("/v1/map").await?;
+    let members: MembersView = admin.get("/v1/members").await?;
+    let is_announced = members.backends.is_some();
     let node = map.nodes.into_iter().find(|node| node.id == id && node.phase == phase);
     Ok(node.map(|node| OrderView {
         is_without_data: map.claims.is_none(),
+        is_announced,
         node: node.id,
         phase: node.phase,
         weight: None,
@@ -66,6 +69,17 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
     let OrderView { node, owned, health, .. } = order;
     let follow_hint = if is_waiting { "" } else { "; follow it with `ringway status`" };
     match verb {
+        OrderVerb::Drain if order.is_announced => {
+            format!(
+                "{node} is drained: other servers get its keys. It runs on until you stop its companion{follow_hint}\n"
+            )
+        }
+        OrderVerb::Evict if order.is_announced => {
+            format!("{node} is evicted: other servers get its keys, without their values{follow_hint}\n")
+        }
+        OrderVerb::Activate if order.is_announced => {
+            format!("{node} is active again: it gets its keys back{follow_hint}\n")
+        }
         OrderVerb::Drain | OrderVerb::Evict if order.is_without_data => format!(
             "{node} leaves the cluster: its {owned} partitions get other owners at once. Their values are not copied, \
              and stay in its data_dir. A key that returns to a former owner has its old value again, also after \

@@ -46,7 +46,7 @@ impl Goal {
 
     /// The goal that the node owns nothing and has shut down.
     pub(super) fn node_exited(order: &OrderView) -> Self {
-        Self { waits_for_exit: true, ..Self::owns_nothing(order) }
+        Self { waits_for_exit: !order.is_announced, ..Self::owns_nothing(order) }
     }
 
     /// The goal that every partition has its desired owners.

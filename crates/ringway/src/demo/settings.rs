@@ -125,6 +125,7 @@ pub(super) fn proxy(
             routing: RoutingOptions { routes: vec![route], ..RoutingOptions::default() },
         },
         backends: None,
+        group: None,
         pools: BTreeMap::new(),
         tables: BTreeMap::new(),
         has_pools_only: false,

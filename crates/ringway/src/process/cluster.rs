@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_admin::events::EventLog;
-use ringway_backends::{Backends, BackendsOptions, BackendsReloader, CheckConnector};
+use ringway_backends::{Backends, BackendsOptions, BackendsReloader, CheckConnector, ListContext};
 use ringway_config::{BackendSettings, GossipSettings, ListenAddresses};
 use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
 use ringway_control::{ClusterView, Readiness};
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_member::{Goodbye, Member, MemberOptions};
+use ringway_member::{Goodbye, Member, MemberHandle, MemberOptions};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, ClusterFeed};
 use ringway_topology::{ClusterSettings, Map, NodeId, SnapshotCell};
@@ -26,7 +26,7 @@ pub(super) enum FollowedCluster {
     /// A gossip group, with the proxy as a member.
     Group { member: Member, hints: JoinHandle<()> },
     /// Ordinary servers from a list.
-    Listed(Backends),
+    Listed(Backends, Option<MemberHandle>),
     /// All servers are in pools.
     PoolsOnly(NoServers),
 }
@@ -80,20 +80,18 @@ impl FollowedCluster {
         me: RouterIdentity,
         backends: BackendSettings,
         connector: CheckConnector,
+        group: Option<&Member>,
     ) -> anyhow::Result<Self> {
         let seed =
             getrandom::u64().map_err(|error| anyhow::anyhow!("no randomness for health checks: {error}"))?;
         let RouterIdentity { id, admin } = me;
         let (admin, version) = (Some(admin), VERSION.to_owned());
-        Ok(Self::Listed(Backends::start(BackendsOptions {
-            settings,
-            id,
-            admin,
-            version,
-            backends,
-            connector,
-            seed,
-        })))
+        let options = BackendsOptions { settings, id, admin, version, backends, connector, seed };
+        let context = ListContext { filter: None, group: group.map(Member::views) };
+        Ok(Self::Listed(
+            Backends::start_with("backends".to_owned(), options, context),
+            group.map(Member::handle),
+        ))
     }
 
     /// Has no servers besides those in pools.
@@ -104,7 +102,7 @@ impl FollowedCluster {
     /// The list of servers, if the proxy has one outside its pools.
     pub(super) fn listed(&self) -> Option<&Backends> {
         match self {
-            Self::Listed(backends) => Some(backends),
+            Self::Listed(backends, _) => Some(backends),
             Self::Group { .. } | Self::PoolsOnly(_) => None,
         }
     }
@@ -120,17 +118,7 @@ impl FollowedCluster {
         advertise: Option<String>,
         gossip: GossipSettings,
     ) -> anyhow::Result<(Self, ClaimHints)> {
-        let mut options = MemberOptions::router(settings, me.id, wall_generation());
-        options.gossip = gossip.config;
-        options.keyring = gossip.keyring;
-        options.keyring_file = gossip.keyring_file;
-        options.keyring_version = gossip.keyring_version;
-        options.seeds = gossip.seeds;
-        options.gossip_listen = listen.gossip;
-        options.advertise = advertise;
-        options.admin = Some(me.admin);
-        options.version = VERSION.to_owned();
-        let member = Member::start(options).await?;
+        let member = start_router(settings, &me, (listen.gossip, advertise), gossip).await?;
         let hints = ClaimHints::default();
         Ok((Self::Group { hints: pass_hints(&member, hints.clone()), member }, hints))
     }
@@ -140,7 +128,7 @@ impl FollowedCluster {
         let readiness = self.readiness();
         let (snapshot, changed) = match self {
             Self::Group { member, .. } => (member.snapshot(), member.map_changed()),
-            Self::Listed(backends) => (backends.snapshot(), backends.map_changed()),
+            Self::Listed(backends, _) => (backends.snapshot(), backends.map_changed()),
             Self::PoolsOnly(none) => (none.snapshot.clone(), none.maps.subscribe()),
         };
         ClusterFeed { snapshot, changed, ready: Arc::new(move || readiness.borrow().is_ready()), hints }
@@ -149,11 +137,14 @@ impl FollowedCluster {
     pub(super) fn sources(&self) -> ClusterSources {
         match self {
             Self::Group { member, .. } => member.into(),
-            Self::Listed(backends) => ClusterSources::of_backends(backends, EventLog::default()),
+            Self::Listed(backends, group) => {
+                ClusterSources::of_backends(backends, group.clone(), EventLog::default())
+            }
             Self::PoolsOnly(none) => ClusterSources {
                 snapshot: none.snapshot.clone(),
                 views: none.views.subscribe(),
                 member: None,
+                group: None,
                 events: EventLog::default(),
             },
         }
@@ -167,7 +158,7 @@ impl FollowedCluster {
     ) -> Result<(), RegisterError> {
         match self {
             Self::Group { member, .. } => control_metrics::observe(metrics, member, Arc::clone(unserved)),
-            Self::Listed(backends) => {
+            Self::Listed(backends, _) => {
                 control_metrics::observe_backends(metrics, backends.snapshot(), backends.views())
             }
             // The metrics of servers and requests say all about pools.
@@ -178,7 +169,7 @@ impl FollowedCluster {
     pub(super) fn readiness(&self) -> watch::Receiver<Readiness> {
         match self {
             Self::Group { member, .. } => member.readiness(),
-            Self::Listed(backends) => backends.readiness(),
+            Self::Listed(backends, _) => backends.readiness(),
             Self::PoolsOnly(none) => none.readiness.subscribe(),
         }
     }
@@ -187,7 +178,7 @@ impl FollowedCluster {
     pub(super) fn reloader(&self) -> Option<BackendsReloader> {
         match self {
             Self::Group { .. } | Self::PoolsOnly(_) => None,
-            Self::Listed(backends) => Some(backends.reloader()),
+            Self::Listed(backends, _) => Some(backends.reloader()),
         }
     }
 
@@ -195,7 +186,7 @@ impl FollowedCluster {
     pub(super) fn member(&self) -> Option<&Member> {
         match self {
             Self::Group { member, .. } => Some(member),
-            Self::Listed(_) | Self::PoolsOnly(_) => None,
+            Self::Listed(..) | Self::PoolsOnly(_) => None,
         }
     }
 
@@ -203,7 +194,7 @@ impl FollowedCluster {
     pub(super) async fn failure(&self) -> anyhow::Error {
         match self {
             Self::Group { member, .. } => failure_of(member).await,
-            Self::Listed(backends) => anyhow::Error::msg(backends.failure().await),
+            Self::Listed(backends, _) => anyhow::Error::msg(backends.failure().await),
             Self::PoolsOnly(_) => std::future::pending().await,
         }
     }
@@ -215,4 +206,27 @@ impl FollowedCluster {
             member.shutdown(Goodbye::Leave).await;
         }
     }
+}
+
+/// Starts the proxy's member in a storage cluster, or in a group of companions.
+///
+/// # Errors
+/// The gossip port is in use, or an option is refused.
+pub(super) async fn start_router(
+    settings: ClusterSettings,
+    me: &RouterIdentity,
+    (listen, advertise): (SocketAddr, Option<String>),
+    gossip: GossipSettings,
+) -> anyhow::Result<Member> {
+    let mut options = MemberOptions::router(settings, me.id.clone(), wall_generation());
+    options.gossip = gossip.config;
+    options.keyring = gossip.keyring;
+    options.keyring_file = gossip.keyring_file;
+    options.keyring_version = gossip.keyring_version;
+    options.seeds = gossip.seeds;
+    options.gossip_listen = listen;
+    options.advertise = advertise;
+    options.admin = Some(me.admin);
+    options.version = VERSION.to_owned();
+    Ok(Member::start(options).await?)
 }

@@ -17,7 +17,7 @@ pub(crate) mod ready_file;
 pub(crate) mod redis;
 pub(crate) mod reload;
 mod reload_counts;
-mod service_manager;
+pub(crate) mod service_manager;
 mod store;
 pub(crate) mod tables;
 

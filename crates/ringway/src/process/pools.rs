@@ -15,10 +15,14 @@ use futures_util::future::BoxFuture;
 use ringway_admin::api::PoolView;
 use ringway_admin::events::EventLog;
 use ringway_admin::{PoolSet, PoolSettingsView, PoolState};
-use ringway_backends::{BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, Source};
+use ringway_backends::{
+    BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, GroupViews, ListContext,
+    Source,
+};
 use ringway_config::PoolSettings;
 use ringway_control::ClusterView;
 use ringway_dispatch::PoolProtocol;
+use ringway_member::MemberHandle;
 use ringway_proxy::{ClaimHints, ClusterFeed, HttpPool, PoolOptions, PoolSource};
 use ringway_redis::Service;
 use ringway_table::row_move::PoolAnswer;
@@ -49,6 +53,8 @@ pub(super) struct PoolContext {
     pub(super) events: EventLog,
     pub(super) data_plane: DataPlane,
     pub(super) redis: RedisPools,
+    /// The process's member in a group of companions.
+    pub(super) group: Option<(GroupViews, MemberHandle)>,
 }
 
 impl PoolContext {
@@ -358,7 +364,7 @@ impl PoolFollower {
 
     fn wake(&self) -> anyhow::Result<AwakePool> {
         let seed = getrandom::u64().map_err(|error| anyhow::anyhow!("no random bytes: {error}"))?;
-        let PoolContext { id, admin, events, data_plane, redis } = &*self.context;
+        let PoolContext { id, admin, events, data_plane, redis, group } = &*self.context;
         let redis = redis.get(&self.name).cloned();
         let options = BackendsOptions {
             settings: self.settings.cluster.clone(),
@@ -370,9 +376,10 @@ impl PoolFollower {
             seed,
         };
         let span = tracing::info_span!("pool", name = self.name);
-        let filter = redis.as_ref().map(Service::list_filter);
-        let backends = span.in_scope(|| Backends::start_filtered(section(&self.name), options, filter));
-        let sources = ClusterSources::of_backends(&backends, events.of_pool(&self.name));
+        let (group, orders) = group.clone().unzip();
+        let context = ListContext { filter: redis.as_ref().map(Service::list_filter), group };
+        let backends = span.in_scope(|| Backends::start_with(section(&self.name), options, context));
+        let sources = ClusterSources::of_backends(&backends, orders, events.of_pool(&self.name));
         let state = PoolState::new(
             (id.to_string(), self.name.clone()),
             sources,
@@ -497,6 +504,7 @@ mod tests {
             events: EventLog::default(),
             data_plane: Arc::default(),
             redis: RedisPools::default(),
+            group: None,
         });
         pools.options(&config.pools);
         first_lists_read(pools.set(config.pools)).await;

@@ -8,9 +8,9 @@ use anyhow::Context;
 use ringway_admin::demo::DemoHandle;
 use ringway_admin::events::EventLog;
 use ringway_admin::{Admin, AdminSources};
-use ringway_config::ProxyConfig;
-use ringway_control::Readiness;
-use ringway_member::Member;
+use ringway_config::{GroupSettings, ProxyConfig};
+use ringway_control::{Readiness, servers};
+use ringway_member::{Goodbye, Member};
 use ringway_proxy::edge::check_addresses;
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, Proxy};
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::certificates::Certificates;
 use super::check_tls::{self, DataPlane};
-use super::cluster::{FollowedCluster, RouterIdentity};
+use super::cluster::{FollowedCluster, RouterIdentity, start_router};
 use super::control_metrics::{self, ObservedList};
 use super::pools::{PoolContext, Pools, first_lists_read, names_for_http};
 use super::redis::RedisPools;
@@ -40,6 +40,8 @@ pub(crate) struct RunningProxy {
     proxy: Proxy,
     certificates: Arc<Certificates>,
     cluster: FollowedCluster,
+    /// The proxy's member in a group of companions.
+    group: Option<Member>,
     tables: Arc<Tables>,
     redis: RedisPools,
     admin: Admin,
@@ -65,6 +67,7 @@ pub(crate) async fn start(
         advertise,
         mut proxy,
         backends,
+        group: group_settings,
         pools,
         tables,
         has_pools_only,
@@ -86,9 +89,18 @@ pub(crate) async fn start(
     let data_plane = DataPlane::default();
     let checks = check_tls::connector(&data_plane, None, proxy.routing.upstream.tls.clone());
     let placement = settings.algorithm;
+    let group = match group_settings.clone() {
+        Some(GroupSettings { gossip, listen }) => {
+            let member = start_router(servers::group_settings(), &me, (listen, advertise.clone()), gossip);
+            Some(member.await.context("the group of companions")?)
+        }
+        None => None,
+    };
     let (cluster, hints) = match backends {
         // Ordinary servers send no claim hints.
-        Some(backends) => (FollowedCluster::list(settings, me, backends, checks)?, ClaimHints::default()),
+        Some(backends) => {
+            (FollowedCluster::list(settings, me, backends, checks, group.as_ref())?, ClaimHints::default())
+        }
         None if has_pools_only => (FollowedCluster::pools_only(settings, me), ClaimHints::default()),
         None => FollowedCluster::join(settings, me, listen, advertise, gossip).await?,
     };
@@ -109,6 +121,7 @@ pub(crate) async fn start(
         events: events.events.clone(),
         data_plane: Arc::clone(&data_plane),
         redis: redis.clone(),
+        group: group.as_ref().map(|member| (member.views(), member.handle())),
     }));
     let followed_tables = Arc::new(Tables::new(table_context(&followed_pools, events.events.clone())));
     followed_tables.observe(&metrics)?;
@@ -149,6 +162,7 @@ pub(crate) async fn start(
         has_pools_only,
         certificates: certificates.clone(),
         placement,
+        group: group_settings,
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
     sources.reloader = reload.transpose()?.map(|reloader| Arc::new(reloader) as _);
@@ -167,6 +181,7 @@ pub(crate) async fn start(
         proxy,
         certificates,
         cluster,
+        group,
         tables: followed_tables,
         redis,
         admin,
@@ -223,8 +238,13 @@ impl RunningProxy {
 
 impl RunningProcess for RunningProxy {
     fn addresses(&self) -> Addresses {
-        let of_http =
-            Addresses::new(&self.id, self.scheme, self.proxy.addrs(), self.admin.addresses(), self.member());
+        let of_http = Addresses::new(
+            &self.id,
+            self.scheme,
+            self.proxy.addrs(),
+            self.admin.addresses(),
+            self.member().or(self.group.as_ref()),
+        );
         Addresses { redis: self.redis.urls(), ..of_http }
     }
 
@@ -260,5 +280,8 @@ impl RunningProcess for RunningProxy {
         self.proxy.shutdown(self.drain_time).await;
         self.tables.stop().await;
         self.cluster.leave().await;
+        if let Some(group) = self.group {
+            group.shutdown(Goodbye::Leave).await;
+        }
     }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use ringway_admin::ConfigReloader;
 use ringway_admin::api::ReloadView;
 use ringway_backends::{BackendSettings, BackendsReloader};
-use ringway_config::{Config, FileSettings, LoadedConfig, Problem, Problems, ProxyConfig, Severity};
+use ringway_config::{
+    Config, FileSettings, GroupSettings, LoadedConfig, Problem, Problems, ProxyConfig, Severity,
+};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ProxyReloader, RouteOptions, RoutingOptions};
 use ringway_reason::finding::{Code, Finding, Subject};
@@ -61,6 +63,8 @@ pub(super) struct ReloadableParts {
     pub(super) certificates: Arc<Certificates>,
     /// The placement algorithm, which cannot change before a restart.
     pub(super) placement: Algorithm,
+    /// The group of companions, which cannot change before a restart.
+    pub(super) group: Option<GroupSettings>,
 }
 
 /// Reloads the configuration file of a proxy.
@@ -139,10 +143,13 @@ impl Reloader {
             )
             .into());
         };
-        let ProxyConfig { cluster, mut proxy, backends, pools, tables, has_pools_only, .. } = *config;
+        let ProxyConfig { cluster, mut proxy, backends, group, pools, tables, has_pools_only, .. } = *config;
         let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         let differing = current.changed(&settings);
         let deferred = match has_pools_only == self.parts.has_pools_only {
+            true if group.is_some() && self.parts.group.is_none() => DeferredSections::all(
+                "the proxy joins a group of companions only at its start: nothing of the file is active before a restart",
+            ),
             true if self.parts.pools.redis().need_restart(&pools) => DeferredSections::all(
                 "a pool of Redis servers is new or gone, or has another placement, `listen`, `tls` or `cache`: \
                  nothing of the file is active before a restart",
@@ -161,6 +168,17 @@ impl Reloader {
         let mut needs_restart = self.initial.changed(&settings);
         needs_restart.retain(|name| !is_reloadable(name));
         needs_restart.extend(held_back);
+        let joins_by = |it: &GroupSettings| (it.gossip.seeds.clone(), it.gossip.keyring_file.clone());
+        if group
+            .as_ref()
+            .zip(self.parts.group.as_ref())
+            .is_some_and(|(new, old)| joins_by(new) != joins_by(old))
+        {
+            let is_of_group =
+                |name: &String| name.ends_with(".gossip.seeds") || name.ends_with(".gossip.keyring_file");
+            changed.retain(|name| !is_of_group(name));
+            needs_restart.extend(self.initial.changed(&settings).into_iter().filter(is_of_group));
+        }
         let (mut holds, mut replies) = (BTreeMap::new(), Vec::new());
         if !is_deferred("routes") {
             let before = self.parts.proxy.routing();

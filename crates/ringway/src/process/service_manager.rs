@@ -21,7 +21,7 @@ pub(super) fn starting() {
 ///
 /// A process counts as started as soon as it listens. It may become ready only when other members have started, and a
 /// service manager that starts one member after the other would wait for ever.
-pub(super) async fn report_readiness(mut readiness: watch::Receiver<Readiness>) -> Infallible {
+pub(crate) async fn report_readiness(mut readiness: watch::Receiver<Readiness>) -> Infallible {
     send(&[NotifyState::Ready, NotifyState::Status(&status(&readiness.borrow_and_update()))]);
     while readiness.changed().await.is_ok() {
         send(&[NotifyState::Status(&status(&readiness.borrow_and_update()))]);
@@ -42,7 +42,7 @@ pub(super) fn report_reload(reload: impl FnOnce()) {
 
 /// Says that the process is stopping, and how long that may take, so that the service manager does not kill the
 /// process earlier. `requests_max` is the longest time that the settings allow for requests and partitions.
-pub(super) fn stopping(requests_max: Duration) {
+pub(crate) fn stopping(requests_max: Duration) {
     let time = format!("EXTEND_TIMEOUT_USEC={}", (requests_max + CLOSE_TIME_MAX).as_micros());
     send(&[
         NotifyState::Stopping,

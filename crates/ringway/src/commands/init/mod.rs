@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -17,6 +18,8 @@ use crate::exit::Failure;
 const NODES: u32 = 3;
 /// Stands for a node's number in the template.
 const NUMBER: &str = "NUMBER";
+/// The file that gets a new key in place of its template.
+const KEYRING: &str = "group.key";
 
 /// What the configuration is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -29,6 +32,8 @@ pub(crate) enum Setup {
     Redis,
     /// A proxy that sends each tenant to the pool that a table names.
     Table,
+    /// A proxy in front of servers that `ringway announce` announces, and the key of their group.
+    Announce,
     /// Three storage nodes that hold data, and a proxy.
     Store,
 }
@@ -65,6 +70,12 @@ impl Setup {
                 data("north/index.html", "north\n"),
                 data("south/index.html", "south\n"),
             ],
+            Self::Announce => vec![
+                proxy(include_str!("announce.yaml")),
+                data(KEYRING, ""),
+                data("blob-1/hello", "blob-1\n"),
+                data("blob-2/hello", "blob-2\n"),
+            ],
             Self::Store => (1..=NODES).map(node).chain([proxy(include_str!("store-proxy.yaml"))]).collect(),
         }
     }
@@ -79,7 +90,17 @@ impl Setup {
         let web = |(pool, port): (&str, u16)| {
             format!("python3 -m http.server --bind 127.0.0.1 --directory {pool} {port} &")
         };
+        let announced = |number: u16| {
+            let (name, port) = (format!("blob-{number}"), 3000 + number);
+            format!(
+                "ringway announce --name {name} --pool blobs --serve {port} --dir state/{name} --listen 127.0.0.1:{} --join \
+                 127.0.0.1:7946,127.0.0.1:7947 -- {}",
+                7945 + number,
+                web((&name, port))
+            )
+        };
         match self {
+            Self::Announce => [1, 2].map(announced).into(),
             Self::Redis => [("r1", 7001), ("r2", 7002), ("r3", 7003)].map(redis).into(),
             Self::Table => [("north", 3001), ("south", 3002)].map(web).into(),
             Self::Services | Self::Cache | Self::Store => Vec::new(),
@@ -90,6 +111,9 @@ impl Setup {
     fn client_commands(self) -> &'static [&'static str] {
         match self {
             Self::Redis => &["redis-cli -h 127.0.0.1 SET user:7 hello", "ringway status"],
+            Self::Announce => {
+                &["ringway status --wait", "curl http://127.0.0.1:8080/hello", "ringway members"]
+            }
             Self::Table => &[
                 "curl -H 'X-Tenant: acme' http://127.0.0.1:8080/",
                 "curl -H 'X-Tenant: initech' http://127.0.0.1:8080/",
@@ -118,6 +142,9 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
     let mut checked = String::new();
     let mut steps = args.setup.server_commands();
     let instruction = match steps.is_empty() {
+        _ if args.setup == Setup::Announce => {
+            "Run these commands in the same directory.\nThe command of your own server goes after each `--`"
+        }
         true => "Edit the addresses, then run these commands in the same directory",
         false => {
             "Run these commands in the same directory.\nIf you have servers already, write their addresses into proxy.yaml, and leave out the lines with `&`"
@@ -127,8 +154,11 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
         let path = path(template);
         path.parent().map_or(Ok(()), fs::create_dir_all).with_context(advice)?;
         // `create_new` also refuses a file that was created since the check.
-        let mut file = File::create_new(path).with_context(advice)?;
-        file.write_all(template.text.as_bytes()).with_context(advice)?;
+        let (mode, text) =
+            if template.name == KEYRING { (0o600, new_key()?) } else { (0o666, template.text.clone()) };
+        let mut file =
+            File::options().write(true).create_new(true).mode(mode).open(path).with_context(advice)?;
+        file.write_all(text.as_bytes()).with_context(advice)?;
         if let Template { name, command: Some(command), .. } = template {
             let _ = write!(checked, " {name}");
             steps.push(format!("ringway {command} {name}"));
@@ -158,6 +188,13 @@ pub(crate) fn schema() -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A line of a keyring.
+fn new_key() -> anyhow::Result<String> {
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(|error| anyhow::anyhow!("no randomness for a key: {error}"))?;
+    Ok(key.map(|byte| format!("{byte:02x}")).concat() + "\n")
+}
+
 fn indented(commands: &[impl AsRef<str>]) -> String {
     commands.iter().flat_map(|command| ["  ", command.as_ref(), "\n"]).collect()
 }
@@ -176,6 +213,8 @@ mod tests {
         for setup in Setup::value_variants() {
             for Template { name, text, command } in setup.templates() {
                 let Some(command) = command else { continue };
+                // tests/announce runs the file with its keyring.
+                let text = text.replace("keyring_file:", "# keyring_file:");
                 let loaded = ringway_config::load_str(&name, &text).unwrap_or_else(|error| panic!("{error}"));
                 assert_eq!(loaded.warnings, [], "{name}");
                 let is_node = matches!(loaded.config, ringway_config::Config::Kv(_));

@@ -181,6 +181,7 @@ impl ReloadFixture {
         };
         let proxy = Proxy::start(proxy, feed, &metrics).unwrap();
         let pools = Arc::new(Pools::new(PoolContext {
+            group: None,
             redis: crate::process::redis::RedisPools::default(),
             id: "proxy".parse().unwrap(),
             admin: ([127, 0, 0, 1], 1).into(),
@@ -189,6 +190,7 @@ impl ReloadFixture {
             data_plane: Arc::default(),
         }));
         let parts = ReloadableParts {
+            group: None,
             proxy: proxy.reloader(),
             backends: Some(cluster.reloader()),
             tables: Arc::new(Tables::new(table_context(&pools, EventLog::default()))),

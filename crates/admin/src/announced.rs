@@ -1,0 +1,92 @@
+//! The servers that companions announce, for operators' orders and views.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringway_control::servers::{self, AnnouncedServer};
+use ringway_control::{ClusterView, OrderPhase};
+use ringway_reason::finding::{Code, Finding, Subject};
+use ringway_topology::{Health, Map, NodeEntry, Phase};
+
+use crate::api::{CompanionView, MapView};
+use crate::routes::AdminPage;
+use crate::{AdminState, pools, text};
+
+/// The pool that a page is about although the request names none. A server's name is unique in its group, and all pools
+/// of the group have one keyring.
+pub(super) fn pool_for(process: &Arc<AdminState>, page: &AdminPage<'_>) -> Option<String> {
+    let is_meant = |view: &ClusterView| match (page, &view.servers) {
+        (AdminPage::Order(id, _), Some(all)) => all.iter().any(|server| server.id().as_str() == *id),
+        (AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..), Some(_)) => true,
+        _ => false,
+    };
+    let is_of_group =
+        matches!(page, AdminPage::Order(..) | AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..));
+    if !is_of_group || process.sources.member.is_some() || is_meant(&process.sources.view()) {
+        return None;
+    }
+    pools::awake(process).into_iter().find(|(_, pool)| is_meant(&pool.sources.view())).map(|(name, _)| name)
+}
+
+/// An announced server that the map lacks: it is evicted, or waits for a commit.
+pub(super) fn outside_map(view: &ClusterView, map: &Map, id: &str) -> Option<NodeEntry> {
+    all_outside_map(view, map).into_iter().find(|node| node.id.as_str() == id)
+}
+
+/// All such servers. They have no health checks, so their companions stand for them.
+pub(super) fn all_outside_map(view: &ClusterView, map: &Map) -> Vec<NodeEntry> {
+    let entry = |server: &AnnouncedServer| {
+        let record = servers::node_record(&server.record.server);
+        NodeEntry {
+            id: record.id,
+            zone: record.zone,
+            weight: server.record.server.weight,
+            store: record.store,
+            data: record.data,
+            peer: None,
+            phase: Phase::Active,
+            health: if server.has_companion() { Health::Alive } else { Health::Left },
+        }
+    };
+    view.servers.iter().flatten().filter(|server| map.node_by_id(server.id()).is_none()).map(entry).collect()
+}
+
+/// The companions of a list, by name. Those that have left it for good are left out.
+pub(super) fn companions(view: &ClusterView) -> BTreeMap<String, CompanionView> {
+    let companion = |server: &AnnouncedServer| CompanionView {
+        state: server.companion.map_or("unknown", text::state).to_owned(),
+        address: server.record.server.address.to_string(),
+        phase: server.phase().to_string(),
+    };
+    let shown = view.servers.iter().flatten().filter(|server| server.is_listed() || server.has_companion());
+    shown.map(|server| (server.id().to_string(), companion(server))).collect()
+}
+
+/// The warnings about a server whose companion is in another state than the server itself.
+pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
+    let all = view.servers.as_deref().unwrap_or_default();
+    // Without any companion, the finding about the list says so once.
+    let has_any_companion = all.iter().any(AnnouncedServer::has_companion);
+    let finding = |server: &AnnouncedServer| {
+        let id = server.id();
+        let is_up = || map.nodes.iter().any(|node| node.id == id.as_str() && node.health == "alive");
+        let (code, fault, remedy) = match (server.is_listed(), server.has_companion()) {
+            (true, false) if has_any_companion && is_up() => (
+                Code::CompanionDown,
+                format!(
+                    "the companion of {id} does not respond; the server keeps its keys, and gets its requests"
+                ),
+                "start `ringway announce` there again; if it runs, let UDP and TCP pass to its `--listen`"
+                    .to_owned(),
+            ),
+            (false, true) if server.phase() == OrderPhase::Evicted && !server.record.is_stopped => (
+                Code::Drained,
+                format!("{id} runs, and is evicted: it has no keys"),
+                format!("stop it; or delete its outdated values, and run `ringway activate {id}`"),
+            ),
+            _ => return None,
+        };
+        Some(Finding::warning(code, Subject::Backend(id.to_string()), fault, remedy))
+    };
+    all.iter().filter_map(finding).collect()
+}

@@ -1,0 +1,25 @@
+# A proxy in front of servers that announce themselves. `ringway announce` runs beside each one.
+
+pools:
+  # The servers that are announced with `--pool blobs`.
+  blobs:
+    gossip:
+      # The `--listen` addresses of some companions. The proxy learns all servers from any one of them.
+      seeds: ["127.0.0.1:7946", "127.0.0.1:7947"]
+      # Every companion and every proxy needs a copy. Whoever has it can announce a server.
+      keyring_file: group.key
+    # Each key has one server. While that server is down, its requests wait or fail, and reach no other one. For caches,
+    # take this line and `misses` out.
+    replicas: 1
+    # After a server has joined, the proxy also looks for a value at the other servers.
+    misses: { ask_former_owner: 168h }
+
+listen:
+  # Clients. 0.0.0.0:8080 accepts them from other machines, too.
+  data: 127.0.0.1:8080
+  # `ringway status`, `ringway drain` and metrics. It asks for no password, so keep others out.
+  admin: 127.0.0.1:8081
+
+routes:
+  # The key is the path.
+  - { key: { path: name }, match: { path: "/{name...}" }, pool: blobs }

@@ -1,0 +1,154 @@
+//! Each mistake with a companion gets a message with the next step, and moves no key.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+
+use super::{Companion, Group, assert_has, example, words};
+use crate::support::{Cluster, eventually, free_port, run};
+
+const PROXY: &str = "backends: { gossip: GROUP }\nroutes: [{ key: { target: true } }]";
+
+/// Runs a companion to its end. Returns its exit code and its log.
+fn outcome(group: &Group, mut companion: Companion) -> (i32, String) {
+    companion.name = "refused".to_owned();
+    let process = companion.spawn(group);
+    (process.wait().code().unwrap(), process.log())
+}
+
+fn with_script(mut companion: Companion, script: &str) -> Companion {
+    companion.command = vec!["sh".to_owned(), "-c".to_owned(), script.to_owned()];
+    companion
+}
+
+#[test]
+fn name_address_or_directory_of_another_server_is_refused() {
+    let group = Group::new();
+    let first = group.cache(1, "web", "");
+    let mut second = group.companion(2, "web");
+    let _server = TcpListener::bind(("127.0.0.1", second.port)).unwrap();
+    second.start(&group);
+    let proxy = group.proxy("p1", PROXY);
+    let digest = proxy.wait_for_list("s1 s2");
+    second.kill();
+    proxy.wait_for_status("the companion of s2");
+    let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
+    let cases = [
+        ("--name s1".to_owned(), 5, "the name s1 belongs to the companion that runs at"),
+        ("--name s2 --pool other".to_owned(), 5, "belongs to a server of the pool `web`"),
+        ("--name s2".to_owned(), 5, "which runs without its companion"),
+        (format!("--serve {}", first.port), 5, "belongs to the server s1"),
+        (format!("--serve {}", second.port), 5, "keep its keys with `--name s2`"),
+        (format!("--serve {}", foreign.local_addr().unwrap()), 5, "another process listens at"),
+        ("--dir s1.state".to_owned(), 2, "another companion uses --dir"),
+        ("--dir s2.state".to_owned(), 2, "belongs to the server \"s2\""),
+        (format!("--listen 127.0.0.1:{}", group.seeds[0]), 1, "cannot listen for gossip"),
+    ];
+    for (number, (options, code, message)) in (3..).zip(cases) {
+        let companion = with_script(group.companion(number, "web").with(&options), "touch started");
+        let (ended_with, log) = outcome(&group, companion);
+        assert!(ended_with == code && log.contains(message), "{options}: {ended_with}: {log}");
+    }
+    assert!(!group.path("started").exists());
+    assert_eq!(proxy.wait_for_list("s1 s2"), digest);
+    assert_eq!(proxy.map()["nodes"][1]["data"], format!("127.0.0.1:{}", second.port));
+}
+
+/// Nothing is sent: these companions end before they listen.
+#[test]
+fn loopback_or_a_missing_key_in_a_real_group_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key");
+    fs::write(&key, "no key\n").unwrap();
+    for (options, message) in [
+        ("--serve 127.0.0.1:80 --listen 192.0.2.1:1".to_owned(), "write `--serve 80`"),
+        (
+            "--serve 80 --listen 127.0.0.1:1 --join 192.0.2.1:1".to_owned(),
+            "--listen 127.0.0.1:1 is on loopback",
+        ),
+        ("--serve 80 --listen 192.0.2.1:1".to_owned(), "needs --keyring-file"),
+        (format!("--serve 80 --keyring-file {}", key.display()), "the keyring"),
+        ("--serve 80 --join seed".to_owned(), "the port is missing"),
+        ("--serve http://a".to_owned(), "write a port like"),
+    ] {
+        let line = format!("announce --name a --dir {} {options}", dir.path().display());
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(2), "{options}");
+        assert_has(&String::from_utf8_lossy(&output.stderr), message);
+    }
+}
+
+#[test]
+fn companion_with_a_wrong_key_or_seed_waits_and_names_both() {
+    let (group, cluster) = (Group::new(), Cluster::start(1));
+    let _first = group.cache(1, "web", "");
+    let proxy = group.proxy("p1", PROXY);
+    fs::write(group.path("other.key"), "00".repeat(32)).unwrap();
+    let wrong = ["--keyring-file other.key".to_owned(), format!("--join 127.0.0.1:{}", free_port())];
+    let mut waiting = [3, 4]
+        .map(|number| with_script(group.companion(number, "web").with(&wrong[number - 3]), "touch started"));
+    waiting.iter_mut().for_each(|companion| _ = companion.spawn(&group));
+    for companion in &mut waiting {
+        companion.process.as_ref().unwrap().log_with("check that --join names");
+        companion.stop();
+    }
+    proxy.wait_for_list("s1");
+
+    fs::remove_file(group.path("group.key")).unwrap();
+    let of_store = format!("--join 127.0.0.1:{}", cluster.gossip[0]);
+    let (code, log) =
+        outcome(&group, with_script(group.companion(5, "web").with(&of_store), "touch started"));
+    assert!(code == 5 && log.contains("a member of a storage cluster"), "{code}: {log}");
+    assert!(!group.path("started").exists());
+}
+
+#[test]
+fn proxy_without_a_group_or_a_server_of_its_pool_names_the_cause() {
+    let group = Group::new();
+    let proxy = group.proxy("p1", "pools: { blobs: { gossip: GROUP } }\nroutes: [{ pool: blobs }]");
+    proxy.wait_for_status("check that the seeds are the `--listen` addresses");
+    let mut first = group.cache(1, "blbos", "");
+    proxy.wait_for_status("no server is announced with `--pool blobs`; the group has `blbos`");
+    let mut second = group.cache(2, "blobs", "");
+    proxy.wait_for_list("s2");
+    first.kill();
+    second.kill();
+    proxy.wait_for_status("no companion responds");
+    proxy.wait_for_list("s2:dead");
+}
+
+#[test]
+fn companion_that_has_lost_its_directory_keeps_its_keys_even_if_it_is_the_first_seed() {
+    let group = Group::new();
+    let mut servers = [1, 2, 3].map(|number| group.cache(number, "web", ""));
+    let digest = group.proxy("p1", PROXY).wait_for_list("s1 s2 s3");
+    servers[0].stop();
+    fs::remove_dir_all(group.path("s1.state")).unwrap();
+    servers[0].start(&group);
+    servers[0].process.as_ref().unwrap().log_with("others=2");
+    assert_eq!(group.proxy("p2", PROXY).wait_for_list("s1 s2 s3"), digest);
+}
+
+#[test]
+fn companion_ends_with_the_exit_code_of_its_server() {
+    let group = Group::new();
+    let _first = group.cache(1, "web", "");
+    let (code, log) = outcome(&group, with_script(group.companion(2, "web"), "exit 7"));
+    assert!(code == 7 && log.contains("was not announced"), "{code}: {log}");
+    let mut missing = group.companion(3, "web");
+    missing.command = words("./missing");
+    let (code, log) = outcome(&group, missing);
+    assert!(code == 127 && log.contains("cannot start \"./missing\""), "{code}: {log}");
+
+    let mut silent = with_script(group.companion(4, "web"), "exec sleep 1000");
+    silent.spawn(&group).log_with("not announced before its first good check");
+    silent.stop();
+    let deaf = group.companion(5, "web").with("--stop-timeout 100ms");
+    let script = format!("trap '' TERM; python3 {} s5 127.0.0.1:{} & wait", example("backend.py"), deaf.port);
+    let mut deaf = with_script(deaf, &script);
+    deaf.start(&group);
+    let process = deaf.process.as_mut().unwrap();
+    process.signal("TERM");
+    assert_eq!(process.wait().code(), Some(137));
+    eventually("the server's group has ended", || TcpStream::connect(("127.0.0.1", deaf.port)).err());
+    group.proxy("p1", PROXY).wait_for_list("s1 s5:left");
+}
