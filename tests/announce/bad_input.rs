@@ -33,7 +33,7 @@ fn name_address_or_directory_of_another_server_is_refused() {
     proxy.wait_for_status("the companion of s2");
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let cases = [
-        ("--name s1".to_owned(), 5, "the name s1 belongs to the companion that runs at"),
+        ("--name s1".to_owned(), 5, "the name s1 belongs to the member that runs at"),
         ("--name s2 --pool other".to_owned(), 5, "belongs to a server of the pool `web`"),
         ("--name s2".to_owned(), 5, "which runs without its companion"),
         (format!("--serve {}", first.port), 5, "belongs to the server s1"),
@@ -68,6 +68,7 @@ fn loopback_or_a_missing_key_in_a_real_group_is_refused() {
         ("--serve 80 --listen 192.0.2.1:1".to_owned(), "needs --keyring-file"),
         (format!("--serve 80 --keyring-file {}", key.display()), "the keyring"),
         ("--serve 80 --join seed".to_owned(), "the port is missing"),
+        ("--serve 1 --listen 127.0.0.1:1".to_owned(), "is the address for gossip"),
         ("--serve http://a".to_owned(), "write a port like"),
     ] {
         let line = format!("announce --name a --dir {} {options}", dir.path().display());

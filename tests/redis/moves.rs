@@ -334,3 +334,23 @@ fn returning_server_gets_the_present_functions_and_each_proxy_waits_for_the_move
     assert!(!servers[0].client().call("GET ringway:record").contains("\"stage\""));
     assert_eq!(other.client().call_each(0..20, "FCALL f 1 k#"), ["0"; 20]);
 }
+
+#[test]
+fn script_without_keys_finds_its_group_while_a_move_changes_the_groups() {
+    let servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers[..1], "", PATIENT));
+    let mut client = proxy.client();
+    proxy.begin_move(&config(&servers, "together: ['g0*', 'g1*', 'g2*', 'g3*', 'g4*', 'g5*']", PATIENT));
+    let mut rounds = 0;
+    while rounds == 0 || proxy.metric("ringway_redis_moving{pool=\"main\"}") > 0.0 {
+        rounds += 1;
+        // Such a script can fail at a switch, and is then not executed.
+        for group in 0..6 {
+            let script = format!("EVAL \"return redis.call('INCR', ARGV[1])\" 0 g{group}:count");
+            let (count, _) = eventually("the script runs", || client.call(&script).parse::<usize>().ok());
+            assert_eq!(count, rounds);
+        }
+    }
+    proxy.finish_move();
+    assert_eq!(client.call_each(0..6, "GET g#:count"), vec![rounds.to_string(); 6]);
+}

@@ -71,7 +71,7 @@ pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
         let id = server.id();
         let is_up = || map.nodes.iter().any(|node| node.id == id.as_str() && node.health == "alive");
         let (code, fault, remedy) = match (server.is_listed(), server.has_companion()) {
-            (true, false) if has_any_companion && is_up() => (
+            (true, false) if has_any_companion && is_up() && server.phase() == OrderPhase::Active => (
                 Code::CompanionDown,
                 format!(
                     "the companion of {id} does not respond; the server keeps its keys, and gets its requests"

@@ -45,7 +45,7 @@ impl GossipOptions {
         if let Readiness::NotReady { reason } = &view.readiness {
             return Err(format!(
                 "this proxy is not in the group ({reason}); check that the seeds are the `--listen` addresses of running \
-                 companions, that UDP and TCP pass, and that all have the same keyring"
+                 companions, that UDP and TCP pass, and that all have the same keyring; after a refusal, restart this proxy"
             ));
         }
         let own = servers::of_pool(view.servers.as_deref().unwrap_or_default(), self.pool.as_ref())?;

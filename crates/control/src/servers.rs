@@ -27,6 +27,11 @@ pub const BY_LEAVE: &str = "--leave";
 /// [`Order::by`] of the eviction after [`Announcement::evict_after`]. It ends when the companion is back.
 pub const BY_ABSENCE: &str = "--evict-after";
 
+/// Whether an order ends when its server's companion runs again.
+pub(crate) fn ends_with_return(order: &Order) -> bool {
+    [BY_LEAVE, BY_ABSENCE].contains(&order.by.as_str())
+}
+
 /// The settings of a group of companions.
 #[must_use]
 pub fn group_settings() -> ClusterSettings {

@@ -333,7 +333,7 @@ impl Driver {
         if let Some(map) = self.plane.poll_publish() {
             // If only claims have changed, log at debug level: one line per moved partition would flood the log, and
             // metrics already count the moves.
-            // Nobody routes by the map of a group of companions.
+            // No request is routed by the map of a group of companions.
             if self.outputs.snapshot.load().nodes() == map.nodes() || is_group(map.settings()) {
                 tracing::debug!(digest = %map.digest(), "claims published");
             } else {

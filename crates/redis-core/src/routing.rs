@@ -77,6 +77,12 @@ impl Routing {
 }
 
 impl Locator {
+    /// Whether either layout has a key in a group of `redis.together`.
+    #[must_use]
+    pub fn has_group(&self, key: &[u8]) -> bool {
+        self.plan.placements.iter().any(|placement| placement.rules.group_of(key).is_some())
+    }
+
     /// A hash whose top bits are a partition of the key's server. Keys that are together in both layouts get the same one.
     #[inline(never)]
     #[must_use]

@@ -106,9 +106,8 @@ impl Plane {
         let Some(all) = self.announced_servers() else { return };
         let is_serving =
             self.companion.record.as_ref().is_some_and(|it| !it.is_stopped) && !self.companion.is_leaving;
-        let is_temporary = |order: &Order| [BY_LEAVE, BY_ABSENCE].contains(&order.by.as_str());
         match self.order_here().cloned() {
-            Some(order) if !is_temporary(&order) => self.companion.operators_order = Some(order),
+            Some(order) if !servers::ends_with_return(&order) => self.companion.operators_order = Some(order),
             Some(order) if is_serving => {
                 let standing =
                     self.companion.operators_order.clone().filter(|it| it.phase != OrderPhase::Active);
@@ -134,6 +133,15 @@ impl Plane {
         let round_time = PROBE_TIME * expected().count() as u32;
         for server in all.iter().filter(|server| server.is_listed() && !server.has_companion()) {
             let Some(evict_after) = server.record.server.evict_after else { continue };
+            // An empty list changes nothing in a running proxy, and a new one would have no list.
+            let is_heir = |it: &AnnouncedServer| {
+                it.record.server.pool == server.record.server.pool
+                    && it.phase() == OrderPhase::Active
+                    && it.has_companion()
+            };
+            if !all.iter().any(is_heir) {
+                continue;
+            }
             let since = before.get(server.id()).copied().unwrap_or(now);
             let end = since + evict_after.max(round_time);
             // An operator's drain must outlast the server's return.

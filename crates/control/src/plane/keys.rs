@@ -185,10 +185,10 @@ impl Plane {
                 State::Dead | State::Left => {}
             }
         }
-        let active = self
-            .directory
-            .nodes()
-            .filter(|node| self.directory.effective_phase_and_weight(node).0 == Phase::Active);
+        let active = self.directory.nodes().filter(|node| {
+            let will_return = self.directory.order(&node.id).is_some_and(crate::servers::ends_with_return);
+            will_return || self.directory.effective_phase_and_weight(node).0 == Phase::Active
+        });
         for node in active {
             let state = self.gossip.member(node.id.as_str()).map(|member| member.state);
             // Nodes in any other state are listed already.

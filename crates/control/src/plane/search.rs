@@ -177,7 +177,8 @@ impl Plane {
     fn group_gap(&self) -> Duration {
         let is_alive = |member: &MemberView<'_>| member.state == State::Alive;
         let members = self.gossip.members().filter(is_alive).count();
-        self.search.with_jitter(SEARCH_GAP * members as u32)
+        // A member that has left does not count itself.
+        self.search.with_jitter(SEARCH_GAP * members.max(1) as u32)
     }
 
     /// The last addresses of the missing nodes. If there are many, each attempt takes the next part of them.

@@ -198,7 +198,12 @@ impl Planner<'_> {
     /// A script without keys goes to the group that an argument matches. Libraries pass their keys so.
     #[cold]
     fn route_keyless_script(&self, command: &Command, request: Request<'_>) -> Result<Partitions, Vec<u8>> {
-        let grouped = request.words_from(3).filter(|word| self.keys.facts.rules.group_of(word).is_some());
+        let facts = self.keys.facts;
+        // The rules of a move lack the groups that it changes.
+        let grouped = request.words_from(3).filter(|word| {
+            facts.rules.group_of(word).is_some()
+                || facts.locator.as_ref().is_some_and(|it| it.has_group(word))
+        });
         let partitions = grouped
             .map(|word| Partitions::One(self.keys.partition(word)))
             .fold(Partitions::None, Partitions::and);

@@ -357,7 +357,7 @@ fn failure_of_member(member: &Member) -> impl Future<Output = Failure> + use<> {
     async {
         match fatal.await {
             Fatal::Refused(FatalReason::IdConflict { id, there, .. }) => Failure::refused(format!(
-                "the name {id} belongs to the companion that runs at {there}; choose another --name, or stop that one"
+                "the name {id} belongs to the member that runs at {there}; choose another --name, or stop that one"
             )),
             Fatal::Refused(reason) => Failure::refused(format!(
                 "--join names a member of a storage cluster, and no companion: {reason}"

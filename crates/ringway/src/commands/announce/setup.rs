@@ -111,6 +111,10 @@ pub(super) async fn member_options(
              let the server listen at {own_ip}"
         );
     }
+    ensure!(
+        address != SocketAddr::new(own_ip, listen.port()),
+        "--serve {address} is the address for gossip; name the port of the server"
+    );
     let server = Announcement {
         id: args.name.clone(),
         pool: pool.map_or_else(|| DEFAULT_POOL.parse(), Ok)?,
