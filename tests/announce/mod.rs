@@ -1,5 +1,7 @@
 //! `ringway announce`: companions make the lists of proxies.
 
+#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
+
 mod bad_input;
 mod many;
 mod operating;

@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::client::RedisClient;
-use crate::support::pause;
+use crate::support::{now, pause};
 
 const KEYS: u64 = 97;
 
@@ -88,7 +88,7 @@ impl Audit {
 
     /// The inner `None` stands for an error reply.
     fn call(&mut self, client: &mut RedisClient, command: &str) -> Option<Option<String>> {
-        let began = Instant::now();
+        let began = now();
         let is_sent = client.socket.write_all(format!("{command}\r\n").as_bytes()).is_ok();
         let reply = if is_sent { client.read() } else { "closed".to_owned() };
         self.longest_wait = self.longest_wait.max(began.elapsed());

@@ -1,12 +1,12 @@
 //! `cargo xtask long redis-moves`: many moves under faults, and a large one beside a Redis Cluster.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::auditor::Auditor;
 use super::client::RedisClient;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config};
-use crate::support::{eventually, free_port, pause, run};
+use crate::support::{eventually, free_port, now, pause, run};
 
 const STORED_KEYS: usize = 20_000;
 
@@ -67,7 +67,7 @@ fn fourth_server_gets_its_share_of_millions_of_keys_beside_a_cluster_rebalance()
     let proxy = RedisProxy::in_front_of(&servers[..3]);
     fill(&proxy, keys);
     let (auditor, memory_before) = (Auditor::start("a", proxy.addresses[0]), peak_memory(&proxy));
-    let began = Instant::now();
+    let began = now();
     proxy.begin_move(&config(&servers, "", PATIENT));
     while !run(&["status", "--wait", "--timeout", "5s", "--admin", &proxy.admin]).status.success() {}
     let (time, audit) = (began.elapsed(), auditor.finish(&mut proxy.client()));
@@ -103,7 +103,7 @@ fn rebalance_cluster(keys: usize) -> (Duration, String, Duration) {
     eventually("all nodes know each other", || nodes.iter().all(is_ready).then_some(()));
     let proxy = RedisProxy::start(&config(&nodes, "cluster: true", PATIENT));
     fill(&proxy, keys);
-    let (auditor, began) = (Auditor::start("a", proxy.addresses[0]), Instant::now());
+    let (auditor, began) = (Auditor::start("a", proxy.addresses[0]), now());
     cli(&["rebalance", &first, "--cluster-use-empty-masters"]);
     let time = began.elapsed();
     pause();

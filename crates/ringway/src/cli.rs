@@ -380,7 +380,7 @@ pub(crate) enum KvCommand {
     /// Back up a node: print its partitions, keys and values as JSON lines.
     Dump(DumpArgs),
     /// Restore dumps into a running or new cluster: write missing keys, and list keys whose values differ.
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
     /// Let a stopped node take part again that was wrongly refused as an older copy.
     ///
     /// Use it only for a directory that was never restored or set back. The node is on probation at its next start:

@@ -46,6 +46,7 @@ pub(crate) struct Commit {
     stage: Stage,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a proxy makes one commit at a time")]
 enum Stage {
     /// The servers are inspected once more.
     Checking,

@@ -21,7 +21,6 @@ use super::links::pass_hints;
 use super::{ClusterSources, UnservedPartitions, VERSION, control_metrics, failure_of};
 
 /// The cluster that a proxy routes to.
-#[expect(clippy::large_enum_variant, reason = "there is one in a process")]
 pub(super) enum FollowedCluster {
     /// A gossip group, with the proxy as a member.
     Group { member: Member, hints: JoinHandle<()> },

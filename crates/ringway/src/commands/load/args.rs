@@ -240,7 +240,8 @@ impl LoadArgs {
                 target.clone().with_redis_password(password.clone()).with_authorities(self.ca.clone());
             target = headers.iter().cloned().fold(target, Target::with_header);
             target = self.reads.into_iter().fold(target, Target::with_reads);
-            let switches: [(bool, fn(Target) -> Target); 5] = [
+            type Switch = fn(Target) -> Target;
+            let switches: [(bool, Switch); 5] = [
                 (!self.is_for_store(), Target::for_reads_only),
                 (self.is_for_store() || self.max_miss_rate.is_some(), Target::with_misses),
                 (self.sessions, Target::with_sessions),
