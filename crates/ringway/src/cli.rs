@@ -172,6 +172,7 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   ringway announce --name blob-1 --pool blobs --serve 8000 --dir state \\
     --listen 10.0.0.11:7946 --join 10.0.0.11:7946 -- ./my-store")]
+    #[command(override_usage = "ringway announce [OPTIONS] --name NAME --serve PORT --dir DIR [-- ...]")]
     Announce(Box<AnnounceArgs>),
     /// Run a reference storage node from a YAML file, or back up and restore its data.
     #[command(args_conflicts_with_subcommands = true)]
