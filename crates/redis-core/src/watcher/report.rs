@@ -105,7 +105,7 @@ pub(crate) struct Health {
     pub(crate) evicts: bool,
     /// The memory is full, and no key can be evicted.
     pub(crate) is_full: bool,
-    /// What is left of `maxmemory`. `None` without a limit.
+    /// The unused part of `maxmemory`. `None` without a limit.
     pub(crate) free_bytes: Option<u64>,
     /// The server has reached `maxclients`.
     pub(crate) refuses_clients: bool,

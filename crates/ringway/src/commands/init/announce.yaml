@@ -6,7 +6,7 @@ pools:
     gossip:
       # The `--listen` addresses of some companions. The proxy learns all servers from any one of them.
       seeds: ["127.0.0.1:7946", "127.0.0.1:7947"]
-      # Every companion and every proxy needs a copy. Whoever has it can announce a server.
+      # Every companion and every proxy needs a copy. Any host with it can announce a server.
       keyring_file: group.key
     # Each key has one server. While that server is down, its requests wait or fail, and reach no other one. For caches,
     # take this line and `misses` out.
