@@ -123,7 +123,7 @@ async fn explain_key(args: &ExplainArgs, key: &OsStr) -> Result<ExitCode, Failur
             }
         }
         let mut explanation = explanation?;
-        // Ordinary servers have no claims, and their keys do not move.
+        // Only claims name the move of one partition, and ordinary servers have none.
         if explanation.epoch > 0 {
             explanation.moving = pending_move(&mut admin, explanation.partition).await;
         }

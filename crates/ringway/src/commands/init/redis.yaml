@@ -2,7 +2,7 @@
 
 pools:
   main:
-    # NAME: ADDRESS. Keys belong to the name, and they do not move: list all servers before the first key is written.
+    # NAME: ADDRESS. Keys belong to the name. After a later change of the list, `ringway commit --move` moves them.
     list:
       r1: "127.0.0.1:7001"
       r2: "127.0.0.1:7002"
