@@ -202,7 +202,7 @@ impl View {
             stamp.is_some() && stamp == former
         };
         let facts = [self, previous].map(|view| view.facts.as_deref().ok());
-        let is_move = keeps_keys_visible(facts);
+        let are_keys_visible = keeps_keys_visible(facts);
         let links = self
             .servers
             .iter()
@@ -215,7 +215,8 @@ impl View {
             for (ticket, sending, command) in commands {
                 let (keys, partition) = (self.keyspace(link.dialect.database).ok(), Cell::new(0));
                 let server = keys.and_then(|keys| {
-                    let former = self.servers.iter().position(|server| is_move && Rc::ptr_eq(server, former));
+                    let former =
+                        self.servers.iter().position(|server| are_keys_visible && Rc::ptr_eq(server, former));
                     route_again(&command, (&keys.facts.commands.table, former), |key| {
                         partition.set(keys.partition(key).0);
                         keys.server(key)
