@@ -59,6 +59,9 @@ fn loopback_or_a_missing_key_in_a_real_group_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");
     fs::write(&key, "no key\n").unwrap();
+    // A valid key would be left if the file were cut off.
+    let long = dir.path().join("long");
+    fs::write(&long, format!("{}{}{}", super::KEY, "\n".repeat(1 << 16), "11".repeat(32))).unwrap();
     for (options, message) in [
         ("--serve 127.0.0.1:80 --listen 192.0.2.1:1".to_owned(), "write `--serve 80`"),
         (
@@ -67,6 +70,7 @@ fn loopback_or_a_missing_key_in_a_real_group_is_refused() {
         ),
         ("--serve 80 --listen 192.0.2.1:1".to_owned(), "needs --keyring-file"),
         (format!("--serve 80 --keyring-file {}", key.display()), "the keyring"),
+        (format!("--serve 80 --keyring-file {}", long.display()), "larger than 64 KiB"),
         ("--serve 80 --join seed".to_owned(), "the port is missing"),
         ("--serve 1 --listen 127.0.0.1:1".to_owned(), "is the address for gossip"),
         ("--serve http://a".to_owned(), "write a port like"),

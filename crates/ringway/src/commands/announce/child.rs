@@ -84,6 +84,8 @@ impl Child {
                 self.wait().await
             }
         };
+        let status =
+            status.inspect_err(|error| tracing::error!(%error, "the server's exit status cannot be read"));
         status.ok().filter(|status| status.signal() != Some(Signal::TERM.as_raw()))
     }
 
@@ -102,10 +104,12 @@ impl Drop for Child {
     }
 }
 
-/// Whether a shell command succeeds.
+/// Whether a shell command succeeds. A command that cannot be run is logged, and does not.
 pub(super) async fn succeeds(command: &OsStr) -> bool {
-    let Ok(mut child) = Child::start(&["sh".into(), "-c".into(), command.into()]) else { return false };
-    child.wait().await.is_ok_and(|status| status.success())
+    let status = async { Child::start(&["sh".into(), "-c".into(), command.into()])?.wait().await }.await;
+    status
+        .inspect_err(|error| tracing::warn!(%error, ?command, "the command cannot be run"))
+        .is_ok_and(|it| it.success())
 }
 
 /// Replaces this process by a command, which gets SIGTERM when the parent ends.

@@ -52,9 +52,12 @@ impl StateDir {
         let (shown, advice) = (path.display(), "give each companion a --dir of its own");
         let (name_file, stored) =
             open().map_err(|error: std::io::Error| format!("--dir {shown} cannot be used: {error}"))?;
-        if let Err(TryLockError::WouldBlock) = name_file.try_lock() {
-            return Err(format!("another companion uses --dir {shown}; {advice}"));
-        }
+        name_file.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => format!("another companion uses --dir {shown}; {advice}"),
+            TryLockError::Error(error) => {
+                format!("--dir {shown} cannot be locked: {error}; choose a local disk")
+            }
+        })?;
         match stored.trim() {
             other if !other.is_empty() && other != name.as_str() => Err(format!(
                 "--dir {shown} belongs to the server {other:?}; keep its keys with that --name, or {advice}"
@@ -148,7 +151,8 @@ pub(super) async fn member_options(
 
 fn read_keyring(path: &Path) -> anyhow::Result<KeyringFile> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than {} KiB", FILE_BYTES_MAX >> 10);
     Ok(KeyringFile::parse(&String::from_utf8_lossy(&bytes))?)
 }
 
