@@ -136,3 +136,19 @@ fn header_with_a_line_end_is_refused_without_its_value() {
     );
     assert!(!run.expect(BAD_INPUT, "X-Token has a line end").printed.contains("s3cr3t"));
 }
+
+#[test]
+fn invalid_argument_is_refused_without_its_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("s.yaml"), "admin: http://me:s3cr3t@127.0.0.1:1\n").unwrap();
+    for (arguments, cause) in [
+        (&["--header", "X-Token:", "s3cr3t"][..], "in quotes"),
+        (&["--header=X-Token:", "s3cr3t"], "in quotes"),
+        (&["--at", "curl -u me:s3cr3t 127.0.0.1:1/?a=b"], "like 5s="),
+        (&["--target", "redis://127.0.0.1:1?password=s3cr3t"], "write redis://"),
+        (&["--scenario", "s.yaml"], "a user name"),
+    ] {
+        let run = LoadRun::in_dir(dir.path(), &[&["--target", "http://127.0.0.1:1"], arguments].concat());
+        assert!(!run.expect(BAD_INPUT, cause).printed.contains("s3cr3t"), "{arguments:?}");
+    }
+}

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::header::Secrets;
 use crate::options::{Options, OptionsError, RATE_MAX};
 
 /// Maximum number of commands during a run.
@@ -80,6 +81,12 @@ impl Experiment {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The texts that no report of this experiment may show.
+    pub(crate) fn secrets(&self, options: &Options) -> Secrets {
+        let commands = self.setup.iter().chain(self.actions.iter().map(|action| &action.command));
+        Secrets::of(options.targets.iter().chain(&options.admins), commands)
     }
 
     /// The actions by their time.

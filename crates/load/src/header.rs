@@ -1,7 +1,11 @@
 //! Headers that the user adds to requests. Their values may be secrets, so no message or report shows them.
+//! The same holds for the credentials in the user's commands.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
+
+use regex_lite::{Match, Regex};
 
 use crate::options::OptionsError;
 use crate::target::{KEY_PLACEHOLDER, Target, Template};
@@ -11,6 +15,24 @@ const PUBLIC: [&str; 6] =
     ["accept", "accept-encoding", "cache-control", "connection", "content-type", "user-agent"];
 /// Shorter words also occur in ordinary text, and are not hidden there.
 const SECRET_BYTES_MIN: usize = 6;
+/// The text in place of a secret.
+pub(crate) const HIDDEN: &str = "(hidden)";
+
+/// The usual places of credentials in a command. The one group that takes part in a match is the secret.
+static CREDENTIALS: LazyLock<Regex> = LazyLock::new(|| {
+    let word = r#"((?:"[^"]*"|'[^']*'|[^\s"'`;&|])+)"#;
+    let name = r"(?i:password|passwd|pass|secret|token|api[-_]?key|auth|bearer)";
+    let after_colon = format!(r#"(?:"[^":]*:([^"]+)"|'[^':]*:([^']+)'|[^\s:]*:{word})"#);
+    let places = [
+        r"://[^\s:/@]*:([^\s/]+)@".to_owned(),
+        format!(
+            r#"\s(?:-[a-zA-Z]*[uUH]|--(?:proxy-)?(?:user|header))[\s=]*(?:["']?\w+://[^\s:/@]*:([^\s/]+)@|["']?\w+://|{after_colon})"#
+        ),
+        format!(r"(?:{name}=|--[\w-]*{name} +|(?:redis|valkey)-cli[^\n;&|]* -a +){word}"),
+        r#"(?i:authorization): *([^\n"'`]+)"#.to_owned(),
+    ];
+    Regex::new(&places.join("|")).expect("the pattern is constant")
+});
 
 /// A request header. The key replaces `{key}` in its value.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,6 +44,21 @@ pub struct Header {
 /// Texts that must not appear in a report, the longest first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Secrets(Vec<String>);
+
+/// The text without the passwords, tokens and header values that stand in the usual places of a command or a URL.
+#[must_use]
+pub fn without_credentials(text: &str) -> String {
+    let (mut shown, mut end) = (String::new(), 0);
+    for secret in credentials(text) {
+        shown.extend([&text[end..secret.start()], HIDDEN]);
+        end = secret.end();
+    }
+    shown + &text[end..]
+}
+
+fn credentials(text: &str) -> impl Iterator<Item = Match<'_>> {
+    CREDENTIALS.captures_iter(text).filter_map(|groups| groups.iter().skip(1).flatten().next())
+}
 
 impl Header {
     pub(crate) fn is(&self, name: &str) -> bool {
@@ -64,18 +101,23 @@ impl fmt::Debug for Header {
 }
 
 impl Secrets {
-    /// The passwords and header values of the targets, and the words of these values, such as a token after `Bearer`.
-    pub(crate) fn of<'t>(targets: impl Iterator<Item = &'t Target>) -> Self {
+    /// The passwords and header values of the targets, the credentials in the commands, and the words of these values,
+    /// such as a token after `Bearer`.
+    pub(crate) fn of<'t>(
+        targets: impl Iterator<Item = &'t Target>,
+        commands: impl Iterator<Item = &'t String>,
+    ) -> Self {
+        let in_commands = commands.flat_map(|command| credentials(command));
+        let mut values = Vec::from_iter(in_commands.map(|secret| secret.as_str().trim().to_owned()));
         let mut secrets = Vec::new();
         for target in targets {
             secrets.extend(target.redis.as_ref().and_then(|session| session.password.clone()));
-            for header in target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name))) {
-                let value = header.value.with(KEY_PLACEHOLDER);
-                for part in value.split(KEY_PLACEHOLDER) {
-                    let words = part.split([' ', ';', ',', '=', ':', '"']).chain([part]);
-                    secrets.extend(words.filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned));
-                }
-            }
+            let headers = target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name)));
+            values.extend(headers.map(|header| header.value.with(KEY_PLACEHOLDER)));
+        }
+        for part in values.iter().flat_map(|value| value.split(KEY_PLACEHOLDER)) {
+            let words = part.split([' ', ';', ',', '=', ':', '"', '\'']).chain([part]);
+            secrets.extend(words.filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned));
         }
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         Self(secrets)
@@ -84,7 +126,8 @@ impl Secrets {
     /// A text as a report may show it: without the secrets, and without control characters but line ends and tabs.
     pub(crate) fn shown(&self, text: &str) -> String {
         let text =
-            self.0.iter().fold(text.replace("\r\n", "\n"), |text, secret| text.replace(secret, "(hidden)"));
+            self.0.iter().fold(text.replace("\r\n", "\n"), |text, secret| text.replace(secret, HIDDEN));
+        let text = without_credentials(&text);
         text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
     }
 }
@@ -113,9 +156,38 @@ mod tests {
         let headers = ["Authorization: Bearer hunter22", "Cookie: a=b; id=c2VjcmV0==", "Accept: text/plain"];
         let with_header = |target: Target, header: &&str| target.with_header(header.parse().unwrap());
         let target = headers.iter().fold("http://h".parse().unwrap(), with_header);
-        let hidden =
-            Secrets::of([&target].into_iter()).shown("Bearer hunter22, hunter22, c2VjcmV0, text/plain");
+        let hidden = Secrets::of([&target].into_iter(), [].iter())
+            .shown("Bearer hunter22, hunter22, c2VjcmV0, text/plain");
         assert_eq!(hidden, "(hidden), (hidden), (hidden), text/plain");
         assert!(!format!("{target:?}").contains("hunter22"));
+    }
+
+    #[test]
+    fn credentials_of_a_command_are_hidden_in_it_and_in_its_output() {
+        for (command, shown) in [
+            ("curl -u me:PW h", "curl -u me:(hidden) h"),
+            ("curl -fsSu 'me:PW x' h", "curl -fsSu 'me:(hidden)' h"),
+            ("curl -ume:'PW'; ls", "curl -ume:(hidden); ls"),
+            ("curl --user=me:PW h", "curl --user=me:(hidden) h"),
+            ("curl -H \"X-Key: PW\" h", "curl -H \"X-Key:(hidden)\" h"),
+            ("curl https://me:PW@h/a", "curl https://me:(hidden)@h/a"),
+            ("curl 'h/?access_token=PW&a=b'", "curl 'h/?access_token=(hidden)&a=b'"),
+            ("redis-cli -u redis://:PW@h ping", "redis-cli -u redis://:(hidden)@h ping"),
+            ("redis-cli -p 1 -a PW ping", "redis-cli -p 1 -a (hidden) ping"),
+            ("PGPASSWORD=PW psql", "PGPASSWORD=(hidden) psql"),
+            ("wget --http-password PW h", "wget --http-password (hidden) h"),
+            ("echo Authorization: Basic PW", "echo Authorization: (hidden)"),
+        ] {
+            assert_eq!(Secrets::default().shown(command), shown);
+            let secrets = Secrets::of([].iter(), [command.replace("PW", "hunter22")].iter());
+            assert_eq!(secrets.shown("wrong: hunter22"), "wrong: (hidden)", "{command}");
+        }
+        for command in [
+            "ringway drain n3 --token-file t --admin http://h:1/a@b",
+            "redis-cli -u redis://h:1 ping; ls -a x",
+            "sort -u a | ssh me@h",
+        ] {
+            assert_eq!(without_credentials(command), command);
+        }
     }
 }

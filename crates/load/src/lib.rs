@@ -59,7 +59,7 @@ pub use engine::IN_FLIGHT_MAX;
 pub use experiment::{ACTIONS_MAX, Experiment, TimedAction};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::progress::Tick;
-pub use header::Header;
+pub use header::{Header, without_credentials};
 pub use histogram::{Histogram, Percentiles};
 pub use moves::KeyMoves;
 pub use observer::Event;

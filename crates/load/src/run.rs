@@ -22,7 +22,6 @@ use crate::cookies::CLIENTS_MAX;
 use crate::engine::{Destinations, Engine};
 use crate::exchange::ClientConnection;
 use crate::experiment::Experiment;
-use crate::header::Secrets;
 use crate::keys::Keys;
 use crate::observer::{KeySample, Observations, Observer, Timeline};
 use crate::options::{Options, OptionsError};
@@ -134,7 +133,7 @@ pub fn run_experiment(
         return Ok(block_on(load(options, experiment, None, on_progress, stop))??);
     }
     let admin = options.admins.first().map(|admin| admin.to_string().trim_end_matches('/').to_owned());
-    let secrets = Secrets::of(options.targets.iter().chain(&options.admins));
+    let secrets = experiment.secrets(&options);
     let shell =
         Arc::new(Shell::new(experiment.scenario.as_deref(), admin, secrets).map_err(LoadError::from)?);
     block_on(async {
@@ -247,7 +246,7 @@ async fn load(
         let [measured, planned] = [measured, planned].map(|time| time.as_secs_f64());
         notes.push(format!("the last request ended after {measured:.1} s, so the rate is over that time and not over {planned} s"));
     }
-    let secrets = Secrets::of(engine.options.targets.iter().chain(&engine.options.admins));
+    let secrets = experiment.secrets(&engine.options);
     Ok(Summary::new(&engine, experiment, &observations, audit, notes).without(&secrets))
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ringway_net::tls::{CertificateFiles, UpstreamTlsOptions};
 
-use crate::header::Header;
+use crate::header::{HIDDEN, Header, without_credentials};
 use crate::options::{OptionsError, Reads};
 
 /// The placeholder for the key in a target's URL and headers.
@@ -68,7 +68,7 @@ impl Target {
     pub fn admin(url: &str) -> Result<Self, OptionsError> {
         let target = Self::of_http(url)?;
         match target.has_key() {
-            true => Err(OptionsError(format!("{url}: an admin listener has no {KEY_PLACEHOLDER}"))),
+            true => Err(refusal(url, &format!("an admin listener has no {KEY_PLACEHOLDER}"))),
             false => Ok(target),
         }
     }
@@ -153,7 +153,7 @@ impl Target {
     pub fn with_address(self, address: &str) -> Result<Self, OptionsError> {
         let port = self.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let connect_to = with_port(address, port.unwrap_or_default())
-            .ok_or_else(|| OptionsError(format!("--connect-to {address}: write HOST or HOST:PORT")))?;
+            .ok_or_else(|| refusal(address, "--connect-to takes HOST or HOST:PORT"))?;
         Ok(Self { connect_to: Some(connect_to), ..self })
     }
 
@@ -236,7 +236,7 @@ impl Target {
     }
 
     fn of_http(url: &str) -> Result<Self, OptionsError> {
-        let refuse = |why: &str| OptionsError(format!("{url}: {why}"));
+        let refuse = |why: &str| refusal(url, why);
         let (port, rest) = match url.split_once("://") {
             Some(("http", rest)) => (80, rest),
             Some(("https", rest)) => (443, rest),
@@ -326,6 +326,12 @@ impl Template {
     }
 }
 
+/// The error for an invalid URL or address. All text before an `@` may be a login, whatever its form.
+fn refusal(url: &str, why: &str) -> OptionsError {
+    let shown = url.rsplit_once('@').map_or(url.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"));
+    OptionsError(format!("{}: {why}", without_credentials(&shown)))
+}
+
 /// `HOST:PORT`. `None` without a host, or with a port that is no number from 0 to 65535.
 fn with_port(authority: &str, default: u16) -> Option<String> {
     // A name of the same length stands in for the placeholder, which no host may contain.
@@ -390,6 +396,22 @@ mod tests {
         assert_eq!(shown("rediss://tester@[::1]:7000/3").as_deref(), Some("rediss://[::1]:7000/3"));
         for wrong in ["redis://", "redis://:secret@h", "redis://@h", "redis://h/{key}", "redis://h:63790x"] {
             assert_eq!(shown(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn invalid_url_is_refused_without_its_password() {
+        for url in [
+            "http://me:hunter22@h",
+            "ftp://hunter22@h",
+            "me:hunter22@h",
+            "https://me:a/hunter22@h",
+            "h?token=hunter22",
+        ] {
+            for result in [url.parse(), Target::admin(url), target("http://h").with_address(url)] {
+                let message = result.unwrap_err().to_string();
+                assert!(!message.contains("hunter22"), "{message}");
+            }
         }
     }
 }

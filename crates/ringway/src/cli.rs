@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringway_admin::text::parse_duration;
-use ringway_load::{OptionsError, Target};
+use ringway_load::{OptionsError, Target, without_credentials};
 use ringway_topology::ClusterName;
 
 use crate::commands::addresses;
@@ -111,10 +111,26 @@ impl Cli {
 
 fn parse(arguments: &[OsString]) -> ArgMatches {
     command().try_get_matches_from(arguments).unwrap_or_else(|error| {
-        // The error quotes the argument, which may be a URL with a password.
-        let arguments = arguments.iter().map(|word| addresses::without_password(&word.to_string_lossy()));
-        command().try_get_matches_from(arguments).err().unwrap_or(error).exit()
+        // The error quotes the argument, which may contain a secret.
+        command().try_get_matches_from(without_secrets(arguments)).err().unwrap_or(error).exit()
     })
+}
+
+/// The arguments as an error may quote them. A shell splits a header without quotes into several arguments.
+fn without_secrets(arguments: &[OsString]) -> Vec<String> {
+    let (mut shown, mut header_words) = (Vec::new(), None);
+    for word in arguments.iter().map(|word| word.to_string_lossy()) {
+        header_words = match word.split_once('=').map_or((&*word, 0), |(flag, _)| (flag, 1)) {
+            ("--header", words) => Some(words),
+            _ if word.starts_with('-') => None,
+            _ => header_words.map(|words| words + 1),
+        };
+        shown.push(match header_words {
+            Some(2..) => "(hidden: put the whole header in quotes)".to_owned(),
+            _ => addresses::without_password(&without_credentials(&word)),
+        });
+    }
+    shown
 }
 
 /// The command line, whose `--help` lists the commands in [`GROUPS`].

@@ -297,7 +297,11 @@ impl AdminAccess {
 }
 
 fn parse_action(text: &str) -> Result<TimedAction, String> {
-    let parts = text.split_once('=').filter(|(_, command)| !command.trim().is_empty());
+    // Without a time, the text before a `=` is a part of the command, which no message may quote.
+    let is_time = |time: &str| {
+        time.trim_start().starts_with(|c: char| c.is_ascii_digit() || c == '.') && !time.contains(['-', ':'])
+    };
+    let parts = text.split_once('=').filter(|(time, command)| is_time(time) && !command.trim().is_empty());
     let (time, command) = parts.ok_or("write a time and a command, like 5s='ringway drain n3'")?;
     Ok(TimedAction { at: parse_duration(time.trim())?, command: command.trim().to_owned() })
 }
