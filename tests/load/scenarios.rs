@@ -8,8 +8,8 @@ use std::path::Path;
 use ringway_testkit::ports::free_port;
 
 use super::server::{Fault, Server};
-use super::{BAD_INPUT, LoadRun, text};
-use crate::support::{ringway, run_ok};
+use super::{BAD_INPUT, FAILED, LoadRun, text};
+use crate::support::{ringway, run, run_ok};
 
 /// Runs an example on free ports. A busy machine may exceed its thresholds, so only the audit and the actions count.
 fn example(dir: &Path, name: &str, proxy: &str, more: &[&str]) -> LoadRun {
@@ -133,4 +133,37 @@ fn each_problem_of_a_scenario_is_reported_with_its_line() {
         assert!(printed.contains(&format!("s.yaml:{line}:")), "line {line}: {printed}");
     }
     assert!(printed.contains("in quotes") && !printed.contains("s3cr3t"), "{printed}");
+}
+
+#[test]
+fn empty_setting_and_latency_without_a_unit_are_not_accepted_silently() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
+    let load = |setting: &str, more: &[&str]| {
+        let file = format!("{setting}\ntarget: http://{}\nduration: 10ms\n", server.address);
+        fs::write(dir.path().join("s.yaml"), file).unwrap();
+        LoadRun::in_dir(dir.path(), &[&["--scenario", "s.yaml"], more].concat())
+    };
+    for setting in ["max_error_rate:", "audit: ~", "p99: # soon", "at:\n  -"] {
+        load(setting, &[]).expect(BAD_INPUT, "has an empty value");
+    }
+    load("max_miss_rate: ''", &[]).expect(BAD_INPUT, "s.yaml:1:");
+    load("p99: 100", &[]).expect(BAD_INPUT, "write `100ms`");
+    load("max_error_rate: ${UNSET_RATE:-}", &["--p99", "100"]).expect(0, "--p99 100 means 100 seconds");
+}
+
+#[test]
+fn comparison_fails_if_a_run_has_failed_and_takes_no_threshold() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
+    let target = format!("--target=http://{}", server.address);
+    let [good, bad] = [("1h", 0), ("0.001ms", FAILED)].map(|(p99, code)| {
+        LoadRun::in_dir(dir.path(), &[&target, "--duration=10ms", "--p99", p99]).expect(code, "");
+        let file = dir.path().join(format!("{code}.json"));
+        fs::rename(dir.path().join("load.json"), &file).unwrap();
+        file
+    });
+    let code = |more: &[&str]| run(&[&["load", "--compare", text(&good)], more].concat()).status.code();
+    assert_eq!([code(&[text(&good)]), code(&[text(&bad)])], [Some(0), Some(FAILED)]);
+    for threshold in ["--p99=1ms", "--max-error-rate=0", "--max-miss-rate=0", "--audit"] {
+        assert_eq!(code(&[text(&good), threshold]), Some(BAD_INPUT), "{threshold}");
+    }
 }

@@ -80,6 +80,13 @@ impl Reader<'_> {
             if self.found.iter().any(|(name, _)| *name == flag.name) {
                 self.report.add(Problem::error(key_at, &echo(&key), "is set twice").remedy("remove one"));
             }
+            // This check precedes the variables, because `${NAME:-}` asks for an optional setting.
+            let is_empty = |node: &Node| matches!(node.kind, Kind::Null);
+            if is_empty(&value) || matches!(&value.kind, Kind::Sequence(items) if items.iter().any(is_empty))
+            {
+                let problem = Problem::error(key_at, &echo(&key), "has an empty value");
+                self.report.add(problem.remedy("write a value, or remove the line"));
+            }
             if !flag.is_command {
                 variables::replace(&mut value, &variables::process_variable, self.report);
             }

@@ -59,6 +59,11 @@ impl Histogram {
         Duration::from_nanos(self.max)
     }
 
+    /// Number of latencies that are certainly above this one, in nanoseconds.
+    pub(crate) fn count_above(&self, ns: u64) -> u64 {
+        self.buckets.range(bucket(ns) + 1..).map(|(_, count)| count).sum()
+    }
+
     /// The largest latency, exactly.
     #[must_use]
     pub fn max(&self) -> Duration {

@@ -4,6 +4,9 @@ use std::io;
 
 use crate::wire::{ExchangeError, Reply};
 
+/// The kind of every timeout begins with this word.
+pub(crate) const TIMEOUT: &str = "timeout";
+
 /// Longest reason of a problem document that is shown, in bytes.
 const REASON_BYTES_MAX: usize = 40;
 
@@ -106,7 +109,7 @@ pub(crate) fn of_fault(fault: &ExchangeError) -> Outcome {
 
 /// The outcome of a request that timed out.
 pub(crate) fn timeout(sent: bool) -> Outcome {
-    let kind = if sent { "timeout" } else { "timeout before it was sent" };
+    let kind = if sent { TIMEOUT } else { "timeout before it was sent" };
     Outcome::Failed { kind: kind.to_owned(), unknown: sent }
 }
 

@@ -6,7 +6,7 @@ use crate::clock::SECOND;
 use crate::cost::Periods;
 use crate::histogram::Histogram;
 use crate::moves::Sightings;
-use crate::outcome::{Method, Outcome};
+use crate::outcome::{Method, Outcome, TIMEOUT};
 
 /// Maximum number of kinds of errors that are counted separately. Further ones are counted as `other`.
 const KINDS_MAX: usize = 64;
@@ -110,6 +110,8 @@ pub(crate) struct Stats {
     pub(crate) methods: BTreeMap<Method, Tally>,
     /// Number of errors by kind, in the measured phase.
     pub(crate) kinds: BTreeMap<String, u64>,
+    /// The waits of the failed requests of the measured phase. A timeout counts as endless.
+    failed_waits: Histogram,
     /// By second of the schedule, from the first arrival on, warm-up included.
     pub(crate) seconds: Vec<DueSecond>,
     /// By the second in which the response arrived, from the first arrival on.
@@ -163,6 +165,7 @@ impl Stats {
             Outcome::Absent => self.absent += 1,
             Outcome::Unmet => self.unmet += 1,
             Outcome::Failed { kind, .. } => {
+                self.failed_waits.record(if kind.starts_with(TIMEOUT) { u64::MAX } else { ns });
                 let is_listed = self.kinds.contains_key(kind) || self.kinds.len() < KINDS_MAX;
                 let kind = if is_listed { kind.clone() } else { "other".to_owned() };
                 *self.kinds.entry(kind).or_default() += 1;
@@ -193,6 +196,15 @@ impl Stats {
         let count = self.servers.len();
         let is_listed = count < SERVERS_MAX || self.servers.contains_key(&name);
         *self.servers.entry(if is_listed { name } else { OTHER_SERVERS.to_owned() }).or_insert(count as u16)
+    }
+
+    /// The number of measured requests that waited longer than `ns`, if they are over 1 %. Earlier failures are left
+    /// out, because they would make a broken service look fast.
+    pub(crate) fn slow_beyond_p99(&self, ns: u64) -> Option<u64> {
+        let (successes, failures) =
+            (&self.phases.get(&Phase::Load)?.latency, self.failed_waits.count_above(ns));
+        let slow = successes.count_above(ns) + failures;
+        (100 * slow > successes.count() + failures).then_some(slow)
     }
 
     /// Numbers of requests and errors so far, in warm-up and measured phase.
@@ -246,5 +258,23 @@ mod tests {
         assert_eq!(stats.seconds[1].tally.latency.max().as_secs(), 3);
         assert_eq!(Vec::from_iter(stats.responses.iter().map(|second| second.count)), [0, 0, 0, 0, 1]);
         assert_eq!(stats.totals(), (1, 0));
+    }
+
+    #[test]
+    fn timeouts_and_slow_failures_count_against_the_p99_and_fast_failures_do_not() {
+        for (kind, seconds, failures, slow) in [
+            ("timeout", 20, 2, Some(3)),
+            ("timeout before it was sent", 0, 2, Some(3)),
+            ("504", 15, 2, Some(3)),
+            ("504", 15, 1, None),
+            ("503", 0, 500, None),
+        ] {
+            let (mut stats, failed) =
+                (Stats::default(), Outcome::Failed { kind: kind.to_owned(), unknown: false });
+            (0..198).for_each(|_| stats.count(&finished(0, 1, &Outcome::Done)));
+            stats.count(&finished(0, 2 * SECOND, &Outcome::Done));
+            (0..failures).for_each(|_| stats.count(&finished(0, seconds * SECOND, &failed)));
+            assert_eq!(stats.slow_beyond_p99(SECOND), slow, "{failures} of {kind}");
+        }
     }
 }

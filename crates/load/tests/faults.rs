@@ -225,6 +225,15 @@ fn load_run_fails_if_it_misses_an_objective() {
 }
 
 #[test]
+fn requests_that_time_out_fail_the_p99_objective() {
+    let server = Server::start(Fault::StallsOnce { at: 200, for_ms: 300 });
+    let objectives = Objectives { error_rate_max: Some(1.0), p99_max: Some(Duration::from_secs(600)) };
+    let summary =
+        load(Options { objectives, timeout: Duration::from_millis(100), audit: false, ..options(&server) });
+    assert!(summary.failures.iter().any(|failure| failure.contains("p99")), "{:?}", summary.failures);
+}
+
+#[test]
 fn every_ycsb_workload_runs_without_errors() {
     for preset in [Preset::A, Preset::B, Preset::C, Preset::D, Preset::E, Preset::F] {
         let server = Server::start(Fault::None);

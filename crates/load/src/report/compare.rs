@@ -92,6 +92,12 @@ impl Comparison {
         Ok(Self { runs: files.iter().map(run).collect::<Result<_, _>>()? })
     }
 
+    /// Whether every run has passed.
+    #[must_use]
+    pub fn passed(&self) -> bool {
+        self.runs.iter().all(|(_, run)| run.passed)
+    }
+
     /// The figures, with a column for each run.
     #[must_use]
     pub fn table(&self) -> Table {

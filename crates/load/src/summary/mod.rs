@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::audit::AuditReport;
 use crate::cost::{Cost, Periods, share};
-use crate::engine::Engine;
+use crate::engine::{Engine, nanos};
 use crate::experiment::Experiment;
 use crate::header::Secrets;
 use crate::histogram::Percentiles;
@@ -226,7 +226,7 @@ impl Summary {
             audit,
             notes,
         };
-        summary.failures = summary.failures(options.objectives, experiment.miss_rate_max);
+        summary.failures = summary.failures(&stats, options.objectives, experiment.miss_rate_max);
         summary.passed = summary.failures.is_empty();
         summary
     }
@@ -241,7 +241,7 @@ impl Summary {
         self
     }
 
-    fn failures(&self, objectives: Objectives, miss_rate_max: Option<f64>) -> Vec<String> {
+    fn failures(&self, stats: &Stats, objectives: Objectives, miss_rate_max: Option<f64>) -> Vec<String> {
         let sentence = |action: &ActionResult| {
             let ActionResult { planned_seconds, command, .. } = action;
             Some(format!("the action at {planned_seconds} s, `{command}`, {}", action.failure.as_ref()?))
@@ -294,6 +294,13 @@ impl Summary {
             failures.push(format!(
                 "a p99 of {} ms over {} successful requests, above {max} ms",
                 self.latency_ms.p99, self.ok
+            ));
+        } else if let Some(max) = objectives.p99_max
+            && let Some(slow) = stats.slow_beyond_p99(nanos(max))
+        {
+            failures.push(format!(
+                "a p99 above {max:?} with the failed requests: {slow} of {} took longer or timed out",
+                self.requests
             ));
         }
         failures

@@ -11,6 +11,7 @@ use ringway_load::workload::{Distribution, Mix, Preset, THETA};
 use ringway_load::{Experiment, Header, Objectives, Options, OptionsError, Reads, Target, TimedAction};
 
 use crate::exit::Failure;
+use crate::log;
 
 /// The size of a value without `--value-bytes`.
 const VALUE_BYTES_DEFAULT: usize = 100;
@@ -126,8 +127,8 @@ pub(crate) struct LoadArgs {
     #[arg(long, help_heading = VERDICT, value_name = "SHARE")]
     max_miss_rate: Option<f64>,
     /// Exit with code 1 when the 99th percentile of the latency is above this.
-    #[arg(long, help_heading = VERDICT, value_name = "TIME", value_parser = parse_duration)]
-    p99: Option<Duration>,
+    #[arg(long, help_heading = VERDICT, value_name = "TIME", value_parser = parse_latency)]
+    p99: Option<Latency>,
 
     /// An admin listener whose metrics go into the report. Repeatable; events, servers and moved keys come from the
     /// first one.
@@ -145,6 +146,7 @@ pub(crate) struct LoadArgs {
     /// Send no load, but show the results in 2 to 8 files of --json side by side. --report writes them as one page.
     #[arg(long, help_heading = RESULTS, value_name = "FILE", num_args = 2..)]
     #[arg(conflicts_with_all = ["target", "scenario", "json", "at", "setup"])]
+    #[arg(conflicts_with_all = ["audit", "max_error_rate", "max_miss_rate", "p99"])]
     pub(super) compare: Vec<PathBuf>,
 }
 
@@ -171,6 +173,14 @@ impl From<OsString> for OutputTarget {
     }
 }
 
+/// A threshold of the latency.
+#[derive(Debug, Clone, Copy)]
+struct Latency {
+    max: Duration,
+    /// A number alone is seconds, although reports show milliseconds.
+    has_unit: bool,
+}
+
 /// The YCSB core workloads.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Ycsb {
@@ -194,6 +204,12 @@ impl LoadArgs {
         if self.ca.is_some() && !targets.iter().any(Target::uses_tls) {
             return Err(Failure::bad_input("--ca is for a target that begins with https:// or rediss://"));
         }
+        if let Some(Latency { max, has_unit: false }) = self.p99 {
+            let number = max.as_secs_f64();
+            log::write_line(format_args!(
+                "warning: --p99 {number} means {number} seconds; for milliseconds, write {number}ms"
+            ));
+        }
         let (mix, distribution) = self.workload(&targets);
         let options = Options {
             targets,
@@ -210,7 +226,10 @@ impl LoadArgs {
             connections: self.connections,
             timeout: self.timeout,
             audit: self.audit,
-            objectives: Objectives { error_rate_max: self.max_error_rate, p99_max: self.p99 },
+            objectives: Objectives {
+                error_rate_max: self.max_error_rate,
+                p99_max: self.p99.map(|p99| p99.max),
+            },
         };
         let mut experiment = Experiment::default();
         experiment.setup = self.setup;
@@ -294,6 +313,10 @@ impl AdminAccess {
         };
         Ok(admins.into_iter().map(configure).collect())
     }
+}
+
+fn parse_latency(text: &str) -> Result<Latency, String> {
+    Ok(Latency { max: parse_duration(text)?, has_unit: text.ends_with(char::is_alphabetic) })
 }
 
 fn parse_action(text: &str) -> Result<TimedAction, String> {

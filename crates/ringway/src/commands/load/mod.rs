@@ -75,7 +75,7 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
         write(output, &ringway_load::report::html(&summary))?;
     }
     show(&text::summary(&summary), outputs.contains(&Some(&OutputTarget::Stdout)))?;
-    Ok(if summary.passed { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
+    Ok(exit_code(summary.passed))
 }
 
 fn compare(files: &[PathBuf], report: Option<&OutputTarget>) -> Result<ExitCode, Failure> {
@@ -84,7 +84,11 @@ fn compare(files: &[PathBuf], report: Option<&OutputTarget>) -> Result<ExitCode,
         write(output, &comparison.html())?;
     }
     show(&text::comparison(&comparison), report == Some(&OutputTarget::Stdout))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(comparison.passed()))
+}
+
+fn exit_code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) }
 }
 
 /// Completes at Ctrl-C. A run with commands also stops at SIGTERM and SIGHUP, so that it can end their processes.

@@ -60,6 +60,9 @@ fn check(load: &Command, name: &str, value: &str) -> Result<(), String> {
     if name == "header" {
         return value.parse::<Header>().map(drop).map_err(|error| error.to_string());
     }
+    if name == "p99" && value.parse::<f64>().is_ok() {
+        return Err(format!("has no unit; write `{value}ms` or `{value}s`"));
+    }
     let Err(error) = load.clone().try_get_matches_from(["load", &format!("--{name}={value}")]) else {
         return Ok(());
     };
