@@ -14,8 +14,11 @@ const TICK: u64 = SECOND / 10;
 const TICKS_PER_SAMPLE: usize = 10;
 /// Number of ticks before an action whose miss rate is the normal one.
 const TICKS_OF_REFERENCE: usize = 20;
-/// A request is never slow below this latency.
+/// A single request is never slow below this latency.
 pub(crate) const SLOW_MIN: u64 = SECOND / 10;
+/// A second is slow if its mean latency exceeds the usual one by this factor, and by at least this time.
+const SLOW_MEAN_FACTOR: u64 = 2;
+const SLOW_MEAN_RISE_MIN: u64 = SECOND / 200;
 /// A miss rate that exceeds the normal one by less than this is normal.
 const MISS_RATE_TOLERANCE: f64 = 0.01;
 /// A disturbance has ended only if the period continues without it for this long.
@@ -71,6 +74,8 @@ struct Tick {
     errors: u64,
     reads: u64,
     misses: u64,
+    /// The sum of the latencies.
+    waited: u64,
     longest: u64,
     /// The times at which the longest request, the last error and the last miss ended.
     longest_end: u64,
@@ -119,6 +124,7 @@ impl Periods {
             errors: is_error.into(),
             reads: (method == Method::Read && !is_error).into(),
             misses: is_miss.into(),
+            waited: latency,
             longest: latency,
             longest_end: answered,
             error_end: if is_error { answered } else { 0 },
@@ -140,6 +146,7 @@ impl Periods {
         let disturbances = [
             (Some(moves_end), "moves"),
             (ticks.iter().filter(|it| it.longest > self.slow).map(|it| it.longest_end).max(), "waits"),
+            (self.slow_seconds_end(ticks), "waits"),
             (with_misses.map(|it| it.miss_end).max(), "misses"),
             (Some(self.errors_end(period)), "errors"),
         ];
@@ -180,6 +187,15 @@ impl Periods {
             .map(|it| it.error_end)
             .max()
             .unwrap_or(0)
+    }
+
+    /// The time until which the latency stayed far above the baseline's. One slow second alone may be noise.
+    fn slow_seconds_end(&self, ticks: &[Tick]) -> Option<u64> {
+        let usual = Some(self.median_of_baseline(Tick::mean_wait)).filter(|it| it.requests > 1)?.mean_wait();
+        let limit = (SLOW_MEAN_FACTOR * usual).max(usual + SLOW_MEAN_RISE_MIN);
+        let seconds = Vec::from_iter(ticks.chunks(TICKS_PER_SAMPLE));
+        let last = seconds.windows(2).rfind(|pair| pair.iter().all(|it| sum(*it).mean_wait() > limit))?[1];
+        last.iter().filter(|tick| tick.waited > limit * tick.requests).map(|tick| tick.longest_end).max()
     }
 
     /// The second of the baseline with the median value. So one bad moment does not become the norm.
@@ -230,10 +246,16 @@ impl Tick {
         self.errors += other.errors;
         self.reads += other.reads;
         self.misses += other.misses;
+        self.waited = self.waited.saturating_add(other.waited);
         (self.longest, self.longest_end) =
             (self.longest, self.longest_end).max((other.longest, other.longest_end));
         self.error_end = self.error_end.max(other.error_end);
         self.miss_end = self.miss_end.max(other.miss_end);
+    }
+
+    /// The mean latency without the longest request, which would decide it at a low rate.
+    fn mean_wait(&self) -> u64 {
+        (self.waited - self.longest) / self.requests.saturating_sub(1).max(1)
     }
 
     fn cost(&self) -> Cost {
@@ -411,5 +433,20 @@ mod tests {
         let (_, costs) = costs(&[5_000, 12_000], |due| (1, outcome(due)));
         assert_eq!((costs[0].steady_after_seconds, costs[0].disturbed_by.as_deref()), (None, Some("misses")));
         assert_eq!((costs[1].steady_after_seconds, costs[1].misses), (None, 2_000));
+    }
+
+    #[test]
+    fn lasting_latency_far_above_the_baseline_is_a_disturbance_also_below_100_ms() {
+        let steady = |start, latency: fn(u64) -> u64| {
+            let respond = |due| (if due < 5_000 { 1 } else { latency(due) }, Outcome::Done);
+            costs(&[start], respond).1[0].steady_after_seconds
+        };
+        assert_eq!(steady(5_000, |_| 80), None);
+        assert_eq!(steady(5_000, |due| if due % 3 == 0 { 30 } else { 1 }), None, "one slow server of three");
+        let recovered = steady(5_000, |due| if due < 9_500 { 40 } else { 1 }).unwrap();
+        assert!((4.4..4.6).contains(&recovered), "{recovered}");
+        assert_eq!(steady(5_000, |_| 4), Some(0.0), "a small rise");
+        assert_eq!(steady(5_000, |due| if due / 200 == 41 { 60 } else { 1 }), Some(0.0), "one bad moment");
+        assert_eq!(steady(0, |_| 80), Some(0.0), "no baseline");
     }
 }

@@ -202,10 +202,13 @@ impl Engine {
             let phase = if due < measured_from { Phase::Warmup } else { Phase::Load };
             self.arrive(workload, phase, due, arrival as usize % self.targets.len());
         }
+        // The last request is due one interval before the end of the schedule.
+        let scheduled_ns = if self.stopped.get() { 0 } else { nanos(self.options.duration) };
         while self.in_flight.get() > 0 {
             self.idle_or_stopped.notified().await;
         }
-        self.stats.borrow_mut().measured_ns = self.clock.now().saturating_sub(measured_from);
+        self.stats.borrow_mut().measured_ns =
+            self.clock.now().saturating_sub(measured_from).max(scheduled_ns);
         self.timeline.end();
         Ok(())
     }

@@ -12,6 +12,8 @@ const SIGHTED_KEYS_MAX: u32 = 100_000;
 const CHANGES_MAX: f64 = 0.1;
 /// Fewer repeated requests do not show whether keys have a fixed server.
 const REPEATS_MIN: u64 = 20;
+/// Fewer compared keys give no share, unless they are most of the requested keys.
+const COMPARED_MIN: u64 = 20;
 
 /// The keys that changed their server between two moments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -105,7 +107,9 @@ impl Sightings {
         let settled = |period: usize| Some(self.periods.get(period)?.settled(millis(errors_end(period))));
         let servers =
             settled(period - 1)?.zip(settled(period)?).filter_map(|(before, after)| before.zip(after));
-        KeyMoves::of(servers).filter(|_| self.has_affinity())
+        let requested = self.periods.iter().map(|it| it.last.iter().flatten().count() as u64).max()?;
+        let is_enough = |compared| compared >= COMPARED_MIN || 2 * compared > requested;
+        KeyMoves::of(servers).filter(|moves| is_enough(moves.compared) && self.has_affinity())
     }
 }
 
@@ -188,6 +192,17 @@ mod tests {
                 );
             }
             assert_eq!((sightings.moves(1, |_| 0), sightings.unsettled_until(1)), (None, 0), "{keys} keys");
+        }
+    }
+
+    #[test]
+    fn few_of_many_keys_give_no_share_of_moved_keys() {
+        for (keys, again, compared) in [(500, 1, None), (500, 19, None), (500, 20, Some(20)), (5, 5, Some(5))]
+        {
+            let mut sightings = Sightings::default();
+            (0..1_000).for_each(|request| sightings.see(0, request % keys, 0, 0));
+            (0..again).for_each(|key| sightings.see(1, key, 0, 0));
+            assert_eq!(sightings.moves(1, |_| 0).map(|it| it.compared), compared, "{again} of {keys}");
         }
     }
 }

@@ -31,12 +31,12 @@ impl Schedule {
         let measured = arrival as f64 - self.warmup * self.rate;
         if self.slope == 0.0 || measured <= 0.0 {
             let interval = 1e9 / self.rate;
-            return ((arrival as f64 * interval) as u64, interval as u64);
+            return ((arrival as f64 * interval).round() as u64, interval as u64);
         }
         // The arrivals so far are the time multiplied by the mean of the first and the current rate.
         let rate = (self.rate * self.rate + 2.0 * self.slope * measured).max(0.0).sqrt();
         let seconds = self.warmup + 2.0 * measured / (self.rate + rate);
-        ((seconds * 1e9) as u64, (1e9 / rate) as u64)
+        ((seconds * 1e9).round() as u64, (1e9 / rate) as u64)
     }
 }
 
@@ -54,10 +54,17 @@ mod tests {
             let schedule = Schedule { rate, slope, warmup: 1.0, duration: 4.0 };
             let mut seconds = [0_u32; 5];
             for arrival in 0..schedule.arrivals() {
-                // The microsecond absorbs the rounding of an arrival at a full second.
-                seconds[((schedule.time_of(arrival).0 + 1_000) / 1_000_000_000) as usize] += 1;
+                seconds[(schedule.time_of(arrival).0 / 1_000_000_000) as usize] += 1;
             }
             assert_eq!(seconds, expected);
+        }
+    }
+
+    #[test]
+    fn first_measured_arrival_is_not_rounded_into_the_warmup() {
+        for rate in 1..2_000 {
+            let schedule = Schedule { rate: rate as f64, slope: 0.0, warmup: 3.0, duration: 1.0 };
+            assert_eq!(schedule.time_of(3 * rate).0, 3_000_000_000, "{rate} a second");
         }
     }
 }

@@ -129,7 +129,7 @@ pub(crate) struct Stats {
     pub(crate) unmet: u64,
     /// Time of the first arrival.
     pub(crate) begin: u64,
-    /// Length of the measured phase until its last request has ended, in nanoseconds.
+    /// Length of the measured phase until its schedule and its last request have ended, in nanoseconds.
     pub(crate) measured_ns: u64,
 }
 

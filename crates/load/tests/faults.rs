@@ -234,6 +234,12 @@ fn requests_that_time_out_fail_the_p99_objective() {
 }
 
 #[test]
+fn reached_rate_is_never_above_the_requested_one() {
+    let summary = load(Options { rate: 4.0, ..options(&Server::start(Fault::None)) });
+    assert!(summary.ok == 2 && summary.ok_per_second <= 4.0, "{}", summary.to_json());
+}
+
+#[test]
 fn every_ycsb_workload_runs_without_errors() {
     for preset in [Preset::A, Preset::B, Preset::C, Preset::D, Preset::E, Preset::F] {
         let server = Server::start(Fault::None);

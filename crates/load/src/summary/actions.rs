@@ -106,7 +106,7 @@ pub(super) fn notes(
         None if !stats.sightings.has_affinity() => {
             "repeated requests for a key do not show that it stays at one server; with many keys, add --preload"
         }
-        None => "no key was requested after the errors and moves of an action had ended",
+        None => "too few keys were requested both before an action and after its errors and moves had ended",
     };
     Some(format!("the share of moved keys is unknown: {reason}"))
 }
