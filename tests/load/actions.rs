@@ -54,6 +54,16 @@ fn failed_action_fails_the_run_and_shows_its_output_as_text_without_secrets() {
     }
 }
 
+#[test]
+fn actions_after_a_failed_one_of_the_same_time_are_reported_as_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let actions = ["--at=0s=true", "--at=0s=exit 4", "--at=0s=touch ran", "--at=0s=echo -u me:s3cr3t"];
+    let run = load(dir.path(), &actions)
+        .expect(FAILED, "exit code 4; `touch ran` was skipped; `echo -u me:(hidden)` was skipped");
+    assert!(!dir.path().join("ran").exists());
+    assert!(!format!("{}{}{}", run.printed, run.page, run.json).contains("s3cr3t"), "{}", run.json);
+}
+
 /// Takes ten seconds, for which an action may outlast the load.
 #[test]
 fn hanging_action_is_killed_and_background_processes_end_with_the_run() {
@@ -69,6 +79,15 @@ fn hanging_action_is_killed_and_background_processes_end_with_the_run() {
 
 #[test]
 fn sigterm_skips_the_remaining_actions_and_ends_the_setup() {
+    check_stop_by("TERM");
+}
+
+#[test]
+fn sigquit_skips_the_remaining_actions_and_ends_the_setup() {
+    check_stop_by("QUIT");
+}
+
+fn check_stop_by(signal: &str) {
     let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
     let mut command = ringway();
     command.current_dir(dir.path()).args([
@@ -84,7 +103,7 @@ fn sigterm_skips_the_remaining_actions_and_ends_the_setup() {
     command.args(["--target", &format!("http://{}", server.address)]);
     let mut load = Process::start_without_ready_file(command, dir.path(), "load", &[]);
     eventually("the first action", || dir.path().join("began").exists().then_some(()));
-    load.signal("TERM");
+    load.signal(signal);
     assert_eq!(load.wait().code(), Some(FAILED));
     assert!(load.stdout().contains("`touch late`, did not start"), "{}", load.stdout());
     assert!(!runs(&dir.path().join("server")) && !dir.path().join("late").exists());

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use super::server::{Fault, Server};
 use super::{BAD_INPUT, LoadRun, text};
-use crate::support::Process;
 use crate::support::plain::{self, ok};
+use crate::support::{Process, TIMEOUT, finish_with, ringway};
 
 /// Sends 100 requests in order, and returns their heads. The server gives a cookie to a request without one.
 fn heads(dir: &Path, url: &str, more: &[&str]) -> Vec<String> {
@@ -150,5 +150,17 @@ fn invalid_argument_is_refused_without_its_secret() {
     ] {
         let run = LoadRun::in_dir(dir.path(), &[&["--target", "http://127.0.0.1:1"], arguments].concat());
         assert!(!run.expect(BAD_INPUT, cause).printed.contains("s3cr3t"), "{arguments:?}");
+    }
+}
+
+#[test]
+fn keys_file_named_dash_is_standard_input() {
+    let target = format!("--target=http://{}", Server::start(Fault::None).address);
+    for (keys, code, printed) in [("a\nb\na\n", 0, "1 repeated keys"), ("", BAD_INPUT, "has no key")] {
+        let mut command = ringway();
+        command.args(["load", &target, "--duration=10ms", "--keys-file", "-"]);
+        let output = finish_with(command, TIMEOUT, keys.as_bytes());
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.code() == Some(code) && text.contains(printed), "{text}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 use crate::options::{KEYS_MAX, OptionsError};
@@ -25,7 +25,7 @@ pub(crate) struct Keys {
 pub(crate) type NameBuffer = [u8; 9];
 
 impl Keys {
-    /// Reads a file with one key in each line. Also returns remarks for the user.
+    /// Reads a file with one key in each line; `-` is standard input. Also returns remarks for the user.
     ///
     /// *Cost*: linear in the file.
     pub(crate) fn read(path: &Path) -> Result<(Self, Vec<String>), OptionsError> {
@@ -126,10 +126,14 @@ fn check_key(key: &str) -> Result<(), String> {
 /// Reads UTF-8, or UTF-16 with a byte order mark.
 fn read_text(path: &Path) -> Result<String, String> {
     let too_long = || format!("the file has more than {} MiB", FILE_BYTES_MAX >> 20);
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    if file.metadata().is_ok_and(|metadata| metadata.len() > FILE_BYTES_MAX) {
-        return Err(too_long());
-    }
+    let file: Box<dyn Read> = match path.to_str() {
+        Some("-") if io::stdin().is_terminal() => {
+            return Err("standard input is a terminal; pipe the keys into it, or name a file".to_owned());
+        }
+        Some("-") => Box::new(io::stdin()),
+        _ if path.metadata().is_ok_and(|metadata| metadata.len() > FILE_BYTES_MAX) => return Err(too_long()),
+        _ => Box::new(File::open(path).map_err(|error| error.to_string())?),
+    };
     let mut bytes = Vec::new();
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| it.to_string())? as u64
         > FILE_BYTES_MAX

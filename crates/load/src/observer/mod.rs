@@ -245,13 +245,15 @@ async fn run_step(
         }
     };
     let (start, mut all) = (clock.now(), CommandResult::default());
-    for command in &step.commands {
+    for (index, command) in step.commands.iter().enumerate() {
         let CommandResult { failure, output } = shell.run(command, give_up()).await;
         all = CommandResult {
             failure,
             output: format!("{}\n{output}", all.output).trim_matches('\n').to_owned(),
         };
-        if all.failure.is_some() {
+        if let Some(failure) = &mut all.failure {
+            let skipped = step.commands[index + 1..].iter().map(|command| shell.secrets.shown(command));
+            failure.extend(skipped.map(|command| format!("; `{command}` was skipped")));
             break;
         }
     }

@@ -90,7 +90,7 @@ pub(crate) struct LoadArgs {
     /// Number of keys.
     #[arg(long, help_heading = LOAD, value_name = "N", default_value_t = 10_000)]
     keys: u32,
-    /// A file with one key in each line. These keys are only read, unless a flag asks for writes.
+    /// A file with one key in each line (`-`: standard input). These keys are only read, unless a flag asks for writes.
     #[arg(long, help_heading = LOAD, value_name = "FILE", conflicts_with = "keys")]
     keys_file: Option<PathBuf>,
     /// Share of reads, 0 to 1. Requests that are neither reads nor deletes are writes. Default: 0.5 for Redis and for a

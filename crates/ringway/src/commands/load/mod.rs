@@ -91,7 +91,7 @@ fn exit_code(passed: bool) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) }
 }
 
-/// Completes at Ctrl-C. A run with commands also stops at SIGTERM and SIGHUP, so that it can end their processes.
+/// Completes at Ctrl-C. A run with commands also stops at SIGTERM, SIGQUIT and SIGHUP, to end their processes.
 async fn interrupted(has_commands: bool) {
     let next = async |kind, is_wanted: bool| match is_wanted.then(|| signal(kind)) {
         Some(Ok(mut signals)) => _ = signals.recv().await,
@@ -101,6 +101,7 @@ async fn interrupted(has_commands: bool) {
     tokio::select! {
         () = next(SignalKind::interrupt(), true) => {}
         () = next(SignalKind::terminate(), has_commands) => {}
+        () = next(SignalKind::quit(), has_commands) => {}
         () = next(SignalKind::hangup(), has_commands && !ignores_hangup()) => {}
     }
 }
