@@ -190,4 +190,10 @@ mod tests {
             assert_eq!(without_credentials(command), command);
         }
     }
+
+    #[test]
+    fn redis_password_is_hidden_however_short_it_is() {
+        let target = "redis://h".parse::<Target>().unwrap().with_redis_password(Some("pw1".to_owned()));
+        assert_eq!(Secrets::of([&target].into_iter(), [].iter()).shown("AUTH pw1"), "AUTH (hidden)");
+    }
 }

@@ -30,7 +30,7 @@ impl Keys {
     /// *Cost*: linear in the file.
     pub(crate) fn read(path: &Path) -> Result<(Self, Vec<String>), OptionsError> {
         let of_file = |text: String| format!("--keys-file {}: {text}", path.display());
-        let parsed = read_text(path).and_then(|text| Self::parse(&text));
+        let parsed = read_text(path).and_then(|text| Self::parse(&text, KEYS_MAX));
         let (keys, notes) = parsed.map_err(|problem| OptionsError(of_file(problem)))?;
         Ok((keys, notes.into_iter().map(of_file).collect()))
     }
@@ -65,15 +65,15 @@ impl Keys {
         Some(self.owned_name(self.ends.partition_point(|end| *end as usize <= at) as u32))
     }
 
-    fn parse(text: &str) -> Result<(Self, Vec<String>), String> {
+    fn parse(text: &str, keys_max: u32) -> Result<(Self, Vec<String>), String> {
         let line_end = if text.contains('\n') { '\n' } else { '\r' };
         let lines = || {
             let trimmed = text.split(line_end).map(|line| line.trim_start_matches('\u{feff}').trim());
             (1..).zip(trimmed).filter(|(_, line)| !line.is_empty())
         };
         let count = lines().count();
-        if count > KEYS_MAX as usize {
-            return Err(format!("the file has {count} keys; at most {KEYS_MAX} are accepted"));
+        if count > keys_max as usize {
+            return Err(format!("the file has {count} keys; at most {keys_max} are accepted"));
         }
         // A spreadsheet or a database may put each value of an exported column in quotes.
         let unquoted = |line| str::strip_prefix(line, '"')?.strip_suffix('"').filter(|it| !it.contains('"'));
@@ -170,7 +170,7 @@ mod tests {
     use crate::workload::key_name;
 
     fn names(bytes: &[u8]) -> Result<(Vec<String>, Vec<String>), String> {
-        let (keys, notes) = Keys::parse(&decode(bytes.to_vec())?)?;
+        let (keys, notes) = Keys::parse(&decode(bytes.to_vec())?, KEYS_MAX)?;
         Ok(((0..keys.listed()).map(|key| keys.owned_name(key)).collect(), notes))
     }
 
@@ -214,6 +214,19 @@ mod tests {
     }
 
     #[test]
+    fn key_file_with_too_many_keys_is_refused() {
+        assert!(Keys::parse("a\n\nb\n", 2).is_ok());
+        assert_eq!(Keys::parse("a\nb\nc\n", 2).unwrap_err(), "the file has 3 keys; at most 2 are accepted");
+    }
+
+    #[test]
+    fn key_file_with_too_many_bytes_is_refused() {
+        let sparse = tempfile::NamedTempFile::new().unwrap();
+        sparse.as_file().set_len(FILE_BYTES_MAX + 1).unwrap();
+        assert_eq!(read_text(sparse.path()).err().as_deref(), Some("the file has more than 1024 MiB"));
+    }
+
+    #[test]
     fn repeated_keys_and_rows_of_a_table_get_a_note() {
         let (keys, notes) = names(b"acme,north\nglobex,south\nacme,north\n").unwrap();
         assert_eq!(keys, ["acme,north", "globex,south"]);
@@ -230,7 +243,7 @@ mod tests {
 
     #[test]
     fn key_beyond_the_list_has_a_numbered_name() {
-        let (keys, _) = Keys::parse("acme\nglobex corp\n").unwrap();
+        let (keys, _) = Keys::parse("acme\nglobex corp\n", KEYS_MAX).unwrap();
         for key in [2, 10, 1_234_567, KEYS_MAX] {
             assert_eq!(keys.owned_name(key), key_name(key));
         }

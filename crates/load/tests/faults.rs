@@ -5,7 +5,9 @@ mod server;
 use std::time::Duration;
 
 use ringway_load::workload::{Distribution, Mix, Preset};
-use ringway_load::{LoadError, Objectives, Options, Reads, Summary, run};
+use ringway_load::{
+    Experiment, LoadError, Objectives, Options, Reads, Summary, TimedAction, run, run_experiment,
+};
 use server::{Fault, Server};
 
 /// A short run: 1,000 requests.
@@ -237,6 +239,17 @@ fn requests_that_time_out_fail_the_p99_objective() {
 fn reached_rate_is_never_above_the_requested_one() {
     let summary = load(Options { rate: 4.0, ..options(&Server::start(Fault::None)) });
     assert!(summary.ok == 2 && summary.ok_per_second <= 4.0, "{}", summary.to_json());
+}
+
+#[test]
+fn second_with_an_error_is_not_part_of_the_quiet_baseline() {
+    let server = Server::start(Fault::OverloadedEvery(10));
+    let options =
+        Options { rate: 100.0, duration: Duration::from_millis(1_200), audit: false, ..options(&server) };
+    let mut experiment = Experiment::default();
+    experiment.actions.push(TimedAction { at: Duration::from_millis(1_100), command: "true".to_owned() });
+    let summary = run_experiment(options, &experiment, |_| {}, std::future::pending()).expect("a run ends");
+    assert_eq!(["quiet", "disturbed"].map(|part| summary.by_phase[part].errors), [0, 12]);
 }
 
 #[test]

@@ -193,6 +193,16 @@ fn html_report_of_a_load_run_is_well_formed_and_has_all_plots() {
 }
 
 #[test]
+fn markup_in_a_key_stays_text_in_the_html_report() {
+    let (mut summary, key) = (sample(3), "<img>".to_owned());
+    let violation = &mut summary.audit.as_mut().unwrap().violations[0];
+    (violation.key, violation.history) = (key.clone(), vec![key.clone()]);
+    summary.notes.push(key);
+    let page = html(&summary);
+    assert_eq!((page.matches("<img>").count(), page.matches("&lt;img&gt;").count()), (0, 3));
+}
+
+#[test]
 fn frequent_events_of_one_kind_are_not_marked_in_the_plots() {
     let event = |second: u32, kind: &str, subject: &str| Event {
         at_seconds: f64::from(second),
