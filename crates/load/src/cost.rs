@@ -449,4 +449,11 @@ mod tests {
         assert_eq!(steady(5_000, |due| if due / 200 == 41 { 60 } else { 1 }), Some(0.0), "one bad moment");
         assert_eq!(steady(0, |_| 80), Some(0.0), "no baseline");
     }
+
+    #[test]
+    fn stall_in_the_baseline_does_not_make_rare_long_waits_normal() {
+        let is_slow = |due: u64| due / 100 == 20 || (due >= 5_000 && due.is_multiple_of(400));
+        let (_, costs) = costs(&[5_000], |due| (if is_slow(due) { 500 } else { 1 }, Outcome::Done));
+        assert_eq!((costs[0].steady_after_seconds, costs[0].disturbed_by.as_deref()), (None, Some("waits")));
+    }
 }
