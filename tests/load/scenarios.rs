@@ -135,20 +135,27 @@ fn each_problem_of_a_scenario_is_reported_with_its_line() {
     assert!(printed.contains("in quotes") && !printed.contains("s3cr3t"), "{printed}");
 }
 
-#[test]
-fn empty_setting_and_latency_without_a_unit_are_not_accepted_silently() {
+/// A short load from a scenario whose first line is this setting.
+fn load_with_setting(setting: &str, more: &[&str]) -> LoadRun {
     let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
-    let load = |setting: &str, more: &[&str]| {
-        let file = format!("{setting}\ntarget: http://{}\nduration: 10ms\n", server.address);
-        fs::write(dir.path().join("s.yaml"), file).unwrap();
-        LoadRun::in_dir(dir.path(), &[&["--scenario", "s.yaml"], more].concat())
-    };
+    let file = format!("{setting}\ntarget: http://{}\nduration: 10ms\n", server.address);
+    fs::write(dir.path().join("s.yaml"), file).unwrap();
+    LoadRun::in_dir(dir.path(), &[&["--scenario", "s.yaml"], more].concat())
+}
+
+#[test]
+fn empty_setting_of_a_scenario_is_refused() {
     for setting in ["max_error_rate:", "audit: ~", "p99: # soon", "at:\n  -"] {
-        load(setting, &[]).expect(BAD_INPUT, "has an empty value");
+        load_with_setting(setting, &[]).expect(BAD_INPUT, "has an empty value");
     }
-    load("max_miss_rate: ''", &[]).expect(BAD_INPUT, "s.yaml:1:");
-    load("p99: 100", &[]).expect(BAD_INPUT, "write `100ms`");
-    load("max_error_rate: ${UNSET_RATE:-}", &["--p99", "100"]).expect(0, "--p99 100 means 100 seconds");
+    load_with_setting("max_miss_rate: ''", &[]).expect(BAD_INPUT, "s.yaml:1:");
+}
+
+#[test]
+fn p99_without_a_unit_is_refused_in_a_scenario_and_gets_a_warning_as_a_flag() {
+    load_with_setting("p99: 100", &[]).expect(BAD_INPUT, "write `100ms`");
+    load_with_setting("max_error_rate: ${UNSET_RATE:-}", &["--p99", "100"])
+        .expect(0, "--p99 100 means 100 seconds");
 }
 
 #[test]
