@@ -23,11 +23,12 @@ static CREDENTIALS: LazyLock<Regex> = LazyLock::new(|| {
     let word = r#"((?:"[^"]*"|'[^']*'|[^\s"'`;&|])+)"#;
     let name = r"(?i:password|passwd|pass|secret|token|api[-_]?key|auth|bearer)";
     let after_colon = format!(r#"(?:"[^":]*:([^"]+)"|'[^':]*:([^']+)'|[^\s:]*:{word})"#);
+    let login = r"://[^\s:/@]*:([^\s/]+)@";
+    let flag = r"\s(?:-[a-zA-Z]*[uUH]|--(?:proxy-)?(?:user|header))[\s=]*";
     let places = [
-        r"://[^\s:/@]*:([^\s/]+)@".to_owned(),
-        format!(
-            r#"\s(?:-[a-zA-Z]*[uUH]|--(?:proxy-)?(?:user|header))[\s=]*(?:["']?\w+://[^\s:/@]*:([^\s/]+)@|["']?\w+://|{after_colon})"#
-        ),
+        login.to_owned(),
+        // The colon of a URL, as in `redis-cli -u URL`, begins no password.
+        format!(r#"{flag}(?:["']?\w+(?:{login}|://)|{after_colon})"#),
         format!(r"(?:{name}=|--[\w-]*{name} +|(?:redis|valkey)-cli[^\n;&|]* -a +){word}"),
         r#"(?i:authorization): *([^\n"'`]+)"#.to_owned(),
     ];
