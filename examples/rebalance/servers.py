@@ -5,6 +5,9 @@ PROXY chooses ringway, nginx or haproxy, and PORT its port. Each proxy hashes th
 connections, and tries another server if a connection is refused. `ringway load` ends the processes after the run.
 """
 
+import contextlib
+import http.client
+import itertools
 import json
 import os
 import shutil
@@ -95,12 +98,27 @@ def join(name: str) -> None:
     write_configuration(state["servers"])
     if reload_signal := PROXIES[PROXY][3]:
         os.kill(state["proxy"], reload_signal)
+        wait_for_requests(name)
     else:
         subprocess.run(["ringway", "reload", "--admin", f"http://{ADMIN}"], check=True)
 
 
 def kill(name: str) -> None:
     os.kill(json.loads(STATE.read_text())["servers"][name]["pid"], signal.SIGKILL)
+
+
+def wait_for_requests(name: str) -> None:
+    """A signal only begins a reload. On a busy machine, the next action could come before its end."""
+    deadline = time.monotonic() + START_SECONDS_MAX
+    for number in itertools.count():
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", PORT, timeout=10)) as connection:
+            with contextlib.suppress(OSError):
+                connection.request("GET", f"/probe/{number}")
+                if connection.getresponse().getheader("X-Server") == name:
+                    return
+        if time.monotonic() > deadline:
+            sys.exit(f"{PROXY} sends no request to {name}")
+        time.sleep(0.01)
 
 
 def start_server(name: str) -> dict[str, Any]:
