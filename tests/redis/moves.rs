@@ -130,6 +130,8 @@ fn move_to_a_full_server_waits_and_can_be_paused_and_resumed() {
     proxy.finish_move();
     assert_eq!((proxy.client().found(KEYS), stored(&servers)), (KEYS, KEYS));
     assert!(stored([&servers[1]]) > KEYS / 3);
+    let events = proxy.operate(&["events"]);
+    ["was committed by", "was paused by", "was resumed by"].iter().for_each(|it| assert_has(&events, it));
     assert_has(&refused(&["pause", "--admin", &proxy.admin]), "no keys are moving");
 }
 

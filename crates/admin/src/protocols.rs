@@ -30,7 +30,7 @@ pub(super) async fn commit(
     by: &str,
 ) -> Option<Result<CommitView, AdminRefusal>> {
     let protocol = of_digest(sources, digest)?;
-    Some(committed(protocol.commit(digest)?.await, &*protocol, digest, by))
+    Some(committed(sources, protocol.commit(digest)?.await, &*protocol, digest, by))
 }
 
 /// Like [`commit`], but the keys move to their new backends.
@@ -50,7 +50,7 @@ pub(super) async fn commit_and_move(
             next,
         ));
     };
-    committed(commit.await, protocol, digest, by)
+    committed(sources, commit.await, protocol, digest, by)
 }
 
 /// Pauses the move of a pool's keys, or resumes it. `None`: the pool's protocol moves no keys.
@@ -66,11 +66,14 @@ pub(super) async fn pause(
         .map_err(|failure| refusal(failure, "see `ringway status`"));
     Some(result.map(|()| {
         tracing::info!(paused, by, "admin command: {}", if paused { "pause" } else { "resume" });
+        let kind = if paused { "paused" } else { "resumed" };
+        sources.events.add(kind, "", format!("the move was {kind} by {by}"));
         PauseView { paused, by: by.to_owned() }
     }))
 }
 
 fn committed(
+    sources: &AdminSources,
     result: Result<(), CommitFailure>,
     protocol: &dyn PoolProtocol,
     digest: &str,
@@ -80,6 +83,8 @@ fn committed(
         .map_err(|failure| refusal(failure, "`ringway status` has the digest of each change that waits"))?;
     let name = protocol.traits().name;
     tracing::info!(digest, by, "an operator has committed a change of a pool of {name} servers");
+    let pool = digest.rsplit_once('-').map_or(digest, |(pool, _)| pool);
+    sources.events.of_pool(pool).add("committed", digest, format!("{digest} was committed by {by}"));
     Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
 }
 
