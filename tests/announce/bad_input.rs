@@ -115,10 +115,30 @@ fn proxy_without_a_group_or_a_server_of_its_pool_names_the_cause() {
     proxy.wait_for_status("no server is announced with `--pool blobs`; the group has `blbos`");
     let mut second = group.cache(2, "blobs", "");
     proxy.wait_for_list("s2");
+    first.stop();
+    let mut first = first.with("--pool blobs");
+    first.start(&group);
+    proxy.wait_for_list("s1 s2");
     first.kill();
     second.kill();
     proxy.wait_for_status("no companion responds");
-    proxy.wait_for_list("s2:dead");
+    proxy.wait_for_list("s1:dead s2:dead");
+}
+
+#[test]
+fn proxies_hear_of_a_taken_address_before_its_new_server_starts() {
+    let group = Group::new();
+    let [first, mut second, mut third] = [1, 2, 3].map(|number| group.cache(number, "web", ""));
+    let proxy = group.proxy("p1", PROXY);
+    proxy.wait_for_list("s1 s2 s3");
+    second.kill();
+    third.kill();
+    proxy.wait_for_list("s1 s2:dead s3:dead");
+    first.process.as_ref().unwrap().log_with("member dead member=s3");
+    let mut moved = with_script(second.with(&format!("--serve {} --grace 1h", third.port)), "touch started");
+    moved.spawn(&group);
+    proxy.wait_for_list("s1 s2:left s3:left");
+    assert!(!group.path("started").exists());
 }
 
 #[test]

@@ -42,6 +42,8 @@ fn server_without_its_companion_keeps_its_keys_until_it_is_evicted() {
     second.process.as_ref().unwrap().log_with("ringway activate s2");
     proxy.operate("activate s2");
     assert_eq!(proxy.wait_for_list("s1 s2"), digest);
+    second.process.as_ref().unwrap().signal("HUP");
+    second.stop();
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn announced_redis_servers_join_and_leave_by_a_commit_with_move() {
     servers[1].stop();
     servers[1].start(&group);
     assert_eq!(client(port).found(KEYS), KEYS);
-    proxy.operate("drain s3");
+    assert_has(&proxy.operate("drain s3"), "no key moves before `ringway commit`");
     commit("--move` to move");
     assert_eq!(client(servers[2].port).call("KEYS k*"), "[]");
     servers[2].stop();

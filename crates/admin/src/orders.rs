@@ -34,6 +34,9 @@ pub struct OrderView {
     /// The node is an ordinary server with a companion. It does not end after a drain.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub is_announced: bool,
+    /// The order changes only the list. Keys move by a commit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub needs_commit: bool,
 }
 
 /// The result of a pause or a resume.
@@ -90,6 +93,7 @@ pub(super) async fn spread_order(
         health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
         is_without_data: map.settings().ownership == Ownership::Derived,
         is_announced: sources.view().servers.is_some(),
+        needs_commit: !sources.protocol.traits().fails_over,
     };
     member(sources)?.order(order).await;
     Ok(view)

@@ -174,17 +174,23 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
     servers.iter().filter(|server| server.is_listed()).map(AnnouncedServer::backend).collect()
 }
 
-/// Checks that a server can be announced without taking the name or the address of another one.
+/// Checks that a server can be announced without taking the name or the address of another one. `has_own_dir`: the
+/// companion's directory has announced this name before.
 ///
 /// # Errors
 /// The conflict, and the next step.
-pub fn admit(all: &[AnnouncedServer], server: &Announcement) -> Result<(), String> {
+pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) -> Result<(), String> {
     let Announcement { id, pool, address, .. } = server;
     let own = all.iter().find(|known| known.id() == id && known.is_listed());
-    if let Some(other) = own.map(|own| &own.record.server.pool).filter(|other| *other != pool) {
+    // The last server of a pool cannot be removed, and a mistyped pool has no proxy that could do so.
+    let has_others = |pool: &ClusterName| {
+        all.iter().any(|it| it.id() != id && it.is_listed() && it.record.server.pool == *pool)
+    };
+    let former_pool = own.map(|own| &own.record.server.pool).filter(|former| *former != pool);
+    if let Some(former) = former_pool.filter(|former| !has_own_dir || has_others(former)) {
         return Err(format!(
-            "the name {id} belongs to a server of the pool `{other}`; choose another --name, or run `ringway evict {id} \
-             --pool {other}` first"
+            "the name {id} belongs to a server of the pool `{former}`; choose another --name, or first remove it there \
+             by `ringway evict {id} --pool {former}`, or by a stop with --leave"
         ));
     }
     // Machines exchange addresses in restarts, and a server that evicts itself expects successors.
@@ -205,6 +211,14 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement) -> Result<(), Strin
             other.id()
         )),
     }
+}
+
+/// Whether a known server returns at an address that is not its own in the lists. Proxies may still send the requests of
+/// another server there, so they must hear of the change before the server listens.
+#[must_use]
+pub fn needs_claim(all: &[AnnouncedServer], server: &Announcement) -> bool {
+    let own = all.iter().find(|known| known.id() == &server.id);
+    own.is_some_and(|own| own.record.server.address != server.address || own.displaced_by.is_some())
 }
 
 #[cfg(test)]
@@ -280,9 +294,18 @@ mod tests {
     }
 
     #[test]
+    fn only_a_known_server_without_its_address_needs_a_claim() {
+        let needs = |known, new| needs_claim(&group(known), &server(new).record.server);
+        assert!(needs("a:p:1:1 b:p:2:1", "a:p:2:0") && needs("a:p:1:1 b:p:1:2", "a:p:1:0"));
+        assert!(!needs("a:p:1:2 b:p:1:1", "a:p:1:0") && !needs("a:p:1:1:expiring", "b:p:1:0"));
+    }
+
+    #[test]
     fn name_or_address_of_another_server_is_refused() {
         for (known, new, refusal) in [
             ("a:p:1:1", "a:q:2:0", "the name a"),
+            ("a:p:1:1 b:q:2:1", "a:q:1:0:own-dir", ""),
+            ("a:p:1:1 b:p:2:1:stopped", "a:q:1:0:own-dir", "the name a"),
             ("a:p:1:1:evicted", "a:q:1:0", ""),
             ("a:p:1:1:stopped", "b:p:1:0", "the address"),
             ("a:p:1:1:alive:expiring", "b:p:1:0", "the address"),
@@ -293,7 +316,8 @@ mod tests {
             ("a:p:1:1:alive b:p:2:1", "b:p:1:0", "the address"),
             ("a:p:1:1:alive:moved b:p:2:1", "b:p:1:0", ""),
         ] {
-            let problem = admit(&group(known), &server(new).record.server).err().unwrap_or_default();
+            let admitted = admit(&group(known), &server(new).record.server, new.ends_with("own-dir"));
+            let problem = admitted.err().unwrap_or_default();
             assert!(
                 problem.starts_with(refusal) && problem.is_empty() == refusal.is_empty(),
                 "{known} + {new}"

@@ -357,11 +357,17 @@ impl Plane {
 impl Plane {
     /// Spreads an operator's order, which replaces the previous record of its key.
     pub(super) fn spread_order(&mut self, now: Duration, key: String, value: Vec<u8>) {
+        self.spread_order_in_steps(now, key, value, 1);
+    }
+
+    /// Like [`Self::spread_order`], but the version is the next multiple of `step`.
+    pub(super) fn spread_order_in_steps(&mut self, now: Duration, key: String, value: Vec<u8>, step: u64) {
         if !self.readiness.is_ready() {
             let error = "this member is not ready, and may not know earlier admin commands".to_owned();
             return self.emit(PlaneEvent::RecordNotSpread { key, error });
         }
-        let version = self.gossip.record(&key).map_or(1, |record| record.version.saturating_add(1));
+        let known = self.gossip.record(&key).map_or(0, |record| record.version);
+        let version = (known / step).saturating_add(1).saturating_mul(step);
         // `gossip_record` reports a refusal.
         let _ = self.gossip_record(now, RecordUpdate { key, version, value });
     }

@@ -15,12 +15,18 @@ use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, STORE};
 const BY_RETURN: &str = "its return";
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
 const PROBE_TIME: Duration = Duration::from_secs(2);
+/// The versions of operators' orders are multiples of this, and an automatic order adds 1 to the version that it replaces.
+/// So automatic orders never outrank an operator's order that their senders have not seen.
+const OPERATORS_VERSION_STEP: u64 = 1 << 32;
 
 /// What a companion tells its plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CompanionCommand {
     /// This companion is the first seed. It founds the group unless it meets a ready member in time.
     Found,
+    /// The server is about to start at an address that [lists lack](servers::needs_claim). It gets the address, and no
+    /// requests yet. The caller has asked [`servers::admit`].
+    Claim(Announcement),
     /// The server has passed its check. The caller has asked [`servers::admit`]. A member that is not ready publishes
     /// nothing.
     Announce(Announcement),
@@ -35,8 +41,6 @@ pub(super) struct Companion {
     /// What this process has announced.
     record: Option<ServerRecord>,
     is_leaving: bool,
-    /// The last order of an operator about this server. An eviction across a split may overwrite it unseen.
-    operators_order: Option<Order>,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
     absent_since: BTreeMap<NodeId, Duration>,
     /// Whether members or records have changed.
@@ -70,12 +74,8 @@ impl Plane {
                 self.gate.found_group(now);
                 self.is_gate_stale = true;
             }
-            CompanionCommand::Announce(server) if self.readiness.is_ready() => {
-                let turns = self.directory.servers().filter(|other| other.server.address == server.address);
-                let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
-                self.publish_server(now, ServerRecord { server, address_turn, is_stopped: false });
-            }
-            CompanionCommand::Announce(_) => {}
+            CompanionCommand::Claim(server) => self.take_address(now, server, true),
+            CompanionCommand::Announce(server) => self.take_address(now, server, false),
             CompanionCommand::Leave => {
                 self.companion.is_leaving = true;
                 let is_active = self.order_here().is_none_or(|order| order.phase == OrderPhase::Active);
@@ -88,6 +88,20 @@ impl Plane {
                     self.publish_server(now, ServerRecord { is_stopped: true, ..record });
                 }
             }
+        }
+    }
+
+    /// Spreads an operator's order about a node or a server.
+    pub(super) fn spread_operators_order(&mut self, now: Duration, order: &Order) {
+        let step = if servers::is_group(&self.settings) { OPERATORS_VERSION_STEP } else { 1 };
+        self.spread_order_in_steps(now, order.key(), order.encode(), step);
+    }
+
+    fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
+        if self.readiness.is_ready() {
+            let turns = self.directory.servers().filter(|other| other.server.address == server.address);
+            let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
+            self.publish_server(now, ServerRecord { server, address_turn, is_stopped });
         }
     }
 
@@ -106,16 +120,9 @@ impl Plane {
         let Some(all) = self.announced_servers() else { return };
         let is_serving =
             self.companion.record.as_ref().is_some_and(|it| !it.is_stopped) && !self.companion.is_leaving;
-        match self.order_here().cloned() {
-            Some(order) if !servers::ends_with_return(&order) => self.companion.operators_order = Some(order),
-            Some(order) if is_serving => {
-                let standing =
-                    self.companion.operators_order.clone().filter(|it| it.phase != OrderPhase::Active);
-                let (phase, by) =
-                    standing.map_or((OrderPhase::Active, BY_RETURN.to_owned()), |it| (it.phase, it.by));
-                self.order_server(now, order.node, phase, &by);
-            }
-            _ => {}
+        if let Some(order) = self.order_here().filter(|order| is_serving && servers::ends_with_return(order))
+        {
+            self.order_server(now, order.node.clone(), OrderPhase::Active, BY_RETURN);
         }
         self.evict_absent_servers(now, &all);
     }

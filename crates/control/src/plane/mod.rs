@@ -290,7 +290,7 @@ impl Plane {
             Command::Leave => self.gossip.leave(now),
             Command::Announce(claim) => self.announce(now, &claim),
             Command::Hint(hint) => self.follow_hint(now, &hint),
-            Command::Order(order) => self.spread_order(now, order.key(), order.encode()),
+            Command::Order(order) => self.spread_operators_order(now, &order),
             Command::Pause(pause) => self.spread_order(now, PAUSE_KEY.to_owned(), pause.encode()),
             Command::Replicas(order) => self.spread_order(now, REPLICAS_KEY.to_owned(), order.encode()),
             Command::KeyringKept { file, kept } => self.handle_keyring_saved(now, &file, kept),

@@ -57,6 +57,7 @@ async fn order_under_way(
     Ok(node.map(|node| OrderView {
         is_without_data: map.claims.is_none(),
         is_announced,
+        needs_commit: false,
         node: node.id,
         phase: node.phase,
         weight: None,
@@ -69,6 +70,11 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
     let OrderView { node, owned, health, .. } = order;
     let follow_hint = if is_waiting { "" } else { "; follow it with `ringway status`" };
     match verb {
+        _ if order.needs_commit => format!(
+            "{node} is {} in the list, but no key moves before `ringway commit`; `ringway status` prints that command. \
+             A server with keys must run until their move has ended\n",
+            order.phase
+        ),
         OrderVerb::Drain if order.is_announced => {
             format!(
                 "{node} is drained: other servers get its keys. It runs on until you stop its companion{follow_hint}\n"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringway_control::backends::ListProblem;
 use ringway_control::readiness::FOUNDING_PATIENCE;
 use ringway_control::servers::{self, AnnouncedServer, BY_LEAVE};
-use ringway_control::{Announcement, OrderPhase};
+use ringway_control::{Announcement, Order, OrderPhase};
 use ringway_topology::NodeId;
 
 use super::OPERATOR;
@@ -25,6 +25,9 @@ pub(super) struct Audit {
     /// Whether an operator has drained or evicted each server, and whether it has stopped with `--leave`.
     pub(super) is_ordered: [bool; COMPANIONS],
     pub(super) has_left: [bool; COMPANIONS],
+    /// The servers whose drain or eviction by an operator each process has seen, and those for which one was taken back.
+    seen_ordered: [BTreeSet<NodeId>; MEMBERS],
+    reactivated: BTreeSet<NodeId>,
     /// Since when each member runs.
     started_at: [Option<Duration>; MEMBERS],
     /// The bits of one side, and since when the network is so.
@@ -41,6 +44,7 @@ impl Audit {
     pub(super) fn start(&mut self, now: Duration, member: usize) {
         self.note_absences(now);
         (self.started_at[member], self.known[member]) = (Some(now), BTreeSet::new());
+        self.seen_ordered[member].clear();
     }
 
     pub(super) fn end(&mut self, now: Duration, member: usize) {
@@ -51,6 +55,15 @@ impl Audit {
     pub(super) fn split(&mut self, now: Duration, side: usize) {
         self.note_absences(now);
         self.split = (side, now);
+    }
+
+    pub(super) fn note_order(&mut self, member: usize, order: &Order) {
+        let is_withdrawal = order.by.contains("too few");
+        if order.by == OPERATOR && order.phase != OrderPhase::Active {
+            self.seen_ordered[member].insert(order.node.clone());
+        } else if order.by == OPERATOR || is_withdrawal {
+            self.reactivated.insert(order.node.clone());
+        }
     }
 
     pub(super) fn fail(&mut self, rule: &'static str, now: Duration, what: String) {
@@ -79,6 +92,13 @@ impl Audit {
             (0..COMPANIONS).filter_map(|at| Some((at, all.iter().find(|it| *it.id() == name(at))?)))
         {
             let has_keys = server.is_listed() && !server.backend().drain;
+            if has_keys
+                && self.seen_ordered[member].contains(server.id())
+                && !self.reactivated.contains(server.id())
+            {
+                let what = format!("{} has keys again at {}: {}", server.id(), name(member), describe(all));
+                self.fail("OrdersHold", now, what);
+            }
             let is_justified = match server.order.as_ref().map(|order| order.by.as_str()) {
                 _ if has_keys => true,
                 None => false,

@@ -274,6 +274,7 @@ impl Group {
             match event {
                 PlaneEvent::RecordsChanged if server.is_some() => *directory = plane.lasting_records(),
                 PlaneEvent::Ordered(order) if order.by == servers::BY_ABSENCE => evictions += 1,
+                PlaneEvent::Ordered(order) => self.audit.note_order(at, &order),
                 PlaneEvent::Fatal(reason) => {
                     self.audit.fail("Assertion", now, format!("{} fails: {reason}", name(at)))
                 }
@@ -287,7 +288,7 @@ impl Group {
         let sent: Vec<_> = std::iter::from_fn(|| plane.poll_transmit()).collect();
         let admitted = server
             .clone()
-            .filter(|it| !*is_announced && known.is_some_and(|all| servers::admit(&all, it).is_ok()));
+            .filter(|it| !*is_announced && known.is_some_and(|all| servers::admit(&all, it, true).is_ok()));
         *is_announced |= admitted.is_some();
         for transmit in sent {
             let packet = if transmit.via == Via::Stream { Packet::Request } else { Packet::Datagram };

@@ -17,6 +17,8 @@ use crate::log;
 
 /// The exit code of a shell for a command that cannot be started.
 const NOT_STARTED: u8 = 127;
+/// The signals that a companion passes on to its server.
+const PASSED: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 /// Arguments of `announced-child`.
 #[derive(Debug, Args)]
@@ -32,7 +34,6 @@ pub(crate) struct ChildArgs {
 pub(super) struct Child {
     process: std::process::Child,
     ended: unix::Signal,
-    /// The signals that the companion passes on.
     passed: [(unix::Signal, Signal); 3],
 }
 
@@ -40,10 +41,8 @@ impl Child {
     /// Starts a command that gets SIGTERM when this process is killed. The child must ask for that itself, so it begins as
     /// this program: see [`become_child`]. The kernel watches the calling thread, which must be the main one.
     pub(super) fn start(command: &[OsString]) -> io::Result<Self> {
-        let listen =
-            |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw())).map(|it| (it, signal));
-        let (ended, passed) =
-            (listen(Signal::CHILD)?.0, [listen(Signal::HUP)?, listen(Signal::USR1)?, listen(Signal::USR2)?]);
+        let [hangup, first, second] = PASSED.map(listen);
+        let (ended, passed) = (listen(Signal::CHILD)?.0, [hangup?, first?, second?]);
         // This path works even after an upgrade has replaced the program's file.
         let process = Command::new("/proc/self/exe")
             .arg0("ringway")
@@ -102,6 +101,15 @@ impl Drop for Child {
     fn drop(&mut self) {
         self.signal_group(Signal::KILL);
     }
+}
+
+/// Keeps the signals that are meant for the server from ending a companion that has none. Handlers are never removed.
+pub(super) fn outlive_passed_signals() -> io::Result<()> {
+    PASSED.into_iter().try_for_each(|signal| listen(signal).map(drop))
+}
+
+fn listen(signal: Signal) -> io::Result<(unix::Signal, Signal)> {
+    unix::signal(SignalKind::from_raw(signal.as_raw())).map(|it| (it, signal))
 }
 
 /// Whether a shell command succeeds. A command that cannot be run is logged, and does not.

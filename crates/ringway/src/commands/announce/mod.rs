@@ -73,7 +73,7 @@ pub(crate) struct AnnounceArgs {
     /// Announce the server only when a GET of this path succeeds. Default: when it accepts a connection.
     #[arg(long, value_name = "PATH", value_parser = setup::check_path)]
     check: Option<String>,
-    /// At SIGTERM, how long the proxies have to notice the stop before the server gets the signal.
+    /// How long the proxies have to notice a stop before the server gets SIGTERM, or a changed address before it starts.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = setup::time)]
     grace: Duration,
     /// How long the server may take to end after that signal. Then it is killed.
@@ -108,6 +108,7 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let mut signals = StopSignals::install()?;
+        child::outlive_passed_signals()?;
         let dir = StateDir::claim(&args.dir, &args.name).map_err(Failure::bad_input)?;
         let ready_file = args.ready_file.as_deref().map(ReadyFile::claim).transpose()?;
         let (options, server) = setup::member_options(&args, pool, &dir).await.map_err(Failure::bad_input)?;
@@ -148,13 +149,14 @@ impl Companion<'_> {
         dir.keep_name(&self.server.id)?;
         if !self.args.command.is_empty() {
             self.wait_for_free_port().await?;
+            self.claim_address().await;
             self.child = Some(Child::start(&self.args.command)?);
         }
         let (member, server, is_announced) = (&self.member, &self.server, &mut self.is_announced);
         let announce = async {
             wait_for_server(server, self.args.check.as_deref()).await;
             let known = member.view().servers.clone().unwrap_or_default();
-            servers::admit(&known, server).map_err(Failure::refused)?;
+            servers::admit(&known, server, !dir.is_new()).map_err(Failure::refused)?;
             member.handle().companion(CompanionCommand::Announce(server.clone())).await;
             *is_announced = true;
             let others = known.iter().filter(|it| it.is_listed() && it.id() != &server.id);
@@ -224,7 +226,7 @@ impl Companion<'_> {
     /// Refuses to take the keys of another server.
     async fn check_name_and_address(&self, dir: &StateDir) -> Result<(), Failure> {
         let known = self.member.view().servers.clone().unwrap_or_default();
-        servers::admit(&known, &self.server).map_err(Failure::refused)?;
+        servers::admit(&known, &self.server, !dir.is_new()).map_err(Failure::refused)?;
         let is_namesake = |it: &&AnnouncedServer| {
             let is_running = it.is_listed() && !it.record.is_stopped && it.displaced_by.is_none();
             it.id() == &self.server.id && it.record.server.address != self.server.address && is_running
@@ -252,6 +254,15 @@ impl Companion<'_> {
                 self.server.address
             ))
         })
+    }
+
+    /// Keeps the requests of the address's former server away from this one.
+    async fn claim_address(&self) {
+        if servers::needs_claim(self.member.view().servers.as_deref().unwrap_or_default(), &self.server) {
+            tracing::info!(address = %self.server.address, "the address is new; the server starts after --grace");
+            self.member.handle().companion(CompanionCommand::Claim(self.server.clone())).await;
+            sleep(self.args.grace).await;
+        }
     }
 
     /// Tells the proxies, and then ends the server. Returns its status, unless it has ended as it was told to.
