@@ -23,9 +23,9 @@ use std::collections::BTreeSet;
 use std::io::BufRead;
 
 pub use self::doubts::{Doubt, doubt_of_key};
-use self::header::is_target;
-use self::layout::{OWN_HEADER, SAMPLE_LINES_MAX, Sample};
-use self::lines::{Line, Lines};
+use self::header::{is_key_name, is_target};
+use self::layout::{OWN_HEADER, SAMPLE_LINES_MAX, SEPARATORS, Sample};
+use self::lines::{BYTE_ORDER_MARK, Line, Lines};
 use self::parser::Parser;
 use crate::TableProblem;
 
@@ -62,7 +62,7 @@ pub fn write_rows(rows: &[(String, String)]) -> String {
     // Without a header, a first row on hold could look like one. No pool has these names.
     let mut text = format!("{OWN_HEADER}\n");
     for (field, end) in rows.iter().flat_map(|(key, target)| [(key, ','), (target, '\n')]) {
-        if field.contains([',', ';', '"', '#']) || field.trim() != field {
+        if field.contains([',', ';', '"', '#', BYTE_ORDER_MARK]) || field.trim() != field {
             text.extend(["\"", &field.replace('"', "\"\""), "\""]);
         } else {
             text.push_str(field);
@@ -105,7 +105,7 @@ fn read(
             parser.check_end(&row.target).map_err(at_line)?;
         }
         if let Some(on_doubt) = &mut on_doubt {
-            doubts::of_row(&row, line, &layout).into_iter().for_each(on_doubt);
+            doubts::of_row(&row, line, &layout, pools).into_iter().for_each(on_doubt);
         }
         on_row(row.line, &row.key, &row.target).map_err(|problem| {
             let problem = match problem {
@@ -162,9 +162,21 @@ fn with_hint(problem: TableProblem, line: &Line<'_>, may_be_header: bool) -> Tab
             "`include` is a directive of nginx; copy the rows of that file into this one".to_owned()
         }
         _ if may_be_header => format!("{problem}; if this line is a header, name the column of pools `pool`"),
+        _ if line.text.starts_with("sep=") => "`sep=` begins a further export; remove the line".to_owned(),
+        _ if line.number == number && has_column_names(statement) => {
+            format!(
+                "{problem}; if this line is the header of a further export, give all exports the same header"
+            )
+        }
         _ => problem,
     };
     TableProblem::Line { line: number, problem }
+}
+
+/// Whether a line has a word like `tenant` or `pool`.
+fn has_column_names(line: &str) -> bool {
+    let mut words = line.split(SEPARATORS).map(|word| word.trim_matches('"'));
+    words.any(|word| is_key_name(word) || word.eq_ignore_ascii_case("pool"))
 }
 
 #[cfg(test)]

@@ -56,6 +56,9 @@ fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
         "tenant,pool,note,previous\nacme,north,\"a\nb\",south\nglobex,south,,\n",
         "tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\nglobex\tbig\tsouth\tnorth\n",
         "acme|north\nglobex|south\n",
+        "\u{feff}acme,north\n\u{feff}# more\n\u{feff}\u{feff}globex,south\n",
+        "Tenants\n=======\n| tenant | pool |\n|---|---|\n| acme | north |\n| globex | south |\n",
+        "tenant\tnote\tpool\nacme\t\tbig\t\tnorth\nglobex\tsmall\tsouth\t# new\n",
         "acme| north\nglobex| south\n",
         "tenant|pool\nacme|north\nglobex|south\n(2 rows)\n",
         ",tenant,pool\n0,acme,north\n1,globex,south\n",
@@ -90,6 +93,7 @@ fn keys_that_resemble_another_dialect_are_kept() {
         ("a | b,north\n", &[("a | b", "north")]),
         ("Shop #1,north\nwww,=Shop #1\n", &[("Shop #1", "north"), ("www", "=Shop #1")]),
         ("db,hold\nb,north\n", &[("db", "hold"), ("b", "north")]),
+        (",key,pool\n1,a,north\n,key,pool\n1,b,south\n", &[("a", "north"), ("b", "south")]),
         ("db north;\n", &[("db", "north")]),
         (",name,pool\n1001,Acme,north\n", &[("1001", "north")]),
         (",pool,note\n0,north,a\n1,south,b\n", &[("0", "north"), ("1", "south")]),
@@ -116,7 +120,9 @@ fn file_with_two_meanings_is_refused_with_its_cause() {
         ("tenant,region\na,north\n", "name the column of pools `pool`"),
         ("tenant | region\n---+---\na | north\n", "name the column of pools `pool`"),
         ("a|nrth\nb|south\n", "line 1: `a`: there is no pool `nrth`"),
-        ("a,north\ntenant,pool\nb,south\n", "line 2"),
+        ("a,north\ntenant,pool\nb,south\n", "header of a further export"),
+        ("tenant,pool,old\na,north,south\ntenant,old,pool\nb,north,south\n", "line 3: this header differs"),
+        ("sep=;\na;north\nsep=;\nb;south\n", "line 3: `sep=` begins a further export"),
         ("1,acme,Region north\n", "more than two columns"),
         ("map $host $pool {\n  a north;\n}\n", "line 1: `map … {` begins a block"),
         ("hostnames;\na north;\n", "line 1: `hostnames` is a setting"),
@@ -140,7 +146,10 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("\\N\tnorth\n", "missing value"),
         ("1.23E+11,north\n", "reformatted"),
         ("1001.0,north\n", "reformatted"),
-        ("a,north\n\u{feff}b,north\n", "invisible"),
+        ("a,north\nb\u{feff},north\n", "invisible"),
+        ("pool\ttenant\nnorth\tAcme\tInc\n", "more fields than the header"),
+        ("tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\tx\n", "more fields than the header"),
+        ("tenant,pool,note\na,north,bigb,south,small\n", "more fields than the header"),
         ("acme north # was,south\n", "name of a pool"),
         ("\"\",\"tenant\",\"pool\"\n\"1\",\"a\",\"north\"\n", "skipped as row numbers"),
         (",tenant,pool\n7,a,north\n3,b,north\n", "without a name"),
@@ -262,6 +271,31 @@ fn without_header(rows: &Rows, end: &str) -> Vec<Written> {
     ]
 }
 
+/// The header and the rows of a table, with these columns of key, pool and note.
+fn cells_of(table: &[(String, String, &str)], order: &[usize], pool_name: &str) -> Vec<Vec<String>> {
+    let body = table.iter().map(|(key, target, note)| [key.as_str(), target, note]);
+    let rows = [["tenant", pool_name, "note"]].into_iter().chain(body);
+    rows.map(|row| order.iter().map(|at| row[*at].to_owned()).collect()).collect()
+}
+
+#[test]
+fn box_that_is_cut_off_gives_all_rows_or_is_refused_also_before_another_box() {
+    let table = ["a", "b", "c"].map(|key| (key.to_owned(), "north".to_owned(), "big"));
+    let boxes = |table| {
+        let all = drawings(&cells_of(table, &[0, 1, 2], "pool"), "\n").into_iter().map(|it| it.text);
+        all.filter(|text| text.starts_with(['+', '├']))
+    };
+    for (text, next) in boxes(&table[..2]).zip(boxes(&table[2..])) {
+        for (at, _) in text.char_indices().skip(1) {
+            assert_eq!(load(&text[..at]).map_or(2, |rows| rows.len()), 2, "{}", &text[..at]);
+        }
+        let cut = &text[..=text.trim_end().rfind('\n').expect("several lines")];
+        for text in [cut.to_owned(), format!("{cut}{next}")] {
+            assert!(load(&text).expect_err(&text).contains("the box has no closing line"), "{text}");
+        }
+    }
+}
+
 /// Rows with notes. Keys have the separators and quotes of all dialects.
 fn table() -> impl Strategy<Value = Vec<(String, String, &'static str)>> {
     let keys = prop::collection::btree_set("[a-cé0-9]([a-c ,;|\"'#.-]{0,5}[a-c0-9])?", 1..24);
@@ -293,10 +327,7 @@ proptest! {
         end in prop::sample::select(vec!["\n", "\r\n", "\r"]),
     ) {
         let rows: Rows = table.iter().map(|(key, target, _)| (key.clone(), target.clone())).collect();
-        let body = table.iter().map(|(key, target, note)| [key.as_str(), target, note]);
-        let cells: Vec<Vec<String>> = [["tenant", pool_name, "note"]].into_iter().chain(body)
-            .map(|row| order.iter().map(|at| row[*at].to_owned()).collect())
-            .collect();
+        let cells = cells_of(&table, order, pool_name);
         let with_header = exports(&cells, end).into_iter().chain(drawings(&cells, end));
         let titled = with_header.map(|it| Written { text: format!("{title}{}", it.text), ..it });
         for Written { text, is_beyond_dialect } in titled.chain(without_header(&rows, end)) {
@@ -308,8 +339,60 @@ proptest! {
     }
 
     #[test]
+    fn joined_exports_give_the_rows_of_both(
+        table in table(),
+        cut in any::<prop::sample::Index>(),
+        order in prop::sample::select(vec![&[0, 1][..], &[1, 0], &[0, 1, 2], &[0, 2, 1], &[1, 0, 2]]),
+        mark in prop::sample::select(vec!["", "\u{feff}"]),
+    ) {
+        prop_assume!(table.len() > 1);
+        let rows: Rows = table.iter().map(|(key, target, _)| (key.clone(), target.clone())).collect();
+        let at = 1 + cut.index(table.len() - 1);
+        let [first, second] = [0..at, at..table.len()].map(|part| {
+            let cells = cells_of(&table[part.clone()], order, "pool");
+            let with_header = exports(&cells, "\n").into_iter().chain(drawings(&cells, "\n"));
+            with_header.chain(without_header(&rows[part].to_vec(), "\n"))
+        });
+        for (first, second) in first.zip(second) {
+            let text = format!("{mark}{}{mark}{}", first.text, second.text);
+            let is_beyond_dialect = rows.iter().any(|(key, _)| (first.is_beyond_dialect)(key));
+            // The columns of `sqlite3 -column` have other positions in each export.
+            let has_positions = text.contains("-  -");
+            // The store has no list of pools that would refuse a header as a row.
+            match rows_with(&text, &pools()) {
+                Ok(read) => prop_assert!(read == rows || (is_beyond_dialect && load(&text).is_err()), "{}", text),
+                Err(problem) if has_positions => prop_assert!(problem.contains("header differs"), "{}\n{}", problem, text),
+                Err(problem) => prop_assert!(is_beyond_dialect, "{}\n{}", problem, text),
+            }
+        }
+    }
+
+    #[test]
+    fn surplus_tab_cell_gives_the_right_row_or_a_message(
+        header in Just(vec!["pool", "note", "previous"]).prop_shuffle(),
+        key_at in 0..2_usize,
+        note in prop::sample::select(vec!["", "big"]),
+        previous in prop::sample::select(vec!["", "south"]),
+        surplus in prop::sample::select(vec!["x", "south"]),
+    ) {
+        let mut header = header;
+        header.insert(key_at.min(usize::from(header[0] == "pool")), "tenant");
+        let cell = |name: &&str| match *name {
+            "tenant" => "acme",
+            "pool" => "north",
+            "note" => note,
+            _ => previous,
+        };
+        let row: Vec<&str> = header.iter().map(cell).collect();
+        let text = format!("{}\n{}\t{surplus}\n", header.join("\t"), row.join("\t"));
+        if load(&text).is_ok_and(|rows| rows != owned(&[("acme", "north")])) {
+            prop_assert!(doubts(&text).iter().any(|cause| cause.contains("more fields")), "{:?}", text);
+        }
+    }
+
+    #[test]
     fn written_rows_are_read_back_with_any_pools_and_by_the_csv_crate(
-        rows in prop::collection::vec(("[a |,;\"'#=()-]{1,6}|pool|\\(1 row\\)", "north|other|hold|=[a |,;\"'#-]{1,4}"), 0..6),
+        rows in prop::collection::vec(("[a |,;\"'#=()\u{feff}-]{1,6}|pool|\\(1 row\\)", "north|other|hold|=[a |,;\"'#-]{1,4}"), 0..6),
         known in prop::sample::subsequence(vec!["north".to_owned(), "a".to_owned()], 0..=2),
     ) {
         let text = write_rows(&rows);

@@ -68,11 +68,25 @@ impl Columns {
         Some(self.positions.iter().map_while(|at| fields.get(*at).cloned()).collect())
     }
 
-    /// Whether the row has more fields than the header, and its pool comes before its key, so that it is still found.
-    pub(super) fn may_cut_key(&self, row: &str) -> bool {
-        (self.target + 1..self.positions.len()).contains(&self.key)
-            && self.separator != '\t'
-            && self.fields(row).is_ok_and(|fields| filled_width(&fields) > self.width)
+    /// Whether the row has more fields than the header, and these may have cut its key, moved its pool, or hidden a row.
+    pub(super) fn has_doubtful_surplus(&self, row: &str, pools: &BTreeSet<String>) -> bool {
+        let Ok(mut fields) = self.fields(row) else { return false };
+        let has_pool_at =
+            |fields: &[Cow<'_, str>], at: usize| fields.get(at).is_some_and(|it| is_target(it, pools));
+        if filled_width(&fields) <= self.width {
+            return false;
+        }
+        if self.separator != '\t' {
+            // An export without a last line break shares a line with the next export.
+            let has_second_row = self.separator != ' ' && has_pool_at(&fields, self.target + self.width - 1);
+            return has_second_row || (self.target + 1..self.positions.len()).contains(&self.key);
+        }
+        // The row is read as aligned, but an empty cell before a surplus one looks the same.
+        let at = self.positions[self.target];
+        let exported = has_pool_at(&fields, at).then(|| fields[at].clone());
+        fields.retain(|field| !field.is_empty());
+        let has_surplus = fields.get(self.positions.len()).is_some_and(|field| !field.starts_with("# "));
+        has_surplus || exported.is_some_and(|pool| fields.get(self.target) != Some(&pool))
     }
 
     /// Whether one line of a row with line breaks would be a row by itself, if its quotes were text.

@@ -116,8 +116,13 @@ pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Do
     })
 }
 
-/// A key after the pool loses its end if it has a separator outside of quotes, or if the file is cut off.
-pub(super) fn of_row(row: &Row<'_>, line: &Line<'_>, layout: &Layout) -> Option<Doubt> {
+/// The doubt about a row with surplus fields, or about a key at the end of a file that may be cut off.
+pub(super) fn of_row(
+    row: &Row<'_>,
+    line: &Line<'_>,
+    layout: &Layout,
+    pools: &BTreeSet<String>,
+) -> Option<Doubt> {
     let is_key_last = layout.header.as_ref().is_some_and(|header| header.key + 1 == header.names.len());
     if is_key_last && !line.has_end && line.text.ends_with(&*row.key) {
         let cause =
@@ -125,10 +130,12 @@ pub(super) fn of_row(row: &Row<'_>, line: &Line<'_>, layout: &Layout) -> Option<
         return Some(Doubt::new(row.line, cause, "end the file with a line break"));
     }
     let Syntax::Columns(columns) = &layout.syntax else { return None };
-    (row.line == line.number && columns.may_cut_key(&line.text)).then(|| {
-        let key = shown(row.key.as_bytes());
-        let cause = format!("the row has more fields than the header, and its key is read as `{key}`");
-        Doubt::new(row.line, cause, "put a key with a separator in double quotes, or name all columns")
+    (row.line == line.number && columns.has_doubtful_surplus(&line.text, pools)).then(|| {
+        let [key, target] = [&row.key, &row.target].map(|field| shown(field.as_bytes()));
+        let cause = format!("the row has more fields than the header, and is read as `{key}` with `{target}`");
+        let remedy = "give each row a line with the columns of the header, and put a cell with a separator in double \
+                      quotes";
+        Doubt::new(row.line, cause, remedy)
     })
 }
 

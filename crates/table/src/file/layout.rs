@@ -21,7 +21,7 @@ const TRIAL_ROWS_MAX: usize = 16;
 pub(super) const SAMPLE_LINES_MAX: usize = 2 * TRIAL_ROWS_MAX + ROW_LINES_MAX;
 /// The header that [`super::write_rows`] writes.
 pub(super) const OWN_HEADER: &str = "Key,Pool";
-const SEPARATORS: [char; 5] = [' ', '\t', ';', ',', '|'];
+pub(super) const SEPARATORS: [char; 5] = [' ', '\t', ';', ',', '|'];
 
 /// How the lines of a file become rows.
 pub(super) struct Layout {
@@ -156,7 +156,9 @@ impl Sample<'_> {
         let numbers = by_number.trial.numbers()?;
         // A sorted or filtered frame has gaps and any order. Ids have them, too, but rarely a 0.
         let first = *numbers.iter().min()?;
-        if first > 1 || (first == 1 && !are_consecutive(&numbers)) {
+        // Each of several joined exports counts from 1.
+        let counts_up = numbers.chunk_by(|_, next| *next != 1).all(|run| run[0] == 1 && are_consecutive(run));
+        if first > 0 && !counts_up {
             return None;
         }
         // A column after the pools usually has notes. Then the numbers are the keys.

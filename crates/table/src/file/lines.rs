@@ -7,7 +7,7 @@ use crate::{KEY_BYTES_MAX, TableProblem, shown};
 
 /// Longest line without its end, in bytes: two keys of which each byte is a quote.
 pub(super) const LINE_BYTES_MAX: usize = 4 * KEY_BYTES_MAX + 64;
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A line without its end.
 pub(super) struct Line<'t> {
@@ -107,6 +107,12 @@ impl Line<'_> {
         is_drawn && self.text.chars().filter(|c| is_stroke(*c) || *c == '=').count() >= 2
     }
 
+    /// Whether the line is a rule of a box, like `+---+---+`. The line below a title has no corner.
+    pub(super) fn is_border(&self) -> bool {
+        let is_corner = |c: char| matches!(c, '+' | '┌'..='┫' | '╒'..='╣' | '╭'..='╰');
+        self.text.trim_start().starts_with(is_corner) && self.is_rule()
+    }
+
     /// The number in a footer like `(3 rows)`, in any language, or `3 rows in set (0.01 sec)`.
     pub(super) fn footer_count(&self) -> Option<usize> {
         let text = self.text.trim_end().strip_suffix(')')?.trim_start();
@@ -132,7 +138,6 @@ fn text_of(line: &[u8], number: usize) -> Result<&str, String> {
     if line.len() > LINE_BYTES_MAX {
         return Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));
     }
-    let line = if number == 1 { line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line) } else { line };
     let text = std::str::from_utf8(line).map_err(|_| {
         let start = shown(line.trim_ascii());
         format!("`{start}` is not UTF-8 text; save the file as UTF-8")
@@ -140,5 +145,6 @@ fn text_of(line: &[u8], number: usize) -> Result<&str, String> {
     if text.contains('\0') {
         return Err("the line has a zero byte; save the file as UTF-8".to_owned());
     }
-    Ok(text)
+    // Each of several joined exports can begin with a mark.
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK))
 }

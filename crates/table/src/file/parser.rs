@@ -7,8 +7,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::columns::Columns;
 use super::drawn::Drawing;
 use super::fields::{Pair, UNCLOSED, closing_quote, named, pair};
-use super::header::is_target;
-use super::layout::{Layout, Syntax};
+use super::header::{Header, is_target};
+use super::layout::{Layout, SEPARATORS, Syntax};
 use super::lines::Line;
 use crate::{TableProblem, shown};
 
@@ -16,6 +16,7 @@ use crate::{TableProblem, shown};
 pub(super) const ROW_LINES_MAX: usize = 100;
 /// Longest such row, in bytes.
 const ROW_BYTES_MAX: usize = 64 << 10;
+const CUT_BOX: &str = "the box has no closing line, so rows may be missing; export the table again";
 
 /// A row, with the number of its first line.
 pub(super) struct Row<'t> {
@@ -32,6 +33,12 @@ pub(super) struct Parser<'l> {
     open: Option<OpenRow>,
     /// Number of rows since the last footer.
     rows: usize,
+    /// The text of the header's line.
+    header_text: String,
+    /// The number of the last line with a header or a row. 0 before the first one.
+    last_line: usize,
+    /// In a box, the number of borders until it is closed. The top of a further box makes it -1.
+    borders_due: Option<i8>,
 }
 
 struct OpenRow {
@@ -42,7 +49,15 @@ struct OpenRow {
 
 impl<'l> Parser<'l> {
     pub(super) fn new(layout: &'l Layout, pools: &'l BTreeSet<String>) -> Self {
-        Self { layout, pools, open: None, rows: 0 }
+        Self {
+            layout,
+            pools,
+            open: None,
+            rows: 0,
+            header_text: String::new(),
+            last_line: 0,
+            borders_due: None,
+        }
     }
 
     /// The row that ends with this line.
@@ -55,12 +70,15 @@ impl<'l> Parser<'l> {
         };
         let Some((key, target)) = pair.map_err(at_line)? else { return Ok(None) };
         self.rows += 1;
+        // A border above rows without a frame is no box.
+        self.borders_due = self.borders_due.filter(|_| self.has_frame());
+        self.note_cells(line, 1);
         Ok(Some(Row { line: first, key, target }))
     }
 
     /// Refuses a last line without an end if it may have been cut off: `pod-1` may be the start of `pod-12`.
     pub(super) fn check_end(&self, target: &str) -> Result<(), String> {
-        if matches!(&self.layout.syntax, Syntax::Drawn(drawing) if drawing.has_frame()) {
+        if self.has_frame() {
             return Ok(());
         }
         let longer = self.pools.range::<str, _>((Excluded(target), Unbounded)).next();
@@ -74,8 +92,11 @@ impl<'l> Parser<'l> {
         }
     }
 
-    /// Checks that the file does not end inside quotes.
+    /// Checks that the file does not end inside quotes or inside a box.
     pub(super) fn finish(self) -> Result<(), TableProblem> {
+        if self.borders_due.is_some_and(|due| due != 0) {
+            return Err(TableProblem::Line { line: self.last_line.max(1), problem: CUT_BOX.to_owned() });
+        }
         let problem = "a quote is not closed before the end of the file; close or remove it".to_owned();
         self.open.map_or(Ok(()), |open| Err(TableProblem::Line { line: open.line, problem }))
     }
@@ -83,15 +104,24 @@ impl<'l> Parser<'l> {
     fn begin_row<'t>(&mut self, line: &'t Line<'_>) -> Result<Option<Pair<'t>>, String> {
         let is_plain = line.text.as_bytes().first().is_some_and(u8::is_ascii_alphabetic) && line.number > 1;
         if !is_plain && (line.is_blank() || line.is_comment() || line.is_rule()) {
+            if line.is_border() {
+                let due = self.borders_due.map(|due| due.saturating_sub(1));
+                self.borders_due = if self.last_line == 0 { Some(1) } else { due };
+            }
             return Ok(None);
         }
-        if self.layout.header.as_ref().is_some_and(|header| line.number <= header.line) {
+        let header = self.layout.header.as_ref();
+        if let Some(header) = header.filter(|header| line.number <= header.line) {
+            if line.number == header.line {
+                self.header_text = line.text.to_string();
+                self.note_cells(line, 2);
+            }
             return Ok(None);
         }
         if !is_plain && let Some(count) = line.footer_count() {
             return self.check_count(count).map(|()| None);
         }
-        match &self.layout.syntax {
+        let pair = match &self.layout.syntax {
             Syntax::Pairs(separator) => pair(line.text.trim(), *separator).map(Some),
             Syntax::Drawn(drawing) => self.drawn_row(&line.text, drawing),
             Syntax::Columns(columns) => match columns.of_row(&line.text, self.pools) {
@@ -101,7 +131,53 @@ impl<'l> Parser<'l> {
                 }
                 pair => pair.map(Some),
             },
+        };
+        match (header, &pair) {
+            (Some(_), Ok(Some((_, target)))) if is_target(target, self.pools) => pair,
+            (Some(header), Ok(Some(_)) | Err(_)) if self.is_further_header(line, header)? => Ok(None),
+            _ => pair,
         }
+    }
+
+    /// Whether a line without a pool repeats the header, as in exports that `cat` has joined.
+    fn is_further_header(&mut self, line: &Line<'_>, header: &Header) -> Result<bool, String> {
+        fn words<'t>(text: &'t str, separators: &[char]) -> Vec<&'t str> {
+            text.split(separators).filter(|word| !word.is_empty()).collect()
+        }
+        let is_same = match &self.layout.syntax {
+            Syntax::Drawn(Drawing::Positions(_)) => line.text.trim_end() == self.header_text.trim_end(),
+            _ => words(&line.text, &[' ']) == words(&self.header_text, &[' ']),
+        };
+        if is_same {
+            if self.borders_due.is_some_and(|due| due >= 0) {
+                return Err(format!("above this header, {CUT_BOX}"));
+            }
+            self.note_cells(line, 2);
+            return Ok(true);
+        }
+        let found = words(&line.text, &SEPARATORS);
+        let has_word = |word: &&str| found.iter().any(|found| found.trim_matches('"') == *word);
+        let has_name = |at: usize| {
+            let name = words(&header.names[at], &SEPARATORS);
+            !name.is_empty() && name.iter().all(has_word)
+        };
+        if has_name(header.key) && has_name(header.target) {
+            return Err(format!(
+                "this header differs from that in line {}; join only exports with the same columns, as CSV",
+                header.line
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Records a header or a row, after which a box needs this number of borders.
+    fn note_cells(&mut self, line: &Line<'_>, borders: i8) {
+        self.last_line = line.number;
+        self.borders_due = self.borders_due.map(|_| borders);
+    }
+
+    fn has_frame(&self) -> bool {
+        matches!(&self.layout.syntax, Syntax::Drawn(drawing) if drawing.has_frame())
     }
 
     fn check_count(&mut self, count: usize) -> Result<(), String> {
