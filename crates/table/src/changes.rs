@@ -158,8 +158,13 @@ impl TableChanges {
             let rows = first.iter().map(|(_, row)| row);
             // Shards and ranges are few. Only they can have gaps that later changes close.
             if !pending.is_empty() || in_use.lookup() != Lookup::Key {
-                self.pending =
-                    rows.map(|row| (row.key.into(), first.target_of(row))).chain(pending).collect();
+                for row in rows {
+                    if self.pending.insert(row.key.into(), first.target_of(row)).is_some() {
+                        let problem = TableProblem::row(row.key, "the key has two rows; keep one of them");
+                        return Err(self.first_problem.insert(problem).clone());
+                    }
+                }
+                self.pending.extend(pending);
             } else {
                 let is_hold = |row: &Row<'_>| {
                     matches!(first.targets().get(usize::from(row.code)), Some(Target::Hold(_)))
@@ -330,13 +335,17 @@ mod tests {
 
     #[test]
     fn first_rows_with_a_duplicate_key_give_no_table_until_they_are_read_again() {
-        let mut follower = Follower { table: Table::new(Lookup::Key), changes: TableChanges::default() };
-        assert!(follower.read("a,north;a,south").is_err());
-        assert!(
-            follower.apply(false).is_err(),
-            "an empty table would send all keys to the pool for unlisted ones"
-        );
-        assert_eq!(follower.read("a,north"), Ok(1));
+        for lookup in
+            [Lookup::Key, Lookup::Order, Lookup::Shard(Sharding { count: 1, number: KeyNumber::Decimal })]
+        {
+            let mut follower = Follower { table: Table::new(lookup), changes: TableChanges::default() };
+            assert!(follower.read("0,north;0,south").is_err(), "{lookup:?}");
+            assert!(
+                follower.apply(false).is_err(),
+                "an empty table would send all keys to the pool for unlisted ones"
+            );
+            assert_eq!(follower.read("0,north"), Ok(1));
+        }
     }
 
     #[test]

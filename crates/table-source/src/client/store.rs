@@ -14,7 +14,7 @@ use ringway_backends::etcd::WriteError;
 use ringway_backends::{ClientTls, HttpConnection};
 use ringway_table::file::{Doubt, read_rows, read_rows_with_doubts, write_rows};
 use ringway_table::row_move::WriteOutcome;
-use ringway_table::{Version, shown};
+use ringway_table::{Target, Version, shown};
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};
 use crate::options::HttpUrl;
@@ -68,7 +68,7 @@ impl StoreRows {
         key: &str,
     ) -> Result<(Option<String>, Version), String> {
         let value = self.read_value(pools).await?;
-        let text = value.rows.iter().find(|(row, _)| row == key).map(|(_, text)| text.clone());
+        let text = position(&value.rows, key).map(|at| value.rows[at].1.clone());
         Ok((text, self.last.insert((value, pools.clone())).0.version))
     }
 
@@ -82,11 +82,7 @@ impl StoreRows {
         let Some((StoredValue { tag, mut rows, text: before, .. }, pools)) = last else {
             return Ok(WriteOutcome::Conflict);
         };
-        match (rows.iter().position(|(row, _)| row == key), text) {
-            (Some(at), Some(text)) => text.clone_into(&mut rows[at].1),
-            (Some(at), None) => drop(rows.remove(at)),
-            (None, text) => rows.extend(text.map(|text| (key.to_owned(), text.to_owned()))),
-        }
+        change_row(&mut rows, key, text);
         let body = rewrite(&before, &rows, &pools).map_err(|problem| WriteError {
             problem: format!("the value {} is not rewritten: {problem}", self.url.path),
             is_refused: true,
@@ -172,6 +168,30 @@ impl StoreRows {
     }
 }
 
+/// The row of a key. Among several rows, that of a move counts.
+fn position(rows: &[(String, String)], key: &str) -> Option<usize> {
+    (0..rows.len()).filter(|at| rows[*at].0 == key).min_by_key(|at| !is_move(&rows[*at].1))
+}
+
+fn is_move(text: &str) -> bool {
+    text.parse().ok().and_then(Target::into_move).is_some()
+}
+
+/// Writes or removes all rows of a key, of which a typed value can have several. A move changes only its own row, because
+/// only the operator knows which row is right.
+fn change_row(rows: &mut Vec<(String, String)>, key: &str, text: Option<&str>) {
+    let at = position(rows, key);
+    match (at, text) {
+        (Some(at), Some(text)) if is_move(text) || is_move(&rows[at].1) => text.clone_into(&mut rows[at].1),
+        _ => {
+            rows.retain(|(row, _)| row != key);
+            if let Some(text) = text {
+                rows.insert(at.unwrap_or(rows.len()), (key.to_owned(), text.to_owned()));
+            }
+        }
+    }
+}
+
 /// The text of a value that had the text `before`. A proxy that lacks a pool must not make its own reading that of all proxies.
 fn rewrite(before: &[u8], rows: &[(String, String)], pools: &BTreeSet<String>) -> Result<String, String> {
     let (text, mut doubt) = (write_rows(rows), None);
@@ -196,6 +216,27 @@ fn rewrite(before: &[u8], rows: &[(String, String)], pools: &BTreeSet<String>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remove_and_set_change_all_rows_of_a_key_and_a_move_only_its_own() {
+        for (before, text, after) in [
+            ("a,x;b,x;a,y;a,x", None, "b,x"),
+            ("b,x;a,x;c,x;a,y", Some("z"), "b,x;a,z;c,x"),
+            ("b,x", Some("z"), "b,x;a,z"),
+            ("a,x;a,y", Some("hold x z 5 m"), "a,hold x z 5 m;a,y"),
+            ("a,y;a,hold x z 5 m", Some("z"), "a,y;a,z"),
+        ] {
+            let rows = |text: &str| -> Vec<(String, String)> {
+                text.split(';')
+                    .filter_map(|row| row.split_once(','))
+                    .map(|(a, b)| (a.into(), b.into()))
+                    .collect()
+            };
+            let mut changed = rows(before);
+            change_row(&mut changed, "a", text);
+            assert_eq!(changed, rows(after), "{before}, {text:?}");
+        }
+    }
 
     #[test]
     fn proxy_that_lacks_a_pool_loses_no_row_when_it_rewrites_the_value() {
