@@ -151,6 +151,7 @@ pub(super) fn check_servers(
     let (servers, placement) = places;
     if let Source::List(list) = &settings.source {
         warn_of_own_address(parent, servers, network, list);
+        warn_of_unspecified_address(parent, servers, list);
     }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);
@@ -178,6 +179,18 @@ fn warn_of_own_address(parent: &Section<'_>, place: &str, network: &Network, lis
             .accepted("addresses of other processes")
             .because("requests for this server's keys would come back to the proxy, and fail")
             .remedy(format!("write the address of the server, or another one into `listen.{setting}`"));
+    }
+}
+
+/// Warns of an address like `0.0.0.0:80`, which is probably copied from a server's own settings.
+fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
+    let is_unspecified = |backend: &&ListedBackend| matches!(backend.address, BackendAddress::Ip(address) if address.ip().to_canonical().is_unspecified());
+    if let Some(ListedBackend { id, address, .. }) = list.iter().find(is_unspecified) {
+        parent
+            .warn_in(place, "list", format!("the address `{address}` of `{id}` names no host"))
+            .accepted("the address of the server's host")
+            .because("each proxy sends the requests for this server's keys to its own host")
+            .remedy("write `127.0.0.1` if the server runs beside the proxy");
     }
 }
 
