@@ -255,6 +255,21 @@ async fn primary_with_a_full_disk_is_replaced() {
     assert_eq!(cluster.request(1, Method::GET, "old", "").await.status, StatusCode::OK);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unwritten_entries_count_against_the_free_space() {
+    let cluster = Cluster::start(3, 3).await;
+    let follower = &cluster.slots[1];
+    follower.store.spare_bytes.store(1_000, Ordering::Relaxed);
+    follower.store.hangs.store(true, Ordering::Relaxed);
+    let put = cluster.request(0, Method::PUT, "a", &"x".repeat(2_000)).await;
+    assert!(put.status.is_success(), "{put:?}");
+    let impaired = follower.owner_handle().impaired();
+    wait_until("the disk counts as full", async || {
+        *impaired.borrow() == Some(ringway_control::Impairment::DiskFull)
+    })
+    .await;
+}
+
 /// Stores values of 1 MiB under `count` keys at the same time, as a router does.
 async fn upload(cluster: &Cluster, count: usize) -> Vec<WholeResponse> {
     let (addr, value) = (cluster.addr(0), Bytes::from(vec![b'x'; 1 << 20]));

@@ -36,6 +36,8 @@ pub(crate) struct MemoryStore {
     pub(crate) is_full: Arc<AtomicBool>,
     /// The disk becomes full at this frame of a copy, counted from 1; 0: never.
     pub(crate) full_at_frame: Arc<AtomicUsize>,
+    /// The disk has space for this many unwritten bytes; 0: for any number.
+    pub(crate) spare_bytes: AtomicU64,
     /// Batches are neither written nor reported.
     pub(crate) hangs: AtomicBool,
     /// The present and the highest number of simultaneous large copies.
@@ -354,6 +356,10 @@ impl ReplicaStore for MemoryStore {
 
     fn has_room(&self) -> bool {
         !self.is_full.load(Ordering::Relaxed)
+    }
+
+    fn has_room_after(&self, unwritten_bytes: u64) -> bool {
+        self.has_room() && !(1..unwritten_bytes).contains(&self.spare_bytes.load(Ordering::Relaxed))
     }
 
     async fn export(&self, partition: Partition) -> Result<MemoryExport, StoreError> {

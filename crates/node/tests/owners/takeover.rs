@@ -55,6 +55,29 @@ async fn takeover_keeps_acknowledged_writes_and_the_old_primary_catches_up() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_loses_the_lead_again_and_again_counts_as_flapping() {
+    let cluster = Cluster::with_short_lease(3, 3).await;
+    cluster.set_desired_placement(&(0..PARTITIONS).map(|p| (Partition(p), vec![0, 1, 2])).collect());
+    let first = &cluster.slots[0];
+    let leads = || cluster.claim(Partition(0)).primary() == Some(&first.owner);
+    let impaired = first.owner_handle().impaired();
+    let is_flapping = || *impaired.borrow() == Some(Impairment::LinkFlaps);
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], ringway_testkit::ports::free_port()));
+    // Two losses are enough, unless a busy machine keeps the node from serving between them.
+    for _ in 0..8 {
+        cluster.redirect_peers_of(0, closed);
+        wait_until("another node leads", async || !leads()).await;
+        cluster.redirect_peers_of(0, first.owner_handle().peer_addr());
+        wait_until("the node leads again, or flaps", async || leads() || is_flapping()).await;
+        if is_flapping() {
+            return;
+        }
+        cluster.request(0, Method::PUT, "a", "x").await;
+    }
+    panic!("the node has lost the lead 8 times, and does not count as flapping");
+}
+
 /// The restarted node would otherwise be primary again at once, because the claims name it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_keeps_crashing_does_not_lead_after_a_restart() {

@@ -386,6 +386,27 @@ fn primary_that_is_silent_only_on_the_direct_path_is_bypassed_for_a_while() {
     });
 }
 
+#[test]
+fn fast_detour_spares_later_requests_the_wait_for_a_silent_primary() {
+    run(async {
+        let (primary, other) = (FakeNode::start(vec![Act::Hang; 10]).await, FakeNode::start([]).await);
+        let mut options = options();
+        options.upstream.head_timeout = Duration::from_secs(60);
+        let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (other.addr, Alive)]).router(options);
+        // One detour is enough, unless a busy machine makes it slow.
+        for direct in 0..10 {
+            let mut response = std::pin::pin!(call(&router, put("value")));
+            tokio::select! {
+                biased;
+                () = eventually(|| primary.requests().len() > direct) => skip(Duration::from_secs(4)).await,
+                (status, _) = &mut response => return assert_eq!((status, primary.requests().len()), (200, direct)),
+            }
+            assert_eq!(response.await.0, 200);
+        }
+        panic!("each of 10 requests has waited for the silent primary");
+    });
+}
+
 /// The connection of the first write stays open and silent. Only new connections show that the primary is out of reach.
 #[test]
 fn write_on_a_hanging_connection_to_the_primary_is_relayed_by_another_node() {

@@ -731,6 +731,43 @@ fn idle_timeout_closes_pooled_connections_even_without_new_requests() {
 }
 
 #[test]
+fn backend_gets_the_requests_of_a_hold_a_few_at_a_time() {
+    const HELD: usize = 100;
+    const SLOTS: usize = ringway_route::hold::RELEASE_SLOTS;
+    run(async {
+        let node = FakeNode::start(vec![Act::Hang; HELD + 1]).await;
+        let cluster = Cluster::derived(&[]);
+        cluster.ready.store(false, Ordering::Relaxed);
+        let mut options = options();
+        options.headers.plain_backends = true;
+        (options.hold.time, options.upstream.total_timeout) =
+            (Duration::from_secs(600), Duration::from_secs(900));
+        let router = cluster.router(options);
+        let held = || router.core().dispatcher.hold_capacity.lock().unwrap().requests();
+        let later = async {
+            // The others wait for a slot twice as long as they have come after the first request.
+            eventually(|| held() == 1).await;
+            skip(Duration::from_secs(100)).await;
+            join_all((0..HELD).map(|_| call(&router, get()))).await
+        };
+        let release = async {
+            eventually(|| held() == HELD + 1).await;
+            cluster.ready.store(true, Ordering::Relaxed);
+            cluster.publish(map(Ownership::Derived, 0, &[(node.addr, Alive)]));
+            eventually(|| node.requests().len() >= SLOTS).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        };
+        tokio::select! {
+            response = call(&router, get()) => panic!("the backend does not respond, but: {response:?}"),
+            responses = later => panic!("the backend does not respond, but: {responses:?}"),
+            () = release => {}
+        }
+        let sent = node.requests().len();
+        assert!(sent <= SLOTS + 1, "{sent} requests are open at once");
+    });
+}
+
+#[test]
 fn held_requests_share_few_connections_to_a_node_that_has_recovered() {
     const HELD: usize = 400;
     run(async {
