@@ -301,6 +301,8 @@ fn node_leaves_a_derived_cluster_by_drain_or_after_its_death_by_evict() {
     cluster.node("n2").process.kill();
     eventually("the eviction", || run(&["evict", "n2", "--admin", &admin]).status.success().then_some(()));
     wait_for_owners(&["n1"]);
+    let printed = refused(&["drain", "n1", "--admin", &admin]);
+    assert!(printed.contains("too_few_nodes"), "the last node must stay: {printed}");
     eventually("all writes", || {
         (0..30).all(|key| client.put(&format!("{url}/kv/k{key}"), b"v").status < 300).then_some(())
     });

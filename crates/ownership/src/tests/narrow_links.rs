@@ -39,6 +39,33 @@ fn large_entry_is_sent_once_to_each_owner_and_again_only_if_it_is_lost() {
     }
 }
 
+/// Each append behind a lost one causes a report of the gap.
+#[test]
+fn further_reports_of_one_gap_cause_no_further_repeat_of_a_large_entry() {
+    let mut world = World::serving(3);
+    let write = world.send(1, 1, &"a".repeat(500_000));
+    let (mut sent, mut reports) = (0, 0);
+    for _ in 0..8_000 {
+        for (at, envelope) in std::mem::take(&mut world.wire) {
+            let copies = match &envelope.message {
+                Message::Append { entries, .. } if !entries.is_empty() => {
+                    sent += 1;
+                    usize::from(sent > 2)
+                }
+                Message::AppendReply { result: message::AppendResult::Gap { .. }, .. } => {
+                    reports += 1;
+                    5
+                }
+                _ => 1,
+            };
+            world.wire.extend(std::iter::repeat_n((at, envelope), copies));
+        }
+        world.run(HOP);
+    }
+    assert!(matches!(world.outcome(1, write), Some(WriteOutcome::Applied { .. })));
+    assert_eq!((reports, sent), (2, 4), "each owner reports its gap, and gets the entry once more");
+}
+
 #[test]
 fn takeover_counts_as_one_loss_of_the_lead() {
     let mut world = World::serving(3);

@@ -370,6 +370,8 @@ fn primary_that_is_silent_only_on_the_direct_path_is_bypassed_for_a_while() {
         let (primary, other) = (FakeNode::start([Act::Hang]).await, FakeNode::start([]).await);
         let mut options = options();
         options.upstream.head_timeout = Duration::from_secs(60);
+        // The timeout of the attempt would cause a detour, too.
+        options.upstream.total_timeout = options.upstream.head_timeout;
         let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (other.addr, Alive)]).router(options);
         let (response, ()) = tokio::join!(call(&router, put("value")), async {
             eventually(|| !primary.requests().is_empty()).await;
