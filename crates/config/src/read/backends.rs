@@ -184,7 +184,10 @@ fn warn_of_own_address(parent: &Section<'_>, place: &str, network: &Network, lis
 
 /// Warns of an address like `0.0.0.0:80`, which is probably copied from a server's own settings.
 fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
-    let is_unspecified = |backend: &&ListedBackend| matches!(backend.address, BackendAddress::Ip(address) if address.ip().to_canonical().is_unspecified());
+    let is_unspecified = |backend: &&ListedBackend| match backend.address {
+        BackendAddress::Ip(address) => address.ip().to_canonical().is_unspecified(),
+        BackendAddress::Host(..) => false,
+    };
     if let Some(ListedBackend { id, address, .. }) = list.iter().find(is_unspecified) {
         parent
             .warn_in(place, "list", format!("the address `{address}` of `{id}` names no host"))

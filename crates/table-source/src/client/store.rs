@@ -177,8 +177,8 @@ fn is_move(text: &str) -> bool {
     text.parse().ok().and_then(Target::into_move).is_some()
 }
 
-/// Writes or removes all rows of a key, of which a typed value can have several. A move changes only its own row, because
-/// only the operator knows which row is right.
+/// Writes or removes all rows of a key, of which a typed value can have several. A move changes only its own row,
+/// because only the operator knows which row is right.
 fn change_row(rows: &mut Vec<(String, String)>, key: &str, text: Option<&str>) {
     let at = position(rows, key);
     match (at, text) {

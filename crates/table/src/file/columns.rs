@@ -68,7 +68,7 @@ impl Columns {
         Some(self.positions.iter().map_while(|at| fields.get(*at).cloned()).collect())
     }
 
-    /// Whether the row has more fields than the header, and these may have cut its key, moved its pool, or hidden a row.
+    /// Whether fields beyond those of the header may have cut the row's key, moved its pool, or hidden a row.
     pub(super) fn has_doubtful_surplus(&self, row: &str, pools: &BTreeSet<String>) -> bool {
         let Ok(mut fields) = self.fields(row) else { return false };
         let has_pool_at =
