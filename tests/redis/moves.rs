@@ -338,6 +338,17 @@ fn returning_server_gets_the_present_functions_and_each_proxy_waits_for_the_move
 }
 
 #[test]
+fn function_that_was_deleted_does_not_return_with_a_former_server() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let load = "FUNCTION LOAD \"#!lua name=old\nredis.register_function('f', function() return 1 end)\"";
+    assert_eq!(servers[1].client().call(load), "old");
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.begin_move(&config(&servers, "", PATIENT));
+    proxy.finish_move();
+    assert_has(&servers[1].client().call("FCALL f 0"), "Function not found");
+}
+
+#[test]
 fn script_without_keys_finds_its_group_while_a_move_changes_the_groups() {
     let servers = three_servers();
     let proxy = RedisProxy::start(&config(&servers[..1], "", PATIENT));

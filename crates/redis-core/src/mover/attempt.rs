@@ -119,7 +119,7 @@ impl Attempt {
         self.check(io, scene, servers)?;
         let context = Context {
             plan: scene.plan,
-            is_target_new: !scene.plan.is_in_both_layouts(scene.state.target()),
+            is_target_new: scene.plan.is_target_new(scene.state),
             pair: scene.plan.pair_of(scene.state),
             settings: scene.settings,
             servers,

@@ -45,7 +45,7 @@ pub(super) enum Side {
 pub(super) struct Context<'a> {
     pub(super) plan: &'a Plan,
     pub(super) pair: Pair,
-    /// The target has not got the clients' commands, so its functions may be outdated.
+    /// The target has not got the clients' commands, so its functions may be outdated, or deleted ones.
     pub(super) is_target_new: bool,
     pub(super) settings: &'a Settings,
     pub(super) servers: [&'a Watcher; 2],
@@ -244,12 +244,15 @@ impl Copier {
                 ];
                 let [of_source, of_target] =
                     reports.map(|report| report.and_then(|it| it.libraries.as_ref()));
-                let of_target = of_target.filter(|_| !context.is_target_new);
                 let is_missing =
                     |name: &String| name != LIBRARY && of_target.is_none_or(|it| !it.contains(name));
+                let is_doubtful = context.is_target_new
+                    && of_target.is_some_and(|it| it.iter().any(|name| name != LIBRARY));
                 let has_search = context.servers[0].has_module("search");
                 commands.push(match side {
-                    Side::Source if of_source.is_some_and(|names| names.iter().any(is_missing)) => {
+                    Side::Source
+                        if of_source.is_some_and(|names| is_doubtful || names.iter().any(is_missing)) =>
+                    {
                         write::command(["FUNCTION", "DUMP"])
                     }
                     Side::Source => write::command(["HELLO"]),
@@ -266,8 +269,9 @@ impl Copier {
                 let events = of_source.filter(|events| !events.is_empty() && of_target == Some(""));
                 let set =
                     events.map(|events| write::command(["CONFIG", "SET", "notify-keyspace-events", events]));
+                let policy: &[u8] = if context.is_target_new { b"FLUSH" } else { b"REPLACE" };
                 let restore =
-                    || write::command([b"FUNCTION".as_slice(), b"RESTORE", &self.functions, b"REPLACE"]);
+                    || write::command([b"FUNCTION".as_slice(), b"RESTORE", &self.functions, policy]);
                 (Side::Target, set.into_iter().chain((!self.functions.is_empty()).then(restore)).collect())
             }
             Operation::CompareFunctions => (

@@ -57,8 +57,13 @@ impl Plan {
         self.kind == Kind::Layouts && self.positions.iter().all(|servers| servers.len() == 1)
     }
 
-    pub(super) fn is_in_both_layouts(&self, server: &str) -> bool {
-        self.placements.iter().all(|placement| placement.layout.servers.contains_key(server))
+    /// Whether the target joins the pool, and has got no keys so far.
+    pub(super) fn is_target_new(&self, state: &Move) -> bool {
+        let pair = self.pair_of(state);
+        !state.is_reversed
+            && state.boundary == 0
+            && !self.positions[0].contains(&pair[1])
+            && self.pairs.range(..pair).all(|earlier| earlier[1] != pair[1])
     }
 
     /// The state at the start. `None` if no key changes its server.
