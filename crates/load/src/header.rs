@@ -20,7 +20,8 @@ pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// The usual places of credentials in a command. The one group that takes part in a match is the secret.
 static CREDENTIALS: LazyLock<Regex> = LazyLock::new(|| {
-    let word = r#"((?:"[^"]*"|'[^']*'|[^\s"'`;&|])+)"#;
+    // A quote after the start of a secret may close an earlier one, as in `'http://host/?token=x'`.
+    let word = r#"("[^"\s][^"]*"|'[^'\s][^']*'|[^\s"'`;&|]+(?:["'][^\s"'`;&|]+)*)"#;
     let name = r"(?i:password|passwd|pass|secret|token|api[-_]?key|auth|bearer)";
     let after_colon = format!(r#"(?:"[^":]*:([^"]+)"|'[^':]*:([^']+)'|[^\s:]*:{word})"#);
     let login = r"://[^\s:/@]*:([^\s/]+)@";
@@ -166,6 +167,11 @@ mod tests {
     #[test]
     fn credentials_of_a_command_are_hidden_in_it_and_in_its_output() {
         for (command, shown) in [
+            (
+                "curl 'h?token=PW' -H 'X-Key: PW' && echo 'a'",
+                "curl 'h?token=(hidden)' -H 'X-Key:(hidden)' && echo 'a'",
+            ),
+            ("curl \"h?token=\" -H \"X-Key: PW\"", "curl \"h?token=\" -H \"X-Key:(hidden)\""),
             ("curl -u me:PW h", "curl -u me:(hidden) h"),
             ("curl -fsSu 'me:PW x' h", "curl -fsSu 'me:(hidden)' h"),
             ("curl -ume:'PW'; ls", "curl -ume:(hidden); ls"),
