@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use super::{Group, Proxy, assert_has, words};
+use super::{Companion, Group, Proxy, assert_has, words};
 use crate::redis::client::RedisClient;
 use crate::support::{Client, Process, eventually, free_port, refused, ringway, run, run_json, run_ok};
 
@@ -44,6 +44,23 @@ fn server_without_its_companion_keeps_its_keys_until_it_is_evicted() {
     assert_eq!(proxy.wait_for_list("s1 s2"), digest);
     second.process.as_ref().unwrap().signal("HUP");
     second.stop();
+}
+
+#[test]
+fn order_that_no_companion_would_store_is_refused() {
+    let group = Group::new();
+    let mut companions = [1, 2].map(|number| group.companion(number, "web"));
+    let _servers = companions.each_ref().map(|it| TcpListener::bind(("127.0.0.1", it.port)).unwrap());
+    companions.iter_mut().for_each(|companion| companion.start(&group));
+    let proxy = group.proxy("p1", POOL);
+    let digest = proxy.wait_for_list("s1 s2");
+    companions.iter_mut().for_each(Companion::kill);
+    proxy.wait_for_status("no companion responds");
+    for order in ["drain s2", "plan --weight s2=3 --commit"] {
+        let line = format!("{order} --admin {}", proxy.admin);
+        assert_has(&refused(&line.split(' ').collect::<Vec<_>>()), "reaches no companion");
+    }
+    assert_eq!(proxy.wait_for_list("s1 s2"), digest);
 }
 
 #[test]

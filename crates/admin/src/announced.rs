@@ -8,6 +8,7 @@ use ringway_control::{ClusterView, OrderPhase};
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_topology::{Health, Map, NodeEntry, Phase};
 
+use crate::answer::AdminRefusal;
 use crate::api::{CompanionView, MapView};
 use crate::routes::AdminPage;
 use crate::{AdminState, pools, text};
@@ -26,6 +27,18 @@ pub(super) fn pool_for(process: &Arc<AdminState>, page: &AdminPage<'_>) -> Optio
         return None;
     }
     pools::awake(process).into_iter().find(|(_, pool)| is_meant(&pool.sources.view())).map(|(name, _)| name)
+}
+
+/// Only companions store orders. An order that reaches none would move keys at this proxy alone, until its restart.
+pub(super) fn require_companion(view: &ClusterView) -> Result<(), AdminRefusal> {
+    match &view.servers {
+        Some(all) if !all.iter().any(AnnouncedServer::has_companion) => Err(AdminRefusal::conflict(
+            "no_companion",
+            "this proxy reaches no companion of the pool, so none would store the order",
+            "give the order at another proxy, start a companion, or let UDP and TCP pass to their `--listen`",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// An announced server that the map lacks: it is evicted, or waits for a commit.

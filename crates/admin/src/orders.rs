@@ -76,13 +76,14 @@ pub(super) async fn order(
 /// Spreads an order, which must already have been checked.
 ///
 /// # Errors
-/// The backends come from a list, so there are no members.
+/// The backends come from a list, so there are no members. Or no companion would store the order.
 pub(super) async fn spread_order(
     sources: &AdminSources,
     map: &Map,
     order: Order,
     action: &str,
 ) -> Result<OrderView, AdminRefusal> {
+    announced::require_companion(&sources.view())?;
     let Order { node, phase, weight, by, .. } = &order;
     tracing::info!(%node, %phase, ?weight, by, "admin command: {action}");
     let view = OrderView {

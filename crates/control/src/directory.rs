@@ -8,7 +8,7 @@ use crate::records::{
     BINDING_KEY_PREFIX, BindingRecord, CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord,
     ENDED_KEY_PREFIX, EndedRecord, Impairment, KEPT_KEY_PREFIX, KeptKeys, MEMBER_KEY_PREFIX, MemberRecord,
     NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, Record,
-    RecordProblem, ReplicaOrder, SERVER_KEY_PREFIX, ServerRecord,
+    RecordProblem, ReplicaOrder, SERVER_KEY_PREFIX, ServerRecord, WEIGHT_KEY_PREFIX,
 };
 
 /// The decoded records, ascending by id. Claims, starts, the bootstrap record and the keyring are stored elsewhere.
@@ -23,6 +23,7 @@ pub(crate) struct Directory {
     conditions: BoundedMap<NodeId, ConditionRecord>,
     causes: BoundedMap<NodeId, ConditionRecord>,
     servers: BoundedMap<NodeId, ServerRecord>,
+    server_weights: BoundedMap<NodeId, Option<Weight>>,
     pause: Option<Pause>,
     replicas: Option<ReplicaOrder>,
 }
@@ -78,6 +79,7 @@ impl Directory {
             conditions: BoundedMap::new(nodes_max),
             causes: BoundedMap::new(nodes_max),
             servers: BoundedMap::new(nodes_max),
+            server_weights: BoundedMap::new(nodes_max),
             pause: None,
             replicas: None,
         }
@@ -122,6 +124,11 @@ impl Directory {
         if let Some(id) = key.strip_prefix(SERVER_KEY_PREFIX) {
             let record = ServerRecord::decode(value)?;
             let changed = self.servers.put(check_id(&record.server.id, id)?, record)?;
+            return Ok(if changed { Change::Server } else { Change::Nothing });
+        }
+        if let Some(id) = key.strip_prefix(WEIGHT_KEY_PREFIX) {
+            let order = Order::decode(value)?;
+            let changed = self.server_weights.put(check_id(&order.node, id)?, order.weight)?;
             return Ok(if changed { Change::Server } else { Change::Nothing });
         }
         if let Some(id) = key.strip_prefix(ENDED_KEY_PREFIX) {
@@ -195,6 +202,11 @@ impl Directory {
         self.servers.entries.values()
     }
 
+    /// The committed weight of an announced server.
+    pub(crate) fn server_weight(&self, id: &NodeId) -> Option<Weight> {
+        *self.server_weights.entries.get(id)?
+    }
+
     /// Whether one node can take the keys of another. In a group of companions, both must announce the same pool.
     pub(crate) fn are_in_one_pool(&self, one: &NodeId, other: &NodeId) -> bool {
         let pool = |id| self.servers.entries.get(id).map(|record| &record.server.pool);
@@ -246,7 +258,7 @@ impl Directory {
         let nodes =
             self.nodes.rejected + self.bindings.rejected + self.conditions.rejected + self.causes.rejected;
         let nodes = nodes + self.orders.rejected + self.ended.rejected + self.servers.rejected;
-        nodes + self.members.rejected + self.keys_on_disk.rejected
+        nodes + self.server_weights.rejected + self.members.rejected + self.keys_on_disk.rejected
     }
 
     /// A member's record about itself, if it is of this `generation`.

@@ -67,7 +67,7 @@ pub struct AnnouncedServer {
     pub record: ServerRecord,
     /// The last order about it.
     pub order: Option<Order>,
-    /// Gossip's verdict on its companion. `None`: this member has never met it, or has forgotten it.
+    /// Gossip's verdict on its companion. `None`: this member has never met it, has forgotten it, or is cut off.
     pub companion: Option<State>,
     /// Its companion has started with another address, and has not announced that yet.
     pub has_moved: bool,

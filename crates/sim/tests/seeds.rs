@@ -34,7 +34,15 @@ const SHORT: [(&str, u64, &[&str]); 7] = [
     (
         "announce",
         100,
-        &["split", "restart of everything", "lost directory", "other address", "eviction seen"],
+        &[
+            "split",
+            "restart of everything",
+            "lost directory",
+            "other address",
+            "pause",
+            "weight",
+            "eviction seen",
+        ],
     ),
 ];
 

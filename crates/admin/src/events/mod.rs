@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringway_backends::{BackendEvent, Backends};
 use ringway_control::ownership::{Event, MovePhase};
-use ringway_control::{ClusterView, Order, PlaneEvent};
+use ringway_control::{ClusterView, Order, OrderPhase, PlaneEvent};
 use ringway_member::Member;
 use ringway_node::OwnerHandle;
 use serde::{Deserialize, Serialize};
@@ -166,8 +166,19 @@ async fn log_orders(mut views: watch::Receiver<Arc<ClusterView>>, log: EventLog)
         let view = Arc::clone(&views.borrow_and_update());
         let orders = &view.ownership.orders;
         let new = orders.iter().filter(|order| known.as_ref().is_some_and(|known| !known.contains(order)));
-        for (kind, subject, text) in new.filter_map(|order| plane_event(&PlaneEvent::Ordered(order.clone())))
-        {
+        let describe = |order: &Order| {
+            let former = known.iter().flatten().find(|known| known.node == order.node);
+            match order.weight.filter(|_| former.map_or(OrderPhase::Active, |it| it.phase) == order.phase) {
+                // `by` belongs to the phase.
+                Some(weight) => {
+                    let text =
+                        format!("{} was set to weight {} by an admin command", order.node, weight.get());
+                    Some(("ordered", order.node.to_string(), text))
+                }
+                None => plane_event(&PlaneEvent::Ordered(order.clone())),
+            }
+        };
+        for (kind, subject, text) in new.filter_map(describe) {
             log.add(kind, subject, text);
         }
         known = view.readiness.is_ready().then(|| orders.clone());

@@ -8,13 +8,16 @@ use ringway_gossip::State;
 use ringway_topology::NodeId;
 
 use super::Plane;
-use crate::records::{Announcement, MemberKind, Order, OrderPhase, Record, ServerRecord};
+use crate::records::{Announcement, MemberKind, Order, OrderPhase, Record, ServerRecord, WEIGHT_KEY_PREFIX};
 use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, STORE};
 
 /// [`Order::by`] of the order that ends one of [`BY_LEAVE`] or [`BY_ABSENCE`].
 const BY_RETURN: &str = "its return";
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
 const PROBE_TIME: Duration = Duration::from_secs(2);
+/// A member that counts an absence looks at it this often. A longer gap shows that its own process was paused.
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+const COUNT_GAP_MAX: Duration = Duration::from_secs(3);
 /// The versions of operators' orders are multiples of this, and an automatic order adds 1 to the version that it replaces.
 /// So automatic orders never outrank an operator's order that their senders have not seen.
 const OPERATORS_VERSION_STEP: u64 = 1 << 32;
@@ -43,6 +46,7 @@ pub(super) struct Companion {
     is_leaving: bool,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
     absent_since: BTreeMap<NodeId, Duration>,
+    counted_at: Duration,
     /// Whether members or records have changed.
     pub(super) is_stale: bool,
     pub(super) due: Option<Duration>,
@@ -52,10 +56,16 @@ impl Plane {
     /// All announced servers, ascending by name. `None` in a storage cluster.
     pub(super) fn announced_servers(&self) -> Option<Vec<AnnouncedServer>> {
         servers::is_group(&self.settings).then(|| {
+            // Gossip needs a minute for its verdicts if no probe succeeds.
+            let is_cut_off = self.kind == MemberKind::Router && self.gossip.isolated_since().is_some();
             let server = |record: &ServerRecord| AnnouncedServer {
                 record: record.clone(),
-                order: self.directory.order_by_name(&record.server.id).cloned(),
-                companion: self.gossip.member(record.server.id.as_str()).map(|member| member.state),
+                order: self.order_about(&record.server.id),
+                companion: self
+                    .gossip
+                    .member(record.server.id.as_str())
+                    .map(|member| member.state)
+                    .filter(|state| !is_cut_off || matches!(state, State::Dead | State::Left)),
                 has_moved: self
                     .directory
                     .node(&record.server.id)
@@ -66,6 +76,13 @@ impl Plane {
             servers::settle_addresses(&mut all);
             all
         })
+    }
+
+    /// The ordered phase and the committed weight of a server, as one order.
+    fn order_about(&self, id: &NodeId) -> Option<Order> {
+        let (order, weight) = (self.directory.order_by_name(id), self.directory.server_weight(id));
+        let (phase, by) = order.map_or((OrderPhase::Active, ""), |order| (order.phase, &order.by));
+        (order.is_some() || weight.is_some()).then(|| Order { weight, ..phase_order(id.clone(), phase, by) })
     }
 
     pub(super) fn handle_companion_command(&mut self, now: Duration, command: CompanionCommand) {
@@ -93,8 +110,19 @@ impl Plane {
 
     /// Spreads an operator's order about a node or a server.
     pub(super) fn spread_operators_order(&mut self, now: Duration, order: &Order) {
-        let step = if servers::is_group(&self.settings) { OPERATORS_VERSION_STEP } else { 1 };
-        self.spread_order_in_steps(now, order.key(), order.encode(), step);
+        if !servers::is_group(&self.settings) {
+            return self.spread_order(now, order.key(), order.encode());
+        }
+        let known = self.order_about(&order.node);
+        let (phase, weight) = known.map_or((OrderPhase::Active, None), |known| (known.phase, known.weight));
+        // The unchanged part of an order would undo a change that this member has not seen.
+        if order.weight != weight && order.weight.is_some() {
+            self.spread_order(now, format!("{WEIGHT_KEY_PREFIX}{}", order.node), order.encode());
+        }
+        if order.phase != phase {
+            let order = phase_order(order.node.clone(), order.phase, &order.by);
+            self.spread_order_in_steps(now, order.key(), order.encode(), OPERATORS_VERSION_STEP);
+        }
     }
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
@@ -129,7 +157,10 @@ impl Plane {
 
     /// Both sides of a split network must not evict each other, so time counts only while a majority is present.
     fn evict_absent_servers(&mut self, now: Duration, all: &[AnnouncedServer]) {
-        let before = std::mem::take(&mut self.companion.absent_since);
+        let mut before = std::mem::take(&mut self.companion.absent_since);
+        if now > std::mem::replace(&mut self.companion.counted_at, now) + COUNT_GAP_MAX {
+            before.clear();
+        }
         self.companion.due = None;
         let expected = || all.iter().filter(|server| server.is_listed());
         if 2 * expected().filter(|server| server.companion == Some(State::Alive)).count()
@@ -138,6 +169,9 @@ impl Plane {
             return;
         }
         let round_time = PROBE_TIME * expected().count() as u32;
+        // A member whose own probes fail may be cut off, and then finds that out more slowly.
+        let has_doubt =
+            self.gossip.health() > 0 || expected().any(|server| server.companion == Some(State::Suspect));
         for server in all.iter().filter(|server| server.is_listed() && !server.has_companion()) {
             let Some(evict_after) = server.record.server.evict_after else { continue };
             // An empty list changes nothing in a running proxy, and a new one would have no list.
@@ -154,9 +188,9 @@ impl Plane {
             // An operator's drain must outlast the server's return.
             let is_drained =
                 server.order.as_ref().is_some_and(|it| it.phase == OrderPhase::Leaving && it.by != BY_LEAVE);
-            if end > now {
+            if end > now || has_doubt {
                 self.companion.absent_since.insert(server.id().clone(), since);
-                self.companion.due = Some(self.companion.due.map_or(end, |due| due.min(end)));
+                self.companion.due = Some(now + COUNT_INTERVAL);
             } else {
                 let by = if is_drained { "--evict-after, after a drain" } else { BY_ABSENCE };
                 self.order_server(now, server.id().clone(), OrderPhase::Evicted, by);
@@ -165,8 +199,11 @@ impl Plane {
     }
 
     fn order_server(&mut self, now: Duration, node: NodeId, phase: OrderPhase, by: &str) {
-        let weight = self.directory.order_by_name(&node).and_then(|order| order.weight);
-        let order = Order { node, store: STORE, phase, weight, by: by.to_owned() };
+        let order = phase_order(node, phase, by);
         self.spread_order(now, order.key(), order.encode());
     }
+}
+
+fn phase_order(node: NodeId, phase: OrderPhase, by: &str) -> Order {
+    Order { node, store: STORE, phase, weight: None, by: by.to_owned() }
 }

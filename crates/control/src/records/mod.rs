@@ -16,6 +16,7 @@
 //! | `condition/<id>` | [`ConditionRecord`]: whether a node's disk is full, slow or failing | the primaries | no |
 //! | `start/<id>` | [`StartRecord`]: the latest start of a store | its node, to detect an older copy | yes |
 //! | `server/<id>` | [`ServerRecord`]: an ordinary server that a companion announces | proxies | yes |
+//! | `weight/<id>` | [`Order`]: the committed weight of such a server | proxies | yes |
 //! | `keyring` | the encryption keys of the cluster: see [`keyring`] | members with a key | no |
 //! | `keyring/<id>` | [`KeptKeys`]: the marks of the keys that a member has on disk | orders about the keys | no |
 //!
@@ -54,7 +55,7 @@ pub use keyring::{KEPT_KEY_PREFIX, KEYRING_KEY, KeptKeys};
 pub use orders::{
     BY_TEXT_BYTES_MAX, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, ReplicaOrder,
 };
-pub use server::{Announcement, SERVER_KEY_PREFIX, ServerRecord};
+pub use server::{Announcement, SERVER_KEY_PREFIX, ServerRecord, WEIGHT_KEY_PREFIX};
 pub use start::{Nonce, START_KEY_PREFIX, StartRecord};
 
 /// The prefix of the keys of node records.
@@ -79,6 +80,7 @@ pub fn is_lasting(key: &str) -> bool {
         ENDED_KEY_PREFIX,
         START_KEY_PREFIX,
         SERVER_KEY_PREFIX,
+        WEIGHT_KEY_PREFIX,
     ];
     [BOOTSTRAP_KEY, PAUSE_KEY, REPLICAS_KEY].contains(&key)
         || prefixes.iter().any(|prefix| key.starts_with(prefix))

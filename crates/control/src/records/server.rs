@@ -10,6 +10,9 @@ use super::{Record, RecordProblem};
 
 /// The prefix of the keys of these records.
 pub const SERVER_KEY_PREFIX: &str = "server/";
+/// The prefix of the keys of [orders](super::Order) of which only the weight counts. A server's weight has a record of its
+/// own, so that an order from one side of a split network undoes no drain of the other.
+pub const WEIGHT_KEY_PREFIX: &str = "weight/";
 
 /// What an operator says about a server.
 #[derive(Debug, Clone, PartialEq, Eq)]

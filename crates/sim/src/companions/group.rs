@@ -8,7 +8,7 @@ use ringway_control::plane::{
     DEBOUNCE_MAX_DEFAULT, DEBOUNCE_MIN_DEFAULT, REPLACE_AFTER_DEFAULT, SearchRules,
 };
 use ringway_control::{
-    Announcement, Command, CompanionCommand, MemberKind, Plane, PlaneEvent, PlaneOptions, servers,
+    Announcement, Command, CompanionCommand, MemberKind, Order, Plane, PlaneEvent, PlaneOptions, servers,
 };
 use ringway_gossip::{Config, Identity, Keyring, Via};
 use ringway_topology::{NodeId, Weight};
@@ -43,6 +43,8 @@ pub(super) struct Group {
 struct Member {
     /// `None` while the process does not run.
     plane: Option<Plane>,
+    /// The plane of a paused process.
+    paused: Option<Plane>,
     /// `None` for a proxy.
     server: Option<Announcement>,
     is_announced: bool,
@@ -69,6 +71,7 @@ impl Group {
     pub(super) fn new(seed: u64, trace: Trace) -> Self {
         let member = |member: usize| Member {
             plane: None,
+            paused: None,
             server: format!("pool{}", member % 2).parse().ok().filter(|_| member < COMPANIONS).map(|pool| {
                 Announcement {
                     id: name(member),
@@ -98,8 +101,13 @@ impl Group {
         }
     }
 
-    /// Starts a member, unless it runs.
+    /// Starts a member, unless it runs. A paused one goes on.
     pub(super) fn start(&mut self, at: usize) {
+        if let Some(plane) = self.members[at].paused.take() {
+            self.members[at].plane = Some(plane);
+            self.note("resume", at);
+            return self.audit.start(self.now, at);
+        }
         let Member { plane: None, server, directory, .. } = &self.members[at] else { return };
         let options = PlaneOptions {
             settings: servers::group_settings(),
@@ -136,7 +144,16 @@ impl Group {
         }
     }
 
+    pub(super) fn pause(&mut self, at: usize) {
+        if let Some(plane) = self.members[at].plane.take() {
+            self.members[at].paused = Some(plane);
+            self.note("pause", at);
+            self.audit.end(self.now, at);
+        }
+    }
+
     pub(super) fn crash(&mut self, at: usize) {
+        self.members[at].paused = None;
         if self.members[at].plane.take().is_some() {
             self.note("end", at);
             self.audit.end(self.now, at);
@@ -150,6 +167,14 @@ impl Group {
         self.command(at, "goodbye", Command::Leave);
         self.run(Duration::from_millis(500));
         self.crash(at);
+    }
+
+    /// Commits a weight as a proxy does: with the phase that it knows.
+    pub(super) fn order_weight(&mut self, proxy: usize, order: Order) {
+        let known = self.members[proxy].plane.as_ref().and_then(|plane| plane.view(self.now).servers);
+        if let Some(server) = known.iter().flatten().find(|server| *server.id() == order.node) {
+            self.command(proxy, "weight", Command::Order(Order { phase: server.phase(), ..order }));
+        }
     }
 
     pub(super) fn lose_directory(&mut self, at: usize) {
@@ -259,7 +284,7 @@ impl Group {
 
     /// Does what the process of a member does with the outputs of its plane.
     fn collect(&mut self, at: usize) {
-        let (now, Member { plane: Some(plane), server, is_announced, directory }) =
+        let (now, Member { plane: Some(plane), server, is_announced, directory, .. }) =
             (self.now, &mut self.members[at])
         else {
             return;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringway_control::servers::STORE;
 use ringway_control::{Command, CompanionCommand, Order, OrderPhase};
+use ringway_topology::Weight;
 
 use self::group::{COMPANIONS, Group, MEMBERS, name};
 use crate::play::Report;
@@ -20,6 +21,8 @@ const FIRST_COMPANIONS: usize = 4;
 const FAULTS: usize = 30;
 /// [`Order::by`] of an operator's orders.
 const OPERATOR: &str = "operator";
+/// [`Order::by`] of the orders that only change a weight.
+const WEIGHER: &str = "operator, for a weight";
 
 /// Runs the schedule of a seed.
 #[must_use]
@@ -42,7 +45,7 @@ pub fn run(seed: u64, trace: Trace) -> Report {
 
 fn inject_fault(group: &mut Group) {
     let (member, companion) = (group.rng.below(MEMBERS), group.rng.below(COMPANIONS));
-    match group.rng.below(16) {
+    match group.rng.below(18) {
         0..=3 => (0..MEMBERS).for_each(|member| group.start(member)),
         4 | 5 => group.start(member),
         6 => group.crash(member),
@@ -68,6 +71,12 @@ fn inject_fault(group: &mut Group) {
             let other = group.rng.below(COMPANIONS);
             group.exchange_addresses([companion, other]);
         }
+        15 => pause_during_restart(group, member, companion),
+        16 => {
+            let (weight, by) = (Weight::new(2 + group.rng.below(9) as u32), WEIGHER.to_owned());
+            let order = Order { node: name(companion), store: STORE, phase: OrderPhase::Active, weight, by };
+            group.order_weight(COMPANIONS + member % 2, order);
+        }
         _ => {
             let phase = [OrderPhase::Active, OrderPhase::Leaving, OrderPhase::Evicted][group.rng.below(3)];
             let order =
@@ -76,6 +85,16 @@ fn inject_fault(group: &mut Group) {
             group.command(COMPANIONS + member % 2, "order", Command::Order(order));
         }
     }
+}
+
+/// A member sees a companion stop, and misses its return.
+fn pause_during_restart(group: &mut Group, member: usize, companion: usize) {
+    group.stop(companion);
+    group.pause(member);
+    group.start(companion);
+    let time = group.rng.time(Duration::ZERO, 2 * audit::EVICT_AFTER);
+    group.run(time);
+    group.start(member);
 }
 
 /// Kills all members. Most of them start again, in any order.
