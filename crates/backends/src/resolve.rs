@@ -103,8 +103,6 @@ pub(crate) struct ListAdditions {
     /// The last usable list. It outlasts a reload, so that an unusable entry moves no keys then either.
     pub(crate) last_backends: SharedValue<Vec<Backend>>,
     pub(crate) faults: ListFaults,
-    /// Whether servers write the list. Then `0.0.0.0` is the address that a server listens at, and not this host.
-    pub(crate) is_registry: bool,
     /// The process's group of companions, if it has one.
     pub(crate) group: Option<GroupViews>,
 }
@@ -421,25 +419,15 @@ impl Hosts {
             let problem = self.hosts.values().find_map(|host| host.problem.clone());
             return Err(problem.unwrap_or_else(|| "no host in the list has an address".to_owned()));
         }
-        let is_usable = |backend: &Backend| !(self.additions.is_registry && is_unspecified(backend));
-        let (listed, unspecified): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_usable);
         let mut previous = self.additions.last_backends.get();
         // The last valid form of an invalid entry follows the address of its host.
-        let last_valid = self.last_valid.iter().filter_map(|backend| self.resolved(backend));
-        for current in last_valid.filter(is_usable) {
+        for current in self.last_valid.iter().filter_map(|backend| self.resolved(backend)) {
             let Ok(at) = previous.binary_search_by(|backend| backend.id.cmp(&current.id)) else { continue };
             if current.host.is_some() && current.host == previous[at].host {
                 previous[at].address.set_ip(current.address.ip());
             }
         }
-        let unspecified = unspecified.into_iter().map(|Backend { id, address, .. }| {
-            let problem = format!(
-                "{id} has the address {address}, which names no host; register the host's own address"
-            );
-            UnusableEntry::new(Some(id), &problem)
-        });
-        let invalid =
-            self.listing.invalid.iter().map(|(_, entry)| entry.clone()).chain(unspecified).collect();
+        let invalid = self.listing.invalid.iter().map(|(_, entry)| entry.clone()).collect();
         resolve_conflicts(self.additions.ring, &previous, listed, invalid)
     }
 
@@ -459,18 +447,18 @@ impl Hosts {
         unusable.iter().filter(|entry| !logged.contains(entry)).for_each(report::log_unusable);
         self.additions.faults.unusable.replace(unusable);
         let previous = self.additions.last_backends.get();
+        let is_unspecified = |it: &&Backend| it.address.ip().to_canonical().is_unspecified();
         for Backend { id, address, .. } in
-            backends.iter().filter(|it| is_unspecified(it) && !previous.contains(it))
+            backends.iter().filter(is_unspecified).filter(|it| !previous.contains(it))
         {
-            tracing::warn!(%id, %address, "a backend's address names no host, so its requests go to this host");
+            tracing::warn!(
+                %id, %address,
+                "a backend's address names no host, so its requests go to this host; list its host's own address"
+            );
         }
         self.additions.last_backends.replace(backends.clone());
         backends
     }
-}
-
-fn is_unspecified(backend: &Backend) -> bool {
-    backend.address.ip().to_canonical().is_unspecified()
 }
 
 #[cfg(test)]
@@ -623,35 +611,6 @@ mod tests {
         hosts.handle_reading(now, with_node(Ok(valid), &[]));
         assert_eq!(observations(&mut hosts, now), "a=127.0.0.9");
         assert_eq!(hosts.additions.faults.unusable.get(), []);
-    }
-
-    #[test]
-    fn unspecified_address_is_left_out_of_a_registry_and_stays_in_a_typed_list() {
-        let now = Instant::now();
-        for (address, ip) in [
-            ("0.0.0.0:1", "0.0.0.0"),
-            ("[::]:1", "::"),
-            ("[::ffff:0:0]:1", "::ffff:0.0.0.0"),
-            ("a.x:1", "0.0.0.0"),
-        ] {
-            let read = |hosts: &mut Hosts, list: &[(&str, &str)]| {
-                hosts.handle_reading(now, Ok(listing(list)));
-                if hosts.hosts.contains_key("a.x") {
-                    finish_lookup(hosts, now, "a.x", Ok([0; 4]));
-                }
-                observations(hosts, now)
-            };
-            let (list, mut typed) =
-                ([("a", address), ("b", "127.0.0.2:1")], hosts(&LastAddresses::default()));
-            assert_eq!(read(&mut typed, &list), format!("a={ip} b=127.0.0.2"));
-            let mut registry = hosts(&LastAddresses::default());
-            registry.additions.is_registry = true;
-            assert!(read(&mut registry, &list[..1]).starts_with("!a has the address"));
-            assert_eq!(read(&mut registry, &list), "b=127.0.0.2");
-            assert!(registry.additions.faults.unusable.get()[0].problem.contains("names no host"));
-            assert_eq!(read(&mut registry, &[("a", "127.0.0.1:1")]), "a=127.0.0.1");
-            assert_eq!(read(&mut registry, &list), "a=127.0.0.1 b=127.0.0.2", "the last valid form stays");
-        }
     }
 
     #[test]

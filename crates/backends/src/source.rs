@@ -83,8 +83,6 @@ impl Source {
             Self::ZooKeeper(options) => options.resolver.clone(),
         };
         let group = additions.group.clone();
-        let is_registry = !matches!(self, Self::List(_) | Self::File(_) | Self::TolerantFile(_));
-        let additions = ListAdditions { is_registry, ..additions };
         resolve::run(resolver, additions, observations, |readings| self.send_readings(group, readings)).await;
     }
 

@@ -92,14 +92,6 @@ async fn backends_from_address_records_get_the_configured_port() {
 }
 
 #[tokio::test]
-async fn address_record_that_names_no_host_is_not_used() {
-    let zone = Zone::start("address=/web.test/0.0.0.0").await;
-    let records = DnsRecords::Addresses { host: "web.test.".to_owned(), port: 8080 };
-    let options = DnsOptions { records, resolver: resolver(zone.port) };
-    Reports::of(|to| Source::Dns(options).run(to)).failure("names no host").await;
-}
-
-#[tokio::test]
 async fn backend_keeps_its_last_address_if_its_host_name_disappears() {
     let mut zone = Zone::start("host-record=web-1.test,127.0.0.31\ncname=web-2.test,web-1.test").await;
     let backend =
