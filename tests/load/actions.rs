@@ -55,6 +55,22 @@ fn failed_action_fails_the_run_and_shows_its_output_as_text_without_secrets() {
 }
 
 #[test]
+fn run_without_a_baseline_or_a_measured_request_says_so_and_leaves_no_earlier_verdict() {
+    let dir = tempfile::tempdir().unwrap();
+    load(dir.path(), &["--at", "0s=true"]).expect(0, "may miss lasting latency");
+    let verdict = |setup: &str| {
+        let target = format!("http://{}", Server::start(Fault::None).address);
+        let options =
+            ["load", "--target", &target, "--warmup", "1h", "--json", "load.json", "--setup", setup];
+        let output = ringway().current_dir(dir.path()).args(options).output().unwrap();
+        assert_eq!(output.status.code(), Some(FAILED), "{setup}");
+        fs::read_to_string(dir.path().join("load.json")).unwrap()
+    };
+    assert_eq!(verdict("exit 1"), "");
+    assert!(!verdict("(sleep 2; kill -INT $PPID) &").contains("\"passed\": true"));
+}
+
+#[test]
 fn actions_after_a_failed_one_of_the_same_time_are_reported_as_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let actions = ["--at=0s=true", "--at=0s=exit 4", "--at=0s=touch ran", "--at=0s=echo -u me:s3cr3t"];

@@ -189,9 +189,14 @@ impl Periods {
             .unwrap_or(0)
     }
 
+    /// The usual mean latency. `None` if the baseline has too few requests.
+    pub(crate) fn usual_wait(&self) -> Option<u64> {
+        Some(self.median_of_baseline(Tick::mean_wait)).filter(|it| it.requests > 1).map(|it| it.mean_wait())
+    }
+
     /// The time until which the latency stayed far above the baseline's. One slow second alone may be noise.
     fn slow_seconds_end(&self, ticks: &[Tick]) -> Option<u64> {
-        let usual = Some(self.median_of_baseline(Tick::mean_wait)).filter(|it| it.requests > 1)?.mean_wait();
+        let usual = self.usual_wait()?;
         let limit = (SLOW_MEAN_FACTOR * usual).max(usual + SLOW_MEAN_RISE_MIN);
         let seconds = Vec::from_iter(ticks.chunks(TICKS_PER_SAMPLE));
         let last = seconds.windows(2).rfind(|pair| pair.iter().all(|it| sum(*it).mean_wait() > limit))?[1];

@@ -174,6 +174,12 @@ impl Summary {
         let censuses = observations.censuses.first().zip(observations.censuses.last());
         notes.extend(observations.cluster.notes.iter().cloned());
         notes.extend(actions::notes(&stats, experiment, observations, &actions, partitions_moved.is_some()));
+        if !actions.is_empty() && stats.periods.as_ref().is_some_and(|it| it.usual_wait().is_none()) {
+            notes.push(
+                "`steady after` may miss lasting latency: the baseline needs 2 requests a second before the first action"
+                    .to_owned(),
+            );
+        }
         if options.targets.iter().any(Target::has_mistyped_key) {
             notes.push(
                 "all requests were the same: only `{key}` is replaced, in exactly this spelling".to_owned(),
@@ -227,6 +233,9 @@ impl Summary {
             notes,
         };
         summary.failures = summary.failures(&stats, options.objectives, experiment.miss_rate_max);
+        if summary.requests == 0 && !options.duration.is_zero() {
+            summary.failures.push("the run was stopped before its first measured request".to_owned());
+        }
         summary.passed = summary.failures.is_empty();
         summary
     }

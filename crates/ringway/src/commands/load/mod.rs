@@ -55,6 +55,12 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
         }
         check_writable(output)?;
     }
+    // A run that fails must not leave the verdict of an earlier one.
+    for output in outputs.into_iter().flatten() {
+        if matches!(output, OutputTarget::File(file) if file.is_file()) {
+            write(output, "")?;
+        }
+    }
     let mut progress = Progress::new();
     let has_commands = !experiment.setup.is_empty() || !experiment.actions.is_empty();
     let summary = ringway_load::run_experiment(
