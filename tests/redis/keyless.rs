@@ -23,6 +23,15 @@ fn pool_of_one_server_and_a_whole_database_answer_as_that_server_does() {
 }
 
 #[test]
+fn preview_of_a_second_server_names_a_script_that_declares_no_key() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    assert_eq!(proxy.client().call("EVAL \"return redis.call('INCR', ARGV[1])\" 0 counter"), "1");
+    proxy.reload(&config(&servers, "", PATIENT));
+    assert_has(&proxy.wait_for_status("scripts miss their keys"), "such as `EVAL`");
+}
+
+#[test]
 fn script_without_keys_goes_to_the_group_of_an_argument_or_is_refused_or_named() {
     let servers = three_servers();
     let groups = ["a", "b", "c", "d", "e", "f"];

@@ -97,7 +97,10 @@ pub(crate) fn of_layout(
     {
         // The power of ten keeps the sentence, and so the log, quiet.
         let count = 10_u64.pow(count.checked_ilog10().unwrap_or(0));
-        changes.push(format!("a second server would make commands fail that work now: at least {count} so far, such as `{first}`"));
+        changes.push(format!(
+            "a second server would make commands fail that work now, or scripts miss their keys: at least {count} so \
+             far, such as `{first}`"
+        ));
     }
     let fault = format!("the stored layout stays active until a commit: {}", changes.join("; "));
     let remedy = move_offer(&digest).unwrap_or_else(|obstacle| {

@@ -224,7 +224,10 @@ impl Planner<'_> {
                 self.view.shared.keyless_script.get_or_init(name);
                 Ok(partitions)
             }
-            (Partitions::None, _) => Ok(partitions),
+            (Partitions::None, _) => {
+                self.relies_on_one_server(command);
+                Ok(partitions)
+            }
         }
     }
 
