@@ -81,6 +81,8 @@ enum VariableError {
     Empty(String),
     /// The text between the braces is neither a name nor a name with a default.
     Malformed(String),
+    /// The default has a variable.
+    Nested(String),
 }
 
 /// Replaces the variables in a text. Returns `None` if the text has none.
@@ -96,7 +98,7 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
         }
         // A `${` without a `}` in the same value is plain text. So the two values in `between: ["${", "}"]` have no
         // variable.
-        let Some(end) = variable.find('}') else { break };
+        let Some(end) = matching_brace(variable).or_else(|| variable.find('}')) else { break };
         let (name, default) = name_and_default(&variable[2..end])?;
         // As in a shell, the default also replaces an empty value.
         let value = environment(name).filter(|value| default.is_none() || !value.is_empty());
@@ -115,11 +117,21 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
     Ok((out != text || !variables.is_empty()).then_some(Values { text: out, variables }))
 }
 
+/// The end of the variable with which a text begins. A default may have braces, as in `${URL:-/kv/{key}}`.
+fn matching_brace(variable: &str) -> Option<usize> {
+    let mut depth = 0_usize;
+    variable.bytes().position(|byte| {
+        depth = depth + usize::from(byte == b'{') - usize::from(byte == b'}');
+        byte == b'}' && depth == 0
+    })
+}
+
 fn name_and_default(expression: &str) -> Result<(&str, Option<&str>), VariableError> {
     let end = expression.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(expression.len());
     let (name, rest) = expression.split_at(end);
     let is_name = name.starts_with(|c: char| !c.is_ascii_digit());
     match rest.strip_prefix(":-") {
+        Some(default) if default.contains("${") => Err(VariableError::Nested(expression.to_owned())),
         Some(default) if is_name => Ok((name, Some(default))),
         None if is_name && rest.is_empty() => Ok((name, None)),
         _ => Err(VariableError::Malformed(expression.to_owned())),
@@ -141,6 +153,10 @@ impl VariableError {
             Self::Malformed(expression) => (
                 format!("`${{{}}}` names no environment variable", echo(expression)),
                 "write a name of letters, digits and `_`".to_owned(),
+            ),
+            Self::Nested(expression) => (
+                format!("`${{{}}}` has a variable in its default", echo(expression)),
+                "write a default of plain text".to_owned(),
             ),
         };
         Problem::error(at, path, message)
@@ -217,9 +233,15 @@ mod tests {
     }
 
     #[test]
+    fn variable_in_a_default_is_refused() {
+        assert_eq!(after("${POD:-${A}}"), Err(VariableError::Nested("POD:-${A}".to_owned())));
+    }
+
+    #[test]
     fn environment_variables_are_substituted_and_other_dollar_signs_kept() {
         for (text, expected) in [
             ("/data/${POD}", "/data/n3"),
+            ("${POD:-/kv/{key}} ${NONE:-/kv/{key}} ${POD:-{}", "n3 /kv/{key} n3"),
             ("${POD}.${A}:${PORT:-7946}", "n3.a:7946"),
             ("${EMPTY:-b}${EMPTY:-}", "b"),
             ("$${POD} ${POD}", "${POD} n3"),
