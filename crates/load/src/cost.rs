@@ -194,12 +194,13 @@ impl Periods {
         Some(self.median_of_baseline(Tick::mean_wait)).filter(|it| it.requests > 1).map(|it| it.mean_wait())
     }
 
-    /// The time until which the latency stayed far above the baseline's. One slow second alone may be noise.
+    /// The time until which the latency stayed far above the baseline's. One slow second among others may be noise.
     fn slow_seconds_end(&self, ticks: &[Tick]) -> Option<u64> {
         let usual = self.usual_wait()?;
         let limit = (SLOW_MEAN_FACTOR * usual).max(usual + SLOW_MEAN_RISE_MIN);
         let seconds = Vec::from_iter(ticks.chunks(TICKS_PER_SAMPLE));
-        let last = seconds.windows(2).rfind(|pair| pair.iter().all(|it| sum(*it).mean_wait() > limit))?[1];
+        let mut runs = seconds.windows(seconds.len().clamp(1, 2));
+        let last = *runs.rfind(|run| run.iter().all(|it| sum(*it).mean_wait() > limit))?.last()?;
         last.iter().filter(|tick| tick.waited > limit * tick.requests).map(|tick| tick.longest_end).max()
     }
 
@@ -447,6 +448,8 @@ mod tests {
             costs(&[start], respond).1[0].steady_after_seconds
         };
         assert_eq!(steady(5_000, |_| 80), None);
+        let respond = |due| (if (5_000..5_800).contains(&due) { 80 } else { 1 }, Outcome::Done);
+        assert_eq!(costs(&[5_000, 5_800], respond).1[0].steady_after_seconds, None, "a short period");
         assert_eq!(steady(5_000, |due| if due % 3 == 0 { 30 } else { 1 }), None, "one slow server of three");
         let recovered = steady(5_000, |due| if due < 9_500 { 40 } else { 1 }).unwrap();
         assert!((4.4..4.6).contains(&recovered), "{recovered}");

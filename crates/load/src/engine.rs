@@ -347,13 +347,14 @@ impl Engine {
     /// The write of a read-modify-write. Its scheduled time is the end of the read.
     fn follow_up(&self, job: &ScheduledRequest, result: RequestResult) -> Option<ScheduledRequest> {
         let expected = match result.outcome {
-            Outcome::Done if job.then_write => result.content?,
-            Outcome::Absent if job.then_write => Content::Absent,
+            Outcome::Done if job.then_write => result.content,
+            Outcome::Absent if job.then_write => Some(Content::Absent),
             _ => return None,
         };
-        if expected != Content::Absent && result.tag.is_none() {
+        let Some(expected) = expected.filter(|it| *it == Content::Absent || result.tag.is_some()) else {
+            self.stats.borrow_mut().unwritten += 1;
             return None;
-        }
+        };
         Some(ScheduledRequest {
             due: result.answered,
             method: Method::ConditionalWrite,

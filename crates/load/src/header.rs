@@ -22,15 +22,17 @@ pub(crate) const HIDDEN: &str = "(hidden)";
 static CREDENTIALS: LazyLock<Regex> = LazyLock::new(|| {
     // A quote after the start of a secret may close an earlier one, as in `'http://host/?token=x'`.
     let word = r#"("[^"\s][^"]*"|'[^'\s][^']*'|[^\s"'`;&|]+(?:["'][^\s"'`;&|]+)*)"#;
-    let name = r"(?i:password|passwd|pass|secret|token|api[-_]?key|auth|bearer)";
+    let name = r"(?i:pass(?:word|wd|phrase)?|secret(?:[-_](?:access[-_])?key)?|token|api[-_]?key|auth|bearer|cookie)";
     let after_colon = format!(r#"(?:"[^":]*:([^"]+)"|'[^':]*:([^']+)'|[^\s:]*:{word})"#);
     let login = r"://[^\s:/@]*:([^\s/]+)@";
-    let flag = r"\s(?:-[a-zA-Z]*[uUH]|--(?:proxy-)?(?:user|header))[\s=]*";
+    let flag = r#"\s(?:-[a-zA-Z]*[uUH]|--(?:proxy-)?(?:user|header))[\s=\\]*"#;
     let places = [
         login.to_owned(),
+        r"https?://([^\s:/@]+)@".to_owned(),
+        format!(r#"{name}": *"([^"]+)""#),
         // The colon of a URL, as in `redis-cli -u URL`, begins no password.
         format!(r#"{flag}(?:["']?\w+(?:{login}|://)|{after_colon})"#),
-        format!(r"(?:{name}=|--[\w-]*{name} +|(?:redis|valkey)-cli[^\n;&|]* -a +){word}"),
+        format!(r"(?:{name}=|--[\w-]*{name} +|(?:redis|valkey)-cli[^\n;&|]* -a +|curl[^\n;&|]* -b +){word}"),
         r#"(?i:authorization): *([^\n"'`]+)"#.to_owned(),
     ];
     Regex::new(&places.join("|")).expect("the pattern is constant")
@@ -45,7 +47,11 @@ pub struct Header {
 
 /// Texts that must not appear in a report, the longest first.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Secrets(Vec<String>);
+pub(crate) struct Secrets {
+    texts: Vec<String>,
+    /// A header like `Authorization` has the key.
+    pub(crate) has_keys: bool,
+}
 
 /// The text without the passwords, tokens and header values that stand in the usual places of a command or a URL.
 #[must_use]
@@ -70,6 +76,12 @@ impl Header {
     /// Whether HTTP/2 forbids the header (RFC 9113, 8.2.2).
     pub(crate) fn is_of_connection(&self) -> bool {
         ["connection", "keep-alive", "proxy-connection", "te", "upgrade"].iter().any(|name| self.is(name))
+    }
+
+    fn has_key_as_credential(&self) -> bool {
+        let is_credential = |sign| credentials(&format!("{}{sign}x", self.name)).next().is_some();
+        self.value.with(KEY_PLACEHOLDER).contains(KEY_PLACEHOLDER)
+            && ['=', ':'].into_iter().any(is_credential)
     }
 }
 
@@ -111,10 +123,11 @@ impl Secrets {
     ) -> Self {
         let in_commands = commands.flat_map(|command| credentials(command));
         let mut values = Vec::from_iter(in_commands.map(|secret| secret.as_str().trim().to_owned()));
-        let mut secrets = Vec::new();
+        let (mut secrets, mut has_keys) = (Vec::new(), false);
         for target in targets {
             secrets.extend(target.redis.as_ref().and_then(|session| session.password.clone()));
             let headers = target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name)));
+            has_keys |= target.headers.iter().any(Header::has_key_as_credential);
             values.extend(headers.map(|header| header.value.with(KEY_PLACEHOLDER)));
         }
         for part in values.iter().flat_map(|value| value.split(KEY_PLACEHOLDER)) {
@@ -122,13 +135,13 @@ impl Secrets {
             secrets.extend(words.filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned));
         }
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        Self(secrets)
+        Self { texts: secrets, has_keys }
     }
 
     /// A text as a report may show it: without the secrets, and without control characters but line ends and tabs.
     pub(crate) fn shown(&self, text: &str) -> String {
         let text =
-            self.0.iter().fold(text.replace("\r\n", "\n"), |text, secret| text.replace(secret, HIDDEN));
+            self.texts.iter().fold(text.replace("\r\n", "\n"), |text, secret| text.replace(secret, HIDDEN));
         let text = without_credentials(&text);
         text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
     }
@@ -172,6 +185,9 @@ mod tests {
                 "curl 'h?token=(hidden)' -H 'X-Key:(hidden)' && echo 'a'",
             ),
             ("curl \"h?token=\" -H \"X-Key: PW\"", "curl \"h?token=\" -H \"X-Key:(hidden)\""),
+            ("AWS_SECRET_ACCESS_KEY=PW aws", "AWS_SECRET_ACCESS_KEY=(hidden) aws"),
+            ("curl -b PW https://PW@h", "curl -b (hidden) https://(hidden)@h"),
+            ("curl -d '{\"password\": \"PW\"}'", "curl -d '{\"password\": \"(hidden)\"}'"),
             ("curl -u me:PW h", "curl -u me:(hidden) h"),
             ("curl -fsSu 'me:PW x' h", "curl -fsSu 'me:(hidden)' h"),
             ("curl -ume:'PW'; ls", "curl -ume:(hidden); ls"),
@@ -196,6 +212,19 @@ mod tests {
         ] {
             assert_eq!(without_credentials(command), command);
         }
+    }
+
+    #[test]
+    fn keys_are_secrets_only_in_a_header_for_credentials() {
+        let has_keys = |header: &str| {
+            let mut target: Target = "http://h/kv/{key}".parse().unwrap();
+            target.headers.push(header.parse().unwrap());
+            Secrets::of([&target].into_iter(), [].iter()).has_keys
+        };
+        assert!(
+            ["Authorization: Bearer {key}", "X-Api-Key: {key}", "Cookie: s={key}"].into_iter().all(has_keys)
+        );
+        assert!(!["X-User: {key}", "Authorization: Bearer x"].into_iter().any(has_keys));
     }
 
     #[test]

@@ -103,10 +103,8 @@ impl Keys {
             ));
         }
         let is_markup = |line: &str| line.starts_with(['"', '[', '{', '|']) || line.contains("---");
-        if let Some((number, line)) = lines().find(|(_, line)| !is_quoted && is_markup(line)) {
-            notes.push(format!(
-                "line {number} is the key `{line}`; headings, quotes and rules are not removed"
-            ));
+        if let Some((number, _)) = lines().find(|(_, line)| !is_quoted && is_markup(line)) {
+            notes.push(format!("line {number} is used as a key; headings, quotes and rules are not removed"));
         }
         Ok((keys, notes))
     }

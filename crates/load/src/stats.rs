@@ -127,6 +127,8 @@ pub(crate) struct Stats {
     pub(crate) absent: u64,
     /// Number of conditional writes of the measured phase whose condition did not hold.
     pub(crate) unmet: u64,
+    /// Read-modify-writes whose read gave no condition for the write.
+    pub(crate) unwritten: u64,
     /// Time of the first arrival.
     pub(crate) begin: u64,
     /// Length of the measured phase until its schedule and its last request have ended, in nanoseconds.

@@ -11,7 +11,7 @@ use crate::audit::AuditReport;
 use crate::cost::{Cost, Periods, share};
 use crate::engine::{Engine, nanos};
 use crate::experiment::Experiment;
-use crate::header::Secrets;
+use crate::header::{HIDDEN, Secrets};
 use crate::histogram::Percentiles;
 use crate::moves::KeyMoves;
 use crate::observer::{Event, Observations};
@@ -180,6 +180,12 @@ impl Summary {
                     .to_owned(),
             );
         }
+        if stats.unwritten > 0 {
+            notes.push(format!(
+                "{} read-modify-writes sent no write: that needs an ETag, and a value that `ringway load` wrote",
+                stats.unwritten
+            ));
+        }
         if options.targets.iter().any(Target::has_mistyped_key) {
             notes.push(
                 "all requests were the same: only `{key}` is replaced, in exactly this spelling".to_owned(),
@@ -247,6 +253,8 @@ impl Summary {
             .chain(&mut self.failures)
             .chain(&mut self.notes)
             .for_each(|text| *text = secrets.shown(text));
+        let violations = self.audit.iter_mut().filter(|_| secrets.has_keys).flat_map(|it| &mut it.violations);
+        violations.for_each(|violation| HIDDEN.clone_into(&mut violation.key));
         self
     }
 
@@ -298,8 +306,10 @@ impl Summary {
         }
         let max = objectives.p99_max.map(|max| max.as_secs_f64() * 1e3);
         if let Some(max) = max
-            && (self.latency_ms.p99 > max || self.ok == 0)
+            && self.ok == 0
         {
+            failures.push(format!("no request succeeded, so the p99 is not within {max} ms"));
+        } else if let Some(max) = max.filter(|max| self.latency_ms.p99 > *max) {
             failures.push(format!(
                 "a p99 of {} ms over {} successful requests, above {max} ms",
                 self.latency_ms.p99, self.ok
