@@ -154,6 +154,17 @@ fn companion_that_has_lost_its_directory_keeps_its_keys_even_if_it_is_the_first_
 }
 
 #[test]
+fn hand_over_that_never_ends_fails_the_companion() {
+    let group = Group::new();
+    let _first = group.cache(1, "web", "");
+    let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1s");
+    let process = leaving.process.as_mut().unwrap();
+    process.signal("TERM");
+    assert_eq!(process.wait().code(), Some(1));
+    process.log_with("remaining values are not found");
+}
+
+#[test]
 fn companion_ends_with_the_exit_code_of_its_server() {
     let group = Group::new();
     let _first = group.cache(1, "web", "");

@@ -190,7 +190,7 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     if let Some(former) = former_pool.filter(|former| !has_own_dir || has_others(former)) {
         return Err(format!(
             "the name {id} belongs to a server of the pool `{former}`; choose another --name, or first remove it there \
-             by `ringway evict {id} --pool {former}`, or by a stop with --leave"
+             by a stop with --leave, or by `ringway evict {id} --pool {former}`, which `ringway activate {id}` must end"
         ));
     }
     // Machines exchange addresses in restarts, and a server that evicts itself expects successors.

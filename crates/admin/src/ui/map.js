@@ -158,7 +158,8 @@ function circlePartition(context, S, { cell, perRow, each }) {
 
 /* The legend, and the map in words. */
 function describeMap(S, top) {
-  const names = S.isList ? SHARE_NAMES
+  // With one owner, `misses` decides whether another server stands in.
+  const names = S.isList ? (S.cluster.replicas > 1 ? SHARE_NAMES : SHARE_NAMES.with(SHORT, 'Their only server is down'))
     : S.isClaimed ? STATE_NAMES : ['All owners up', 'To move', 'An owner is down', 'Not served'];
   // People with ordinary servers do not know partitions.
   const amount = (count) => (S.isList ? percent(count / S.partitions) : num(count));
@@ -167,7 +168,8 @@ function describeMap(S, top) {
     $('t' + state).parentNode.hidden = map.tint !== 'state' || !S.count[state];
   });
   $('fair').hidden = S.nodes.length > FEW_NODES || map.tint !== 'state';
-  say($('fair'), `– Even share: ${amount(Math.round(S.partitions / S.nodes.length))}`);
+  const active = S.nodes.filter((node) => node.phase === 'active').length || 1;
+  say($('fair'), `– Even share: ${amount(Math.round(S.partitions / active))}`);
   $('scale').hidden = map.tint === 'state';
   const usual = S.usual[map.tint];
   say($('th'), !top ? `${S.asked} has sent no requests lately.` : map.tint === 'p90_ms'

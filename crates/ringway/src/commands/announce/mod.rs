@@ -126,7 +126,7 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
         };
         drop(ready_file);
         let stopped = companion.stop(&end, &mut signals).await;
-        Ok(end?.or(stopped).map_or(ExitCode::SUCCESS, exit_code))
+        Ok(end?.map_or(stopped, exit_code))
     });
     // A lookup of a seed's name may still block a thread.
     runtime.shutdown_background();
@@ -265,20 +265,21 @@ impl Companion<'_> {
         }
     }
 
-    /// Tells the proxies, and then ends the server. Returns its status, unless it has ended as it was told to.
+    /// Tells the proxies, and then ends the server. Returns the companion's exit code.
     async fn stop(
         mut self,
         end: &Result<Option<ExitStatus>, Failure>,
         signals: &mut StopSignals,
-    ) -> Option<ExitStatus> {
+    ) -> ExitCode {
         let AnnounceArgs { grace, stop_timeout, leave, leave_timeout, .. } = *self.args;
         let is_planned = matches!(end, Ok(None)) && self.is_announced;
         service_manager::stopping(
             2 * grace + stop_timeout + if leave { leave_timeout } else { Duration::ZERO },
         );
+        let mut code = ExitCode::SUCCESS;
         if is_planned && leave {
             tokio::select! {
-                () = self.leave() => {}
+                of_leave = self.leave() => code = of_leave,
                 _ = signals.next() => {}
             }
         }
@@ -292,29 +293,34 @@ impl Companion<'_> {
         };
         self.member.shutdown(Goodbye::Leave).await;
         tracing::info!("stopped");
-        status
+        status.filter(|status| !status.success()).map_or(code, exit_code)
     }
 
-    /// Drains the server, and waits until it has handed its values over.
-    async fn leave(&self) {
+    /// Drains the server, and waits until it has handed its values over. Fails if that takes too long.
+    async fn leave(&self) -> ExitCode {
         self.member.handle().companion(CompanionCommand::Leave).await;
         let deadline = Instant::now() + self.args.leave_timeout;
         sleep(self.args.grace.max(HAND_OVER_INTERVAL)).await;
         loop {
             if own_phase(&self.member, &self.server.id) == OrderPhase::Active {
-                return tracing::warn!(
+                tracing::warn!(
                     "the drain was taken back, or no other server is left: this one keeps its keys"
                 );
+                return ExitCode::SUCCESS;
             }
-            let Some(command) = &self.args.handed_over else { return };
+            let Some(command) = &self.args.handed_over else { return ExitCode::SUCCESS };
             match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
-                Ok(true) => return tracing::info!("the server has handed its values over"),
+                Ok(true) => {
+                    tracing::info!("the server has handed its values over");
+                    return ExitCode::SUCCESS;
+                }
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
                 _ => {
-                    return tracing::error!(
-                        "--handed-over has not succeeded within --leave-timeout; the server's remaining values are not found \
-                         until it starts again"
+                    tracing::error!(
+                        "--handed-over has not succeeded within --leave-timeout; the server's remaining values are not \
+                         found until it starts again"
                     );
+                    return ExitCode::FAILURE;
                 }
             }
         }

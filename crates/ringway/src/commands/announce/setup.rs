@@ -50,8 +50,9 @@ impl StateDir {
             Ok((file, stored))
         };
         let (shown, advice) = (path.display(), "give each companion a --dir of its own");
-        let (name_file, stored) =
-            open().map_err(|error: std::io::Error| format!("--dir {shown} cannot be used: {error}"))?;
+        let (name_file, stored) = open().map_err(|error: std::io::Error| {
+            format!("--dir {shown} cannot be used: {error}; name a directory that this user may write")
+        })?;
         name_file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => format!("another companion uses --dir {shown}; {advice}"),
             TryLockError::Error(error) => {
@@ -132,8 +133,9 @@ pub(super) async fn member_options(
     options.keyring_file = args.keyring_file.clone().or_else(|| usual.into_iter().find(|path| path.exists()));
     match &options.keyring_file {
         Some(path) => {
-            let file = read_keyring(path)
-                .map_err(|error| anyhow::anyhow!("the keyring {}: {error}", path.display()))?;
+            let file = read_keyring(path).map_err(|error| {
+                anyhow::anyhow!("the keyring {}: {error}; copy the group's keyring there", path.display())
+            })?;
             (options.keyring, options.keyring_version) = (file.keyring, file.version);
         }
         None if listen.ip().is_loopback() => {}
