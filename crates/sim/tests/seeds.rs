@@ -85,6 +85,12 @@ fn scenario(name: &str) -> Scenario {
     named(name).unwrap_or_else(|near| panic!("there is no scenario {name}; the nearest are {near:?}"))
 }
 
+/// In this schedule, each side of a split network evicts all servers of the other.
+#[test]
+fn companions_that_have_evicted_each_other_become_one_group_again() {
+    play_seeds(&scenario("announce"), 3_275..3_276).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 #[test]
 fn simulated_scenarios_have_no_violation_with_any_tested_random_seed() {
     let Ok(name) = std::env::var("RINGWAY_SCENARIO") else {

@@ -16,7 +16,8 @@
 //! - A ready member in a group sends one small datagram to each address where no living member is known. The whole
 //!   group does so once in [`SEARCH_GAP`], because it is enough if one member finds the others.
 //!
-//! A ready member in a group sends nothing while no node is missing.
+//! A ready member in a group sends nothing while no node is missing. A group of companions always searches for absent
+//! seeds, because both sides of a split may have evicted each other.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -143,9 +144,10 @@ impl Plane {
         let is_outside_group = self.is_outside_group();
         // Suspected nodes are searched for, too: such a node may already be back at another address.
         let missing: Vec<NodeId> = self.missing(true).into_iter().cloned().collect();
+        let watches_seeds = self.search.has_seeds && crate::servers::is_group(&self.settings);
         let must_search = match is_outside_group {
             true => self.search.has_seeds || !missing.is_empty(),
-            false => self.search.rules.in_company && !missing.is_empty(),
+            false => self.search.rules.in_company && (watches_seeds || !missing.is_empty()),
         };
         if !must_search {
             self.search.due = None;
