@@ -13,10 +13,12 @@ mod client;
 mod directory;
 mod options;
 mod shared;
+mod thread;
 
 pub use directory::AskedTable;
 pub use options::{BearerToken, DirectoryOptions, HttpUrl, SharedSource};
 pub use shared::{HeldMove, MoveOrder, MoveRefusal, PoolCheck, SharedTable, TableContext, TableRules};
+pub use thread::spawn_table_thread;
 
 use std::time::Instant;
 

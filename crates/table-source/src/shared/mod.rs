@@ -23,9 +23,9 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::TableStatus;
 use crate::client::{CurrentMember, Part, RowClient};
 use crate::options::SharedSource;
+use crate::{TableStatus, spawn_table_thread};
 use registry::RegistryState;
 use rows::RowsState;
 
@@ -125,7 +125,8 @@ impl SharedTable {
         // A process id can come again, and a reload can start the same table again.
         let proxy = format!("{}-{:04x}", context.process, random()? as u16);
         let table = source.clone();
-        std::thread::Builder::new().name("table".to_owned()).spawn(move || {
+        let reporter = status_sender.clone();
+        let follow = move || {
             let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
                 Err(error) => {
@@ -151,7 +152,8 @@ impl SharedTable {
             LocalSet::new().block_on(&runtime, Rc::new(follower).run(receiver));
             // A lookup of a host name may hang.
             runtime.shutdown_background();
-        })?;
+        };
+        spawn_table_thread(follow, move |problem| reporter.send_modify(|it| it.problem = Some(problem)))?;
         Ok(Self { source, status, orders })
     }
 

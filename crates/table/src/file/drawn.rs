@@ -66,7 +66,7 @@ impl Drawing {
                     false => all.filter(fits).filter(|_| !is_mixed || width.is_none() || has_frame),
                 }
             }
-            Self::Positions(ref starts) => at_positions(row, starts).or_else(|| {
+            Self::Positions(ref starts) => at_positions(row, starts).filter(fits).or_else(|| {
                 let cells = row.split("  ").map(str::trim).filter(|cell| !cell.is_empty());
                 Some(cells.map(Cow::from).collect()).filter(fits)
             }),

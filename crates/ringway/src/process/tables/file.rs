@@ -9,7 +9,6 @@ use std::io::{self, BufRead, BufReader, Seek};
 use std::os::unix::fs::MetadataExt;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use ringway_config::TableFile;
@@ -18,7 +17,7 @@ use ringway_node::priority::lower_thread_priority;
 use ringway_proxy::{TableSource, Unlisted};
 use ringway_table::file::read_rows;
 use ringway_table::{LoadCounts, Table, TableProblem, Version};
-use ringway_table_source::TableStatus;
+use ringway_table_source::{TableStatus, spawn_table_thread};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -50,7 +49,10 @@ impl FileTable {
         let (source, state) = (TableSource::new(settings.lookup), Arc::default());
         let follower = Follower::new(name, settings, pools, source.clone(), Arc::clone(&state));
         let ((orders, receiver), (looking, first_look)) = (mpsc::channel(), watch::channel(()));
-        thread::Builder::new().name("table".to_owned()).spawn(move || follower.run(&receiver, looking))?;
+        let status: Arc<Mutex<TableStatus>> = Arc::clone(&state);
+        let report =
+            move |problem| status.lock().unwrap_or_else(PoisonError::into_inner).problem = Some(problem);
+        spawn_table_thread(move || follower.run(&receiver, looking), report)?;
         Ok(Self { source, state, orders, first_look })
     }
 
