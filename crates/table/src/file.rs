@@ -161,11 +161,14 @@ fn with_hint(problem: TableProblem, line: &Line<'_>, may_be_header: bool) -> Tab
         "include" if statement.ends_with(';') => {
             "`include` is a directive of nginx; copy the rows of that file into this one".to_owned()
         }
-        _ if may_be_header => format!("{problem}; if this line is a header, name the column of pools `pool`"),
+        _ if may_be_header => format!(
+            "{problem}; if this line is a header, name the column of pools `pool`; if it is a title, begin it with `# `"
+        ),
         _ if line.text.starts_with("sep=") => "`sep=` begins a further export; remove the line".to_owned(),
         _ if line.number == number && has_column_names(statement) => {
             format!(
-                "{problem}; if this line is the header of a further export, give all exports the same header"
+                "{problem}; if this line is the header of a further export, give all exports the same header; \
+                 begin a title above it with `# `"
             )
         }
         _ => problem,

@@ -56,6 +56,7 @@ fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
         "tenant,pool,note,previous\nacme,north,\"a\nb\",south\nglobex,south,,\n",
         "tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\nglobex\tbig\tsouth\tnorth\n",
         "acme|north\nglobex|south\n",
+        "tenant,pool,note\nacme,north,big,\nglobex,south\n",
         "\u{feff}acme,north\n\u{feff}# more\n\u{feff}\u{feff}globex,south\n",
         "Tenants\n=======\n| tenant | pool |\n|---|---|\n| acme | north |\n| globex | south |\n",
         "tenant\tnote\tpool\nacme\t\tbig\t\tnorth\nglobex\tsmall\tsouth\t# new\n",
@@ -67,7 +68,7 @@ fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
         ",pool\nacme,north\nglobex,south\n",
         "\tpool\nacme\tnorth\nglobex\tsouth\n",
         "pool\t\nnorth\tacme\nsouth\tglobex\n",
-        "Pool list\nAs of May,,\n\ntenant,pool,note\nacme,north,\nglobex,south,\n",
+        "List of all tenants\nAs of May,,\n\ntenant,pool,note\nacme,north,\nglobex,south,\n",
         "acme\tnorth\nglobex  south\n",
         "acme north\t# big\nglobex\tsouth # small\n",
         "acme north;\nglobex south;  # since May\n",
@@ -123,6 +124,21 @@ fn file_with_two_meanings_is_refused_with_its_cause() {
         ("a,north\ntenant,pool\nb,south\n", "header of a further export"),
         ("tenant,pool,old\na,north,south\ntenant,old,pool\nb,north,south\n", "line 3: this header differs"),
         ("sep=;\na;north\nsep=;\nb;south\n", "line 3: `sep=` begins a further export"),
+        ("a,nrth\ntenant,pool\nb,south\n", "line 1: `a`: there is no pool `nrth`"),
+        ("Exported,2024\ntenant,pool\nb,south\n", "if it is a title, begin it with `# `"),
+        ("1,a,west\nid,tenant,pool\n2,b,south\n", "more than two columns"),
+        ("tenant;pool\na;west\ntenant,pool\nb,north\n", "line 2: `a`: there is no pool `west`"),
+        ("Pool Name,Shop Name\nwest,A B\npool,shop\nnorth,b\n", "there is no pool `west`"),
+        ("Tenants of May\ntenant,pool\na,west\n", "line 3: `a`: there is no pool `west`"),
+        ("tenant pool\na west\ntenant pool\nb north\n", "line 2: `a`: there is no pool `west`"),
+        (
+            "tenant,pool,old\na,north,southtenant,old,pool\nb,north,south\n",
+            "line 2: the line ends in a header",
+        ),
+        ("pool|tenant|note\nnorth|auth0|1|\n", "unclear"),
+        ("host  note  pool\n--------  ----\na         north\n", "does not have 3 cells"),
+        ("pool   key\n-----  ---\nnorth  a  pool   key\n-----  ---\nsouth  b\n", "line 3: a rule follows"),
+        ("+---+\n| pool  | host +---+---+\n| pool  | host |\n+---+---+\n| north | a |\n+---+---+\n", "line "),
         ("1,acme,Region north\n", "more than two columns"),
         ("map $host $pool {\n  a north;\n}\n", "line 1: `map … {` begins a block"),
         ("hostnames;\na north;\n", "line 1: `hostnames` is a setting"),
@@ -173,7 +189,14 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("pool,tenant\nnorth,acme # moved\n", "has a comment"),
         ("acme\\r,north\n", "an escape"),
         ("www.harbo…,north\n", "shortened"),
-        ("a,nrth\ntenant,pool\nb,south\n", "skipped as a title"),
+        ("a nrth\ntenant,pool\nb,south\n", "skipped as a title"),
+        ("a,no rth\ntenant,pool\nb,south\n", "skipped as a title"),
+        ("Pool list\ntenant,pool,note\nb,south,\n", "skipped as a title"),
+        ("pool,tenant,note\nnorth,Acme, Inc,\"a\nb\"\n", "read as `Acme`"),
+        ("pool,tenant\nnorth,Acme, Inc", "more fields than the header"),
+        ("tenant,note,pool,previous\nacme,north,south\n", "fewer fields than the header"),
+        ("host,pool\na,north\ntenant,shard\n", "looks like a header"),
+        ("tenant  pool   note\n------  -----  ----\na       north  x   b       south  y\n", "more fields"),
     ] {
         let found = doubts(text);
         assert!(found.len() == 1 && found[0].contains(cause), "{text:?}: {found:?}");
@@ -315,6 +338,40 @@ fn table() -> impl Strategy<Value = Vec<(String, String, &'static str)>> {
     })
 }
 
+/// Rows whose keys and notes every dialect can represent.
+fn plain_table() -> impl Strategy<Value = Vec<(String, String, &'static str)>> {
+    let row =
+        (prop::sample::select(vec!["north", "south"]), prop::sample::select(vec!["", "", "big", "south"]));
+    prop::collection::vec(row, 2..7).prop_map(|rows| {
+        let numbered = rows.into_iter().enumerate();
+        numbered.map(|(at, (pool, note))| (format!("k{at}"), pool.to_owned(), note)).collect()
+    })
+}
+
+/// Columns for [`cells_of`].
+fn order() -> impl Strategy<Value = &'static [usize]> {
+    prop::sample::select(vec![
+        &[0, 1][..],
+        &[1, 0],
+        &[0, 1, 2],
+        &[0, 2, 1],
+        &[1, 0, 2],
+        &[0, 1, 2, 2],
+        &[0, 2, 1, 2],
+    ])
+}
+
+fn texts_of(table: &[(String, String, &str)], order: &[usize]) -> Vec<String> {
+    let cells = cells_of(table, order, "pool");
+    exports(&cells, "\n").into_iter().chain(drawings(&cells, "\n")).map(|it| it.text).collect()
+}
+
+/// Whether a proxy accepts other rows than those of `table`, and `check` gives no warning.
+fn is_silently_misread(text: &str, table: &[(String, String, &str)]) -> bool {
+    let rows: Rows = table.iter().map(|(key, target, _)| (key.clone(), target.clone())).collect();
+    load(text).is_ok_and(|read| read != rows) && doubts(text).is_empty()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -364,6 +421,89 @@ proptest! {
                 Err(problem) if has_positions => prop_assert!(problem.contains("header differs"), "{}\n{}", problem, text),
                 Err(problem) => prop_assert!(is_beyond_dialect, "{}\n{}", problem, text),
             }
+        }
+    }
+
+    #[test]
+    fn joined_exports_are_never_silently_misread(
+        table in plain_table(),
+        cut in any::<prop::sample::Index>(),
+        (first_order, other_order, is_same_order) in (order(), order(), any::<bool>()),
+        (has_line_break, has_second_header) in any::<(bool, bool)>(),
+    ) {
+        let (first, second) = table.split_at(1 + cut.index(table.len() - 1));
+        let second_order = if is_same_order || !has_second_header { first_order } else { other_order };
+        for (first, second) in texts_of(first, first_order).iter().zip(texts_of(second, second_order)) {
+            let first = if has_line_break { first } else { first.trim_end_matches('\n') };
+            let is_row = |line: &&str| !line.contains("tenant") && !line.contains("--") && !line.contains('─');
+            let rows: String = second.split_inclusive('\n').filter(is_row).collect();
+            let text = format!("{first}{}", if has_second_header { &second } else { &rows });
+            prop_assert!(!is_silently_misread(&text, &table), "{}", text);
+        }
+    }
+
+    #[test]
+    fn export_with_only_unknown_pools_is_not_skipped_as_titles(
+        mut table in plain_table(),
+        cut in any::<prop::sample::Index>(),
+        (first_order, other_order) in (order(), order()),
+        title in prop::sample::select(vec!["", "Tenants of May\n"]),
+    ) {
+        let at = 1 + cut.index(table.len() - 1);
+        table[..at].iter_mut().for_each(|row| (row.1, row.2) = ("west".to_owned(), ""));
+        let rows: Rows = table.iter().map(|(key, target, _)| (key.clone(), target.clone())).collect();
+        let [same, other] = [first_order, other_order].map(|order| texts_of(&table[at..], order));
+        for (dialect, first) in texts_of(&table[..at], first_order).iter().enumerate() {
+            let text = format!("{title}{first}{}", same[dialect]);
+            match rows_with(&text, &pools()) {
+                Ok(read) => prop_assert_eq!(&read, &rows, "{}", text),
+                Err(problem) => prop_assert!(text.contains("-  -"), "{}\n{}", problem, text),
+            }
+            let text = format!("{title}{first}{}", other[(dialect + at - 1) % other.len()]);
+            prop_assert!(load(&text).is_err(), "{}", text);
+        }
+    }
+
+    #[test]
+    fn unquoted_separator_in_a_cell_is_never_silently_misread(
+        mut table in plain_table(),
+        order in order(),
+        (row, is_in_key) in any::<(prop::sample::Index, bool)>(),
+        separator in prop::sample::select(vec![",", ";", "|"]),
+    ) {
+        let (row, note) = (row.index(table.len()), format!("x{separator}north"));
+        if is_in_key {
+            table[row].0.extend([separator, "Inc"]);
+        }
+        let mut cells = cells_of(&table, order, "pool");
+        if let Some(at) = order.iter().position(|column| *column == 2).filter(|_| !is_in_key) {
+            cells[row + 1][at] = note;
+        }
+        let text: String = cells.iter().map(|row| row.join(separator) + "\n").collect();
+        prop_assert!(!is_silently_misread(&text, &table), "{}", text);
+    }
+
+    #[test]
+    fn mutated_export_never_panics_the_reader(
+        table in plain_table(),
+        order in order(),
+        edits in prop::collection::vec(
+            (any::<prop::sample::Index>(), 0..4_usize, "[-\t\n ,;|\"'#=+│é東]{0,3}|pool"),
+            1..5,
+        ),
+    ) {
+        for text in texts_of(&table, order) {
+            let mut text: Vec<char> = text.chars().collect();
+            for (at, removed, inserted) in &edits {
+                let at = at.index(text.len() + 1);
+                text.splice(at..text.len().min(at + removed), inserted.chars());
+            }
+            let text = String::from_iter(text);
+            let on_row = |_, key: &str, _: &str| {
+                let _ = doubt_of_key(key, &pools());
+                Ok(())
+            };
+            let _ = read_rows_with_doubts(text.as_bytes(), &pools(), on_row, drop);
         }
     }
 

@@ -192,12 +192,19 @@ fn change_row(rows: &mut Vec<(String, String)>, key: &str, text: Option<&str>) {
     }
 }
 
-/// The text of a value that had the text `before`. A proxy that lacks a pool must not make its own reading that of all proxies.
+/// The text of a value that had the text `before`. A doubtful reading must not become that of all proxies.
 fn rewrite(before: &[u8], rows: &[(String, String)], pools: &BTreeSet<String>) -> Result<String, String> {
-    let (text, mut doubt) = (write_rows(rows), None);
-    let on_doubt = |found: Doubt| doubt = doubt.take().or(Some(found).filter(|found| found.depends_on_pools));
+    let (text, mut hidden, mut doubt) = (write_rows(rows), None, None);
+    let on_doubt = |found: Doubt| match found {
+        Doubt { may_hide_row: true, .. } => hidden = hidden.take().or(Some(found)),
+        Doubt { depends_on_pools: true, .. } => doubt = doubt.take().or(Some(found)),
+        _ => {}
+    };
     read_rows_with_doubts(before, pools, |_, _, _| Ok(()), on_doubt)
         .map_err(|problem| problem.to_string())?;
+    if let Some(Doubt { line, cause, remedy, .. }) = hidden {
+        return Err(format!("line {line}: {cause}; {remedy}"));
+    }
     let Some(Doubt { line, cause, remedy, .. }) = doubt else { return Ok(text) };
     // A header like `acme,db` is a row for a proxy with the pool `db`, so it stays.
     let before = String::from_utf8_lossy(before);
@@ -250,5 +257,12 @@ mod tests {
         assert_eq!(rewritten("tenant;pool\nb;north\n").unwrap(), "Key,Pool\nb,south\n");
         assert_eq!(rewritten("acme;db\nb;north\n").unwrap(), "acme,db\nb,south\n");
         assert!(rewritten("tenant,cell,home_cell\nb,db,north\n").unwrap_err().contains("not from `cell`"));
+        for (before, cause) in [
+            ("a west\ntenant,pool\nb,north\n", "line 1: `a west` is skipped as a title"),
+            ("tenant,pool,note\nb,north,xa,west,y\n", "line 2: the row has more fields"),
+            ("Database,prod\ntenant,pool\nb,north\n", "line 2: the row looks like a header"),
+        ] {
+            assert!(rewritten(before).unwrap_err().starts_with(cause), "{before:?}");
+        }
     }
 }

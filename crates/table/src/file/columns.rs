@@ -21,13 +21,16 @@ pub(super) struct Columns {
     key: usize,
     /// The column of pools, as an index into `positions`.
     target: usize,
+    /// The names of the columns of keys and pools.
+    names: [String; 2],
 }
 
 impl Columns {
     /// The columns of a header with these fields.
     pub(super) fn new(fields: &[Cow<'_, str>], separator: char, header: &Header) -> Self {
         let positions = Self::positions(fields, separator);
-        Self { separator, positions, width: fields.len(), key: header.key, target: header.target }
+        let names = [header.key, header.target].map(|column| header.names[column].clone());
+        Self { separator, positions, width: fields.len(), key: header.key, target: header.target, names }
     }
 
     /// The positions of the columns among the fields of a header.
@@ -42,6 +45,13 @@ impl Columns {
     /// The key and the target of a row.
     pub(super) fn of_row<'r>(&self, row: &'r str, pools: &BTreeSet<String>) -> Result<Pair<'r>, String> {
         let mut fields = self.fields(row)?;
+        if self.ends_in_other_header(&fields) {
+            return Err(
+                "the line ends in a header with other columns; end each export with a line break, and give \
+                        all exports the same header"
+                    .to_owned(),
+            );
+        }
         let is_aligned = self.is_aligned(&fields).ok_or_else(|| unclear(row))?;
         if is_aligned {
             fields.retain(|field| self.separator == ' ' || !field.is_empty());
@@ -50,8 +60,7 @@ impl Columns {
             }
         } else if self.separator != '\t' && fields.len() > self.width {
             // A separator in a cell without quotes moves the later cells. Programs that write bars never quote.
-            let has_surplus = filled_width(&fields) > self.width;
-            if (has_surplus && self.separator == '|') || self.may_be_moved(&fields, pools) {
+            if self.separator == '|' || self.may_be_moved(&fields, pools) {
                 return Err(unclear(row));
             }
         }
@@ -74,19 +83,34 @@ impl Columns {
         let has_pool_at =
             |fields: &[Cow<'_, str>], at: usize| fields.get(at).is_some_and(|it| is_target(it, pools));
         if filled_width(&fields) <= self.width {
-            return false;
+            // A surplus separator moves an empty last cell beyond the header. It cannot move a pool in the second
+            // column without leaving a part of the key there.
+            return fields.len() > self.width
+                && (self.key, self.target) != (0, 1)
+                && self.is_exported(&fields);
         }
-        if self.separator != '\t' {
-            // An export without a last line break shares a line with the next export.
-            let has_second_row = self.separator != ' ' && has_pool_at(&fields, self.target + self.width - 1);
-            return has_second_row || (self.target + 1..self.positions.len()).contains(&self.key);
+        match self.separator {
+            // A note may have spaces.
+            ' ' => return (self.target + 1..self.positions.len()).contains(&self.key),
+            '\t' => {}
+            _ => return true,
         }
         // The row is read as aligned, but an empty cell before a surplus one looks the same.
         let at = self.positions[self.target];
         let exported = has_pool_at(&fields, at).then(|| fields[at].clone());
+        let has_second_row = self.may_be_two_rows(&fields, pools);
         fields.retain(|field| !field.is_empty());
         let has_surplus = fields.get(self.positions.len()).is_some_and(|field| !field.starts_with("# "));
-        has_surplus || exported.is_some_and(|pool| fields.get(self.target) != Some(&pool))
+        has_second_row || has_surplus || exported.is_some_and(|pool| fields.get(self.target) != Some(&pool))
+    }
+
+    /// Whether a row has too few fields, and a missing one may have moved its pool to the left.
+    pub(super) fn has_doubtful_gap(&self, row: &str, pools: &BTreeSet<String>) -> bool {
+        self.fields(row).is_ok_and(|fields| {
+            fields.len() < self.positions.len()
+                && self.is_exported(&fields)
+                && self.may_be_shifted(&fields, pools)
+        })
     }
 
     /// Whether one line of a row with line breaks would be a row by itself, if its quotes were text.
@@ -104,6 +128,37 @@ impl Columns {
     fn fields<'r>(&self, row: &'r str) -> Result<Vec<Cow<'r, str>>, String> {
         // A tab at either end of the line belongs to an empty cell.
         fields(if self.separator == '\t' { row } else { row.trim() }, self.separator)
+    }
+
+    /// Whether the last cell of a row runs into a header that has the keys or the pools in another column.
+    fn ends_in_other_header(&self, fields: &[Cow<'_, str>]) -> bool {
+        if fields.len() <= self.width || self.separator == ' ' {
+            return false;
+        }
+        let tail = &fields[self.width - 1..];
+        let found = self.names.each_ref().map(|name| {
+            let whole = tail.iter().position(|field| field == name);
+            whole.or_else(|| tail[0].ends_with(name).then_some(0)).filter(|_| !name.is_empty())
+        });
+        !found.contains(&None)
+            && found != [self.key, self.target].map(|column| self.positions.get(column).copied())
+    }
+
+    /// Whether the fields between tabs may be two rows: an export without a last line break, and the next export.
+    fn may_be_two_rows(&self, fields: &[Cow<'_, str>], pools: &BTreeSet<String>) -> bool {
+        let at = self.positions[self.target];
+        if fields.len() < 2 * self.width - 1 {
+            return false;
+        }
+        let (first, second) = (&fields[at], &fields[at + self.width - 1]);
+        let aligned = fields.iter().filter(|field| !field.is_empty()).nth(self.target);
+        // A pool in the last column runs into the first cell of the second row.
+        !second.is_empty() && (aligned != Some(second) || pools.iter().any(|pool| first.starts_with(pool)))
+    }
+
+    /// Whether each separator of a row ends one cell.
+    fn is_exported(&self, fields: &[Cow<'_, str>]) -> bool {
+        self.is_aligned(fields) == Some(false)
     }
 
     /// Whether a row with surplus fields has another pool where an earlier separator would have moved its own.
@@ -136,7 +191,7 @@ impl Columns {
         (!is_exported || exported == aligned).then_some(true)
     }
 
-    /// Whether an aligned row has too few or too many fields, and another of its fields could be the pool.
+    /// Whether a row has too few or too many fields, and another of its fields could be the pool.
     fn may_be_shifted(&self, fields: &[Cow<'_, str>], pools: &BTreeSet<String>) -> bool {
         let count = self.positions.len();
         let (missing, surplus) = (count.saturating_sub(fields.len()), fields.len().saturating_sub(count));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::drawn::Drawing;
 use super::header::{Header, is_index_name, is_key_name, is_target};
 use super::layout::{Layout, Sample, Syntax, are_consecutive};
 use super::lines::Line;
@@ -28,13 +29,19 @@ pub struct Doubt {
     pub is_about_numbers: bool,
     /// Whether a reader with other pools may read the header otherwise.
     pub depends_on_pools: bool,
+    /// Whether the text may have a row that is skipped, or that is read from the wrong fields.
+    pub may_hide_row: bool,
 }
 
 impl Doubt {
-    /// A doubt that is not about numbers, and does not depend on the pools.
+    /// A doubt that is not about numbers, does not depend on the pools, and hides no row.
     #[must_use]
     pub fn new(line: usize, cause: String, remedy: &'static str) -> Self {
-        Self { line, cause, remedy, is_about_numbers: false, depends_on_pools: false }
+        Self { line, cause, remedy, is_about_numbers: false, depends_on_pools: false, may_hide_row: false }
+    }
+
+    fn of_hidden_row(line: usize, cause: String, remedy: &'static str) -> Self {
+        Self { may_hide_row: true, ..Self::new(line, cause, remedy) }
     }
 }
 
@@ -116,41 +123,66 @@ pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Do
     })
 }
 
-/// The doubt about a row with surplus fields, or about a key at the end of a file that may be cut off.
+/// The doubt about the fields of a row, or about a key at the end of a file that may be cut off.
 pub(super) fn of_row(
     row: &Row<'_>,
     line: &Line<'_>,
     layout: &Layout,
     pools: &BTreeSet<String>,
 ) -> Option<Doubt> {
+    if let Some(fault) = fault_of_fields(row, layout, pools) {
+        let [key, target] = [&row.key, &row.target].map(|field| shown(field.as_bytes()));
+        let cause = format!("the row {fault}, and is read as `{key}` with `{target}`");
+        let remedy = "give each row a line with the columns of the header, put a cell with a separator in double \
+                      quotes, and begin a title with `# `";
+        return Some(Doubt::of_hidden_row(row.line, cause, remedy));
+    }
     let is_key_last = layout.header.as_ref().is_some_and(|header| header.key + 1 == header.names.len());
-    if is_key_last && !line.has_end && line.text.ends_with(&*row.key) {
+    (is_key_last && !line.has_end && line.text.ends_with(&*row.key)).then(|| {
         let cause =
             format!("the last line has no end, so its key `{}` may be cut off", shown(row.key.as_bytes()));
-        return Some(Doubt::new(row.line, cause, "end the file with a line break"));
-    }
-    let Syntax::Columns(columns) = &layout.syntax else { return None };
-    (row.line == line.number && columns.has_doubtful_surplus(&line.text, pools)).then(|| {
-        let [key, target] = [&row.key, &row.target].map(|field| shown(field.as_bytes()));
-        let cause = format!("the row has more fields than the header, and is read as `{key}` with `{target}`");
-        let remedy = "give each row a line with the columns of the header, and put a cell with a separator in double \
-                      quotes";
-        Doubt::new(row.line, cause, remedy)
+        Doubt::new(row.line, cause, "end the file with a line break")
     })
+}
+
+/// How the fields of a row differ from those that the header announces.
+fn fault_of_fields(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<String>) -> Option<&'static str> {
+    let (has_more, has_fewer) = match &layout.syntax {
+        Syntax::Columns(columns) => {
+            (columns.has_doubtful_surplus(&row.text, pools), columns.has_doubtful_gap(&row.text, pools))
+        }
+        // The last column has no right edge, and two spaces separate columns.
+        Syntax::Drawn(Drawing::Positions(_)) => (
+            layout.cells(&row.text).is_some_and(|cells| cells.last().is_some_and(|it| it.contains("  "))),
+            false,
+        ),
+        _ => (false, false),
+    };
+    let is_header = || {
+        let names: Vec<String> = layout.cells(&row.text).into_iter().flatten().map(String::from).collect();
+        names.iter().any(|name| is_key_name(name)) && !Header::readings(row.line, &names, pools).is_empty()
+    };
+    match (has_more, has_fewer) {
+        (true, _) => Some("has more fields than the header"),
+        (_, true) => Some("has fewer fields than the header"),
+        _ => (!is_target(&row.target, pools) && is_header()).then_some("looks like a header"),
+    }
 }
 
 /// The doubts about titles and about the choice of columns.
 pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
     let Some(header) = &layout.header else { return Vec::new() };
-    let has_cells = |line: &&Line<'_>| {
+    let may_be_row = |line: &&Line<'_>| {
         let cells = layout.cells(line.text.trim()).unwrap_or_default();
         let count = cells.iter().filter(|cell| !cell.is_empty()).count();
-        count == header.names.len() && !line.is_rule() && !line.is_comment()
+        (count == header.names.len() || sample.may_begin_spaced_table(line))
+            && !line.is_rule()
+            && !line.is_comment()
     };
-    let titles = sample.lines.iter().take_while(|line| line.number < header.line).filter(has_cells);
+    let titles = sample.lines.iter().take_while(|line| line.number < header.line).filter(may_be_row);
     let titles = titles.map(|line| {
         let cause = format!("`{}` is skipped as a title", shown(line.text.trim().as_bytes()));
-        Doubt::new(line.number, cause, "move a row below the header; begin a title with `# `")
+        Doubt::of_hidden_row(line.number, cause, "move a row below the header; begin a title with `# `")
     });
     titles
         .chain(of_short_header(header, sample))
@@ -190,7 +222,7 @@ fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Opti
     let spaced = names[..target].iter().find(|name| name.contains(' '))?;
     lines.any(|line| columns(&line.text).len() == names.len()).then(|| {
         let cause = format!("`{}` is read as several columns", shown(spaced.as_bytes()));
-        Doubt::new(header.line, cause, "separate the columns by commas or tabs")
+        Doubt::of_hidden_row(header.line, cause, "separate the columns by commas or tabs")
     })
 }
 

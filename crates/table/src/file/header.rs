@@ -89,6 +89,11 @@ pub(super) fn is_target(text: &str, pools: &BTreeSet<String>) -> bool {
         || (text.starts_with(['=', 'h']) && matches!(text.parse(), Ok(Target::SameAs(_) | Target::Hold(_))))
 }
 
+/// Whether a pool could have this name.
+pub(super) fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
 /// How likely the column at a position has the pools: 0 is certain. `None` if its name does not say so.
 fn rank(name: &str, at: usize) -> Option<u8> {
     let name = name.to_ascii_lowercase();

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use super::columns::Columns;
 use super::doubts::has_pool_field;
 use super::drawn::Drawing;
-use super::fields::fields;
-use super::header::{Header, is_index_name, is_key_name, is_target};
+use super::fields::{fields, pair};
+use super::header::{Header, is_index_name, is_key_name, is_name, is_target};
 use super::lines::Line;
 use super::parser::{Parser, ROW_LINES_MAX};
 
@@ -72,28 +72,51 @@ pub(super) struct Sample<'s> {
 impl Sample<'_> {
     /// The layout of the file. If no layout fits, the closest one, whose errors say the most.
     pub(super) fn layout(self) -> Layout {
-        let mut closest: Option<Layout> = None;
+        let mut closest: Option<(Layout, (bool, usize, bool))> = None;
+        let mut has_spaced_title = false;
         let starts = self.lines.iter().enumerate().filter(|(_, line)| !line.is_comment() && !line.is_rule());
         for (titles, (at, line)) in starts.take(TRIAL_ROWS_MAX).enumerate() {
-            for divider in self.dividers(at) {
-                let Some(layout) = self.layout_from(line, &divider, titles > 0) else { continue };
+            let dividers = self.dividers(at);
+            // Most titles have spaces, so spaces alone do not show a table.
+            let is_table = dividers.iter().any(|it| !it.is_space() && self.may_begin_table(line, it));
+            for divider in dividers.iter().filter(|divider| !(has_spaced_title && divider.is_space())) {
+                let Some(layout) = self.layout_from(line, divider, titles > 0) else { continue };
                 let Trial { hits, misses, .. } = layout.trial;
                 // The store's value is also read by callers that know only some of its pools.
                 if (misses == 0 && (hits > 0 || closest.is_none())) || (at == 0 && line.text == OWN_HEADER) {
                     return layout;
                 }
-                let closeness = |layout: &Layout| (layout.trial.hits, layout.header.is_some());
-                let may_be_closest = titles == 0 || hits > 0;
-                if may_be_closest && closest.as_ref().is_none_or(|it| closeness(&layout) > closeness(it)) {
-                    closest = Some(layout);
+                let closeness = (is_table, hits, layout.header.is_some());
+                let may_be_closest = titles == 0 || hits > 0 || is_table;
+                if may_be_closest && closest.as_ref().is_none_or(|(_, best)| closeness > *best) {
+                    closest = Some((layout, closeness));
                 }
             }
-            // A line that names a pool is no title.
-            if line.text.split(SEPARATORS).any(|word| is_target(word.trim_matches('"'), self.pools)) {
+            // A title is no part of a table, and names no pool.
+            if is_table
+                || line.text.split(SEPARATORS).any(|word| is_target(word.trim_matches('"'), self.pools))
+            {
                 break;
             }
+            has_spaced_title |= self.may_begin_spaced_table(line);
         }
-        closest.unwrap_or_else(|| self.tried(Syntax::Pairs(','), None))
+        closest.map_or_else(|| self.tried(Syntax::Pairs(','), None), |(layout, _)| layout)
+    }
+
+    /// Whether a line could be a header or a row with spaces as separators.
+    pub(super) fn may_begin_spaced_table(self, line: &Line<'_>) -> bool {
+        self.may_begin_table(line, &Divider::Separator(' '))
+    }
+
+    /// Whether a line could be a header or a row. The pool of a row may be misspelled, or known only to other proxies.
+    fn may_begin_table(self, line: &Line<'_>, divider: &Divider) -> bool {
+        let cells = cells(line, divider, true).unwrap_or_default();
+        let is_pair = matches!(divider, Divider::Separator(separator)
+            if pair(line.text.trim(), *separator).is_ok_and(|(_, target)| is_name(&target)));
+        let mut later = cells.iter().filter(|cell| !cell.is_empty()).skip(1).peekable();
+        is_pair
+            || (later.peek().is_some() && self.with_header(line, divider, true).is_some())
+            || (!divider.is_space() && later.any(|cell| is_name(cell)))
     }
 
     /// The possible dividers of a table that begins with this line, the most likely one first.
@@ -221,8 +244,13 @@ impl Sample<'_> {
 
     /// For a caller that knows no pools, each name counts as one.
     fn may_be_target(self, text: &str) -> bool {
-        let is_name = || text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        is_target(text, self.pools) || (self.pools.is_empty() && is_name())
+        is_target(text, self.pools) || (self.pools.is_empty() && is_name(text))
+    }
+}
+
+impl Divider {
+    fn is_space(&self) -> bool {
+        matches!(self, Self::Separator(' '))
     }
 }
 

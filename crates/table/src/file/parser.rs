@@ -23,6 +23,8 @@ pub(super) struct Row<'t> {
     pub(super) line: usize,
     pub(super) key: Cow<'t, str>,
     pub(super) target: Cow<'t, str>,
+    /// All lines of the row.
+    pub(super) text: Cow<'t, str>,
 }
 
 /// Takes the lines of a file one by one.
@@ -37,6 +39,10 @@ pub(super) struct Parser<'l> {
     header_text: String,
     /// The number of the last line with a header or a row. 0 before the first one.
     last_line: usize,
+    /// The number of the last line of the last row. 0 before the first one.
+    last_row: usize,
+    /// Whether a rule follows the last row, with no header between them.
+    has_rule_below_row: bool,
     /// In a box, the number of borders until it is closed. The top of a further box makes it -1.
     borders_due: Option<i8>,
 }
@@ -56,6 +62,8 @@ impl<'l> Parser<'l> {
             rows: 0,
             header_text: String::new(),
             last_line: 0,
+            last_row: 0,
+            has_rule_below_row: false,
             borders_due: None,
         }
     }
@@ -64,16 +72,26 @@ impl<'l> Parser<'l> {
     pub(super) fn push<'t>(&mut self, line: &'t Line<'_>) -> Result<Option<Row<'t>>, TableProblem> {
         let first = self.open.as_ref().map_or(line.number, |open| open.line);
         let at_line = |problem| TableProblem::Line { line: first, problem };
+        let mut text = Cow::Borrowed(&*line.text);
         let pair = match (self.open.take(), &self.layout.syntax) {
-            (Some(open), Syntax::Columns(columns)) => self.continue_row(open, line, columns),
+            (Some(mut open), Syntax::Columns(columns)) => {
+                let pair = self.continue_row(&mut open, line, columns);
+                match pair {
+                    Ok(None) => self.open = Some(open),
+                    _ => text = open.text.into(),
+                }
+                pair
+            }
             _ => self.begin_row(line),
         };
         let Some((key, target)) = pair.map_err(at_line)? else { return Ok(None) };
+        self.check_rule()?;
         self.rows += 1;
+        self.last_row = line.number;
         // A border above rows without a frame is no box.
         self.borders_due = self.borders_due.filter(|_| self.has_frame());
         self.note_cells(line, 1);
-        Ok(Some(Row { line: first, key, target }))
+        Ok(Some(Row { line: first, key, target, text }))
     }
 
     /// Refuses a last line without an end if it may have been cut off: `pod-1` may be the start of `pod-12`.
@@ -104,6 +122,7 @@ impl<'l> Parser<'l> {
     fn begin_row<'t>(&mut self, line: &'t Line<'_>) -> Result<Option<Pair<'t>>, String> {
         let is_plain = line.text.as_bytes().first().is_some_and(u8::is_ascii_alphabetic) && line.number > 1;
         if !is_plain && (line.is_blank() || line.is_comment() || line.is_rule()) {
+            self.has_rule_below_row |= self.last_row > 0 && self.last_row == self.last_line && line.is_rule();
             if line.is_border() {
                 let due = self.borders_due.map(|due| due.saturating_sub(1));
                 self.borders_due = if self.last_line == 0 { Some(1) } else { due };
@@ -173,11 +192,23 @@ impl<'l> Parser<'l> {
     /// Records a header or a row, after which a box needs this number of borders.
     fn note_cells(&mut self, line: &Line<'_>, borders: i8) {
         self.last_line = line.number;
+        self.has_rule_below_row = false;
         self.borders_due = self.borders_due.map(|_| borders);
     }
 
     fn has_frame(&self) -> bool {
         matches!(&self.layout.syntax, Syntax::Drawn(drawing) if drawing.has_frame())
+    }
+
+    /// `sqlite3 -column` draws rules only below headers, and its last column would take in a whole header.
+    fn check_rule(&mut self) -> Result<(), TableProblem> {
+        let has_positions = matches!(self.layout.syntax, Syntax::Drawn(Drawing::Positions(_)));
+        if !(has_positions && std::mem::take(&mut self.has_rule_below_row)) {
+            return Ok(());
+        }
+        let problem = "a rule follows this row, so the line may end in a header; end each export with a line break, \
+                       or remove the rule";
+        Err(TableProblem::Line { line: self.last_row, problem: problem.to_owned() })
     }
 
     fn check_count(&mut self, count: usize) -> Result<(), String> {
@@ -209,8 +240,8 @@ impl<'l> Parser<'l> {
     }
 
     fn continue_row(
-        &mut self,
-        mut open: OpenRow,
+        &self,
+        open: &mut OpenRow,
         line: &Line<'_>,
         columns: &Columns,
     ) -> Result<Option<Pair<'static>>, String> {
@@ -225,7 +256,6 @@ impl<'l> Parser<'l> {
         }
         let pair = closing_quote(&line.text).map(|_| columns.of_row(&open.text, self.pools));
         let Some(pair) = pair.filter(|pair| !matches!(pair, Err(problem) if problem == UNCLOSED)) else {
-            self.open = Some(open);
             return Ok(None);
         };
         // Two stray quotes would hide all rows between them.
