@@ -175,6 +175,9 @@ impl OrderQuery {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = names.iter().find(|known| **known == name);
             let name = name.ok_or_else(|| format!("`{}` takes only {}", verb.as_str(), names.join(", ")))?;
+            if value.is_empty() {
+                return Err(format!("`{name}` has no value"));
+            }
             let text = String::from_utf8(decode(value)?).ok();
             let text = text.filter(|text| text.len() <= KEY_BYTES_MAX && !text.contains(char::is_control));
             Ok((*name, text.ok_or_else(|| format!("`{name}` must be text without control characters"))?))
