@@ -489,11 +489,14 @@ proptest! {
         order in order(),
         edits in prop::collection::vec(
             (any::<prop::sample::Index>(), 0..4_usize, "[-\t\n ,;|\"'#=+│é東]{0,3}|pool"),
-            1..5,
+            0..5,
         ),
+        rule in prop::option::of("(-{1,9} {1,3}){1,3}\n"),
     ) {
         for text in texts_of(&table, order) {
-            let mut text: Vec<char> = text.chars().collect();
+            let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
+            lines[1] = rule.as_deref().unwrap_or(lines[1]);
+            let mut text: Vec<char> = lines.concat().chars().collect();
             for (at, removed, inserted) in &edits {
                 let at = at.index(text.len() + 1);
                 text.splice(at..text.len().min(at + removed), inserted.chars());
