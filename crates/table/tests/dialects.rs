@@ -255,6 +255,7 @@ fn drawings(cells: &[Vec<String>], end: &str) -> Vec<Written> {
     };
     let (frame, count) = (["| ", " | ", " |"], cells.len() - 1);
     let (border, line) = (rule(["+-", "-+-", "-+"], "-"), rule(["├─", "─┼─", "─┤"], "─"));
+    let (top, bottom) = (rule(["┌─", "─┬─", "─┐"], "─"), rule(["└─", "─┴─", "─┘"], "─"));
     let has_bar = |key: &str| key.contains('|');
     let psql = table([" ", " | ", ""], &rule(["-", "-+-", "-"], "-"));
     let columns = ["", "  ", ""];
@@ -263,7 +264,7 @@ fn drawings(cells: &[Vec<String>], end: &str) -> Vec<Written> {
         Written { text: format!("{border}{}{border}", table(frame, &border)), is_beyond_dialect: has_bar },
         Written { text: table(frame, &rule(frame, "-")), is_beyond_dialect: has_bar },
         Written {
-            text: format!("{line}{}{line}", table(["│ ", " │ ", " │"], &line)),
+            text: format!("{top}{}{bottom}", table(["│ ", " │ ", " │"], &line)),
             is_beyond_dialect: |_| false,
         },
         Written { text: table(columns, &rule(columns, "-")), is_beyond_dialect: |_| false },
@@ -306,7 +307,7 @@ fn box_that_is_cut_off_gives_all_rows_or_is_refused_also_before_another_box() {
     let table = ["a", "b", "c"].map(|key| (key.to_owned(), "north".to_owned(), "big"));
     let boxes = |table| {
         let all = drawings(&cells_of(table, &[0, 1, 2], "pool"), "\n").into_iter().map(|it| it.text);
-        all.filter(|text| text.starts_with(['+', '├']))
+        all.filter(|text| text.starts_with(['+', '┌']))
     };
     for (text, next) in boxes(&table[..2]).zip(boxes(&table[2..])) {
         for (at, _) in text.char_indices().skip(1) {
@@ -316,6 +317,39 @@ fn box_that_is_cut_off_gives_all_rows_or_is_refused_also_before_another_box() {
         for text in [cut.to_owned(), format!("{cut}{next}")] {
             assert!(load(&text).expect_err(&text).contains("the box has no closing line"), "{text}");
         }
+    }
+}
+
+#[test]
+fn box_that_ends_with_an_inner_rule_is_refused() {
+    let cut = "┌──┬──┐\n│ key │ pool │\n├──┼──┤\n│ a │ north │\n├──┼──┤\n";
+    let whole = format!("{cut}│ b │ south │\n└──┴──┘\n");
+    assert_eq!(load(&whole), Ok(owned(&[("a", "north"), ("b", "south")])));
+    for text in [cut.to_owned(), cut.replace('├', "╞"), format!("{cut}{}", whole.replace(" a ", " c "))] {
+        assert!(load(&text).expect_err(&text).contains("the box has no closing line"), "{text}");
+    }
+}
+
+#[test]
+fn header_with_the_name_of_a_pool_is_a_header_if_drawn_and_else_gives_a_doubt() {
+    let pools = ["db", "north"].map(str::to_owned).into();
+    let table = [("a", "db"), ("b", "north")].map(|(key, pool)| (key.to_owned(), pool.to_owned(), ""));
+    for order in [&[0, 1][..], &[1, 0], &[0, 2, 1]] {
+        for Written { text, .. } in drawings(&cells_of(&table, order, "db"), "\n") {
+            let rows = owned(&[("a", "db"), ("b", "north"), ("a", "db"), ("b", "north")]);
+            assert_eq!(rows_with(&text.repeat(2), &pools), Ok(rows), "{text}");
+        }
+    }
+    for (text, count) in [
+        ("host,db\na,north\n", 1),
+        ("shop_id db\n", 1),
+        ("acme,db\n", 0),
+        ("host,north\n", 0),
+        ("key,pool\nhost,db\n", 0),
+    ] {
+        let mut found = 0;
+        read_rows_with_doubts(text.as_bytes(), &pools, |_, _, _| Ok(()), |_| found += 1).expect(text);
+        assert_eq!(found, count, "{text:?}");
     }
 }
 

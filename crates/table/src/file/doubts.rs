@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::drawn::Drawing;
-use super::header::{Header, is_index_name, is_key_name, is_target};
+use super::header::{Header, SUBJECT_NAMES, is_column_name, is_index_name, is_key_name, is_target};
 use super::layout::{Layout, Sample, Syntax, are_consecutive};
 use super::lines::Line;
 use super::parser::Row;
@@ -11,10 +11,6 @@ use crate::shown;
 
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
-
-/// Names of a first column that are no keys.
-const SUBJECT_NAMES: [&str; 10] =
-    ["account", "client", "company", "firm", "name", "org", "range", "shard", "shop", "user"];
 
 /// A line that may not mean what it is read as.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -171,7 +167,7 @@ fn fault_of_fields(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<String>) -> 
 
 /// The doubts about titles and about the choice of columns.
 pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
-    let Some(header) = &layout.header else { return Vec::new() };
+    let Some(header) = &layout.header else { return of_first_row(layout, sample).into_iter().collect() };
     let may_be_row = |line: &&Line<'_>| {
         let cells = layout.cells(line.text.trim()).unwrap_or_default();
         let count = cells.iter().filter(|cell| !cell.is_empty()).count();
@@ -192,14 +188,26 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
         .collect()
 }
 
+/// `tenant,db` may be a header, although `db` is a pool.
+fn of_first_row(layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
+    let line = sample.lines.iter().find(|line| !line.is_rule() && !line.is_comment())?;
+    let names: Vec<String> = layout.cells(line.text.trim())?.into_iter().map(String::from).collect();
+    Header::is_likely(&names).then(|| {
+        let cause =
+            format!("`{}` is read as a row, because it names a pool", shown(line.text.trim().as_bytes()));
+        Doubt::of_hidden_row(
+            line.number,
+            cause,
+            "begin the file with a header whose column of pools is named `pool`",
+        )
+    })
+}
+
 /// `acme,pod` may be a row with a wrong pool.
 fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let [key, target] = &header.names[..] else { return None };
-    let (lower_key, lower_target) = (key.to_ascii_lowercase(), target.to_ascii_lowercase());
-    let is_id = lower_key == "id" || ["_id", " id", "Id", "ID"].iter().any(|end| key.ends_with(end));
-    let is_column = is_key_name(key) || is_index_name(key) || is_id || SUBJECT_NAMES.contains(&&*lower_key);
-    let may_be_pool = !lower_target.contains("pool") && !target.contains(['_', ' ']);
-    let is_row = header.target == 1 && !is_column && may_be_pool && !sample.pools.is_empty();
+    let may_be_pool = !target.to_ascii_lowercase().contains("pool") && !target.contains(['_', ' ']);
+    let is_row = header.target == 1 && !is_column_name(key) && may_be_pool && !sample.pools.is_empty();
     is_row.then(|| {
         let cause = format!(
             "the line of `{}` is read as a header, because `{target}` is no pool",

@@ -27,6 +27,9 @@ const POOL_NAMES: [&str; 16] = [
 const PREFIXES: [&str; 5] = ["", "assigned", "current", "home", "target"];
 /// Words after such a name.
 const SUFFIXES: [&str; 7] = ["", "code", "id", "name", "no", "nr", "number"];
+/// Names of a first column that are no keys.
+pub(super) const SUBJECT_NAMES: [&str; 10] =
+    ["account", "client", "company", "firm", "name", "org", "range", "shard", "shop", "user"];
 /// Names that suggest a column of keys more than `id` does.
 const KEY_NAMES: [&str; 8] = ["customer", "domain", "host", "hostname", "key", "slug", "subdomain", "tenant"];
 
@@ -65,6 +68,12 @@ impl Header {
         columns.into_iter().map(reading).collect()
     }
 
+    /// Whether these names are a header like `tenant,db`, which is also a row if `db` is a pool.
+    pub(super) fn is_likely(names: &[String]) -> bool {
+        let readings = Self::readings(0, names, &BTreeSet::new());
+        readings.first().is_some_and(|header| is_column_name(&names[header.key]))
+    }
+
     /// The columns with a name, beside those of keys and pools.
     pub(super) fn further_columns(&self) -> impl Iterator<Item = usize> {
         (0..self.names.len())
@@ -81,6 +90,13 @@ pub(super) fn is_index_name(name: &str) -> bool {
 pub(super) fn is_key_name(name: &str) -> bool {
     let joined = name.to_ascii_lowercase().replace(['_', '-', ' '], "");
     KEY_NAMES.contains(&joined.strip_suffix("id").unwrap_or(&joined))
+}
+
+/// Whether a text is more likely the name of a column than a key.
+pub(super) fn is_column_name(name: &str) -> bool {
+    let lower = name.to_ascii_lowercase();
+    let is_id = lower == "id" || ["_id", " id", "Id", "ID"].iter().any(|end| name.ends_with(end));
+    is_key_name(name) || is_index_name(name) || is_id || SUBJECT_NAMES.contains(&&*lower)
 }
 
 /// Whether a text is one of `pools`, an alias or a hold.

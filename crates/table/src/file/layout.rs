@@ -209,7 +209,13 @@ impl Sample<'_> {
             (1, Divider::Separator('\t')) if !has_index => return self.with_header(line, divider, true),
             _ => {}
         }
-        let readings = Header::readings(line.number, &names, self.pools);
+        // In a drawn table, the rule below a header tells it from a row.
+        let next = self.lines.iter().find(|next| next.number > line.number);
+        let is_marked = matches!(divider, Divider::Drawing(_))
+            && next.is_some_and(Line::is_rule)
+            && Header::is_likely(&names);
+        let no_pools = BTreeSet::new();
+        let readings = Header::readings(line.number, &names, if is_marked { &no_pools } else { self.pools });
         let likely_name = names[readings.first()?.target].clone();
         let readings = readings.into_iter().take(TRIAL_ROWS_MAX);
         let mut layouts = readings.map(|header| self.tried(syntax(divider, &cells, &header), Some(header)));
@@ -269,7 +275,9 @@ impl Layout {
         match &self.syntax {
             Syntax::Pairs(separator) => fields(line, *separator).ok(),
             Syntax::Columns(columns) => columns.cells(line),
-            Syntax::Drawn(drawing) => drawing.cells(line, Some(self.header.as_ref()?.names.len())),
+            Syntax::Drawn(drawing) => {
+                drawing.cells(line, Some(self.header.as_ref().map_or(2, |it| it.names.len())))
+            }
         }
     }
 }

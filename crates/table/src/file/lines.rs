@@ -113,6 +113,11 @@ impl Line<'_> {
         self.text.trim_start().starts_with(is_corner) && self.is_rule()
     }
 
+    /// Whether a border has the joint `├`, which shows that its box continues.
+    pub(super) fn is_inner_border(&self) -> bool {
+        self.text.trim_start().starts_with(|c| matches!(c, '├'..='┣' | '╞'..='╠'))
+    }
+
     /// The number in a footer like `(3 rows)`, in any language, or `3 rows in set (0.01 sec)`.
     pub(super) fn footer_count(&self) -> Option<usize> {
         let text = self.text.trim_end().strip_suffix(')')?.trim_start();

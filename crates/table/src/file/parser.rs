@@ -124,7 +124,9 @@ impl<'l> Parser<'l> {
         if !is_plain && (line.is_blank() || line.is_comment() || line.is_rule()) {
             self.has_rule_below_row |= self.last_row > 0 && self.last_row == self.last_line && line.is_rule();
             if line.is_border() {
-                let due = self.borders_due.map(|due| due.saturating_sub(1));
+                let due = self
+                    .borders_due
+                    .map(|due| if line.is_inner_border() { 1 } else { due.saturating_sub(1) });
                 self.borders_due = if self.last_line == 0 { Some(1) } else { due };
             }
             return Ok(None);
@@ -152,7 +154,13 @@ impl<'l> Parser<'l> {
             },
         };
         match (header, &pair) {
-            (Some(_), Ok(Some((_, target)))) if is_target(target, self.pools) => pair,
+            // The column of pools may have the name of a pool.
+            (Some(header), Ok(Some((key, target))))
+                if is_target(target, self.pools)
+                    && (*target != header.names[header.target] || *key != header.names[header.key]) =>
+            {
+                pair
+            }
             (Some(header), Ok(Some(_)) | Err(_)) if self.is_further_header(line, header)? => Ok(None),
             _ => pair,
         }
