@@ -12,6 +12,8 @@ use crate::tree::{Kind, Node};
 /// Values shorter than this are hidden only if they are the whole quoted text, because such short values also occur in
 /// ordinary words.
 const HIDDEN_CHARS_MIN: usize = 3;
+/// Braces are matched within this length, so that many unmatched ones take linear time.
+const BRACED_BYTES_MAX: usize = 4_096;
 
 /// Returns the value of an environment variable.
 pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
@@ -120,7 +122,7 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
 /// The end of the variable with which a text begins. A default may have braces, as in `${URL:-/kv/{key}}`.
 fn matching_brace(variable: &str) -> Option<usize> {
     let mut depth = 0_usize;
-    variable.bytes().position(|byte| {
+    variable.bytes().take(BRACED_BYTES_MAX).position(|byte| {
         depth = depth + usize::from(byte == b'{') - usize::from(byte == b'}');
         byte == b'}' && depth == 0
     })
