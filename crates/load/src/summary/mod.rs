@@ -240,7 +240,9 @@ impl Summary {
         };
         summary.failures = summary.failures(&stats, options.objectives, experiment.miss_rate_max);
         if summary.requests == 0 && !options.duration.is_zero() {
-            summary.failures.push("the run was stopped before its first measured request".to_owned());
+            summary
+                .failures
+                .push("no request was measured: the run was stopped, or --rate is too low".to_owned());
         }
         summary.passed = summary.failures.is_empty();
         summary
