@@ -56,7 +56,7 @@ fn order_that_no_companion_would_store_is_refused() {
     let digest = proxy.wait_for_list("s1 s2");
     companions.iter_mut().for_each(Companion::kill);
     proxy.wait_for_status("no companion responds");
-    for order in ["drain s2", "plan --weight s2=3 --commit"] {
+    for order in ["drain s2", "evict s2", "plan --weight s2=3 --commit"] {
         let line = format!("{order} --admin {}", proxy.admin);
         assert_has(&refused(&line.split(' ').collect::<Vec<_>>()), "reaches no companion");
     }
@@ -77,6 +77,13 @@ fn cache_with_evict_after_leaves_while_it_is_gone() {
     });
     caches[2].start(&group);
     assert_eq!(proxy.wait_for_list("s1 s2 s3"), digest);
+
+    caches[2].kill();
+    proxy.wait_for_list("s1 s2");
+    proxy.operate("evict s3 --wait");
+    caches[0].process.as_ref().unwrap().log_with("by=\"127.0.0.1");
+    caches[2].start(&group);
+    proxy.wait_for_status("s3 runs, and is evicted");
 }
 
 #[test]
@@ -178,6 +185,8 @@ fn announced_redis_servers_join_and_leave_by_a_commit_with_move() {
     assert_eq!(client(servers[2].port).call("KEYS k*"), "[]");
     servers[2].stop();
     assert_eq!(client(port).found(KEYS), KEYS);
+    // Redis refuses to end once its directory is gone, because it cannot save.
+    [0, 1, 3].into_iter().for_each(|at| servers[at].stop());
 }
 
 #[test]

@@ -70,6 +70,7 @@ pub(super) fn companions(view: &ClusterView) -> BTreeMap<String, CompanionView> 
         state: server.companion.map_or("unknown", text::state).to_owned(),
         address: server.record.server.address.to_string(),
         phase: server.phase().to_string(),
+        will_return: server.order.as_ref().is_some_and(servers::ends_with_return),
     };
     let shown = view.servers.iter().flatten().filter(|server| server.is_listed() || server.has_companion());
     shown.map(|server| (server.id().to_string(), companion(server))).collect()

@@ -1,7 +1,7 @@
 //! Orders of operators: drain, evict, activate, pause and resume. Each order is checked before it is spread to the
 //! other members. A refusal tells the operator what to do instead.
 
-use ringway_control::{Impairment, Order, OrderPhase};
+use ringway_control::{Impairment, Order, OrderPhase, servers};
 use ringway_member::MemberHandle;
 use ringway_topology::{Map, NodeEntry, NodeId, Ownership};
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,7 @@ pub(super) async fn order(
     by: &str,
 ) -> Result<OrderView, AdminRefusal> {
     member(sources)?;
+    announced::require_companion(&sources.view())?;
     let outside_map = announced::outside_map(&sources.view(), map, id);
     let node = outside_map.as_ref().map_or_else(|| find_node(map, id), Ok)?;
     let target = OrderTarget { sources, map, node };
@@ -76,14 +77,13 @@ pub(super) async fn order(
 /// Spreads an order, which must already have been checked.
 ///
 /// # Errors
-/// The backends come from a list, so there are no members. Or no companion would store the order.
+/// The backends come from a list, so there are no members.
 pub(super) async fn spread_order(
     sources: &AdminSources,
     map: &Map,
     order: Order,
     action: &str,
 ) -> Result<OrderView, AdminRefusal> {
-    announced::require_companion(&sources.view())?;
     let Order { node, phase, weight, by, .. } = &order;
     tracing::info!(%node, %phase, ?weight, by, "admin command: {action}");
     let view = OrderView {
@@ -219,8 +219,16 @@ impl OrderTarget<'_> {
         phase_of(&self.sources.view(), self.node)
     }
 
+    /// Whether the server has left by itself, and would take its keys back at its return.
+    fn will_return(&self) -> bool {
+        order_for(&self.sources.view(), self.node).is_some_and(servers::ends_with_return)
+    }
+
     fn may_drain(&self) -> Result<OrderPhase, AdminRefusal> {
         let id = &self.node.id;
+        if self.will_return() {
+            return Ok(OrderPhase::Leaving);
+        }
         match self.phase() {
             OrderPhase::Active => {}
             OrderPhase::Leaving => {
@@ -273,7 +281,7 @@ impl OrderTarget<'_> {
 
     fn may_evict(&self) -> Result<OrderPhase, AdminRefusal> {
         let id = &self.node.id;
-        if self.phase() == OrderPhase::Evicted {
+        if self.phase() == OrderPhase::Evicted && !self.will_return() {
             return Err(self.already_evicted());
         }
         if is_alive_or_suspect(self.node) {

@@ -109,6 +109,7 @@ pub(super) async fn commit(
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
     orders::member(sources)?;
+    crate::announced::require_companion(&sources.view())?;
     let changes = sources.plans.find(digest).ok_or_else(|| {
         AdminRefusal::not_found(
             "unknown_plan",

@@ -107,7 +107,8 @@ pub(super) fn no_moves(protocol: &dyn PoolProtocol) -> AdminRefusal {
         format!(
             "only its list changes a pool of {name} servers, so this pool has no plans and takes no admin commands"
         ),
-        "change the list and run `ringway reload`; `ringway status` then has the digest for `ringway commit`",
+        "change the list and run `ringway reload`, or change a companion's options; `ringway status` then has the digest \
+         for `ringway commit`",
     )
 }
 

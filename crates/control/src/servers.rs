@@ -28,7 +28,8 @@ pub const BY_LEAVE: &str = "--leave";
 pub const BY_ABSENCE: &str = "--evict-after";
 
 /// Whether an order ends when its server's companion runs again.
-pub(crate) fn ends_with_return(order: &Order) -> bool {
+#[must_use]
+pub fn ends_with_return(order: &Order) -> bool {
     [BY_LEAVE, BY_ABSENCE].contains(&order.by.as_str())
 }
 
@@ -205,6 +206,11 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     };
     match all.iter().find(is_in_way) {
         None => Ok(()),
+        Some(other) if own.is_some() => Err(format!(
+            "the address {address} belongs to the server {}, whose companion counts as running; correct --serve, or \
+             try again in 10 s if that one has just ended",
+            other.id()
+        )),
         Some(other) => Err(format!(
             "the address {address} belongs to the server {0}; correct --serve, or keep its keys with `--name {0}`, or \
              stop it and run `ringway evict {0}`",

@@ -91,6 +91,12 @@ fn companions_that_have_evicted_each_other_become_one_group_again() {
     play_seeds(&scenario("announce"), 3_275..3_276).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
+/// In this schedule, a companion on the smaller side of a split still counts a majority when an absence ends.
+#[test]
+fn companion_whose_probes_fail_evicts_no_server() {
+    play_seeds(&scenario("announce"), 107..108).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 #[test]
 fn simulated_scenarios_have_no_violation_with_any_tested_random_seed() {
     let Ok(name) = std::env::var("RINGWAY_SCENARIO") else {

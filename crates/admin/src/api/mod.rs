@@ -540,6 +540,9 @@ pub struct CompanionView {
     pub address: String,
     /// The server's phase: `active`, `leaving` or `evicted`.
     pub phase: String,
+    /// The server is out by `--leave` or `--evict-after`, and takes its keys back at its next start.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub will_return: bool,
 }
 
 impl BackendsView {

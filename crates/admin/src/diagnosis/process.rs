@@ -168,6 +168,10 @@ fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
 fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
     let id = &node.id;
     let (fault, remedy) = match (node.phase.as_str(), view.backends.is_some()) {
+        ("leaving", true) if view.servers.is_some() && node.owned > 0 => (
+            format!("{id} is drained, and still has its keys"),
+            format!("keep it running until they have moved; `ringway activate {id}` takes the drain back"),
+        ),
         ("leaving", true) if view.servers.is_some() => (
             format!("{id} is drained: other servers get its keys"),
             format!(

@@ -168,7 +168,8 @@ async fn log_orders(mut views: watch::Receiver<Arc<ClusterView>>, log: EventLog)
         let new = orders.iter().filter(|order| known.as_ref().is_some_and(|known| !known.contains(order)));
         let describe = |order: &Order| {
             let former = known.iter().flatten().find(|known| known.node == order.node);
-            match order.weight.filter(|_| former.map_or(OrderPhase::Active, |it| it.phase) == order.phase) {
+            let (phase, weight) = former.map_or((OrderPhase::Active, None), |it| (it.phase, it.weight));
+            match order.weight.filter(|_| order.phase == phase && order.weight != weight) {
                 // `by` belongs to the phase.
                 Some(weight) => {
                     let text =

@@ -93,7 +93,7 @@ function serverDialog(S, node) {
   const stop = !node.up ? point('note', 'It serves nothing at present.')
     : !failsOver ? point('bad', bold('No. '), `No other server has its keys, so ${unit} for them fail. If it has a `
       + 'replica, let that one take over first.')
-    : S.cluster.replicas === 1 ? point('note', bold('Only a cache. '), 'Its keys have no other owner. With ',
+    : S.cluster.replicas === 1 ? point('note', bold('Only if it is a cache. '), 'Its keys have no other owner. With ',
       el('code', {}, 'misses'), ', their requests get 503 meanwhile.')
     : others ? point('fine', bold('Yes. '), 'Other servers get its requests meanwhile. They do not have what this '
       + 'server keeps in memory, such as sessions.')

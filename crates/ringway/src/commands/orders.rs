@@ -53,6 +53,10 @@ async fn order_under_way(
     let map: MapView = admin.get("/v1/map").await?;
     let members: MembersView = admin.get("/v1/members").await?;
     let is_announced = members.backends.is_some();
+    // Only an operator's order keeps such a server out.
+    if members.backends.is_some_and(|it| it.companions.get(id).is_some_and(|server| server.will_return)) {
+        return Ok(None);
+    }
     let node = map.nodes.into_iter().find(|node| node.id == id && node.phase == phase);
     Ok(node.map(|node| OrderView {
         is_without_data: map.claims.is_none(),
