@@ -93,6 +93,11 @@ const MEMBER_METRICS: &[Metric<MemberScrape>] = &[
             Series::single(keyring.map_or(0, |keyring| keyring.unconfirmed(false).count() as u64))
         },
     ),
+    Metric::gauge("gossip_tree_links", "Links to neighbours in the broadcast tree, by state.", |member| {
+        let links = member.view.tree_links;
+        let states = [("eager", links.eager), ("lazy", links.lazy), ("unconfirmed", links.unconfirmed)];
+        Series::by_label("state", states)
+    }),
     Metric::counter(
         "gossip_events_total",
         "Actions and refusals of the gossip protocol, by event.",

@@ -39,6 +39,7 @@ impl GossipOptions {
         view.servers = Some(own);
         view.keyring.clone_from(&group.keyring);
         view.last_undecrypted = group.last_undecrypted;
+        view.tree_links = group.tree_links;
     }
 
     fn read(&self, view: &ClusterView) -> Reading {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_gossip::{DeadCause, KeyId, PathFault, State, Stats, Undecrypted};
+use ringway_gossip::{DeadCause, KeyId, PathFault, State, Stats, TreeLinks, Undecrypted};
 
 use ringway_topology::{ClusterUuid, Epoch, NodeId, Owner, Partition, Weight};
 
@@ -80,6 +80,8 @@ pub struct ClusterView {
     pub readiness: Readiness,
     /// Gossip's counters.
     pub stats: Stats,
+    /// This member's links in the broadcast tree.
+    pub tree_links: TreeLinks,
     /// The plane's counters.
     pub plane: PlaneStats,
     /// Orders of operators, and the state of the claims.

@@ -62,8 +62,8 @@ impl Sums {
         self.root = self.root.wrapping_add(change);
     }
 
-    fn records_from(&self, key: u64) -> impl Iterator<Item = &(u64, Arc<str>)> {
-        self.records.range((key, Arc::from(""))..)
+    pub(crate) fn records_from(&self, key: u64) -> impl Iterator<Item = &(u64, Arc<str>)> {
+        self.records.range((key, Arc::default())..)
     }
 }
 
@@ -138,8 +138,13 @@ impl Gossip {
 
     /// Sends Hello to the sender of a message if this member knows no live member. A restarted seed may have no address
     /// to join, but members that still know the seed ping it.
-    pub(crate) fn send_hello_if_alone(&mut self, from: SocketAddr, received: &Body<'_>) {
-        let may_start_exchange = matches!(received, Body::Ping { .. } | Body::PingReq { .. } | Body::Gossip);
+    pub(crate) fn send_hello_if_alone(&mut self, from: SocketAddr, received: &Message<'_>) {
+        let may_start_exchange = match received.body {
+            Body::Ping { .. } | Body::PingReq { .. } => true,
+            // Otherwise each push of a burst would begin an exchange of the whole state.
+            Body::Gossip => !received.members.is_empty(),
+            _ => false,
+        };
         if may_start_exchange && self.members.live().is_empty() && self.takes_part() {
             self.stats.hellos += 1;
             self.send_datagram(from, None, &Body::Hello { root: self.sums.root() });

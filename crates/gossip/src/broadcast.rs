@@ -15,7 +15,7 @@ pub(crate) const RECORD_DATAGRAM_BYTES_MAX: usize = 1_000;
 /// Total size of the queued records, in bytes, above which they are sent by stream at once.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 10;
 /// Largest total size of the records that one stream takes from the backlog. The other records wait for the next round.
-const BACKLOG_STREAM_BYTES_MAX: usize = 4 << 20;
+pub(crate) const BACKLOG_STREAM_BYTES_MAX: usize = 4 << 20;
 /// Number of updates that may be too large for the remaining space before a packet counts as full.
 const UNFIT_UPDATES_MAX: usize = 8;
 /// The share of a packet that is reserved for records, as a divisor.
@@ -56,7 +56,11 @@ impl Broadcasts {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.records.is_empty() && self.large_records.is_empty()
+        self.members.is_empty() && !self.has_records()
+    }
+
+    pub(crate) fn has_records(&self) -> bool {
+        !self.records.is_empty() || !self.large_records.is_empty()
     }
 
     /// Whether records go by stream: too many bytes wait, or a record is too large for a datagram.

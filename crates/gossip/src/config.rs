@@ -19,7 +19,8 @@ pub struct Config {
     /// Number of members that are asked to ping on behalf of this member. *Range*: 0 to 16. *Default*: 3. *Source*:
     /// SWIM's k.
     pub indirect_probes: usize,
-    /// Time between two rounds of gossip while updates are queued. *Range*: 1 ms to 10 s. *Default*: 200 ms.
+    /// Time between two rounds of gossip while updates are queued. The broadcast tree requests a missing record after a
+    /// quarter of this time. *Range*: 1 ms to 10 s. *Default*: 200 ms.
     pub gossip_interval: Duration,
     /// Number of members that get the queued updates in each round. *Range*: 1 to 16. *Default*: 3.
     pub gossip_fanout: usize,

@@ -9,7 +9,7 @@ use ringway_base::{Rng, Timers};
 use thiserror::Error;
 
 use crate::anti_entropy::Sums;
-use crate::broadcast::{Broadcasts, packets_per_stream, packets_per_update};
+use crate::broadcast::{Broadcasts, packets_per_update};
 use crate::in_clear::PeerEncryption;
 use crate::join::{IdStatus, Joins};
 use crate::members::{Members, SELF, Slot};
@@ -20,6 +20,7 @@ use crate::records::{RecordMergeOutcome, Records};
 use crate::seal::{ENVELOPE_BYTES, OpenError, Sealer, Undecrypted};
 use crate::stranger::PinnedRecord;
 use crate::timers::Timer;
+use crate::tree::Tree;
 use crate::wire::{self, Body, Message, News, RecordEntry, WireError};
 use crate::{
     Config, DATAGRAM_BYTES_MAX, Event, ID_BYTES_MAX, Identity, KeyMark, Keyring, MEMBERS_MAX, MemberView,
@@ -27,9 +28,7 @@ use crate::{
     Stats, TERMS_BYTES_MAX, Transmit, Via,
 };
 
-/// Largest number of datagrams with updates that one member gets in one round of gossip.
-const UPDATE_PACKETS_MAX: usize = 8;
-/// Largest number of messages that wait for the driver.
+/// Largest number of messages in each of the two queues to the driver.
 const TRANSMITS_MAX: usize = 65_536;
 /// Largest number of events that wait for the program. The events of one full exchange of state fit.
 const EVENTS_MAX: usize = 262_144;
@@ -123,6 +122,10 @@ pub struct Gossip {
     pub(crate) records: Records,
     pub(crate) sums: Sums,
     pub(crate) broadcasts: Broadcasts,
+    pub(crate) tree: Tree,
+    /// `false` only in a simulated member of an older version.
+    pub(crate) has_tree: bool,
+    pub(crate) relink_not_before: Duration,
     /// Probes in flight: at most two of members in turn, and one to confirm a suspicion.
     pub(crate) probes: Vec<Probe>,
     /// Earliest time at which other members may be asked again whether they have declared a suspect dead.
@@ -145,6 +148,8 @@ pub struct Gossip {
     is_isolated: bool,
     last_undecrypted: Option<Undecrypted>,
     transmits: VecDeque<Transmit>,
+    /// The datagrams of the tree. They leave after `transmits`, so that a burst delays no probe.
+    tree_transmits: VecDeque<Transmit>,
     events: VecDeque<Event>,
     pub(crate) stats: Stats,
 }
@@ -203,6 +208,9 @@ impl Gossip {
             records: Records::default(),
             sums,
             broadcasts: Broadcasts::default(),
+            tree: Tree::new(config.gossip_interval),
+            has_tree: true,
+            relink_not_before: now,
             probes: Vec::new(),
             next_verdict_query: Duration::ZERO,
             suspects_to_probe: VecDeque::new(),
@@ -218,6 +226,7 @@ impl Gossip {
             is_isolated: false,
             last_undecrypted: None,
             transmits: VecDeque::new(),
+            tree_transmits: VecDeque::new(),
             events: VecDeque::new(),
             stats: Stats::default(),
             config,
@@ -279,6 +288,8 @@ impl Gossip {
                 Timer::ProbePeriod => self.on_probe_period(now),
                 Timer::ProbeTimeout => self.on_probe_timeout(now),
                 Timer::Gossip => self.on_gossip_due(now),
+                Timer::Relink => self.on_relink_due(now),
+                Timer::Flush => self.on_flush_due(now),
                 Timer::AntiEntropy => self.on_anti_entropy_due(now),
                 Timer::Isolation => self.on_isolation_due(now),
                 Timer::Contest => self.on_contest_due(now),
@@ -345,7 +356,7 @@ impl Gossip {
 
     /// The next message to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.transmits.pop_front()
+        self.transmits.pop_front().or_else(|| self.tree_transmits.pop_front())
     }
 
     /// The time at which to call [`handle_timeout`](Self::handle_timeout).
@@ -405,7 +416,7 @@ impl Gossip {
     /// these updates.
     #[must_use]
     pub fn has_news(&self) -> bool {
-        !self.broadcasts.is_empty()
+        !self.broadcasts.is_empty() || self.tree.has_queued_records()
     }
 
     /// The last message that the keyring of this member does not decrypt.
@@ -431,6 +442,7 @@ impl Gossip {
     pub fn check_invariants(&self) {
         self.members.check_invariants();
         self.records.check_invariants();
+        self.tree.check_invariants();
         self.check_sums();
         assert!(self.health <= self.config.health_max);
         assert!(self.relays.len() <= crate::probe::RELAYS_MAX && self.joins.len() <= crate::join::JOINS_MAX);
@@ -493,7 +505,7 @@ impl Gossip {
         let reply = self.dispatch(now, from, &message, arrival);
         if !is_own_name && !is_about_name {
             self.correct_sender(now, from, message.sender, message.generation);
-            self.send_hello_if_alone(from, &message.body);
+            self.send_hello_if_alone(from, &message);
             self.send_hello_under_other_key(now, &message.body);
         }
         reply
@@ -551,6 +563,9 @@ impl Gossip {
         let is_join_message =
             matches!(message.body, Body::Join { .. } | Body::Welcome { .. } | Body::Refuse { .. });
         if !is_join_message && self.is_from_other_group(message, false) {
+            return None;
+        }
+        if arrival == Datagram && self.handle_signal(now, message) {
             return None;
         }
         match (&message.body, arrival) {
@@ -614,9 +629,7 @@ impl Gossip {
         for update in &message.members {
             has_refuted |= self.merge_update(now, update, source) == MergeOutcome::Refuted;
         }
-        for record in &message.records {
-            self.merge_record(now, record, true);
-        }
+        self.merge_spread_records(now, message);
         has_refuted
     }
 
@@ -638,57 +651,6 @@ impl Gossip {
         if !self.is_isolated && !self.members.live().is_empty() {
             self.is_isolated = true;
             self.emit(Event::Isolated(true));
-        }
-    }
-
-    /// One round of gossip: sends the queued updates to a few random members. Further rounds follow while updates are
-    /// queued.
-    fn on_gossip_due(&mut self, now: Duration) {
-        if self.broadcasts.is_empty() || self.mode == Mode::Muted {
-            return;
-        }
-        if self.members.live().is_empty() {
-            self.broadcasts.clear();
-            return;
-        }
-        self.timers.set(Timer::Gossip, now + self.config.gossip_interval);
-        if self.is_contested_newcomer() {
-            return;
-        }
-        for slot in self.members.sample_unsuspected_first(self.config.gossip_fanout, None, &mut self.rng) {
-            self.broadcasts.begin_receiver();
-            if self.broadcasts.has_backlog() {
-                self.stream_backlog(slot);
-            }
-            for _ in 0..UPDATE_PACKETS_MAX {
-                if !self.broadcasts.has_more_for_receiver() {
-                    break;
-                }
-                self.send_updates(slot);
-            }
-        }
-    }
-
-    fn stream_backlog(&mut self, slot: Slot) {
-        let Some(to) = self.members.at(slot).map(|member| member.addr) else { return };
-        let members = self.members.live_count();
-        let sends_max = packets_per_update(self.config.retransmit, members);
-        let mut updates = News::default();
-        self.broadcasts.fill_stream(
-            &mut updates,
-            packets_per_stream(sends_max, members),
-            sends_max,
-            &self.records,
-        );
-        self.stats.backlogs_streamed += 1;
-        let payload = self.payload(&Body::Gossip, &updates);
-        self.send_stream(to, &payload);
-    }
-
-    /// Sends one of several datagrams of updates to the same member.
-    fn send_updates(&mut self, slot: Slot) {
-        if let Some(to) = self.members.at(slot).map(|member| member.addr) {
-            self.send_with_updates(to, None, &Body::Gossip);
         }
     }
 
@@ -717,7 +679,7 @@ impl Gossip {
 
     /// Sends a datagram filled with updates. The update about the member `first` goes in front, even if it is
     /// not queued.
-    fn send_with_updates(&mut self, to: SocketAddr, first: Option<Slot>, body: &Body<'_>) {
+    pub(crate) fn send_with_updates(&mut self, to: SocketAddr, first: Option<Slot>, body: &Body<'_>) {
         let mut payload = wire::encode(&self.id, self.generation(), body);
         let capacity = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - News::COUNT_BYTES - payload.len();
         let mut updates = News::default();
@@ -787,10 +749,23 @@ impl Gossip {
         self.sealer.seal(None, payload)
     }
 
+    /// Sends a datagram of the tree.
+    pub(crate) fn send_on_link(&mut self, to: SocketAddr, body: &Body<'_>, records: &News) {
+        let bytes = self.seal_for(to, &self.payload(body, records));
+        let transmit = self.admit(Transmit { to, via: Via::Datagram, bytes }, self.tree_transmits.len());
+        self.tree_transmits.extend(transmit);
+    }
+
     pub(crate) fn transmit(&mut self, transmit: Transmit) {
-        if self.transmits.len() >= TRANSMITS_MAX {
+        let transmit = self.admit(transmit, self.transmits.len());
+        self.transmits.extend(transmit);
+    }
+
+    /// Counts a message for a queue of this length. `None` if the queue is full.
+    fn admit(&mut self, transmit: Transmit, queued: usize) -> Option<Transmit> {
+        if queued >= TRANSMITS_MAX {
             self.stats.transmits_dropped += 1;
-            return;
+            return None;
         }
         let (count, bytes) = match transmit.via {
             Via::Datagram => (&mut self.stats.datagrams_sent, &mut self.stats.datagram_bytes_sent),
@@ -798,7 +773,7 @@ impl Gossip {
         };
         *count += 1;
         *bytes += transmit.bytes.len() as u64;
-        self.transmits.push_back(transmit);
+        Some(transmit)
     }
 
     pub(crate) fn emit(&mut self, event: Event) {

@@ -191,6 +191,7 @@ impl Gossip {
             return;
         }
         self.mode = Mode::Leaving;
+        self.leave_tree(now);
         let Some(me) = self.members.at(SELF) else { return };
         let evidence = Evidence { state: State::Left, ..me.evidence };
         self.announce_self(now, evidence);
@@ -235,6 +236,7 @@ impl Gossip {
         }
         let generation = check.generation;
         self.id_status.check = None;
+        self.schedule_relink(now);
         let was_newcomer = !std::mem::replace(&mut self.id_status.is_established, true);
         if self.generation() <= generation {
             self.exceed_generation(now, generation);
@@ -289,6 +291,7 @@ impl Gossip {
         };
         self.timers.cancel(&Timer::Contest);
         self.id_status.deferred_sync = None;
+        self.schedule_relink(now);
         let other_addr = check.other_addr;
         let newcomer = (self.uptime_ms(now), self.addr) < (uptime_ms, other_addr);
         if newcomer {

@@ -1,5 +1,5 @@
-//! Cluster membership and replicated records, spread by gossip. The crate implements SWIM and Lifeguard, and adds an
-//! expiry gate and anti-entropy for records. The crate is pure: it uses no socket, no clock and no ambient randomness.
+//! Cluster membership and replicated records, spread by gossip. The crate implements SWIM, Lifeguard and Plumtree,
+//! and adds an expiry gate and anti-entropy. The crate is pure: it uses no socket, no clock and no ambient randomness.
 //!
 //! # Entry points
 //! [`Gossip`] is the state machine of one member, in the shape of quinn-proto: inputs are the `handle_*` functions and
@@ -28,6 +28,7 @@
 //! | `join` | join, leave, and the check whether another process uses this member's id |
 //! | `probe` | the failure detector: pings, indirect pings, local health |
 //! | `merge` | merges evidence about members, and records; declares members dead when a suspicion runs out |
+//! | `spread`, `tree` | sends changes: records along the broadcast tree, and the rest to random members |
 //! | `anti_entropy` | finds and repairs what gossip has lost |
 //! | `paths` | finds network paths that work in part only |
 //! | `members`, `records`, `suspicion`, `broadcast`, `timers` | the data structures that the modules above use |
@@ -50,10 +51,12 @@ mod paths;
 mod probe;
 mod records;
 mod seal;
+mod spread;
 mod stats;
 mod stranger;
 mod suspicion;
 mod timers;
+mod tree;
 pub mod wire;
 
 #[cfg(test)]
@@ -69,6 +72,7 @@ pub use keyring::{
 pub use keyring_file::KeyringFile;
 pub use seal::Undecrypted;
 pub use stats::Stats;
+pub use tree::TreeLinks;
 
 /// Largest datagram, including header and tag. It fits every common path MTU.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;

@@ -15,9 +15,6 @@ use crate::suspicion::Suspicion;
 use crate::timers::Timer;
 use crate::wire::{Body, LIFE_MAX, RecordEntry, Update};
 
-/// Delay before the first packet with new updates, so that several updates share a packet.
-const GOSSIP_DELAY: Duration = Duration::from_millis(10);
-
 /// Expected number of members that probe a suspect out of turn. Each member that learns of the suspicion decides at
 /// random whether it does so.
 const EXTRA_PROBERS: usize = 8;
@@ -149,6 +146,7 @@ impl Gossip {
 
     /// Sets the timers and emits the events for the state that a member has entered.
     fn enter_state(&mut self, now: Duration, slot: Slot, previous: State, update: &Update<'_>) {
+        self.schedule_relink(now);
         let members = self.members.live_count();
         let Some(member) = self.members.at(slot) else { return };
         let (id, by): (Arc<str>, Arc<str>) = (member.id.into(), member.by.into());
@@ -310,7 +308,7 @@ impl Gossip {
             // This member refuted the accusation long ago. The member that repeats it has missed the refutation, so
             // send it again.
             let is_accused = update.state != State::Alive;
-            return if is_accused { MergeOutcome::Refuted } else { MergeOutcome::Known };
+            return if is_accused { MergeOutcome::Refuted } else { MergeOutcome::Older };
         }
         if is_elsewhere {
             // Either another process with this member's id is at that address, or this member had that address at an
@@ -359,13 +357,6 @@ impl Gossip {
         self.spread_member(now, SELF);
     }
 
-    pub(crate) fn spread_member(&mut self, now: Duration, slot: Slot) {
-        if let Some(member) = self.members.at(slot) {
-            self.broadcasts.push_member(slot, member.id.len());
-            self.schedule_gossip(now);
-        }
-    }
-
     /// Merges a record, and spreads it if it is new here.
     pub(crate) fn merge_record(
         &mut self,
@@ -402,22 +393,6 @@ impl Gossip {
             self.spread_record(now, key);
         }
         outcome
-    }
-
-    pub(crate) fn spread_record(&mut self, now: Duration, key: Arc<str>) {
-        if let Some(record) = self.records.find(&key) {
-            self.broadcasts.push_record(key, record.version, record.value.len());
-            self.schedule_gossip(now);
-        }
-    }
-
-    fn schedule_gossip(&mut self, now: Duration) {
-        let earliest = now + GOSSIP_DELAY;
-        let due = self.timers.deadline(&Timer::Gossip);
-        // Send a backlog at once, not in the next round.
-        if due.is_none_or(|due| due > earliest && self.broadcasts.has_backlog()) {
-            self.timers.set(Timer::Gossip, earliest);
-        }
     }
 }
 

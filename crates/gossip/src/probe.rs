@@ -91,6 +91,9 @@ impl Gossip {
             }
             if let Some(route) = probe.ack_route {
                 self.note_answer(probe.slot, route == AckRoute::Direct);
+                if route == AckRoute::Direct {
+                    self.pull_if_neighbours_are_unreachable(probe.slot);
+                }
                 continue;
             }
             self.stats.probes_failed += 1;

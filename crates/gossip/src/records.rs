@@ -13,6 +13,24 @@ use crate::{RECORDS_BYTES_MAX, RECORDS_MAX};
 /// Hash seed of record keys in a digest. Member ids use another seed.
 const RECORD_DOMAIN: u64 = 2;
 
+/// The bits of a [`RecordId`] that come from the key hash.
+const ID_KEY_MASK: u64 = u64::MAX << 32;
+
+/// Names one version of a record in the broadcast tree: the upper half of its key hash, by which the table finds it,
+/// and the lower half of its content hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RecordId(pub(crate) u64);
+
+impl RecordId {
+    pub(crate) fn of(entry: &RecordEntry<'_>) -> Self {
+        Self::new(key_hash(entry.key), digest_hash(entry))
+    }
+
+    fn new(key_hash: u64, content_hash: u64) -> Self {
+        Self(key_hash & ID_KEY_MASK | content_hash & !ID_KEY_MASK)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) version: u64,
@@ -57,6 +75,15 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn find(&self, key: &str) -> Option<&Record> {
         self.by_key.get(key)
+    }
+
+    /// `None` if the table lacks the record, or has another version of it.
+    pub(crate) fn with_id(&self, id: RecordId, sums: &Sums) -> Option<(&Arc<str>, &Record)> {
+        let prefix = id.0 & ID_KEY_MASK;
+        let mut keys = sums.records_from(prefix).take_while(|(hash, _)| hash & ID_KEY_MASK == prefix);
+        keys.find_map(|(hash, key)| {
+            self.by_key.get_key_value(key).filter(|(_, record)| RecordId::new(*hash, record.hash) == id)
+        })
     }
 
     pub(crate) fn key(&self, key: &str) -> Option<Arc<str>> {
@@ -128,6 +155,10 @@ impl Records {
 impl Record {
     pub(crate) fn entry<'a>(&'a self, key: &'a str) -> RecordEntry<'a> {
         RecordEntry { key, version: self.version, value: &self.value }
+    }
+
+    pub(crate) fn id(&self, key: &str) -> RecordId {
+        RecordId::new(key_hash(key), self.hash)
     }
 
     pub(crate) fn digest_hash(&self) -> u64 {

@@ -121,6 +121,24 @@ counters! {
     strangers,
     /// Number of times that a backlog of records was sent by stream.
     backlogs_streamed,
+    /// Copies of records that the tree or gossip has delivered.
+    records_received,
+    /// Those of `records_received` that were not new here.
+    records_redundant,
+    /// Copies of records pushed to neighbours in the tree by datagram.
+    tree_pushes,
+    /// Requests for a record that was announced and did not arrive in time.
+    tree_grafts,
+    /// Records that arrived after such a request.
+    tree_repairs,
+    /// Requested records that never arrived, usually because a newer version replaced them.
+    tree_repairs_abandoned,
+    /// Grafted links that became lazy again.
+    tree_prunes,
+    /// Records that gossip spread in addition to the tree, because neighbours did not respond.
+    tree_fallbacks,
+    /// Announcements that were ignored, because too many records were missing.
+    tree_announcements_refused,
     /// Hellos sent to live members, which begin anti-entropy.
     hellos,
     /// Hellos sent to dead members.

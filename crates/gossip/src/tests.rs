@@ -7,3 +7,4 @@ mod keys;
 mod paths;
 mod spread;
 mod swim;
+mod tree;

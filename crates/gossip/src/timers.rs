@@ -13,6 +13,10 @@ pub(crate) enum Timer {
     ProbeTimeout,
     /// The next round of gossip.
     Gossip,
+    /// The member list has changed: the neighbours in the broadcast tree are chosen again.
+    Relink,
+    /// The broadcast tree sends its next packets.
+    Flush,
     /// The next round of anti-entropy.
     AntiEntropy,
     /// Checks whether any message has come.

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use ringway_sim::gossip::burst::Burst;
 use ringway_sim::gossip::checkers::MembershipRule;
 use ringway_sim::gossip::meters::{Metric, Samples, quantile};
 use ringway_sim::gossip::run::{MembershipOutcome, Options, run};
@@ -80,12 +81,43 @@ fn crash_detection_time_and_idle_traffic_stay_within_their_limits() {
     assert!(idle.samples[&Metric::IdleBytes][0] <= 75.0, "{idle:?}");
 }
 
+/// Plays a burst with these seeds. Returns the largest seconds, kB and percentage of redundant copies.
+fn worst_figures(burst: Burst, members: usize, seeds: u64) -> [f64; 3] {
+    let mut samples = Samples::new();
+    for seed in 0..seeds {
+        let outcome = run(&burst.scenario("burst", ""), &Options::new(seed, members));
+        assert_eq!(outcome.violation, None, "{burst:?}, seed {seed}, {members} members");
+        targets::merge(&mut samples, outcome.samples);
+    }
+    [Metric::BurstLast, Metric::BurstKilobytes, Metric::BurstRedundant]
+        .map(|metric| quantile(&samples[&metric], 1.0).expect("a sample"))
+}
+
+/// Compares the tree with gossip alone, and prints the rows of the table in benches/gossip.md.
+fn compare_tree_with_gossip(members: usize, seeds: u64) {
+    for claims in [1, 512] {
+        for (lost_percent, gone_percent) in [(0, 0), (1, 0), (10, 0), (0, 1), (0, 10)] {
+            let burst = Burst { claims, lost_percent, gone_percent, old_percent: 0 };
+            let tree = worst_figures(burst, members, seeds);
+            let gossip = worst_figures(Burst { old_percent: 100, ..burst }, members, seeds);
+            let cells = [0, 1, 2].map(|at| format!("{} / {}", show(Some(tree[at])), show(Some(gossip[at]))));
+            println!("| {members} | {claims} | {lost_percent} | {gone_percent} | {} |", cells.join(" | "));
+            assert!(tree[0] <= gossip[0].min(1.5), "{burst:?}: seconds {}", cells[0]);
+            assert!(claims == 1 || tree[1] <= gossip[1] / 3.0, "{burst:?}: kB {}", cells[1]);
+        }
+    }
+}
+
+#[test]
+fn broadcast_tree_is_faster_than_gossip_and_sends_a_third_of_a_bursts_bytes() {
+    compare_tree_with_gossip(128, 1);
+}
+
 /// `cargo xtask long gossip` runs this test with [`SEEDS`] seeds of every scenario that a promised figure needs.
 #[test]
 #[ignore = "takes hours"]
 fn membership_performance_targets_are_met() {
-    let members: usize =
-        std::env::var("RINGWAY_MEMBERS").expect("RINGWAY_MEMBERS").parse().expect("a number");
+    let members = full_size();
     // A run of 10,000 members takes more than 8 GB.
     let jobs = if members > 1_024 { 1 } else { available_parallelism().map_or(1, NonZero::get) };
     let rows: Vec<_> = rows().into_iter().filter(|row| row.target(members).is_some()).collect();
@@ -110,4 +142,18 @@ fn membership_performance_targets_are_met() {
         }
     }
     assert!(missed.is_empty(), "missed: {missed:?}");
+}
+
+/// `cargo xtask long gossip` runs this test.
+#[test]
+#[ignore = "takes minutes"]
+fn broadcast_tree_is_faster_than_gossip_at_full_size() {
+    // Larger groups have no targets for bursts.
+    if full_size() <= 1_024 {
+        compare_tree_with_gossip(full_size(), 3);
+    }
+}
+
+fn full_size() -> usize {
+    std::env::var("RINGWAY_MEMBERS").expect("RINGWAY_MEMBERS").parse().expect("a number")
 }

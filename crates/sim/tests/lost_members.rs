@@ -25,7 +25,8 @@ fn play_scenario(name: &str, seed: u64, search: SearchRules) -> ClusterScenarioO
 #[test]
 fn disconnected_members_reconnect_unless_a_rule_for_finding_them_is_disabled() {
     for (name, without) in NEEDS {
-        for seed in 1..=3 {
+        // With a few seeds, such as 1, the first joins happen to connect all members.
+        for seed in 2..=4 {
             let clean = play_scenario(name, seed, ALL);
             assert_eq!(clean.outcome.violation, None, "{name}, seed {seed}");
             let slowest = clean.figures["at_rest_s"].iter().copied().fold(0.0, f64::max);

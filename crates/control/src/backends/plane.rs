@@ -335,6 +335,7 @@ impl BackendPlane {
             missing: Vec::new(),
             broken_paths: Vec::new(),
             last_undecrypted: None,
+            tree_links: ringway_gossip::TreeLinks::default(),
             confirmed_at: match self.is_fixed && !self.is_former_list {
                 true => self.read_at.map(|_| now),
                 false => self.read_at,

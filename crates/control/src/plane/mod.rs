@@ -458,6 +458,7 @@ impl Plane {
             members,
             readiness: self.readiness.clone(),
             stats: self.gossip.stats().clone(),
+            tree_links: self.gossip.tree_links(),
             plane: self.counters(),
             ownership: self.ownership_view(),
             keyring: self.keyring_view(),

@@ -58,6 +58,8 @@ fn order(
 fn done(world: &mut World, at: SocketAddr, key_order: &KeyOrder) -> KeysOrdered {
     let ordered = order(world, at, key_order, false).unwrap();
     world.run_until("all who are alive have it", SOON, |w| view(w, at).unconfirmed(true).next().is_none());
+    // The next order may go to another member, which needs the confirmations, too.
+    world.run(ms(50));
     ordered
 }
 

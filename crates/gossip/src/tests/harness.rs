@@ -66,12 +66,14 @@ pub(super) struct Make {
     pub(super) cluster: &'static str,
     pub(super) terms: &'static str,
     pub(super) keyring: Keyring,
+    /// Whether the member at this host behaves like a version without the broadcast tree.
+    pub(super) lacks_tree: fn(usize) -> bool,
 }
 
 impl Default for Make {
     fn default() -> Self {
         let keyring = keyring(&[1]);
-        Self { config: Config::default(), cluster: "shop", terms: "q=16384", keyring }
+        Self { config: Config::default(), cluster: "shop", terms: "q=16384", keyring, lacks_tree: |_| false }
     }
 }
 
@@ -135,7 +137,10 @@ impl Cluster {
         let identity = Identity { id: id.into(), generation, addr: addr(host) };
         let seed = self.rng.bits();
         let (config, terms, keyring) = (make.config.clone(), make.terms.into(), make.keyring.clone());
-        let gossip = Gossip::new(config, make.cluster, terms, identity, keyring, seed, self.now);
+        let mut gossip = Gossip::new(config, make.cluster, terms, identity, keyring, seed, self.now);
+        if (make.lacks_tree)(host) {
+            gossip.disable_tree();
+        }
         let index = self.nodes.len();
         self.by_addr.insert(addr(host), index);
         self.nodes.push(Node {

@@ -62,10 +62,10 @@ fn member_isolated_during_key_rotation_gets_the_new_key_after_reconnecting() {
         assert!(three.now < healed + S(15), "the member does not learn of the new keys");
         run(&mut three, MS(10));
     }
-    let [one, lagging] = [0, 2].map(|at| three.nodes[at].gossip.stats());
+    let [one, other, lagging] = [0, 1, 2].map(|at| three.nodes[at].gossip.stats());
     assert!(lagging.dropped_key > 0, "some messages came under the new key");
-    assert!(one.opened_by_other_key > 0);
-    assert_eq!(one.dropped_key, 0);
+    assert!(one.opened_by_other_key + other.opened_by_other_key > 0);
+    assert_eq!(one.dropped_key + other.dropped_key, 0);
     run(&mut three, S(20));
     three.check_agreement();
     let is_own_verdict = |event: &Event| matches!(event, Event::Dead { cause: DeadCause::Expired, .. });

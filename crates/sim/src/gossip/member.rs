@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringway_control::records::{self, KEYRING_KEY};
 use ringway_gossip::wire::{self, Body, News, RecordEntry, Update};
-use ringway_gossip::{Config, DeadCause, Event, Gossip, Identity, Key, KeyId, Keyring, State};
+use ringway_gossip::{Config, DeadCause, Event, Gossip, Identity, Key, KeyId, Keyring, State, Stats};
 
 /// Index of a member's process. It also determines the address, which never changes.
 pub type MemberIndex = u32;
@@ -98,11 +98,13 @@ pub struct Settings {
     pub sealed: bool,
     /// Whether the expiry gate is on. A test turns it off to show that it is needed.
     pub expiry_gate: bool,
+    /// Share of the members that behave like a version without the broadcast tree, in percent.
+    pub old_percent: usize,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { sealed: false, expiry_gate: true }
+        Self { sealed: false, expiry_gate: true, old_percent: 0 }
     }
 }
 
@@ -238,8 +240,11 @@ impl Member {
         let identity =
             Identity { id: name(start.index).into(), generation: start.generation, addr: addr(start.index) };
         let keyring = if start.settings.sealed { keyring_of(&[FIRST_KEY]) } else { Keyring::none() };
-        let gossip =
+        let mut gossip =
             Gossip::new(config, CLUSTER, Vec::new(), identity, keyring.clone(), start.seed, start.now);
+        if start.index as usize * 100 < start.members * start.settings.old_percent {
+            gossip.disable_tree();
+        }
         Self { gossip, index: start.index, keyring }
     }
 
@@ -362,6 +367,16 @@ impl Member {
     /// Number of records that this member has.
     pub(crate) fn records(&self) -> usize {
         self.gossip.records().count()
+    }
+
+    /// Whether this member may still send or request a changed record.
+    pub(crate) fn is_spreading_records(&self) -> bool {
+        self.gossip.is_spreading_records()
+    }
+
+    /// This member's counters.
+    pub(crate) fn stats(&self) -> &Stats {
+        self.gossip.stats()
     }
 
     /// A hash of all that this member knows, which is equal on members that agree. `None` if the protocol has none.

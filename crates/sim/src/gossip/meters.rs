@@ -26,6 +26,12 @@ texts! {
         IdleBytes = "idle_bytes_per_s",
         /// From setting a record until every member has it.
         Record = "record_s",
+        /// From a burst of claims until the last member has all of them.
+        BurstLast = "last_seconds",
+        /// All that a member sends on average, from a burst until no member spreads a claim, in kB.
+        BurstKilobytes = "kilobytes_per_member",
+        /// Share of the received copies of claims that were not new.
+        BurstRedundant = "redundant_percent",
         /// From the start of a new member until it knows all members and has all records.
         Joiner = "joiner_s",
         /// From the end of a cut until 99 % of the pairs consider each other alive.
@@ -146,6 +152,12 @@ impl Meters {
     /// Records that a record was set. The members in `awaiting` must receive it.
     pub fn record_set(&mut self, at: Duration, key: u32, version: u64, awaiting: Vec<bool>) {
         self.records.insert((key, version), Spreading::new(at, awaiting));
+    }
+
+    /// Seconds that the slowest record took to reach every member. Infinite while a member lacks a record.
+    #[must_use]
+    pub fn slowest_record(&self) -> f64 {
+        self.records.values().map(Spreading::duration).fold(0.0, f64::max)
     }
 
     /// Records that a new member started.

@@ -116,6 +116,7 @@ pub fn describe(action: &MembershipAction, members: &[MemberIndex]) -> Option<St
         MembershipAction::Mend => "every link is whole again".to_owned(),
         MembershipAction::Leave(_) => format!("leave the group: {names}"),
         MembershipAction::Record(bytes) => format!("a record of {bytes} bytes is set: {names}"),
+        MembershipAction::Claims(count) => format!("{count} claims are set: {names}"),
         MembershipAction::Weather(conditions) => {
             let percent = |ppm: u32| f64::from(ppm) / 10_000.0;
             format!(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::burst::{self, BurstMeter};
 use super::checkers::{MembershipRule, MembershipViolation};
 use super::history::LoggedEvent;
 use super::member::{Member, MemberIndex, Settings, keyring_of};
@@ -69,7 +70,11 @@ pub struct MembershipOutcome {
 pub fn run(scenario: &MembershipScenario, options: &Options) -> MembershipOutcome {
     let nodes = options.nodes;
     assert!(nodes >= 8 && nodes > scenario.joiners + 1, "{}: {nodes} members are too few", scenario.name);
-    let settings = Settings { sealed: scenario.sealed, expiry_gate: options.expiry_gate };
+    let settings = Settings {
+        sealed: scenario.sealed,
+        expiry_gate: options.expiry_gate,
+        old_percent: scenario.old_percent,
+    };
     let setup = MembershipWorldOptions {
         seed: options.seed,
         members_max: nodes,
@@ -119,6 +124,8 @@ enum Step {
     End(MemberIndex),
     /// Check that all healthy members know that this member died after this number of restarts.
     CheckTold(MemberIndex, u64),
+    /// Check whether a burst of claims has ended.
+    CheckBurst(BurstMeter),
 }
 
 struct MembershipScenarioRun {
@@ -162,6 +169,11 @@ impl MembershipScenarioRun {
                     last = at;
                 }
                 Step::CheckTold(subject, generation) => self.check_crash_known(subject, generation),
+                Step::CheckBurst(meter) => {
+                    if !meter.try_finish(&mut self.world) {
+                        self.plan(at + burst::CHECK_INTERVAL, step);
+                    }
+                }
             }
         }
         last
@@ -208,7 +220,11 @@ impl MembershipScenarioRun {
                     self.plan(now + GOODBYE, Step::End(index));
                 }
             }
-            MembershipAction::Record(bytes) => self.set_record(bytes),
+            MembershipAction::Record(bytes) => self.set_records(1, 1, bytes),
+            MembershipAction::Claims(count) => {
+                self.plan(now, Step::CheckBurst(BurstMeter::start(&self.world)));
+                self.set_records(count, burst::SOURCES, burst::CLAIM_VALUE_BYTES);
+            }
             MembershipAction::Keys(keys) => self.set_keys(keys),
             MembershipAction::Weather(conditions) => self.world.links.conditions = conditions,
             MembershipAction::Idle(begins) => self.idle(begins),
@@ -293,14 +309,16 @@ impl MembershipScenarioRun {
         self.world.start(index, true);
     }
 
-    fn set_record(&mut self, bytes: usize) {
-        let Some(index) = self.choose(MembershipTarget::Some(1)).first().copied() else { return };
-        let key = self.next_key;
-        self.next_key += 1;
-        let mut awaiting = self.world.healthy();
-        awaiting[index as usize] = false;
-        self.world.meters.record_set(self.world.now, key, 1, awaiting);
-        self.world.set_record(index, key, 1, bytes);
+    /// Lets at most `sources` members set `count` new records in turn.
+    fn set_records(&mut self, count: usize, sources: usize, bytes: usize) {
+        for index in self.choose(MembershipTarget::Some(sources.min(count))).into_iter().cycle().take(count) {
+            let key = self.next_key;
+            self.next_key += 1;
+            let mut awaiting = self.world.healthy();
+            awaiting[index as usize] = false;
+            self.world.meters.record_set(self.world.now, key, 1, awaiting);
+            self.world.set_record(index, key, 1, bytes);
+        }
     }
 
     fn set_keys(&mut self, keys: &'static [u8]) {

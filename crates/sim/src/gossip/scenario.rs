@@ -51,6 +51,8 @@ pub enum MembershipAction {
     Leave(MembershipTarget),
     /// A member sets a record of this many bytes.
     Record(usize),
+    /// Several members together set this many claims: see [`super::burst`].
+    Claims(usize),
     /// A member distributes these encryption keys, which are given by their numbers. The first key is the one that
     /// encrypts. Only for encrypted groups, which start with [`FIRST_KEY`].
     Keys(&'static [u8]),
@@ -85,6 +87,8 @@ pub struct MembershipScenario {
     pub inbox_max: usize,
     /// Whether packets are encrypted.
     pub sealed: bool,
+    /// Share of the members that behave like a version without the broadcast tree, in percent.
+    pub old_percent: usize,
     /// Actions with their times.
     pub timeline: Vec<(Duration, MembershipAction)>,
     /// Additional time, compared with a healthy network, until all members know of a recovery.
@@ -127,7 +131,7 @@ const SPLIT_SECONDS: u64 = 60;
 const LOSS_PPM: u32 = 200_000;
 
 impl MembershipScenario {
-    fn new(name: &str, about: &'static str) -> Self {
+    pub(super) fn new(name: &str, about: &'static str) -> Self {
         Self {
             name: name.to_owned(),
             about,
@@ -139,6 +143,7 @@ impl MembershipScenario {
             drift_ppm: 100,
             inbox_max: INBOX_MAX,
             sealed: false,
+            old_percent: 0,
             timeline: Vec::new(),
             recovery_delay: Duration::ZERO,
             crash_known_within: S(30),
@@ -147,7 +152,7 @@ impl MembershipScenario {
         }
     }
 
-    fn at(mut self, at: Duration, action: MembershipAction) -> Self {
+    pub(super) fn at(mut self, at: Duration, action: MembershipAction) -> Self {
         self.timeline.push((at, action));
         self
     }
@@ -166,6 +171,7 @@ pub fn table() -> Vec<MembershipScenario> {
     table.extend(slow_members());
     table.extend(bad_networks());
     table.extend(joins_and_restarts());
+    table.extend(super::burst::scenarios());
     table.push(key_rotation());
     table.push(mixture());
     table

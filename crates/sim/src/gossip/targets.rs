@@ -48,7 +48,7 @@ const P99: Statistic = Statistic::Quantile(0.99);
 const MAX: Statistic = Statistic::Quantile(1.0);
 
 /// The promised figures, except those of the scenarios with slow members.
-const ROWS: [(&str, &str, Metric, Statistic, [f64; 3]); 16] = [
+const ROWS: [(&str, &str, Metric, Statistic, [f64; 3]); 20] = [
     ("crash: first detection, median, s", "crash", Detection, MEDIAN, [6.0, 8.0, 10.0]),
     ("crash: first detection, p99, s", "crash", Detection, P99, [FREE, 11.0, FREE]),
     ("crash: spread of the verdict, p99, s", "crash", SpreadP99, MAX, [FREE, 1.0, 2.0]),
@@ -57,6 +57,10 @@ const ROWS: [(&str, &str, Metric, Statistic, [f64; 3]); 16] = [
     ("false deaths, 20 % loss", "loss", FalseDeaths, Sum, [0.0; 3]),
     ("200-byte record to all, 20 % loss, s", "loss", Record, MAX, [30.0, 30.0, FREE]),
     ("200-byte record to all, s", "record", Record, MAX, [FREE, 1.0, 2.0]),
+    ("512 claims to all, s", "claim-burst", BurstLast, MAX, [0.5, 0.5, FREE]),
+    ("512 claims, kB per member", "claim-burst", BurstKilobytes, MAX, [174.0, 209.0, FREE]),
+    ("512 claims to all, 10 % loss, s", "claim-burst-loss", BurstLast, MAX, [1.5, 1.5, FREE]),
+    ("512 claims to all, 10 % crashed, s", "claim-burst-crash", BurstLast, MAX, [1.5, 1.5, FREE]),
     ("late joiner has everything, s", "late-joiner", Joiner, MAX, [FREE, 1.0, FREE]),
     ("halves healed: 99 % of pairs, s", "split", Heal99, MAX, [FREE, 5.0, FREE]),
     ("halves healed: all pairs, s", "split", HealAll, MAX, [FREE, 10.0, FREE]),
