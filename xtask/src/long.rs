@@ -4,6 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, bail};
 
+use crate::claim_burst;
 use crate::half_broken;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
@@ -45,6 +46,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["soak"] => ("soak", soak::SECONDS_DEFAULT),
         ["half-broken"] => ("half-broken", half_broken::SECONDS_DEFAULT),
         ["half-broken", fault] => return half_broken::run(fault, half_broken::SECONDS_DEFAULT),
+        ["claim-burst", other] => return claim_burst::run(Some(other)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
             (*name, seconds.parse().with_context(|| format!("--seconds {seconds}: not a number"))?)
@@ -82,6 +84,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "digests" => sim::digests(),
         "gossip" => sim::gossip(128).and_then(|()| sim::gossip(1_024)),
         "gossip-10000" => sim::gossip(10_000),
+        "claim-burst" => claim_burst::run(None),
         "scale" => scale::run(),
         "upgrade" => upgrade::run(),
         "soak" => soak::run(seconds),
@@ -133,6 +136,7 @@ fn unknown(problem: &str) -> Result<()> {
          digests      compares a dozen simulated runs of the build that ships with their recorded digests\n  \
          gossip       every figure of membership at 128 and 1,024 members, over 20 seeds each\n  \
          gossip-10000 the figures of `gossip` at 10,000 members\n  \
+         claim-burst [PROGRAM]  when 20 proxies have the new map after a crash, beside another build\n  \
          scale        what a request costs more with 10,000 nodes, and which memory it locks\n  \
          upgrade      a cluster goes from the first release to this build and back, under an audited load\n  \
          soak         what grows in half an hour of load, reloads, restarts and clients that leave; takes --seconds N\n  \

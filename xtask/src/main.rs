@@ -8,11 +8,13 @@
 
 mod browser;
 mod ci;
+mod claim_burst;
 mod first_release;
 mod half_broken;
 mod instructions;
 mod locked;
 mod long;
+mod loopback_cluster;
 mod package;
 mod peers;
 mod processes;

@@ -1,6 +1,8 @@
 //! Starts, watches and ends the processes of long runs.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -91,7 +93,7 @@ impl LoggedProcess {
         Ok(())
     }
 
-    fn check_running(&mut self) -> Result<()> {
+    pub(crate) fn check_running(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             Some(status) => {
                 bail!("{} has ended by itself with {status}: see {}", self.name, self.log.display())
@@ -105,6 +107,21 @@ impl Drop for LoggedProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// The response to a scrape of an admin listener.
+pub(crate) fn metrics(admin: (&str, u16)) -> Result<String> {
+    let mut stream = TcpStream::connect(admin)?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// The sum of all series in a scrape whose lines begin with this text.
+pub(crate) fn sum_of(scrape: &str, start: &str) -> f64 {
+    let lines = scrape.lines().filter(|line| line.starts_with(start));
+    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).fold(0.0, |sum, value| sum + value)
 }
 
 #[expect(clippy::disallowed_methods, reason = "bounds a wait for real processes")]

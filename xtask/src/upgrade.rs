@@ -7,31 +7,23 @@
 //!
 //! The balancer drains a proxy before it stops. Otherwise a write can meet an idle connection just as it closes.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::first_release;
-use crate::processes::{LoggedProcess, new_dir, sleep};
+use crate::loopback_cluster::{ADMIN, DATA, LoopbackCluster, NODES, ROUTES, host, name, scrape, settle};
+use crate::processes::{LoggedProcess, sleep, sum_of};
 use crate::profiles::SHIPPED;
 use crate::run;
 
-/// Every process has a loopback address of its own, so that all can use the same ports.
-const NODES: [(&str, &str); 5] =
-    [("n1", "127.0.7.1"), ("n2", "127.0.7.2"), ("n3", "127.0.7.3"), ("n4", "127.0.7.4"), ("n5", "127.0.7.5")];
-const PROXIES: [(&str, &str); 2] = [("p1", "127.0.7.6"), ("p2", "127.0.7.7")];
-const BALANCER: &str = "127.0.7.8";
-const DATA: u16 = 7101;
-const ADMIN: u16 = 7102;
-const GOSSIP: u16 = 7103;
-const PEER: u16 = 7104;
-const ROUTES: &str = "routes: [{ match: { path: \"/kv/{key}\" }, key: { path: key } }]\n";
+const PROXIES: usize = 2;
+const MEMBERS: usize = NODES + PROXIES;
+/// The balancer has the host after those of the members.
+const BALANCER: usize = MEMBERS;
+const PARTITIONS: u32 = 512;
 
-/// Time limit of `ringway status --wait`: longer than a busy machine takes to restore three copies.
-const SETTLE_MAX: &str = "5m";
 /// Time for the balancer's requests to reach a proxy that it has drained.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Duration of the load: longer than all replacements take. A load that ends by itself has missed some of them.
@@ -40,18 +32,24 @@ const LOAD_MAX: &str = "2h";
 /// Replaces every process of the first release by this build, and then the other way round.
 ///
 /// *Cost*: some minutes. The first run also compiles two shipped builds.
-/// Fails if the load got an error, a write was lost, a read was stale, or a process did not start, settle or end.
+/// Fails if the load got an error, a write was lost, a read was stale, a gossip packet was dropped, or a process did
+/// not start, settle or end.
 pub(crate) fn run() -> Result<()> {
     let builds = first_release::builds(SHIPPED)?;
     let [(_, this_build), (_, first)] = &builds;
-    let mut cluster = Cluster::start(first, this_build)?;
-    let mut load = cluster.load()?;
-    for (name, build) in &builds {
-        for (member, _) in NODES.into_iter().chain(PROXIES) {
-            println!("{member} is replaced by {name}");
-            let is_proxy = PROXIES.iter().any(|(proxy, _)| *proxy == member);
-            cluster.drain_at_balancer(is_proxy.then_some(member))?;
+    let mut cluster = LoopbackCluster::start("upgrade/run", first, PROXIES, PARTITIONS)?;
+    println!("logs and data: {}", cluster.dir.display());
+    cluster.write("balancer", &balancer_file(None))?;
+    let _balancer = LoggedProcess::start(&cluster.dir, "balancer", this_build, &["proxy", "balancer.yaml"])?;
+    settle(this_build, BALANCER + 1)?;
+    let mut load = start_load(&cluster.dir, this_build)?;
+    for (build_name, build) in &builds {
+        for member in 0..MEMBERS {
+            println!("{} is replaced by {build_name}", name(member));
+            drain_at_balancer(&cluster, this_build, (member >= NODES).then_some(member))?;
             cluster.replace(member, build)?;
+            settle(this_build, BALANCER + 1)?;
+            check_gossip(&mut load)?;
         }
     }
     let ended = load.end("INT");
@@ -59,118 +57,54 @@ pub(crate) fn run() -> Result<()> {
     ended.context("the load found errors")
 }
 
-/// The processes, by name. Dropping this kills them.
-struct Cluster {
-    dir: PathBuf,
-    running: BTreeMap<&'static str, LoggedProcess>,
-    /// This build's program, which also runs the operators' commands.
-    this_build: PathBuf,
+/// Lets the balancer send requests to all proxies but this one.
+fn drain_at_balancer(cluster: &LoopbackCluster, program: &Path, drained: Option<usize>) -> Result<()> {
+    cluster.write("balancer", &balancer_file(drained))?;
+    let admin = format!("http://{}:{ADMIN}", host(BALANCER));
+    run::capture(&program.to_string_lossy(), &["reload", "--admin", &admin])?;
+    if drained.is_some() {
+        sleep(DRAIN_TIME);
+    }
+    Ok(())
 }
 
-impl Cluster {
-    /// Starts all members on one build, and the balancer.
-    fn start(build: &Path, this_build: &Path) -> Result<Self> {
-        let dir = new_dir("upgrade/run")?;
-        println!("logs and data: {}", dir.display());
-        let mut cluster = Self { dir, running: BTreeMap::new(), this_build: this_build.to_owned() };
-        for (name, host) in NODES {
-            cluster.write(name, &node_file(name, host))?;
-            cluster.start_member(name, build)?;
-        }
-        for (name, host) in PROXIES {
-            cluster.write(name, &proxy_file(host))?;
-            cluster.start_member(name, build)?;
-        }
-        cluster.write("balancer", &balancer_file(None))?;
-        let args = ["proxy", "balancer.yaml"];
-        cluster
-            .running
-            .insert("balancer", LoggedProcess::start(&cluster.dir, "balancer", this_build, &args)?);
-        cluster.settle()?;
-        Ok(cluster)
+/// Checks that the members of both builds get the same claims, and that none has dropped a packet.
+fn check_gossip(load: &mut LoggedProcess) -> Result<()> {
+    let epochs = |member| scrape(member).map_or(0.0, |text| sum_of(&text, "ringway_map_epochs"));
+    load.wait_until("all members have the same claims", |_| {
+        let first = epochs(0);
+        first > 0.0 && (1..MEMBERS).all(|member| epochs(member) == first)
+    })?;
+    for member in 0..MEMBERS {
+        let (text, dropped) = (scrape(member)?, "ringway_gossip_packets_total{event=\"dropped_");
+        ensure!(text.contains(dropped), "{} does not count dropped gossip packets", name(member));
+        ensure!(sum_of(&text, dropped) == 0.0, "{} has dropped gossip packets", name(member));
     }
-
-    fn write(&self, name: &str, yaml: &str) -> Result<()> {
-        let file = self.dir.join(format!("{name}.yaml"));
-        fs::write(&file, yaml).with_context(|| file.display().to_string())
-    }
-
-    fn start_member(&mut self, name: &'static str, build: &Path) -> Result<()> {
-        let command = if NODES.iter().any(|(node, _)| *node == name) { "kv" } else { "proxy" };
-        let process = LoggedProcess::start(&self.dir, name, build, &[command, &format!("{name}.yaml")])?;
-        self.running.insert(name, process);
-        Ok(())
-    }
-
-    /// Lets the balancer send requests to all proxies but this one.
-    fn drain_at_balancer(&self, drained: Option<&str>) -> Result<()> {
-        self.write("balancer", &balancer_file(drained))?;
-        let admin = format!("http://{BALANCER}:{ADMIN}");
-        run::capture(&self.this_build.to_string_lossy(), &["reload", "--admin", &admin])?;
-        if drained.is_some() {
-            sleep(DRAIN_TIME);
-        }
-        Ok(())
-    }
-
-    /// Stops a member as operators do, starts it on another build, and waits until the cluster is whole.
-    fn replace(&mut self, name: &'static str, build: &Path) -> Result<()> {
-        self.running.get_mut(name).context("it was started")?.end("TERM")?;
-        self.start_member(name, build)?;
-        self.settle()
-    }
-
-    /// Waits until `ringway status` reports `ok` at every member, whatever its build.
-    fn settle(&self) -> Result<()> {
-        let hosts = NODES.into_iter().chain(PROXIES).map(|(_, host)| host).chain([BALANCER]);
-        for host in hosts {
-            let admin = format!("http://{host}:{ADMIN}");
-            let status = ["status", "--wait", "--timeout", SETTLE_MAX, "--admin", &admin];
-            run::capture(&self.this_build.to_string_lossy(), &status)?;
-        }
-        Ok(())
-    }
-
-    /// Starts the load, and waits until it has written every key once.
-    fn load(&self) -> Result<LoggedProcess> {
-        let target = format!("http://{BALANCER}:{DATA}");
-        let shape = ["--rate", "500", "--keys", "5000", "--value-bytes", "512", "--preload"];
-        let objectives = ["--audit", "--max-error-rate", "0", "--duration", LOAD_MAX];
-        let args = [&["load", "--target", &target][..], &shape, &objectives].concat();
-        let mut load = LoggedProcess::start(&self.dir, "load", &self.this_build, &args)?;
-        load.wait_until("it is prepared", |load| load.log_text().contains("prepared"))?;
-        Ok(load)
-    }
+    Ok(())
 }
 
-/// The settings that all members share. Both builds read them, so the first release must know each of them.
-fn shared(host: &str) -> String {
-    let seeds = NODES.map(|(_, host)| format!("\"{host}:{GOSSIP}\"")).join(", ");
+/// Starts the load, and waits until it has written every key once.
+fn start_load(dir: &Path, program: &Path) -> Result<LoggedProcess> {
+    let target = format!("http://{}:{DATA}", host(BALANCER));
+    let shape = ["--rate", "500", "--keys", "5000", "--value-bytes", "512", "--preload"];
+    let objectives = ["--audit", "--max-error-rate", "0", "--duration", LOAD_MAX];
+    let args = [&["load", "--target", &target][..], &shape, &objectives].concat();
+    let mut load = LoggedProcess::start(dir, "load", program, &args)?;
+    load.wait_until("it is prepared", |load| load.log_text().contains("prepared"))?;
+    Ok(load)
+}
+
+fn balancer_file(drained: Option<usize>) -> String {
+    let entry = |proxy| {
+        format!(
+            "{}: {{ address: \"{}:{DATA}\", drain: {} }}",
+            name(proxy),
+            host(proxy),
+            drained == Some(proxy)
+        )
+    };
+    let (list, host) = ((NODES..MEMBERS).map(entry).collect::<Vec<_>>().join(", "), host(BALANCER));
     format!(
-        "cluster: {{ name: upgrade, partitions: 512, replicas: 3, ownership: claimed }}\n\
-         gossip: {{ seeds: [{seeds}] }}\n\
-         listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
-    )
-}
-
-fn node_file(name: &str, host: &str) -> String {
-    let bootstrap = NODES.map(|(name, _)| name).join(", ");
-    format!(
-        "{}, peer: \"{host}:{PEER}\" }}\nnode: {{ id: {name}, data_dir: ./{name}, bootstrap: [{bootstrap}] }}\n",
-        shared(host)
-    )
-}
-
-fn proxy_file(host: &str) -> String {
-    format!("{} }}\n{ROUTES}", shared(host))
-}
-
-fn balancer_file(drained: Option<&str>) -> String {
-    let list = PROXIES.map(|(name, host)| {
-        format!("{name}: {{ address: \"{host}:{DATA}\", drain: {} }}", drained == Some(name))
-    });
-    format!(
-        "listen: {{ data: \"{BALANCER}:{DATA}\", admin: \"{BALANCER}:{ADMIN}\" }}\nbackends: {{ list: {{ {} }} }}\n{ROUTES}",
-        list.join(", ")
+        "listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\" }}\nbackends: {{ list: {{ {list} }} }}\n{ROUTES}"
     )
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+
+use crate::processes::{metrics, sum_of};
 
 /// Growth of an average that counts as none, in percent, because samples vary.
 const GROWTH_MAX: f64 = 10.0;
@@ -61,13 +61,11 @@ impl Samples {
         self.add_value(process, "open files", fs::read_dir(format!("/proc/{id}/fd"))?.count() as f64);
 
         let metrics = metrics(admin)?;
-        let series = || metrics.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-        self.add_value(process, "series", series().count() as f64);
-        let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
-        let sum = |name: &str| series().filter(|line| line.starts_with(name)).filter_map(value).sum::<f64>();
+        let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
+        self.add_value(process, "series", series.count() as f64);
         let work = Work {
-            processor_seconds: sum("process_cpu_seconds_total"),
-            requests: sum("ringway_requests_total"),
+            processor_seconds: sum_of(&metrics, "process_cpu_seconds_total"),
+            requests: sum_of(&metrics, "ringway_requests_total"),
         };
         self.work.entry(process).or_default().push(work);
         Ok(())
@@ -139,14 +137,6 @@ fn thirds(values: &[f64]) -> (f64, f64) {
     let third = (values.len() / 3).max(1).min(values.len());
     let average = |part: &[f64]| part.iter().sum::<f64>() / part.len().max(1) as f64;
     (average(&values[..third]), average(&values[values.len() - third..]))
-}
-
-fn metrics(admin: (&str, u16)) -> Result<String> {
-    let mut stream = TcpStream::connect(admin)?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    Ok(text)
 }
 
 #[cfg(test)]
