@@ -1,7 +1,7 @@
 """A store that hands its keys over to their new owners. Usage: store.py NAME [IP:]PORT DIR ADMIN_URL...
 
 NAME is its `--name` in `ringway announce`. Each value is a file in DIR, named after its key. Each ADMIN_URL is the
-admin listener of a proxy.
+admin listener of a proxy, with /pools/POOL if the proxy has several pools.
 """
 
 import json
@@ -12,7 +12,8 @@ import time
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import quote, unquote, urlsplit
+from typing import Any, Iterator
+from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 if len(sys.argv) < 5:
     sys.exit(__doc__)
@@ -25,8 +26,12 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version, wbufsize = "HTTP/1.1", 1 << 16
 
     def serve(self) -> None:
-        key = quote(unquote(self.path.removeprefix("/kv/")), safe="")
-        file, body = values / f"k{key}", self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        key = quote(unquote_to_bytes(self.path.removeprefix("/kv/")), safe="")
+        file, length = values / f"k{key}", int(self.headers.get("Content-Length", 0))
+        if "Transfer-Encoding" in self.headers:
+            return self.send_error(411)
+        if len(body := self.rfile.read(length)) < length:
+            return self.send_error(400, "the body was cut off")
         with locks[hash(key) % len(locks)]:
             status, value = 200 if file.exists() else 404, b""
             if self.command == "PUT" and status == 200 and "If-None-Match" in self.headers:
@@ -55,12 +60,19 @@ def ask(address: str, method: str, path: str, body: bytes, headers: dict[str, st
     return response.status, response.read()
 
 
+def ask_proxies(method: str, path: str, body: str = "") -> Iterator[Any]:
+    for url in map(urlsplit, proxies):
+        status, reply = ask(url.netloc, method, url.path + path, body.encode(), {"Content-Type": "text/plain"})
+        if status != 200:
+            raise HTTPException(f"{url.geturl()}{path}: {status} {reply.decode()}")
+        yield json.loads(reply)
+
+
 def hand_over(keys: list[str]) -> None:
     """Sends the keys that all proxies give to another store there. A value that is there already is newer."""
-    question = "\n".join(keys).encode()
-    replies = [ask(url.netloc, "POST", f"{url.path}/v1/explain", question, {"Content-Type": "text/plain"})
-               for url in map(urlsplit, proxies)]
-    for key, *places in zip(keys, *(json.loads(body) if status == 200 else [] for status, body in replies)):
+    if not all(any(node["id"] == name for node in pool["nodes"]) for pool in ask_proxies("GET", "/v1/map")):
+        raise HTTPException(f"{name} is not listed, so its values may be outdated")
+    for key, *places in zip(keys, *ask_proxies("POST", "/v1/explain", "\n".join(keys))):
         owners, file = [place["owners"][0] for place in places if place["owners"]], values / f"k{key}"
         if len(owners) == len(proxies) and all(owner["id"] == owners[0]["id"] != name for owner in owners):
             with locks[hash(key) % len(locks)]:
@@ -78,6 +90,7 @@ while True:
     for start in range(0, len(stored), 200):
         try:
             hand_over(stored[start:start + 200])
-        except (OSError, HTTPException):
+        except (OSError, HTTPException) as error:
+            print(f"the hand-over waits: {error}", file=sys.stderr)
             break
     time.sleep(1)

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
@@ -207,4 +209,27 @@ fn restarted_proxy_finds_the_values_of_stores_that_hand_nothing_over() {
     proxy.start(&group);
     proxy.wait_for_list("s1 s2 s3 s4");
     urls.iter().for_each(|url| assert_eq!(Client::new().get(url).text(), "1"));
+}
+
+#[test]
+fn example_store_keeps_no_partial_value_and_hands_nothing_over_once_evicted() {
+    let group = Group::new();
+    let proxies = [group.proxy("p1", STORE)];
+    let [mut first, mut second] = [1, 2].map(|number| store(&group, number, &proxies));
+    first.start(&group);
+    second.start(&group);
+    for rest in ["Content-Length: 9\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n"] {
+        let mut stream = TcpStream::connect(("127.0.0.1", first.port)).unwrap();
+        write!(stream, "PUT /kv/partial HTTP/1.1\r\n{rest}").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 4"), "{rest}: {response}");
+    }
+    second.stop();
+    proxies[0].wait_for_list("s1 s2:left");
+    proxies[0].operate("evict s2 --wait");
+    fs::write(group.path("s2.values/kdeleted"), "outdated").unwrap();
+    second.spawn(&group).log_with("s2 is not listed");
+    assert_eq!(places(&group), BTreeMap::from([("deleted".to_owned(), vec![2])]));
 }
