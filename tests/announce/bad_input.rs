@@ -154,6 +154,37 @@ fn companion_that_has_lost_its_directory_keeps_its_keys_even_if_it_is_the_first_
 }
 
 #[test]
+fn replaced_machine_is_refused_when_it_returns() {
+    for has_companion in [true, false] {
+        let group = Group::new();
+        let _seeds = [1, 2].map(|number| group.cache(number, "web", ""));
+        let proxy = group.proxy("p1", PROXY);
+        let mut former = group.companion(3, "web");
+        let server = TcpListener::bind(("127.0.0.1", former.port)).unwrap();
+        former.start(&group);
+        proxy.wait_for_list("s1 s2 s3");
+        let mut frozen = former.process.take().unwrap();
+        frozen.signal("STOP");
+        drop(server);
+        proxy.wait_for_list("s1 s2 s3:dead");
+
+        let mut replacement = group.cache(4, "web", "--name s3");
+        proxy.wait_for_list("s1 s2 s3");
+        if !has_companion {
+            replacement.kill();
+        }
+        frozen.signal("CONT");
+        assert_eq!(frozen.wait().code(), Some(5), "{}", frozen.log());
+        if has_companion {
+            replacement.stop();
+        }
+        let (code, log) = outcome(&group, former);
+        assert!(code == 5 && log.contains("the name s3 has passed to the server at"), "{code}: {log}");
+        assert_eq!(proxy.map()["nodes"][2]["data"], format!("127.0.0.1:{}", replacement.port));
+    }
+}
+
+#[test]
 fn hand_over_that_never_ends_fails_the_companion() {
     let group = Group::new();
     let _first = group.cache(1, "web", "");

@@ -19,13 +19,21 @@ use crate::backends::{Backend, ZONE_OF_BACKENDS};
 use crate::records::{Announcement, NodeRecord, Order, OrderPhase, ServerRecord};
 
 /// The cluster name of every group of companions.
-const GROUP_NAME: &str = "ringway-announce";
+pub const GROUP_NAME: &str = "ringway-announce";
 /// The store of every announced server. So an order outlasts a lost directory.
 pub const STORE: StoreId = StoreId(0);
 /// [`Order::by`] of the drain that a companion orders when it stops. It ends when the companion runs again.
 pub const BY_LEAVE: &str = "--leave";
 /// [`Order::by`] of the eviction after [`Announcement::evict_after`]. It ends when the companion is back.
 pub const BY_ABSENCE: &str = "--evict-after";
+/// [`Order::by`] of the order that ends one of [`BY_LEAVE`] or [`BY_ABSENCE`].
+pub(crate) const BY_RETURN: &str = "its return";
+
+/// Whether a companion has given an order, and no operator.
+#[must_use]
+pub fn is_automatic(order: &Order) -> bool {
+    [BY_LEAVE, BY_ABSENCE, BY_RETURN].iter().any(|by| order.by.starts_with(by))
+}
 
 /// Whether an order ends when its server's companion runs again.
 #[must_use]
@@ -121,7 +129,7 @@ impl AnnouncedServer {
         match &self.displaced_by {
             Some(other) => Backend { address: address_of_none(&server.id), ..backend }
                 .stopped(&format!("{other} has taken its address {}", server.address)),
-            None if self.record.is_stopped => backend.stopped("its companion has announced its stop"),
+            None if self.record.is_stopped => backend.stopped("its companion reports it as stopped"),
             None => backend,
         }
     }
@@ -175,6 +183,14 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
     servers.iter().filter(|server| server.is_listed()).map(AnnouncedServer::backend).collect()
 }
 
+/// The [`Announcement::name_turn`] of a new directory.
+#[must_use]
+pub fn next_name_turn(all: &[AnnouncedServer], id: &NodeId) -> u32 {
+    all.iter()
+        .find(|known| known.id() == id)
+        .map_or(1, |known| known.record.server.name_turn.saturating_add(1))
+}
+
 /// Checks that a server can be announced without taking the name or the address of another one. `has_own_dir`: the
 /// companion's directory has announced this name before.
 ///
@@ -182,6 +198,15 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
 /// The conflict, and the next step.
 pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) -> Result<(), String> {
     let Announcement { id, pool, address, .. } = server;
+    if let Some(other) =
+        all.iter().map(|known| &known.record.server).find(|other| server.is_replaced_by(other))
+    {
+        return Err(format!(
+            "the name {id} has passed to the server at {}, so the values here are outdated; empty this server and its \
+             --dir, and choose another --name. To take the name back, stop that server and empty only --dir",
+            other.address
+        ));
+    }
     let own = all.iter().find(|known| known.id() == id && known.is_listed());
     // The last server of a pool cannot be removed, and a mistyped pool has no proxy that could do so.
     let has_others = |pool: &ClusterName| {
@@ -232,7 +257,8 @@ mod tests {
     use super::*;
     use crate::backends::ListProblem;
 
-    /// `NAME:POOL:PORT:TURN`, then any of `stopped`, `alive`, `moved`, `drained`, `evicted` and `expiring`.
+    /// `NAME:POOL:PORT:TURN`, then any of `stopped`, `alive`, `moved`, `drained`, `evicted`, `expiring` and
+    /// `replacement`.
     fn server(text: &str) -> AnnouncedServer {
         let parts: Vec<&str> = text.split(':').collect();
         let (id, has): (NodeId, _) = (parts[0].parse().unwrap(), |word| parts.contains(&word));
@@ -245,6 +271,7 @@ mod tests {
             zone: None,
             weight: Weight::ONE,
             evict_after: has("expiring").then_some(std::time::Duration::MAX),
+            name_turn: 1 + u32::from(has("replacement")),
         };
         AnnouncedServer {
             record: ServerRecord {
@@ -312,6 +339,10 @@ mod tests {
             ("a:p:1:1", "a:q:2:0", "the name a"),
             ("a:p:1:1 b:q:2:1", "a:q:1:0:own-dir", ""),
             ("a:p:1:1 b:p:2:1:stopped", "a:q:1:0:own-dir", "the name a"),
+            ("a:p:1:1:replacement", "a:p:2:0:own-dir", "the name a"),
+            ("a:p:1:1:replacement:evicted", "a:p:2:0:own-dir", "the name a"),
+            ("a:p:1:1:replacement", "a:p:1:0:own-dir", ""),
+            ("a:p:1:1", "a:p:2:0:replacement", ""),
             ("a:p:1:1:evicted", "a:q:1:0", ""),
             ("a:p:1:1:stopped", "b:p:1:0", "the address"),
             ("a:p:1:1:alive:expiring", "b:p:1:0", "the address"),

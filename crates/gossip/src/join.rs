@@ -25,6 +25,9 @@ const CONTEST_PAUSE: Duration = Duration::from_secs(10);
 /// Largest number of addresses remembered as asked, and of conflicts remembered as reported.
 const CONTESTS_MAX: usize = 16;
 
+/// One rank counts as this much uptime: 34 years.
+const RANK_MS: u64 = 1 << 40;
+
 /// The check whether a process at another address uses this member's id.
 #[derive(Debug)]
 struct IdCheck {
@@ -39,6 +42,8 @@ struct IdCheck {
 #[derive(Debug, Default)]
 pub(crate) struct IdStatus {
     check: Option<IdCheck>,
+    /// See [`Gossip::set_rank`].
+    rank: u32,
     /// Whether another member accepted this member's join or joined through this member, or a check found no other
     /// process with this member's id. Until then this member is a *newcomer*.
     is_established: bool,
@@ -319,6 +324,12 @@ impl Gossip {
         self.id_status.check.as_ref().map(|check| check.other_addr)
     }
 
+    /// Of two processes with one id, the one with the higher rank keeps the id. The uptime decides between equal ranks.
+    /// *Default*: 0.
+    pub fn set_rank(&mut self, rank: u32) {
+        self.id_status.rank = rank;
+    }
+
     /// Whether this member is no longer a newcomer.
     pub(crate) fn is_established(&self) -> bool {
         self.id_status.is_established
@@ -330,7 +341,8 @@ impl Gossip {
     }
 
     fn uptime_ms(&self, now: Duration) -> u64 {
-        u64::try_from(now.saturating_sub(self.started_at).as_millis()).unwrap_or(u64::MAX)
+        let uptime = u64::try_from(now.saturating_sub(self.started_at).as_millis()).unwrap_or(u64::MAX);
+        uptime.saturating_add(RANK_MS.saturating_mul(self.id_status.rank.into()))
     }
 
     /// Sends a datagram without updates. A contested newcomer must not send updates. At an address that may be vacant,

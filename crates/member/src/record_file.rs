@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringway_codec::{BigEndianReader, ReadProblem};
+use ringway_control::servers::GROUP_NAME;
 use ringway_gossip::{RECORD_KEY_BYTES_MAX, RECORD_VALUE_BYTES_MAX, RECORDS_BYTES_MAX, RECORDS_MAX};
 use thiserror::Error;
 use tokio::task::{JoinError, JoinSet};
@@ -107,23 +108,34 @@ pub(crate) fn directory_of(file: &Path) -> &Path {
 
 /// Shortest time between two writes.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The same for a companion. Its file is small, and the only store of a list that the proxies use at once.
+const COMPANION_WRITE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Shortest time between a failed write and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Writes the record file after records have changed, at most once per [`WRITE_INTERVAL_MIN`] and not on the driver's
-/// thread.
+/// Writes the record file after records have changed, at a bounded rate and not on the driver's thread.
 #[derive(Debug)]
 pub(crate) struct RecordFileWriter {
     path: PathBuf,
     cluster: String,
     pub(crate) is_stale: bool,
+    interval_min: Duration,
     not_before: Duration,
     pub(crate) writes: JoinSet<io::Result<()>>,
 }
 
 impl RecordFileWriter {
     pub(crate) fn new(path: PathBuf, cluster: String) -> Self {
-        Self { path, cluster, is_stale: false, not_before: Duration::ZERO, writes: JoinSet::new() }
+        let interval_min =
+            if cluster == GROUP_NAME { COMPANION_WRITE_INTERVAL_MIN } else { WRITE_INTERVAL_MIN };
+        Self {
+            path,
+            cluster,
+            is_stale: false,
+            interval_min,
+            not_before: Duration::ZERO,
+            writes: JoinSet::new(),
+        }
     }
 
     /// The time at which to call [`Self::start`]; `None` if there is nothing to write or a write is running.
@@ -134,7 +146,7 @@ impl RecordFileWriter {
     /// Starts to write `records`.
     pub(crate) fn start(&mut self, now: Duration, records: Vec<Record>) {
         self.is_stale = false;
-        self.not_before = now + WRITE_INTERVAL_MIN;
+        self.not_before = now + self.interval_min;
         let (path, cluster) = (self.path.clone(), self.cluster.clone());
         self.writes.spawn_blocking(move || write(&path, &cluster, &records));
     }

@@ -264,13 +264,12 @@ fn plane_event(event: &PlaneEvent) -> Option<EventText> {
         }
         PlaneEvent::Ordered(order) => {
             let weight = order.weight.map_or_else(String::new, |weight| format!(", weight {}", weight.get()));
+            let cause =
+                if ringway_control::servers::is_automatic(order) { "" } else { "an admin command from " };
             entry(
                 "ordered",
                 &order.node,
-                format!(
-                    "{} was set to {}{weight} by an admin command from {}",
-                    order.node, order.phase, order.by
-                ),
+                format!("{} was set to {}{weight} by {cause}{}", order.node, order.phase, order.by),
             )
         }
         PlaneEvent::Paused(pause) if pause.paused => {

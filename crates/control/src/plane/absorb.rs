@@ -199,7 +199,13 @@ impl Plane {
         }
     }
 
-    fn absorb_conflict(&mut self, id: Arc<str>, here: SocketAddr, there: SocketAddr, newcomer: bool) {
+    pub(super) fn absorb_conflict(
+        &mut self,
+        id: Arc<str>,
+        here: SocketAddr,
+        there: SocketAddr,
+        newcomer: bool,
+    ) {
         self.stats.id_conflicts += 1;
         if newcomer {
             self.fail(FatalReason::IdConflict { id: id.to_string(), here, there });

@@ -9,10 +9,8 @@ use ringway_topology::NodeId;
 
 use super::Plane;
 use crate::records::{Announcement, MemberKind, Order, OrderPhase, Record, ServerRecord, WEIGHT_KEY_PREFIX};
-use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, STORE};
+use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE};
 
-/// [`Order::by`] of the order that ends one of [`BY_LEAVE`] or [`BY_ABSENCE`].
-const BY_RETURN: &str = "its return";
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
 const PROBE_TIME: Duration = Duration::from_secs(2);
 /// A member that counts an absence looks at it this often. A longer gap shows that its own process was paused.
@@ -128,6 +126,7 @@ impl Plane {
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
         if self.readiness.is_ready() {
+            self.gossip.set_rank(server.name_turn);
             let turns = self.directory.servers().filter(|other| other.server.address == server.address);
             let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
             self.publish_server(now, ServerRecord { server, address_turn, is_stopped });
@@ -138,6 +137,16 @@ impl Plane {
         // `gossip_record` reports a refusal.
         let _ = self.publish_record(now, record.key(), record.encode());
         (self.companion.record, self.companion.is_stale) = (Some(record), true);
+    }
+
+    /// Stops this companion if its server was replaced while it was cut off. This must happen before it reasserts its
+    /// record, which would lead the proxies back to outdated values.
+    pub(super) fn refuse_replaced_server(&mut self) {
+        let Some(own) = self.companion.record.as_ref().filter(|_| self.companion.is_stale) else { return };
+        let replacement = self.directory.servers().find(|other| own.server.is_replaced_by(&other.server));
+        if let Some(there) = replacement.map(|other| other.server.address) {
+            self.absorb_conflict(self.identity.id.clone(), own.server.address, there, true);
+        }
     }
 
     /// Gives the orders that are due. Only for a member that is ready.

@@ -20,6 +20,7 @@ impl Plane {
     pub(super) fn run_due_work(&mut self, now: Duration) -> bool {
         self.check_contest();
         self.refuse_older_copy();
+        self.refuse_replaced_server();
         if self.has_failed {
             return false;
         }

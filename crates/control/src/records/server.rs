@@ -29,6 +29,16 @@ pub struct Announcement {
     pub weight: Weight,
     /// The others evict the server after its companion has been absent for this long, in whole seconds.
     pub evict_after: Option<Duration>,
+    /// Counts the directories that have had this name. The latest one keeps it.
+    pub name_turn: u32,
+}
+
+impl Announcement {
+    /// Whether another machine has taken this server's name later. Its values are then the valid ones.
+    #[must_use]
+    pub fn is_replaced_by(&self, other: &Self) -> bool {
+        other.id == self.id && other.name_turn > self.name_turn && other.address != self.address
+    }
 }
 
 /// An announced server. The record never expires.
@@ -52,7 +62,7 @@ impl ServerRecord {
 
 impl Record for ServerRecord {
     fn put(&self, out: &mut Vec<u8>) {
-        let Announcement { id, pool, address, zone, weight, evict_after } = &self.server;
+        let Announcement { id, pool, address, zone, weight, evict_after, name_turn } = &self.server;
         put_text(out, id.as_str());
         put_text(out, pool.as_str());
         put_address(out, Some(*address));
@@ -62,6 +72,7 @@ impl Record for ServerRecord {
         out.extend(
             evict_after.map_or(0, |time| u32::try_from(time.as_secs()).unwrap_or(u32::MAX)).to_be_bytes(),
         );
+        out.extend(name_turn.to_be_bytes());
         out.extend(self.address_turn.to_be_bytes());
         out.push(u8::from(self.is_stopped));
     }
@@ -80,6 +91,7 @@ impl Record for ServerRecord {
                 0 => None,
                 seconds => Some(Duration::from_secs(seconds.into())),
             },
+            name_turn: u32::from_be_bytes(reader.array()?),
         };
         Ok(Self {
             server,

@@ -267,3 +267,16 @@ fn gossip_state_of_another_cluster_with_the_same_name_is_ignored() {
         assert_eq!(cluster.nodes[foreign_member].gossip.members().count(), 1);
     }
 }
+
+#[test]
+fn replacement_with_a_higher_rank_keeps_the_id_when_the_older_process_returns() {
+    let mut three = Cluster::joined(3, &Make::default(), 70);
+    three.sleep(2, S(40));
+    three.run(S(30));
+    let replacement = three.add("n002", 2, 8, &Make::default());
+    three.with(replacement, |gossip, _| gossip.set_rank(1));
+    three.join(replacement, 0);
+    three.run(S(30));
+    let has_lost = |at| three.has_event(at, |event| matches!(event, Event::Conflict { newcomer: true, .. }));
+    assert_eq!((has_lost(2), has_lost(replacement)), (true, false));
+}

@@ -76,6 +76,14 @@ impl Goal {
         is_known.then_some(remaining)
     }
 
+    fn closing_line(&self) -> &'static str {
+        if self.orders.iter().any(|order| order.is_announced && order.phase == "leaving") {
+            "the keys have new owners; ringway cannot see the values, so stop a store only when it has handed them over"
+        } else {
+            "done"
+        }
+    }
+
     /// Whether a node has another phase than ordered. Later orders have this effect.
     fn is_overridden(&self, map: &MapView) -> bool {
         let phase = |order: &OrderView| {
@@ -114,7 +122,7 @@ pub(super) async fn wait_for(admin: &mut AdminClient, goal: &Goal, is_quiet: boo
         let remaining = goal.remaining_partitions(&map);
         if remaining == Some(0) && !goal.is_still_running(&map) {
             if !is_quiet {
-                log::write_line("done");
+                log::write_line(goal.closing_line());
             }
             return Ok(());
         }

@@ -80,6 +80,7 @@ impl Group {
                     zone: None,
                     weight: Weight::ONE,
                     evict_after: (seed % 2 == 1 && member > 1).then_some(EVICT_AFTER),
+                    name_turn: 1,
                 }
             }),
             is_announced: false,

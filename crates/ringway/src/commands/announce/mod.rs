@@ -145,8 +145,12 @@ impl Companion<'_> {
     /// Joins the group, starts the server and announces it. Returns only when the server has ended.
     async fn serve(&mut self, dir: &StateDir, ready_file: Option<&ReadyFile>) -> Result<ExitStatus, Failure> {
         self.join().await;
+        if dir.is_new() {
+            let known = self.member.view().servers.clone().unwrap_or_default();
+            self.server.name_turn = servers::next_name_turn(&known, &self.server.id);
+        }
         self.check_name_and_address(dir).await?;
-        dir.keep_name(&self.server.id)?;
+        dir.keep_name(&self.server)?;
         if !self.args.command.is_empty() {
             self.wait_for_free_port().await?;
             self.claim_address().await;
@@ -354,8 +358,17 @@ async fn log_orders(member: &Member, id: &NodeId) -> Infallible {
         // By then, the plane has ended the orders that a return ends.
         sleep(HAND_OVER_INTERVAL).await;
         let phase = own_phase(member, id);
-        if std::mem::replace(&mut last, phase) != phase && phase != OrderPhase::Active {
-            tracing::warn!(%phase, "the server has no keys; stop it, or run `ringway activate {id}` at a proxy");
+        match phase {
+            _ if std::mem::replace(&mut last, phase) == phase => {}
+            OrderPhase::Active => {}
+            OrderPhase::Leaving => {
+                tracing::warn!("the server is drained; stop it only when its values have moved")
+            }
+            OrderPhase::Evicted => {
+                tracing::warn!(
+                    "the server is evicted; stop it, or empty it and run `ringway activate {id}` at a proxy"
+                );
+            }
         }
     }
 }

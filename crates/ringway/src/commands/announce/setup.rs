@@ -34,9 +34,10 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// The directory of a companion, which is locked while this value lives.
 pub(super) struct StateDir {
     path: PathBuf,
-    /// Has the server's name, from the time when the group has accepted it.
+    /// Has the server's name and the turn of that name, from the time when the group has accepted them.
     name_file: File,
-    is_new: bool,
+    /// `None` if no server was announced from this directory.
+    name_turn: Option<u32>,
 }
 
 impl StateDir {
@@ -59,22 +60,30 @@ impl StateDir {
                 format!("--dir {shown} cannot be locked: {error}; choose a local disk")
             }
         })?;
-        match stored.trim() {
-            other if !other.is_empty() && other != name.as_str() => Err(format!(
-                "--dir {shown} belongs to the server {other:?}; keep its keys with that --name, or {advice}"
-            )),
-            stored => Ok(Self { path: path.to_owned(), name_file, is_new: stored.is_empty() }),
-        }
+        let mut words = stored.split_whitespace();
+        let name_turn = match words.next() {
+            None => None,
+            Some(other) if other != name.as_str() => {
+                return Err(format!(
+                    "--dir {shown} belongs to the server {other:?}; keep its keys with that --name, or {advice}"
+                ));
+            }
+            Some(_) => Some(words.next().and_then(|turn| turn.parse().ok()).ok_or_else(|| {
+                format!("the file announced-name in --dir {shown} is damaged; empty the directory")
+            })?),
+        };
+        Ok(Self { path: path.to_owned(), name_file, name_turn })
     }
 
-    /// Whether no server was announced from this directory.
     pub(super) fn is_new(&self) -> bool {
-        self.is_new
+        self.name_turn.is_none()
     }
 
-    pub(super) fn keep_name(&self, name: &NodeId) -> anyhow::Result<()> {
-        let line = if self.is_new { format!("{name}\n") } else { String::new() };
-        (&self.name_file).write_all(line.as_bytes()).with_context(|| format!("--dir {}", self.path.display()))
+    pub(super) fn keep_name(&self, server: &Announcement) -> anyhow::Result<()> {
+        let line =
+            if self.is_new() { format!("{} {}\n", server.id, server.name_turn) } else { String::new() };
+        let written = (&self.name_file).write_all(line.as_bytes()).and_then(|()| self.name_file.sync_all());
+        written.with_context(|| format!("--dir {}", self.path.display()))
     }
 }
 
@@ -126,6 +135,7 @@ pub(super) async fn member_options(
         zone: args.zone.clone(),
         weight: args.weight,
         evict_after: args.evict_after,
+        name_turn: dir.name_turn.unwrap_or_default(),
     };
     let mut options =
         MemberOptions::node(servers::group_settings(), servers::node_record(&server), wall_generation());
