@@ -26,6 +26,35 @@ fn stalled_move() -> ([RedisServer; 2], RedisProxy) {
     (servers, proxy)
 }
 
+/// A proxy whose keys have all switched to a second server, and whose first server refuses to delete its copies. The second
+/// server has a snapshot with all keys from before the switch, in which `k1` has an old value.
+fn stalled_clean_up(lines_of_target: &str) -> ([RedisServer; 2], RedisProxy) {
+    let servers = [RedisServer::start(), RedisServer::with(lines_of_target)];
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.client().fill(KEYS);
+    servers[0].client().call("ACL SETUSER default -pttl -unlink");
+    proxy.begin_move(&config(&servers[1..], "", PATIENT).replace("r1:", "r2:"));
+    proxy.operate(&["pause"]);
+    eventually("no mover can empty the target", || {
+        servers[1].client().call("GET ringway:record").contains("\"is_paused\":true").then_some(())
+    });
+    servers[1].client().fill(KEYS);
+    servers[1].client().call("SET k1 old; SAVE");
+    servers[0].client().call("ACL SETUSER default +pttl");
+    proxy.operate(&["resume"]);
+    eventually("the clean-up begins", || {
+        servers[0].client().call("GET ringway:record").contains("cleaning").then_some(())
+    });
+    (servers, proxy)
+}
+
+/// Kills the target of [`stalled_clean_up`]. The source has deleted `k0` by then, and can delete the other keys.
+fn crash_target([source, target]: &mut [RedisServer; 2], proxy: &RedisProxy) {
+    target.process.kill();
+    proxy.wait_for_status("the move waits for r2");
+    source.client().call("DEL k0; ACL SETUSER default +unlink");
+}
+
 /// What `ringway check --servers` prints about a proxy's file.
 fn checked(proxy: &RedisProxy) -> String {
     let output = run(&["check", "--servers", proxy.file("proxy.yaml").to_str().unwrap()]);
@@ -159,6 +188,36 @@ fn move_is_taken_back_without_a_target_that_has_no_keys_yet() {
         "--wait",
     ]);
     assert_eq!(proxy.client().found(KEYS), KEYS);
+}
+
+#[test]
+fn clean_up_stops_when_the_target_loses_its_copies_and_a_commit_keeps_the_keys_of_both_servers() {
+    for is_empty in [false, true] {
+        let (mut servers, proxy) = stalled_clean_up("");
+        crash_target(&mut servers, &proxy);
+        match is_empty {
+            true => servers[1] = RedisServer::at(servers[1].address.port(), ""),
+            false => servers[1].start_again(),
+        }
+        let digest = proxy.offered_digest("so it gets no commands, and r1 has stopped deleting its copies");
+        assert_eq!(stored(&servers[..1]), KEYS - 1);
+        proxy.operate(&["commit", &digest]);
+        proxy.finish_move();
+        assert_eq!((proxy.client().found(KEYS), stored(&servers[..1])), (KEYS - usize::from(is_empty), 0));
+    }
+}
+
+#[test]
+fn clean_up_goes_on_by_itself_when_the_target_restarts_with_all_its_data() {
+    let (mut servers, proxy) = stalled_clean_up("appendonly yes\nappendfsync always");
+    proxy.client().call("SET late 1");
+    crash_target(&mut servers, &proxy);
+    servers[1].start_again();
+    proxy.finish_move();
+    assert_eq!(
+        (proxy.client().found(KEYS), stored(&servers[..1]), stored(&servers[1..])),
+        (KEYS, 0, KEYS + 1)
+    );
 }
 
 #[test]

@@ -212,7 +212,7 @@ mutants! {
 
     /// The target keeps the old values that it has of the moving partitions.
     MoveKeepsLeftovers {
-        "mover/copier.rs": "if kind == Kind::Layouts {" => "if kind == Kind::Layouts && !{on} {",
+        "mover/copier.rs": "if empties_target {" => "if empties_target && !{on} {",
     }
 
     /// A reported key is copied only in database 0.
@@ -229,6 +229,16 @@ mutants! {
     /// A target that has lost its copies gets the keys all the same, and the source deletes them.
     MoveTrustsIncompleteTarget {
         "mover/state.rs": "version < self.copied_in" => "version < self.copied_in && !{on}",
+    }
+
+    /// The clean-up goes on after the target has returned without its copies.
+    MoveCleansUpAfterRollback {
+        "mover/state.rs": "self.target() == server &&" => "self.target() == server && !({on} && self.stage == Stage::Cleaning) &&",
+    }
+
+    /// The clean-up goes on while the target is down.
+    MoveCleansUpWithoutTarget {
+        "mover/copier.rs": "&& !next.is_empty()" => "&& !next.is_empty() && !{on}",
     }
 
     /// Nothing waits for replicas.

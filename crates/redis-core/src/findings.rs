@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::keeper::{Keeper, Standing, Watchers, is_undecided};
 use crate::layout::Layout;
-use crate::mover::Move;
+use crate::mover::{Move, Stage};
 use crate::record::{Edition, LIBRARY};
 use crate::watcher::{Report, TroubleKind, Watcher};
 
@@ -296,6 +296,7 @@ pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Wa
 pub(crate) fn describe_standing(standing: Standing<'_>) -> Option<String> {
     match standing {
         Standing::Empty => Some("it has lost its data, or is another server".to_owned()),
+        Standing::RolledBack => Some("it has lost keys that a move has given it".to_owned()),
         Standing::OfAnotherPool => Some("it is another server, of another pool".to_owned()),
         Standing::Named(name) => Some(format!("it is another server, with the keys of {name}")),
         _ => None,
@@ -335,13 +336,25 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
             format!("{name} at {address} has the keys of {other}"),
             format!("list this address under the name {other}"),
         ),
-        Standing::Empty if newest.record.has_member(name) => {
+        standing if standing.has_lost_data() && newest.record.has_member(name) => {
             let digest = server_digest(pool, newest, watcher);
+            let is_cleaning = |state: &&Move| state.stage == Stage::Cleaning && state.is_missing_at(name, 0);
+            let source = newest.record.moving.as_deref().filter(is_cleaning).map(Move::source);
+            let loss = match standing {
+                Standing::RolledBack => "has lost keys that the move has given it",
+                _ => "has lost its data or is another server",
+            };
+            let (stop, copies) = source.map_or_else(Default::default, |source| {
+                (
+                    format!(", and {source} has stopped deleting its copies"),
+                    format!(", and with the copies that are left at {source}"),
+                )
+            });
             let remedy = format!(
-                "restore its data or correct its address; or run `ringway commit {digest}` to go on with the keys that it has"
+                "restore its data or correct its address; or run `ringway commit {digest}` to go on with the keys that it \
+                 has{copies}"
             );
-            let fault =
-                format!("{name} at {address} has lost its data or is another server, so it gets no commands");
+            let fault = format!("{name} at {address} {loss}, so it gets no commands{stop}");
             problem(Code::DataLost, fault, remedy).with_digest(digest)
         }
         standing if standing.needs_repair() => problem(

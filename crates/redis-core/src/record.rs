@@ -233,6 +233,11 @@ impl Edition {
         self.record.moving.as_ref().is_some_and(|state| state.holds(server))
     }
 
+    /// Whether a server with the edition `own` lacks keys that this edition's move has given it.
+    pub(crate) fn has_copies_missing_at(&self, server: &str, own: &Self) -> bool {
+        self.record.moving.as_ref().is_some_and(|state| state.is_missing_at(server, own.record.version))
+    }
+
     pub(crate) fn is_in_force(&self) -> bool {
         !matches!(self.phase, Phase::Accepted { .. })
     }

@@ -33,6 +33,7 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
         "rules changed",
         "hidden keys deleted",
         "switch reverted",
+        "loses its copies in the clean-up",
         "proxy crashed",
         "is deposed while it runs",
     ];

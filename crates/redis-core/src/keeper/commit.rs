@@ -136,7 +136,7 @@ impl Commit {
             (Order::Admit(id), Some(edition))
                 if watchers
                     .get(id)
-                    .is_some_and(|watcher| keeper.standing(watcher, edition) == Standing::Empty) =>
+                    .is_some_and(|watcher| keeper.standing(watcher, edition).has_lost_data()) =>
             {
                 let admitted = admitted_edition(keeper, &watchers[id], edition);
                 (edition.record.clone(), [(id.clone(), Write::Decide(admitted.into()))].into())
@@ -345,11 +345,12 @@ impl Keeper {
 /// takes those partitions back.
 fn admitted_edition(keeper: &Keeper, server: &Watcher, edition: &Edition) -> Edition {
     let mut admitted = edition.clone();
-    let is_lost =
-        |state: &&Move| state.is_missing_at(server.name(), 0) && !keeper.has_kept_data(server, edition);
+    let has_lost_only_record = server.edition().is_none() && keeper.has_kept_data(server, edition);
+    let is_lost = |state: &&Move| state.is_missing_at(server.name(), 0) && !has_lost_only_record;
     if let Some(state) = edition.record.moving.as_deref().filter(is_lost) {
+        let reverted = state.reverted(server.edition().and_then(|own| own.record.moving.as_deref()));
         admitted.record.version = state.copied_in - 1;
-        admitted.record.moving = Some(Move { stamps: state.stamps.clone(), ..state.reverted(None) }.into());
+        admitted.record.moving = Some(Move { stamps: state.stamps.clone(), ..reverted }.into());
     }
     admitted
 }
@@ -382,7 +383,11 @@ fn next_job(
         }
         Write::Decide(decided) => {
             let is_offered = offer_of(watcher).is_some_and(|offer| offer.change == change);
-            let is_as_planned = if decided.is_in_force() { edition.is_none() } else { is_offered };
+            let is_rolled_back = keeper
+                .newest()
+                .is_some_and(|newest| keeper.standing(watcher, newest) == Standing::RolledBack);
+            let is_as_planned =
+                if decided.is_in_force() { edition.is_none() || is_rolled_back } else { is_offered };
             is_as_planned.then(|| store(watcher, Edition::clone(decided)))
         }
     }

@@ -56,6 +56,8 @@ pub(crate) struct Keeper {
     pub(crate) needs_functions: bool,
     /// The members of the last move that this proxy may use. They stay confirmed if no listed server is left after it.
     followed: BTreeMap<String, SocketAddr>,
+    /// [`Move::copied_in`] of the edition in force, and the tick in which that value was first seen.
+    last_switch: (u64, Tick),
 }
 
 struct SeenOffer {
@@ -131,6 +133,9 @@ impl Keeper {
         if self.newest().is_some() || watchers.values().all(|watcher| watcher.reported_in.is_some()) {
             self.follow_newest(io.now, watchers, listed);
         }
+        if let Some((_, state)) = self.moving().filter(|(_, state)| state.copied_in != self.last_switch.0) {
+            self.last_switch = (state.copied_in, io.tick);
+        }
         if let Some(record) = self.in_force.as_ref().map(|it| &it.record).filter(|it| it.moving.is_some()) {
             let is_used = |(name, address): &(&String, &SocketAddr)| {
                 watchers
@@ -202,7 +207,8 @@ impl Keeper {
         let stored = watcher.stored();
         let edition =
             stored.filter(|stored| stored.server == name).and_then(|stored| stored.edition.as_ref());
-        let edition = edition.filter(|edition| is_own(&edition.record));
+        let lacks_copies = |own| self.newest().is_some_and(|newest| newest.has_copies_missing_at(name, own));
+        let edition = edition.filter(|edition| is_own(&edition.record) && !lacks_copies(*edition));
         let offer = offer_of(watcher).filter(|offer| offer.server == name && is_own(&offer.record));
         let Some(state) = self.servers.get_mut(&watcher.listed.id) else { return };
         state.missed_in = if stored.is_none() { state.missed_in.or(Some(tick)) } else { None };

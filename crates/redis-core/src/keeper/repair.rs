@@ -29,7 +29,7 @@ impl Keeper {
                         newest.record.moving.as_ref().is_some_and(|state| state.stage == Stage::Held);
                     (!is_hold || newest.holds(watcher.name())).then(|| store(watcher, newest.clone()))
                 }
-                Some((_, Standing::Incomplete)) => None,
+                Some((_, Standing::Incomplete | Standing::RolledBack)) => None,
                 Some((newest, Standing::Empty)) if unfenced.iter().any(|name| name == watcher.name()) => {
                     Some(Job::Fence { stamp: newest.stamp_of(watcher.name()), is_repeat: false })
                 }

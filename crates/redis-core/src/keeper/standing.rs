@@ -25,6 +25,8 @@ pub(crate) enum Standing<'a> {
     Behind,
     /// It is the target of a move, and has lost keys that the source still has. Or its last inspection precedes them.
     Incomplete,
+    /// It is the target of a move, and has lost keys that the source has begun to delete.
+    RolledBack,
     /// It has the edition, and takes no connections yet.
     Holding,
     Current,
@@ -34,6 +36,11 @@ impl Standing<'_> {
     /// Whether the keeper is still to bring the server to the edition.
     pub(crate) fn needs_repair(self) -> bool {
         matches!(self, Self::Outdated | Self::Behind | Self::Holding | Self::Forgetful)
+    }
+
+    /// Whether a member gets no commands until its data are restored, or a commit accepts their loss.
+    pub(crate) fn has_lost_data(self) -> bool {
+        matches!(self, Self::Empty | Self::RolledBack)
     }
 }
 
@@ -57,13 +64,12 @@ impl Keeper {
             Some(StoredRecord { server, edition: Some(own), .. }) => match own {
                 _ if own.record.pool != edition.record.pool => Standing::OfAnotherPool,
                 _ if server != watcher.name() => Standing::Named(server),
-                _ if edition
-                    .record
-                    .moving
-                    .as_ref()
-                    .is_some_and(|it| it.is_missing_at(server, own.record.version)) =>
-                {
-                    Standing::Incomplete
+                _ if edition.has_copies_missing_at(server, own) => {
+                    if self.is_rolled_back(watcher, own, edition) {
+                        Standing::RolledBack
+                    } else {
+                        Standing::Incomplete
+                    }
                 }
                 _ if own.stamp() != edition.stamp() => {
                     let has_same_keys = own.is_in_force() && own.stamp_of(server) == edition.stamp_of(server);
@@ -77,6 +83,16 @@ impl Keeper {
             _ if self.has_kept_data(watcher, edition) => Standing::Forgetful,
             _ => Standing::Empty,
         }
+    }
+
+    /// Whether a target without its copies needs an operator. An inspection from before the switch proves nothing.
+    fn is_rolled_back(&self, target: &Watcher, own: &Edition, edition: &Edition) -> bool {
+        let (copied_in, seen_in) = self.last_switch;
+        edition.record.moving.as_ref().is_some_and(|state| {
+            !state.may_revert(own.record.moving.as_deref())
+                && state.copied_in == copied_in
+                && target.has_reported_since(seen_in + 1)
+        })
     }
 
     /// Whether a member without a record has the history under which it had one.

@@ -191,7 +191,7 @@ impl Attempt {
             Step::Comparing => {
                 let pending = plan.pending(state);
                 if !pending.is_empty() {
-                    self.copier.copy(pending, state.kind);
+                    self.copier.copy(pending, state.kind == Kind::Layouts && state.accepted_loss.is_none());
                 }
                 Step::Copying
             }
@@ -259,9 +259,7 @@ impl Attempt {
                 Step::HandingOver
             }
             Step::Securing if state.stage != Stage::Cleaning => {
-                return Ok(
-                    self.decide(Move { stage: Stage::Cleaning, copied_in: 0, ..Move::clone(state) }, servers)
-                );
+                return Ok(self.decide(Move { stage: Stage::Cleaning, ..Move::clone(state) }, servers));
             }
             Step::Securing => {
                 self.copier.clean(plan.partitions(state));

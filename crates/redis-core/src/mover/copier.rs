@@ -14,7 +14,6 @@ use ringway_resp::{Version, write};
 use super::pace::Pace;
 use super::plan::{Pair, Plan};
 use super::scripts::{READ_SCRIPT, WRITE_SCRIPT};
-use super::state::Kind;
 use super::target::{ClockLead, Target};
 use crate::durability::MARKER;
 use crate::login::hello;
@@ -146,11 +145,11 @@ impl Copier {
         self.operations.push_back(Operation::ScanAll(Purpose::Compare));
     }
 
-    /// Copies the pair's keys of these partitions. Where a layout has placed them, the target first deletes its old values.
-    pub(super) fn copy(&mut self, partitions: Vec<u32>, kind: Kind) {
+    /// Copies the pair's keys of these partitions. With `empties_target`, the target first deletes its old values.
+    pub(super) fn copy(&mut self, partitions: Vec<u32>, empties_target: bool) {
         self.partitions = partitions.into_iter().collect();
         self.operations.push_back(Operation::Equip);
-        if kind == Kind::Layouts {
+        if empties_target {
             self.operations.push_back(Operation::ScanAll(Purpose::Delete(Side::Target)));
         }
         self.operations.push_back(Operation::Track);
@@ -437,6 +436,10 @@ impl Copier {
             }
         });
         let mut next: Vec<Operation> = batches.collect();
+        // The target has its copies only as long as its connection lasts. An inspection would notice a crash too late.
+        if purpose == Purpose::Delete(Side::Source) && !next.is_empty() {
+            next.insert(0, Operation::Confirm(Side::Target));
+        }
         if purpose != Purpose::Copy {
             self.changed = KeySet::default();
         } else if self.changed.bytes > NAME_BYTES_MAX / 2 {

@@ -79,7 +79,8 @@ impl Plan {
             false => self.pairs.range(own..).nth(1),
         };
         let progress = Progress { problem: None, failures: 0, scanned_percent: 0, ..state.progress };
-        let released = Move { progress, is_compared: false, ..state.released() };
+        let released =
+            Move { progress, is_compared: false, copied_in: 0, accepted_loss: None, ..state.released() };
         let origin = if state.is_reversed { self.all_partitions().end } else { 0 };
         match next {
             Some(pair) => Move {

@@ -10,7 +10,7 @@ use crate::record::Stamp;
 /// A move from [`Self::former`] to the layout of the record. Servers store its JSON, so the fields must keep their names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Move {
-    /// A target with an earlier version of the record lacks keys that it owns. 0 once the source may delete its copies.
+    /// A target with an earlier version of the record lacks keys that it owns. 0 before the first switch of a pair.
     /// This field is the first, so that a switch prevails over a cancelled hold of the same version.
     pub(crate) copied_in: u64,
     pub(crate) kind: Kind,
@@ -24,6 +24,9 @@ pub(crate) struct Move {
     pub(crate) stage: Stage,
     /// In [`Kind::MovingIn`]: the target had none of the source's keys before the first copy.
     pub(crate) is_compared: bool,
+    /// The [`Self::copied_in`] of the copies that the target has lost during the clean-up, once an operator has accepted that
+    /// loss. Either server may have the last copy of a key, so the target is not emptied before the pair is copied again.
+    pub(crate) accepted_loss: Option<u64>,
     /// The move is being taken back.
     pub(crate) is_reversed: bool,
     pub(crate) is_paused: bool,
@@ -83,6 +86,7 @@ impl Move {
             origin: 0,
             stage: Stage::Copying,
             is_compared: false,
+            accepted_loss: None,
             is_reversed: false,
             is_paused: false,
             mover: None,
@@ -105,9 +109,16 @@ impl Move {
         self.stage == Stage::Held && self.source() == server
     }
 
-    /// Whether a server with this version of the record has lost keys that it was given, and that the source still has.
+    /// Whether a server with this version of the record has lost keys that the source has given it.
     pub(crate) fn is_missing_at(&self, server: &str, version: u64) -> bool {
         self.target() == server && version < self.copied_in
+    }
+
+    /// Whether the source may take lost keys back. Once it has begun to delete them, an operator must accept the loss,
+    /// because the target's data may still be restored. `of_target` is in the target's own record.
+    pub(crate) fn may_revert(&self, of_target: Option<&Self>) -> bool {
+        self.stage != Stage::Cleaning
+            || of_target.is_some_and(|own| own.accepted_loss == Some(self.copied_in))
     }
 
     /// The same state without a mover and without a hold.
@@ -121,6 +132,7 @@ impl Move {
         Self {
             is_reversed: !self.is_reversed,
             origin: self.boundary,
+            accepted_loss: None,
             copied_in: 0,
             stage: Stage::Copying,
             progress: Progress { problem: None, failures: 0, scanned_percent: 0, ..self.progress },
@@ -135,6 +147,15 @@ impl Move {
         let kept =
             of_target.filter(|own| course(own) == course(self) && (low..=high).contains(&own.boundary));
         let (boundary, copied_in) = kept.map_or((self.origin, 0), |own| (own.boundary, own.copied_in));
-        Self { boundary, copied_in, stamps: BTreeMap::new(), ..self.released() }
+        let accepted_loss =
+            if self.stage == Stage::Cleaning { Some(self.copied_in) } else { self.accepted_loss };
+        Self {
+            boundary,
+            copied_in,
+            accepted_loss,
+            stage: Stage::Copying,
+            stamps: BTreeMap::new(),
+            ..self.released()
+        }
     }
 }

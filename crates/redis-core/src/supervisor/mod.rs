@@ -20,7 +20,7 @@ use self::publish::Published;
 use crate::cluster::Cluster;
 use crate::facts::Facts;
 use crate::findings::{self, Usage};
-use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Standing, Watchers};
+use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Watchers};
 use crate::layout::Layout;
 use crate::mover::{Mover, Preview, Wish};
 use crate::probe::{Ask, AskFailure, Channel, Exchange, Io};
@@ -327,7 +327,7 @@ impl Supervisor {
         }
         let is_meant = |watcher: &&Watcher| {
             in_force.is_some_and(|edition| {
-                self.keeper.standing(watcher, edition) == Standing::Empty
+                self.keeper.standing(watcher, edition).has_lost_data()
                     && digest == findings::server_digest(pool, edition, watcher)
             })
         };

@@ -359,6 +359,7 @@ impl Supervisor {
             Some(warning(Code::MoveStalled, format!("the move waits for {name}"), remedy))
         } else {
             let remedy = match (state.kind, state.is_reversed) {
+                _ if state.accepted_loss.is_some() => "a proxy tries again; remove the cause",
                 (Kind::Layouts, false) => {
                     "no key is lost, and a proxy tries again; remove the cause, or take the move back"
                 }

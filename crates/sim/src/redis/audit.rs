@@ -211,6 +211,7 @@ impl World {
             Effect::Published(value) => {
                 number_in(&value).into_iter().for_each(|number| self.audit_execution(host, number))
             }
+            Effect::BatchWritten => self.audit_clean_up(host),
             Effect::Set(_) | Effect::Killed(_) => {}
         }
     }

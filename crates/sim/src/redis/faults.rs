@@ -7,6 +7,7 @@ use ringway_reason::finding::Code;
 use super::audit::GRACE;
 use super::decisions::record;
 use super::model::Data;
+use super::moves::LOSS_IN_CLEAN_UP;
 use super::proxy::{ASK_TIME_MAX, Proxy};
 use super::world::{
     BACKUP_HOST, CONVERGENCE_MAX, Event, FAULTS_BEGIN, FAULTS_END, SENTINELS, SERVERS, TEST_PROXY, Topology,
@@ -112,6 +113,15 @@ impl World {
             |world, shard, length| restart_with(world, shard, length, world.shards[shard].recent.clone());
         if self.shards[shard].faults == 0 && self.now < FAULTS_END {
             self.begin_fault(shard, ("loses its last writes", restore), (ms(200), false), |_| {});
+        }
+    }
+
+    /// Lets the target of a move restart with data from before its last copies.
+    pub(super) fn lose_copies(&mut self, shard: usize, snapshot: Data) {
+        self.begin_fault(shard, (LOSS_IN_CLEAN_UP, |_, _, _| {}), (ms(200), false), |_| {});
+        match self.rng.below(3) {
+            0 => restart_empty(self, shard, ms(200)),
+            _ => restart_with(self, shard, ms(200), snapshot),
         }
     }
 

@@ -13,6 +13,7 @@ use super::clients::Delivery;
 use super::decisions::link::Failure;
 use super::decisions::record::Summary;
 use super::decisions::{Ask, Backend, Input, place};
+use super::model::Data;
 use super::proxy::{Proxy, name};
 use super::world::{FAULTS_END, SERVERS, TEST_PROXY, World, address};
 use crate::rng::Rng;
@@ -21,9 +22,15 @@ use crate::rng::Rng;
 pub(super) const OTHER_DATABASE: char = 'd';
 /// The number of keys that the servers have at the start. The last ones are in the other database.
 const STORED_KEYS: usize = 60;
+pub(super) const LOSS_IN_CLEAN_UP: &str = "loses its copies in the clean-up";
 /// After these faults, a server may lack any key, or have an old value.
-const DISASTERS: [&str; 4] =
-    ["restarts empty", "restarts from a backup", "evicts the record", "gets the data of another server"];
+const DISASTERS: [&str; 5] = [
+    "restarts empty",
+    "restarts from a backup",
+    "evicts the record",
+    "gets the data of another server",
+    LOSS_IN_CLEAN_UP,
+];
 
 /// The worst that happens in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +54,10 @@ pub(super) struct Moves {
     former: (Vec<usize>, Scheme),
     /// The server that has stored the last hold first, and the one that has stored it next.
     hold: Option<(u64, usize, Option<usize>)>,
+    /// The version of the last hold that has ended, its target, and a snapshot of that target from before the hold.
+    switch: Option<(u64, usize, Data)>,
+    /// The batches that the source has deleted since the target has lost its copies. `None` outside such a clean-up.
+    batches_after_loss: Option<u32>,
 }
 
 impl Moves {
@@ -64,6 +75,8 @@ impl Moves {
             deletions: BTreeMap::new(),
             former: Default::default(),
             hold: None,
+            switch: None,
+            batches_after_loss: None,
         }
     }
 }
@@ -260,6 +273,13 @@ impl World {
             (Some((_, source, target)), Some("held")) if shard != *source => *target = Some(shard),
             _ => self.shards[shard].recent = self.hosts[host].server.data.clone(),
         }
+        if let Some((held, _, Some(target))) = switched {
+            moves.switch = Some((held, target, self.shards[target].recent.clone()));
+        }
+        moves.batches_after_loss.take_if(|_| is_new && stage != Some("cleaning"));
+        // After a cancelled hold, a claim would have this version.
+        let cleaned =
+            moves.switch.take_if(|(held, ..)| is_new && stage == Some("cleaning") && version == *held + 2);
         let hold = moves.hold;
         match stage {
             _ if !is_new => {}
@@ -272,6 +292,12 @@ impl World {
             return;
         }
         let delay = self.rng.time(Duration::ZERO, 8 * self.latency_max);
+        if let Some(switch) =
+            cleaned.filter(|_| self.allows_fault(LOSS_IN_CLEAN_UP) && self.rng.below(2) == 0)
+        {
+            // A clean-up takes only a few round trips.
+            return self.after(delay / 4, move |world| world.aim_at_clean_up(switch));
+        }
         let (other, proxy) = (self.rng.below(SERVERS), self.rng.below(TEST_PROXY));
         let length = self.rng.time(Duration::from_millis(500), Duration::from_secs(7));
         match (self.rng.below(if hold.is_some() { 16 } else { 80 }), switched) {
@@ -287,6 +313,26 @@ impl World {
             }),
             _ => {}
         }
+    }
+
+    /// Lets the target lose its copies, if the source is still deleting its own.
+    fn aim_at_clean_up(&mut self, (held, target, snapshot): (u64, usize, Data)) {
+        let is_cleaning = self.audit.serving.as_ref().is_some_and(|(it, _)| it.stamp.version == held + 2);
+        let is_older = snapshot.record().is_some_and(|it| it.stamp.version < held);
+        if is_cleaning && is_older && self.shards[target].faults == 0 && self.are_proxies_calm() {
+            self.lose_copies(target, snapshot);
+            self.moves.iter_mut().for_each(|moves| moves.batches_after_loss = Some(0));
+        }
+    }
+
+    /// After the target has lost its copies, the source deletes at most the batch that was under way.
+    pub(super) fn audit_clean_up(&mut self, host: usize) {
+        let Some(batches) = self.moves.as_mut().and_then(|it| it.batches_after_loss.as_mut()) else { return };
+        *batches += 1;
+        let is_first = *batches == 1;
+        self.check(is_first, Invariant::History, || {
+            format!("host {host} deletes keys that the target has lost")
+        });
     }
 
     /// Whether the server that has acknowledged a write has lost its last writes since. A move is no excuse.

@@ -15,8 +15,8 @@ const SEEDS_WITH_MOVES: u64 = 200;
 /// pass, find another seed by a run with more of them.
 const RARE_FAILURES: [(RedisMutant, u64); 3] = [
     (RedisMutant::MoveSurvivesLostReports, 148),
-    (RedisMutant::MoveIgnoresToken, 248),
-    (RedisMutant::MoveIgnoresReplicas, 618),
+    (RedisMutant::MoveIgnoresToken, 317),
+    (RedisMutant::MoveIgnoresReplicas, 154),
 ];
 
 #[test]

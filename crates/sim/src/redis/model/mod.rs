@@ -48,6 +48,8 @@ pub(super) enum Effect {
     /// A text was set: only records are texts.
     Set(Rc<[u8]>),
     Killed(u64),
+    /// A mover has stored or deleted a batch of keys.
+    BatchWritten,
 }
 
 /// One process.

@@ -6,7 +6,7 @@ use ringway_resp::{parse_integer, write};
 
 use super::super::decisions::mover_scripts;
 use super::super::decisions::record::REPLACE_SCRIPT;
-use super::{Server, commands};
+use super::{Effect, Server, commands};
 use crate::digest::Digest;
 
 /// Appends its argument to its key.
@@ -86,6 +86,7 @@ impl Run<'_> {
                     return Ok(write::integer(0));
                 }
                 self.database = parse_integer(third).unwrap_or(0) as u8;
+                self.server.effects.push(Effect::BatchWritten);
                 for triple in request.words_from(7).collect::<Vec<_>>().chunks_exact(3) {
                     match triple[2] {
                         b"" => self.call(&[b"unlink", triple[0]])?,
