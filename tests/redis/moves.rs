@@ -165,6 +165,22 @@ fn move_to_a_full_server_waits_and_can_be_paused_and_resumed() {
 }
 
 #[test]
+fn pause_and_resume_take_effect_just_after_an_order_at_another_proxy() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let [one, other] = [(); 2].map(|()| RedisProxy::in_front_of(&servers[..1]));
+    servers[0].client().call("ACL SETUSER default -pttl");
+    one.client().fill(100);
+    one.begin_move(&config(&servers, "", PATIENT));
+    for (proxy, order) in [(&other, "pause"), (&one, "resume")].repeat(5) {
+        proxy.operate(&[order]);
+        assert_has(
+            &servers[0].client().call("GET ringway:record"),
+            &format!("\"is_paused\":{}", order == "pause"),
+        );
+    }
+}
+
+#[test]
 fn move_is_taken_back_only_by_a_commit_with_move() {
     let (servers, proxy) = stalled_move();
     proxy.reload(&config(&servers[..1], "", PATIENT));

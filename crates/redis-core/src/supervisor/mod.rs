@@ -23,7 +23,7 @@ use crate::findings::{self, Usage};
 use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Watchers};
 use crate::layout::Layout;
 use crate::mover::{Mover, Preview, Wish};
-use crate::probe::{Ask, AskFailure, Channel, Exchange, Io};
+use crate::probe::{Ask, AskFailure, Channel, Exchange, Io, Tick};
 use crate::record::Edition;
 use crate::settings::Settings;
 use crate::watcher::Watcher;
@@ -106,7 +106,8 @@ pub struct Supervisor {
 enum Request {
     Commit(String),
     Move(String),
-    Pause(bool),
+    /// It waits for inspections from this tick on, because another proxy may just have begun or paused the move.
+    Pause(bool, Tick),
 }
 
 impl Supervisor {
@@ -152,7 +153,10 @@ impl Supervisor {
                 self.moves.expire_preview();
                 self.orders.push_back((number, Request::Move(digest)));
             }
-            Input::Pause(number, is_paused) => self.orders.push_back((number, Request::Pause(is_paused))),
+            Input::Pause(number, is_paused) => {
+                self.watchers.values_mut().for_each(Watcher::inspect_now);
+                self.orders.push_back((number, Request::Pause(is_paused, self.io.tick + 1)));
+            }
             Input::Doubt => self.watchers.values_mut().for_each(Watcher::hurry),
             Input::FunctionsNeeded => self.keeper.needs_functions = true,
             Input::Usage(usage) => self.usage = usage,
@@ -239,11 +243,9 @@ impl Supervisor {
     }
 
     fn take_orders(&mut self) {
-        let is_examining =
-            self.moves.is_previewing() || self.watchers.values().any(|it| it.reported_in.is_none());
         while self.commit.is_none()
             && !self.moves.has_wish()
-            && !(is_examining && matches!(self.orders.front(), Some((_, Request::Move(_)))))
+            && self.orders.front().is_some_and(|(_, request)| self.is_informed_for(request))
             && let Some((number, request)) = self.orders.pop_front()
         {
             let refusal = |problem| Err(CommitError::Refused(problem));
@@ -256,11 +258,21 @@ impl Supervisor {
                     result => Some(result.map(drop)),
                 },
                 Request::Move(digest) => self.order_move(number, &digest).err().map(refusal),
-                Request::Pause(is_paused) => {
+                Request::Pause(is_paused, _) => {
                     self.order_wish(number, Wish::Paused(is_paused)).err().map(refusal)
                 }
             };
             self.io.outputs.extend(result.map(|result| Output::Committed(number, result)));
+        }
+    }
+
+    /// Whether the inspections and the preview have ended that an order relies on.
+    fn is_informed_for(&self, request: &Request) -> bool {
+        let mut watchers = self.watchers.values();
+        match request {
+            Request::Commit(_) => true,
+            Request::Move(_) => !self.moves.is_previewing() && watchers.all(|it| it.reported_in.is_some()),
+            Request::Pause(_, tick) => watchers.all(|it| it.report.is_err() || it.has_reported_since(*tick)),
         }
     }
 
