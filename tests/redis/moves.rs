@@ -125,6 +125,23 @@ fn replaced_server_hands_over_types_expiry_databases_and_waiting_clients() {
 }
 
 #[test]
+fn bitfield_that_only_pads_its_key_is_reported_during_a_move_and_keeps_its_reply() {
+    let (servers, proxy) = stalled_move();
+    let (mut client, mut tracker) = (proxy.client(), servers[0].client());
+    client.call("SET bits 1");
+    tracker.call("HELLO 3; CLIENT TRACKING ON BCAST PREFIX bits");
+    for (commands, replies) in [
+        ("BITFIELD bits GET u8 0 OVERFLOW FAIL INCRBY u2 80 9; STRLEN bits", "[49 nil]; 11"),
+        ("MULTI; bitfield bits overflow fail set u2 160 9; EXEC; STRLEN bits", "OK; QUEUED; [[nil]]; 21"),
+    ] {
+        assert_eq!(client.call(commands), replies);
+        assert_eq!(tracker.read(), "push[invalidate [bits]]");
+    }
+    assert_eq!(client.call("BITFIELD none OVERFLOW FAIL GET u8 0; EXISTS none"), "[0]; 0");
+    assert_has(&client.call("BITFIELD bits OVERFLOW FAIL SET u2"), "syntax error");
+}
+
+#[test]
 fn flush_at_the_source_or_the_target_after_the_copy_is_not_undone_and_loses_nothing() {
     for is_at_source in [true, false] {
         let (old, new) = (RedisServer::start(), RedisServer::start());

@@ -187,7 +187,9 @@ impl Command {
             _ => Effect::Other,
         };
         let first_word = KeySpec { start: KeyStart::At(1), count: KeyCount::Span(0), step: 1 };
-        let is_simple = action == Action::ByKey && !has_hidden_keys && keys == [first_word];
+        // During a move of keys, the proxy extends `BITFIELD`.
+        let is_simple =
+            action == Action::ByKey && !has_hidden_keys && name != "bitfield" && keys == [first_word];
         Some(Self {
             label: CommandLabel::of(&name),
             name,

@@ -100,6 +100,9 @@ impl Planner<'_> {
             (_, Action::Publish) => Plan::Anywhere(self.keys.server(request.word(1))),
             (Ok((Partitions::One(partition), first_hash)), _) => {
                 self.view.pool().count_key(first_hash, &self.view.dispatcher().metrics);
+                if self.keys.facts.moving.is_some() && may_pad_unreported(request) {
+                    return self.report_padding(partition, request);
+                }
                 Plan::Owner(partition)
             }
             (Ok((Partitions::Several, _)), Action::Split(split)) => self.split(split, command, request),
@@ -316,6 +319,17 @@ impl Planner<'_> {
         Plan::Parts(parts.collect(), merge)
     }
 
+    /// Begins a `BITFIELD` with an operation that changes no bit and cannot fail. The server then reports a padded key.
+    #[cold]
+    fn report_padding<'a>(&self, partition: Partition, request: Request<'_>) -> Plan<'a> {
+        let start = [request.word(0), request.word(1), b"INCRBY", b"u1", b"0", b"0"];
+        let words: Vec<&[u8]> = start.into_iter().chain(request.words_from(2)).collect();
+        let merge = unless_error(|replies| {
+            write::array(&replies[0].items().skip(1).map(|item| item.0).collect::<Vec<_>>())
+        });
+        Plan::Parts(vec![self.part_for(partition, write::command(words))], merge)
+    }
+
     /// A command for the owner of a partition.
     pub(crate) fn part_for<'a>(&self, partition: Partition, command: impl Into<Cow<'a, [u8]>>) -> Part<'a> {
         Part { group: Some(self.keys.group(partition)), ..Part::new(self.view.owner(partition), command) }
@@ -331,6 +345,14 @@ impl<'a> Part<'a> {
 /// `WAIT` would answer at once, because it counts only writes of its own connection. Shard channels move with their slots.
 pub(crate) fn is_impossible_in_cluster(command: &Command) -> bool {
     matches!(command.name.as_str(), "wait" | "waitaof" | "spublish" | "ssubscribe")
+}
+
+/// Whether the command is a `BITFIELD` whose writes can all fail. It creates or pads its key even then, and the server does
+/// not report that change to a mover.
+#[cold]
+fn may_pad_unreported(request: Request<'_>) -> bool {
+    let has = |word| (2..request.word_count()).any(|position| request.has_word(position, word));
+    request.has_word(0, "BITFIELD") && has("FAIL") && (has("SET") || has("INCRBY"))
 }
 
 /// Whether the command is `MOVE`, or `COPY` with the option `DB`.

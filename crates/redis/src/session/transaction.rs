@@ -230,7 +230,12 @@ impl Session {
                 }
                 Plan::Anywhere(any) => Outcome::One(add(Part::new(server.unwrap_or(any), request.bytes()))),
                 Plan::Fixed(server) => Outcome::One(add(Part::new(server, request.bytes()))),
-                Plan::Parts(parts, merge) => Outcome::Merged(parts.into_iter().map(add).collect(), merge),
+                Plan::Parts(parts, merge) => {
+                    if let [part @ Part { group: Some(_), .. }] = &parts[..] {
+                        server = Some(part.server);
+                    }
+                    Outcome::Merged(parts.into_iter().map(add).collect(), merge)
+                }
             });
         }
         (blocks, outcomes)
