@@ -76,6 +76,13 @@ impl RedisClient {
         values.iter().enumerate().filter(|(number, value)| number.to_string() == **value).count()
     }
 
+    /// Loads or replaces a library whose one function has the same name, and returns `value`.
+    pub(crate) fn load_function(&mut self, name: &str, value: usize) -> String {
+        let code =
+            format!("#!lua name={name}\nredis.register_function('{name}', function() return {value} end)");
+        self.call(&format!("FUNCTION LOAD REPLACE \"{code}\""))
+    }
+
     /// The value of a line of `INFO`.
     pub(crate) fn info(&mut self, name: &str) -> String {
         ringway_resp::reply::info_field(&self.call("INFO"), name).unwrap_or_default().to_owned()

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::client::{RedisClient, assert_has};
-use super::servers::{RedisProxy, RedisServer, config};
-use crate::support::TIMEOUT;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config};
+use crate::support::{TIMEOUT, eventually};
 
 /// A relay holds back a command with this word, and all that follows it.
 const DELAYED: &str = "delayed";
@@ -30,19 +30,24 @@ impl Held {
 
 /// A proxy that reaches its server through a relay, as through a network that delays packets and loses resets.
 fn behind_relay(server: &mut RedisServer, more: &str) -> (RedisProxy, Receiver<Held>) {
-    let (listener, (sender, held)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
-    let relay = listener.local_addr().unwrap();
+    let (relay, held) = start_relay(server.address);
     let address = std::mem::replace(&mut server.address, relay);
-    std::thread::spawn(move || {
-        for proxy in listener.incoming().map_while(Result::ok) {
-            let sender = sender.clone();
-            std::thread::spawn(move || pass_on(proxy, address, &sender));
-        }
-    });
     let text =
         config([&*server], "", &format!("upstream: {{ head_timeout: 3s }}\nhold: {{ time: 60s }}\n{more}"));
     server.address = address;
     (RedisProxy::start(&text), held)
+}
+
+fn start_relay(server: SocketAddr) -> (SocketAddr, Receiver<Held>) {
+    let (listener, (sender, held)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let relay = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for proxy in listener.incoming().map_while(Result::ok) {
+            let sender = sender.clone();
+            std::thread::spawn(move || pass_on(proxy, server, &sender));
+        }
+    });
+    (relay, held)
 }
 
 fn pass_on(mut proxy: TcpStream, server: SocketAddr, held: &Sender<Held>) -> std::io::Result<()> {
@@ -99,4 +104,26 @@ fn proxy_whose_user_may_not_kill_connections_resets_them_and_goes_on() {
     let mut client = proxy.client();
     time_out(&mut client, &format!("SET state {DELAYED}"), &held);
     assert_eq!(client.call("SET state paid"), "OK");
+}
+
+#[test]
+fn late_functions_of_a_mover_do_not_undo_a_later_change() {
+    let mut servers = [RedisServer::start(), RedisServer::start()];
+    let (mut target, (relay, held)) = (servers[1].client(), start_relay(servers[1].address));
+    servers[1].address = relay;
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.client().load_function(DELAYED, 0);
+    proxy.begin_move(&config(&servers, "", PATIENT));
+    let (late, _) = eventually("a pause ends an attempt that has sent the functions", || {
+        proxy.operate(&["pause"]);
+        proxy.operate(&["resume"]);
+        held.try_recv().ok()
+    });
+    proxy.operate(&["pause"]);
+    servers[0].client().call("FUNCTION FLUSH");
+    proxy.operate(&["resume"]);
+    proxy.finish_move();
+    proxy.client().load_function("app", 1);
+    late.deliver();
+    assert_eq!(target.call("FCALL app 0"), "1");
 }

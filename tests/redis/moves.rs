@@ -416,17 +416,25 @@ fn pool_of_one_server_behaves_like_one_server_while_that_is_replaced() {
 #[test]
 fn returning_server_gets_the_present_functions_and_each_proxy_waits_for_the_move() {
     let servers = [RedisServer::start(), RedisServer::start()];
-    let load = |value| {
-        format!(
-            "FUNCTION LOAD REPLACE \"#!lua name=app\nredis.register_function('f', function() return {value} end)\""
-        )
-    };
-    assert_eq!([0, 1].map(|at| servers[at].client().call(&load(at))), ["app"; 2]);
+    assert_eq!([0, 1].map(|at| servers[at].client().load_function("app", at)), ["app"; 2]);
     let [proxy, other] = [(); 2].map(|()| RedisProxy::in_front_of(&servers[..1]));
     proxy.begin_move(&config(&servers, "", PATIENT));
     other.operate(&["status", "--wait"]);
     assert!(!servers[0].client().call("GET ringway:record").contains("\"stage\""));
-    assert_eq!(other.client().call_each(0..20, "FCALL f 1 k#"), ["0"; 20]);
+    assert_eq!(other.client().call_each(0..20, "FCALL app 1 k#"), ["0"; 20]);
+}
+
+#[test]
+fn target_with_keys_gets_missing_functions_and_keeps_one_that_a_client_has_replaced() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    // The client's replacement of `app` has reached only the target so far.
+    for (at, name) in [(1, "app"), (1, "missing"), (0, "app")] {
+        assert_eq!(servers[at].client().load_function(name, at), name);
+    }
+    proxy.reload(&config(&servers[..1], "", PATIENT));
+    proxy.operate(&["commit", &proxy.offered_digest("the stored layout stays active"), "--move", "--wait"]);
+    assert_eq!(proxy.client().call("FCALL app 0; FCALL missing 0"), "0; 1");
 }
 
 #[test]

@@ -201,8 +201,7 @@ mutants! {
 
     /// A mover writes although another one has taken over.
     MoveIgnoresToken {
-        "mover/copier.rs": "let token = format!(\"\\\"mover\\\":{},\", self.token);"
-            => "let token = if {on} { String::new() } else { format!(\"\\\"mover\\\":{},\", self.token) };",
+        "mover/copier.rs": "let token = self.token_text();" => "let token = if {on} { String::new() } else { self.token_text() };",
     }
 
     /// A mover goes on with a new connection, which has no reports.

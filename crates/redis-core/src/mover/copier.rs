@@ -11,6 +11,7 @@ use ringway_resp::merge::keyspace_line;
 use ringway_resp::reply::{Reply, info_field};
 use ringway_resp::{Version, write};
 
+use super::functions::Libraries;
 use super::pace::Pace;
 use super::plan::{Pair, Plan};
 use super::scripts::{READ_SCRIPT, WRITE_SCRIPT};
@@ -65,7 +66,7 @@ pub(super) struct Copier {
     /// The number of replicas that must confirm the writes at each server.
     replicas: [i64; 2],
     /// What the source has besides keys, and the target may lack.
-    functions: Vec<u8>,
+    functions: Option<Libraries>,
     indexes: BTreeSet<Vec<u8>>,
     /// The keys that the source has reported since they were read.
     changed: KeySet,
@@ -98,9 +99,13 @@ enum Purpose {
 
 enum Operation {
     Greet(Side),
-    /// Gives the target the functions and the notification setting of the source.
+    /// Gives the target the notification setting of the source.
     Equip,
-    /// Fails if a client has changed the functions, because [`Self::Equip`] may have undone that at the target.
+    /// Checks the token in the target's record, and watches that record. A script cannot load functions.
+    WatchRecord,
+    /// Gives the target the functions of the source, unless its record has changed since [`Self::WatchRecord`].
+    LoadFunctions,
+    /// Fails if a client has changed the functions, because [`Self::LoadFunctions`] may have undone that at the target.
     CompareFunctions,
     /// Turns the source's reports on.
     Track,
@@ -149,12 +154,13 @@ impl Copier {
     pub(super) fn copy(&mut self, partitions: Vec<u32>, empties_target: bool) {
         self.partitions = partitions.into_iter().collect();
         self.operations.push_back(Operation::Equip);
+        self.operations.extend(self.functions.is_some().then_some(Operation::WatchRecord));
         if empties_target {
             self.operations.push_back(Operation::ScanAll(Purpose::Delete(Side::Target)));
         }
         self.operations.push_back(Operation::Track);
         self.operations.push_back(Operation::ScanAll(Purpose::Copy));
-        self.operations.push_back(Operation::CompareFunctions);
+        self.operations.extend(self.functions.is_some().then_some(Operation::CompareFunctions));
     }
 
     /// Copies the keys of a range that have changed up to now.
@@ -252,7 +258,7 @@ impl Copier {
                     Side::Source
                         if of_source.is_some_and(|names| is_doubtful || names.iter().any(is_missing)) =>
                     {
-                        write::command(["FUNCTION", "DUMP"])
+                        Libraries::question()
                     }
                     Side::Source => write::command(["HELLO"]),
                     // No key has this prefix, so the target reports only flushes.
@@ -268,15 +274,18 @@ impl Copier {
                 let events = of_source.filter(|events| !events.is_empty() && of_target == Some(""));
                 let set =
                     events.map(|events| write::command(["CONFIG", "SET", "notify-keyspace-events", events]));
-                let policy: &[u8] = if context.is_target_new { b"FLUSH" } else { b"REPLACE" };
-                let restore =
-                    || write::command([b"FUNCTION".as_slice(), b"RESTORE", &self.functions, policy]);
-                (Side::Target, set.into_iter().chain((!self.functions.is_empty()).then(restore)).collect())
+                (Side::Target, Vec::from_iter(set))
             }
-            Operation::CompareFunctions => (
-                Side::Source,
-                Vec::from_iter((!self.functions.is_empty()).then(|| write::command(["FUNCTION", "DUMP"]))),
-            ),
+            Operation::WatchRecord => {
+                (Side::Target, [["SELECT", "0"], ["WATCH", KEY], ["GET", KEY]].map(write::command).into())
+            }
+            Operation::LoadFunctions => {
+                let present = reports[1].and_then(|report| report.libraries.as_ref());
+                let commands =
+                    self.functions.as_ref().map(|it| it.transaction(present, context.is_target_new));
+                (Side::Target, commands.unwrap_or_default())
+            }
+            Operation::CompareFunctions => (Side::Source, vec![Libraries::question()]),
             Operation::Track => (Side::Source, vec![write::command(["CLIENT", "TRACKING", "ON", "BCAST"])]),
             Operation::Scan { purpose, database, cursor } => {
                 let count = (2 * BATCH_KEYS_MAX).to_string();
@@ -359,7 +368,20 @@ impl Copier {
             Operation::Read(database, keys) => {
                 self.take_values(replied_at, context.plan, database, keys, last)?
             }
-            Operation::CompareFunctions if last.text().unwrap_or_default() != self.functions => {
+            Operation::WatchRecord if !String::from_utf8_lossy(last.0).contains(&self.token_text()) => {
+                return Err("another attempt has taken the move over".to_owned());
+            }
+            Operation::WatchRecord => self.do_next(vec![Operation::LoadFunctions]),
+            // A heartbeat changes the record, too.
+            Operation::LoadFunctions if last.0 == write::null_array(Version::Resp3) => {
+                self.do_next(vec![Operation::WatchRecord])
+            }
+            Operation::LoadFunctions => {
+                if let Some(error) = last.items().find(|reply| reply.is_error()) {
+                    return Err(refusal("FUNCTION LOAD", error));
+                }
+            }
+            Operation::CompareFunctions if Libraries::parse(last) != self.functions => {
                 return Err("its functions have changed".to_owned());
             }
             Operation::Write(..) if last.integer() != Some(1) => {
@@ -414,7 +436,7 @@ impl Copier {
         let names = replies.get(4).into_iter().flat_map(|list| list.items()).filter_map(Reply::text);
         let indexes: BTreeSet<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
         if side == Side::Source {
-            (self.functions, self.indexes) = (text(3).to_vec(), indexes);
+            (self.functions, self.indexes) = (replies.get(3).copied().and_then(Libraries::parse), indexes);
         } else if let Some(name) = self.indexes.difference(&indexes).next() {
             return Err(format!("it lacks the search index `{}`", write::echo(name).escape_debug()));
         }
@@ -496,13 +518,18 @@ impl Copier {
         database: u8,
         values: impl Iterator<Item = (&'v [u8], i64, &'v [u8])>,
     ) -> Operation {
-        let token = format!("\"mover\":{},", self.token);
+        let token = self.token_text();
         let (history, database) =
             (format!("master_replid:{}\r", self.histories[side as usize]), database.to_string());
         let values: Vec<_> = values.map(|(key, time, dump)| (key, time.to_string(), dump)).collect();
         let start = ["EVAL", WRITE_SCRIPT, "1", KEY, &token, &history, &database].map(str::as_bytes);
         let triples = values.iter().flat_map(|(key, time, dump)| [*key, time.as_bytes(), *dump]);
         Operation::Write(side, write::command(start.into_iter().chain(triples).collect::<Vec<_>>()))
+    }
+
+    /// The part of a record that lets this attempt write.
+    fn token_text(&self) -> String {
+        format!("\"mover\":{},", self.token)
     }
 
     fn do_next(&mut self, operations: Vec<Operation>) {

@@ -6,6 +6,7 @@
 
 mod attempt;
 mod copier;
+mod functions;
 mod pace;
 mod plan;
 mod preview;
