@@ -366,7 +366,8 @@ impl Copier {
                 self.do_next(reads(keys));
             }
             Operation::Read(database, keys) => {
-                self.take_values(replied_at, context.plan, database, keys, last)?
+                self.target.check_clock(&self.source_clock, &info)?;
+                self.take_values(replied_at, context.plan, database, keys, last)?;
             }
             Operation::WatchRecord if !String::from_utf8_lossy(last.0).contains(&self.token_text()) => {
                 return Err("another attempt has taken the move over".to_owned());

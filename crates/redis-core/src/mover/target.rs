@@ -6,6 +6,10 @@ use ringway_resp::reply::info_field;
 
 /// A target that would evict keys gets no further copies from this share of its `maxmemory` on, in percent.
 const EVICTING_FILL_MAX: u64 = 90;
+/// Hash fields that expire move only between clocks that differ by at most this. A reading includes the network's delay.
+const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
+/// How `INFO keyspace` of Redis and of Valkey counts the hashes with such fields.
+const EXPIRING_FIELD_COUNTS: [&str; 2] = ["subexpiry=", "keys_with_volatile_items="];
 
 /// How far a server's clock is ahead of the proxy's. A reply takes time, so the greatest reading is the best.
 #[derive(Default)]
@@ -46,6 +50,22 @@ impl Target {
         Ok(())
     }
 
+    /// Fails if hash fields would expire at another moment, because a dump has their expiry by the source's clock. The
+    /// error is a sentence about the source.
+    pub(super) fn check_clock(&self, source: &ClockLead, source_info: &str) -> Result<(), String> {
+        let skew = self.clock_lead.0.zip(source.0).map_or(Duration::ZERO, |(own, other)| own.abs_diff(other));
+        let is_count = |part: &str| {
+            EXPIRING_FIELD_COUNTS.iter().any(|name| part.strip_prefix(name).is_some_and(|count| count != "0"))
+        };
+        if skew > CLOCK_SKEW_MAX && source_info.split([',', '\r']).any(is_count) {
+            return Err(format!(
+                "it has hash fields that expire, and its clock differs from the target's by {:.1} s; synchronise the clocks",
+                skew.as_secs_f64()
+            ));
+        }
+        Ok(())
+    }
+
     /// The time by the target's clock at which a key expires, in milliseconds. So a copy that waits lives no longer.
     pub(super) fn expiry(&self, read_at: Duration, time_to_live_ms: i64) -> Result<i64, String> {
         let lead = self
@@ -71,6 +91,20 @@ mod tests {
         assert_eq!(target.expiry(Duration::from_secs(7), 500), Ok(107_501));
         let late = target.clock_lead.observe(Duration::from_secs(9), "server_time_usec:103000000\r\n");
         assert_eq!(late, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn hash_fields_that_expire_are_copied_only_between_equal_clocks() {
+        let is_copied = |source_ms: u64, count: &str| {
+            let (mut source, mut target) = (ClockLead::default(), Target::default());
+            let info =
+                format!("server_time_usec:{source_ms}000\r\ndb0:keys=20,expires=3,avg_ttl=9,{count}\r\n");
+            source.observe(Duration::from_secs(9), &info);
+            target.observe(Duration::ZERO, "server_time_usec:91000000\r\n", false).unwrap();
+            target.check_clock(&source, &info).is_ok()
+        };
+        assert!(is_copied(100_100, "subexpiry=1") && is_copied(900_000, "subexpiry=0"));
+        assert!(!is_copied(101_000, "subexpiry=10") && !is_copied(99_000, "keys_with_volatile_items=1"));
     }
 
     #[test]
