@@ -373,6 +373,8 @@ fn keys_of_any_placement_move_in_and_a_key_at_two_servers_keeps_both_values() {
     proxy.operate(&["commit", &proxy.offered_digest("the servers hold keys already"), "--move"]);
     proxy.wait_for_status("it has the key `twice` in database 0, and so has r");
     assert_has(&proxy.client().call("GET k0"), "no key is served until all keys are at their places");
+    eventually("top shows the servers", || proxy.operate(&["top"]).contains("3 Redis servers").then_some(()));
+    assert_eq!(proxy.metric("ringway_redis_moving{pool=\"main\"}"), 1.0);
     assert_eq!(servers.each_ref().map(|server| server.client().call("GET twice")), ["0", "1", "2"]);
     servers[1..].iter().for_each(|server| _ = server.client().call("DEL twice"));
     proxy.finish_move();

@@ -40,6 +40,7 @@ pub(crate) struct Shared {
     /// What the supervisor knows of the servers, or why the pool cannot be served.
     pub(crate) facts: watch::Sender<Result<Arc<Facts>, String>>,
     pub(crate) findings: watch::Sender<Vec<Finding>>,
+    pub(crate) moving: watch::Sender<Option<MoveFacts>>,
     /// The origin of the times in the facts.
     pub(crate) started: Instant,
     /// Makes the supervisor look at the servers soon.
@@ -65,6 +66,7 @@ impl Shared {
             options: watch::Sender::new(Arc::new(options)),
             facts: watch::Sender::new(Err("the servers have not been asked yet".to_owned())),
             findings: watch::Sender::default(),
+            moving: watch::Sender::default(),
             started: Instant::now(),
             doubt: Notify::new(),
             functions_needed_since: OnceLock::new(),
@@ -241,7 +243,7 @@ impl Service {
     /// How far the move is that is under way.
     #[must_use]
     pub fn moving(&self) -> Option<MoveFacts> {
-        self.shared.facts.borrow().as_ref().ok()?.moving.clone()
+        self.shared.moving.borrow().clone()
     }
 
     async fn operate(&self, operation: Operation) -> Result<(), CommitError> {

@@ -174,6 +174,12 @@ impl Supervisor {
         self.io.next_tick_at
     }
 
+    /// The servers that the views show while a move serves no key. `None` without a move.
+    #[must_use]
+    pub fn servers_of_move(&self) -> Option<Vec<Backend>> {
+        self.keeper.moving().map(|_| self.listed.clone())
+    }
+
     fn take_list(&mut self, observation: Observation) {
         self.list_problem = match observation {
             Observation::Failed(problem) => Some(problem),

@@ -256,7 +256,9 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn move_facts(&self) -> Option<MoveFacts> {
+    /// How far the move is. It is also known while keys move in, when there are no facts.
+    #[must_use]
+    pub fn move_facts(&self) -> Option<MoveFacts> {
         let (state, plan) =
             (self.keeper.in_force.as_ref()?.record.moving.as_deref()?, self.moves.plan.as_ref()?);
         let ((done, pairs), progress) = (plan.pairs_done(state), &state.progress);

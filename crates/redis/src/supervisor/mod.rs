@@ -160,6 +160,7 @@ impl Driver {
         while let Some(output) = self.supervisor.poll_output() {
             self.carry_out(output);
         }
+        self.shared.moving.send_replace(self.supervisor.move_facts());
         let now = self.shared.now();
         self.idle.retain(|_, (connection, used_at)| {
             connection.is_transfer || now < *used_at + CHANNEL_IDLE_TIME_MAX
@@ -202,7 +203,10 @@ impl Driver {
                         let problem = facts.list_problem.clone().map(Observation::Failed);
                         [Observation::Backends(facts.members.clone())].into_iter().chain(problem).collect()
                     }
-                    Err(problem) => vec![Observation::Failed(problem.clone())],
+                    Err(problem) => match self.supervisor.servers_of_move() {
+                        Some(servers) => vec![Observation::Backends(servers)],
+                        None => vec![Observation::Failed(problem.clone())],
+                    },
                 };
                 // The facts come first: a worker that has the new map must not route by the old facts.
                 let _ = self.shared.facts.send_replace(facts);
