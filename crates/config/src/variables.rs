@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::problem::{Mark, Problem, Report, echo};
+use crate::problem::{Mark, Problem, Report, Severity, echo};
 use crate::tree::{Kind, Node};
 
 /// Values shorter than this are hidden only if they are the whole quoted text, because such short values also occur in
@@ -24,12 +24,14 @@ pub(crate) fn process_variable(name: &str) -> Option<String> {
 }
 
 /// Replaces the variables in all values of a tree. A value with an invalid variable is reported and stays unchanged.
-pub(crate) fn replace(root: &mut Node, environment: Environment<'_>, report: &Report) {
-    Replacing { environment, report }.node(root, "");
+/// `of_nested` is the severity of a variable in a default, which is plain text.
+pub(crate) fn replace(root: &mut Node, environment: Environment<'_>, of_nested: Severity, report: &Report) {
+    Replacing { environment, of_nested, report }.node(root, "");
 }
 
 struct Replacing<'r> {
     environment: Environment<'r>,
+    of_nested: Severity,
     report: &'r Report,
 }
 
@@ -40,6 +42,16 @@ impl Replacing<'_> {
             Kind::Text(text) => match expand_variables(text, self.environment) {
                 Ok(None) => {}
                 Ok(Some(values)) => {
+                    if values.has_nested {
+                        let problem =
+                            Problem::error(node.at, path, "a variable in a default is not replaced")
+                                .accepted("a default of plain text")
+                                .consequence(
+                                    "the setting would get the name of that variable, and not its value",
+                                )
+                                .remedy("use one variable");
+                        self.report.add(Problem { severity: self.of_nested, ..problem });
+                    }
                     let original = std::mem::replace(text, values.text.clone());
                     if !values.variables.is_empty() {
                         self.report.hide(node.at, HiddenValue { original, values });
@@ -74,6 +86,8 @@ impl Replacing<'_> {
 pub(crate) struct Values {
     text: String,
     variables: BTreeMap<String, String>,
+    /// Whether a default in use looks like a variable.
+    has_nested: bool,
 }
 
 /// Why a variable cannot be replaced.
@@ -83,13 +97,12 @@ enum VariableError {
     Empty(String),
     /// The text between the braces is neither a name nor a name with a default.
     Malformed(String),
-    /// The default has a variable.
-    Nested(String),
 }
 
 /// Replaces the variables in a text. Returns `None` if the text has none.
 fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<Values>, VariableError> {
     let (mut rest, mut out, mut variables) = (text, String::new(), BTreeMap::new());
+    let (are_braces_paired, mut has_nested) = (!has_open_brace(text), false);
     while let Some(start) = rest.find("${") {
         let (before, variable) = rest.split_at(start);
         if let Some(before) = before.strip_suffix('$') {
@@ -100,10 +113,16 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
         }
         // A `${` without a `}` in the same value is plain text. So the two values in `between: ["${", "}"]` have no
         // variable.
-        let Some(end) = matching_brace(variable).or_else(|| variable.find('}')) else { break };
-        let (name, default) = name_and_default(&variable[2..end])?;
+        let Some(mut end) = variable.find('}') else { break };
+        let (name, mut default) = name_and_default(&variable[2..end])?;
         // As in a shell, the default also replaces an empty value.
         let value = environment(name).filter(|value| default.is_none() || !value.is_empty());
+        // A value with an open brace needs the `}` after the first one.
+        if are_braces_paired && !value.as_deref().is_some_and(has_open_brace) {
+            end = matching_brace(variable, end).unwrap_or(end);
+            default = name_and_default(&variable[2..end])?.1;
+        }
+        has_nested |= value.is_none() && default.is_some_and(|it| it.contains("${") && it.contains('}'));
         let value = match (value, default) {
             (Some(value), None) if value.is_empty() => return Err(VariableError::Empty(name.to_owned())),
             (Some(value), _) => value,
@@ -116,11 +135,20 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
         rest = &variable[end + 1..];
     }
     out.push_str(rest);
-    Ok((out != text || !variables.is_empty()).then_some(Values { text: out, variables }))
+    Ok((out != text || !variables.is_empty()).then_some(Values { text: out, variables, has_nested }))
+}
+
+fn has_open_brace(text: &str) -> bool {
+    text.matches('{').count() > text.matches('}').count()
 }
 
 /// The end of the variable with which a text begins. A default may have braces, as in `${URL:-/kv/{key}}`.
-fn matching_brace(variable: &str) -> Option<usize> {
+/// `first` is the position of the first `}`.
+fn matching_brace(variable: &str, first: usize) -> Option<usize> {
+    // In `${OPEN:-{}key}`, the default is one brace.
+    if variable[..first].ends_with('{') && !variable[first..].starts_with("}}") {
+        return None;
+    }
     let mut depth = 0_usize;
     variable.bytes().take(BRACED_BYTES_MAX).position(|byte| {
         depth = depth + usize::from(byte == b'{') - usize::from(byte == b'}');
@@ -133,7 +161,6 @@ fn name_and_default(expression: &str) -> Result<(&str, Option<&str>), VariableEr
     let (name, rest) = expression.split_at(end);
     let is_name = name.starts_with(|c: char| !c.is_ascii_digit());
     match rest.strip_prefix(":-") {
-        Some(default) if default.contains("${") => Err(VariableError::Nested(expression.to_owned())),
         Some(default) if is_name => Ok((name, Some(default))),
         None if is_name && rest.is_empty() => Ok((name, None)),
         _ => Err(VariableError::Malformed(expression.to_owned())),
@@ -155,10 +182,6 @@ impl VariableError {
             Self::Malformed(expression) => (
                 format!("`${{{}}}` names no environment variable", echo(expression)),
                 "write a name of letters, digits and `_`".to_owned(),
-            ),
-            Self::Nested(expression) => (
-                format!("`${{{}}}` has a variable in its default", echo(expression)),
-                "write a default of plain text".to_owned(),
             ),
         };
         Problem::error(at, path, message)
@@ -182,7 +205,7 @@ impl HiddenValue {
         for text in texts.into_iter().flatten().chain([&mut problem.message]) {
             *text = self.redact_text(text);
         }
-        if problem.severity == crate::Severity::Error {
+        if problem.severity == Severity::Error {
             let names: Vec<String> = self.values.variables.keys().map(|name| format!("`{name}`")).collect();
             // The original remedy may contain parts of the value, as in `did you mean …`.
             problem.remedy = Some(format!(
@@ -225,6 +248,7 @@ mod tests {
             "LONG" => return Some("x!".repeat(200)),
             "EMPTY" => "",
             "A" => "a",
+            "OPEN" => "/v2/{key",
             _ => return None,
         };
         Some(value.to_owned())
@@ -235,15 +259,34 @@ mod tests {
     }
 
     #[test]
-    fn variable_in_a_default_is_refused() {
-        assert_eq!(after("${POD:-${A}}"), Err(VariableError::Nested("POD:-${A}".to_owned())));
+    fn defaults_with_braces_keep_their_released_meaning() {
+        for (text, expected) in [
+            ("${NONE:-${}", "${"),
+            ("${A:-${}", "a"),
+            ("${NONE:-${A}}", "${A}"),
+            ("${NONE:-{}key${NONE:-}}", "{key}"),
+            ("${NONE:-{}}", "{}"),
+            ("${OPEN:-/kv/{key}}", "/v2/{key}"),
+            ("{ ${A:-x{y}, ${NONE:-x{y} }", "{ a, x{y }"),
+        ] {
+            assert_eq!(after(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn variable_in_a_default_gives_a_warning() {
+        let message = message_for("${NONE:-${A}}");
+        assert!(
+            message.contains("warning: listen.data: a variable in a default is not replaced"),
+            "{message}"
+        );
     }
 
     #[test]
     fn environment_variables_are_substituted_and_other_dollar_signs_kept() {
         for (text, expected) in [
             ("/data/${POD}", "/data/n3"),
-            ("${POD:-/kv/{key}} ${NONE:-/kv/{key}} ${POD:-{}", "n3 /kv/{key} n3"),
+            ("${POD:-/kv/{key}} ${NONE:-/kv/{key}} ${POD:-{}} ${POD:-${A}}", "n3 /kv/{key} n3 n3"),
             ("${POD}.${A}:${PORT:-7946}", "n3.a:7946"),
             ("${EMPTY:-b}${EMPTY:-}", "b"),
             ("$${POD} ${POD}", "${POD} n3"),

@@ -100,7 +100,7 @@ fn settings(text: &str, environment: Environment<'_>, report: &Report) -> Option
         return None;
     }
     let mut tree = tree::parse(text, report)?;
-    variables::replace(&mut tree, environment, report);
+    variables::replace(&mut tree, environment, crate::Severity::Warning, report);
     if sources::is_server_list(&tree) {
         Field::root(report, &tree)
             .refuse("this is a list of servers, and no configuration of a process")
