@@ -215,3 +215,25 @@ fn row_that_is_deleted_while_a_watch_is_silent_goes_although_etcd_has_compacted_
     proxy.relay.thaw();
     proxy.wait_for_server(FIRM, "404 unlisted_key");
 }
+
+#[test]
+fn doubtful_value_in_the_store_is_copied_and_then_rewritten() {
+    let firms = Firms::in_store();
+    let TableHome::Store(cluster) = &firms.home else { panic!("the table is in the store") };
+    let (proxy, client, url) = (firms.proxy("one"), Client::new(), format!("{}/kv/firms", cluster.proxy.url));
+    for (before, after, has_copy) in [
+        ("firm,pool,note\na,north,big, old\n", "Key,Pool\na,north\n", true),
+        ("firm,pool,spares\na,north,x,south,y\n", "Key,Pool\na,north\n", true),
+        ("firm,previous,pool,city\na,south,north\n", "Key,Pool\na,north\n", true),
+        ("firm,cell,group\na,west,north\n", "Key,Pool\na,west\n", true),
+        ("Key,Pool\ncustomer,db\n", "Key,Pool\ncustomer,db\n", false),
+        ("Hotel Name;Cell\na;north\n", "Hotel Name,Cell\na,north\n", false),
+        ("firm,pool,note\na,north,big\n", "Key,Pool\na,north\n", false),
+    ] {
+        let version =
+            u64::from_str_radix(&client.put(&url, before.as_bytes()).header("etag")[1..17], 16).unwrap();
+        proxy.call_ok("set", "key=b&to=south");
+        assert_eq!(client.get(&url).text(), format!("{after}b,south\n"));
+        assert_eq!(client.get(&format!("{url}.before-{version}")).text() == before, has_copy, "{before}");
+    }
+}

@@ -22,12 +22,15 @@ mod parser;
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
-pub use self::doubts::{Doubt, doubt_of_key};
+pub use self::doubts::{Doubt, RewriteRisk, doubt_of_key};
 use self::header::{is_key_name, is_target};
 use self::layout::{OWN_HEADER, SAMPLE_LINES_MAX, SEPARATORS, Sample};
 use self::lines::{BYTE_ORDER_MARK, Line, Lines};
 use self::parser::Parser;
 use crate::TableProblem;
+
+/// Largest number of doubts about one text that are shown.
+pub const DOUBTS_SHOWN_MAX: usize = 10;
 
 /// Reads all rows, and passes the line, the key and the target of each to `row`.
 ///

@@ -12,9 +12,9 @@ use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
 use ringway_backends::etcd::WriteError;
 use ringway_backends::{ClientTls, HttpConnection};
-use ringway_table::file::{Doubt, read_rows, read_rows_with_doubts, write_rows};
+use ringway_table::file::{DOUBTS_SHOWN_MAX, Doubt, RewriteRisk, read_rows_with_doubts, write_rows};
 use ringway_table::row_move::WriteOutcome;
-use ringway_table::{Target, Version, shown};
+use ringway_table::{TableProblem, Target, Version, shown};
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};
 use crate::options::HttpUrl;
@@ -39,8 +39,15 @@ struct StoredValue {
     /// `None`: there is no value.
     tag: Option<HeaderValue>,
     version: Version,
-    rows: Vec<(String, String)>,
+    reading: Reading,
     text: Bytes,
+}
+
+/// The rows of a value, and the first doubts about them.
+#[derive(Default)]
+struct Reading {
+    rows: Vec<(String, String)>,
+    doubts: Vec<Doubt>,
 }
 
 impl StoreRows {
@@ -58,7 +65,7 @@ impl StoreRows {
         mut add: impl FnMut(&[u8], &[u8]),
     ) -> Result<Version, String> {
         let value = self.read_value(pools).await?;
-        value.rows.iter().for_each(|(key, text)| add(key.as_bytes(), text.as_bytes()));
+        value.reading.rows.iter().for_each(|(key, text)| add(key.as_bytes(), text.as_bytes()));
         Ok(value.version)
     }
 
@@ -68,7 +75,8 @@ impl StoreRows {
         key: &str,
     ) -> Result<(Option<String>, Version), String> {
         let value = self.read_value(pools).await?;
-        let text = position(&value.rows, key).map(|at| value.rows[at].1.clone());
+        let rows = &value.reading.rows;
+        let text = position(rows, key).map(|at| rows[at].1.clone());
         Ok((text, self.last.insert((value, pools.clone())).0.version))
     }
 
@@ -79,14 +87,14 @@ impl StoreRows {
         version: Version,
     ) -> Result<WriteOutcome, WriteError> {
         let last = self.last.take().filter(|(last, _)| last.version == version);
-        let Some((StoredValue { tag, mut rows, text: before, .. }, pools)) = last else {
+        let Some((StoredValue { tag, mut reading, text: before, .. }, pools)) = last else {
             return Ok(WriteOutcome::Conflict);
         };
-        change_row(&mut rows, key, text);
-        let body = rewrite(&before, &rows, &pools).map_err(|problem| WriteError {
-            problem: format!("the value {} is not rewritten: {problem}", self.url.path),
-            is_refused: true,
-        })?;
+        change_row(&mut reading.rows, key, text);
+        let body = reading.rewrite(&pools).map_err(|problem| self.not_rewritten(&problem))?;
+        if reading.may_lose_text() && !before.starts_with(write_rows(&[]).as_bytes()) {
+            self.keep_copy(before, version).await.map_err(|problem| self.not_rewritten(&problem))?;
+        }
         let request = Request::put(&self.url.path).header(CONTENT_TYPE, "text/csv; charset=utf-8");
         let request = match tag {
             Some(tag) => request.header(IF_MATCH, tag),
@@ -122,28 +130,50 @@ impl StoreRows {
         }
     }
 
+    /// Saves a doubtful value, from which the operator can restore a misread row.
+    async fn keep_copy(&mut self, text: Bytes, version: Version) -> Result<(), String> {
+        let copy = format!("{}.before-{}", self.url.path, version.0);
+        let response = self.send(Request::put(&copy), text).await?;
+        if !response.status().is_success() {
+            return Err(format!("its copy {copy} cannot be written: {}", self.refusal(&response)));
+        }
+        tracing::warn!(
+            copy,
+            "a table with doubtful lines is rewritten; compare it with its copy, then delete the copy"
+        );
+        Ok(())
+    }
+
+    fn not_rewritten(&self, problem: &str) -> WriteError {
+        WriteError {
+            problem: format!("the value {} is not rewritten: {problem}", self.url.path),
+            is_refused: true,
+        }
+    }
+
     async fn read_value(&mut self, pools: &BTreeSet<String>) -> Result<StoredValue, String> {
         let request = Request::get(&self.url.path).header(CONFIRMED.0, CONFIRMED.1);
         let response = self.send(request, Bytes::new()).await?;
-        let mut rows = Vec::new();
         match response.status() {
             StatusCode::OK => {}
             // Any other 404 comes from a wrong path.
             StatusCode::NOT_FOUND if String::from_utf8_lossy(response.body()).contains("no_such_key") => {
-                return Ok(StoredValue { tag: None, version: ABSENT, rows, text: Bytes::new() });
+                return Ok(StoredValue {
+                    tag: None,
+                    version: ABSENT,
+                    reading: Reading::default(),
+                    text: Bytes::new(),
+                });
             }
             _ => return Err(self.refusal(&response)),
         }
         let version = self.version_of(&response)?;
-        let read = read_rows(&response.body()[..], pools, |_, key, text| {
-            rows.push((key.to_owned(), text.to_owned()));
-            Ok(())
-        });
-        read.map_err(|problem| format!("the value {}: {problem}", self.url.path))?;
+        let reading = Reading::of(response.body(), pools)
+            .map_err(|problem| format!("the value {}: {problem}", self.url.path))?;
         Ok(StoredValue {
             tag: response.headers().get(ETAG).cloned(),
             version,
-            rows,
+            reading,
             text: response.into_body(),
         })
     }
@@ -192,32 +222,56 @@ fn change_row(rows: &mut Vec<(String, String)>, key: &str, text: Option<&str>) {
     }
 }
 
-/// The text of a value that had the text `before`. A doubtful reading must not become that of all proxies.
-fn rewrite(before: &[u8], rows: &[(String, String)], pools: &BTreeSet<String>) -> Result<String, String> {
-    let (text, mut hidden, mut doubt) = (write_rows(rows), None, None);
-    let on_doubt = |found: Doubt| match found {
-        Doubt { may_hide_row: true, .. } => hidden = hidden.take().or(Some(found)),
-        Doubt { depends_on_pools: true, .. } => doubt = doubt.take().or(Some(found)),
-        _ => {}
-    };
-    read_rows_with_doubts(before, pools, |_, _, _| Ok(()), on_doubt)
-        .map_err(|problem| problem.to_string())?;
-    if let Some(Doubt { line, cause, remedy, .. }) = hidden {
-        return Err(format!("line {line}: {cause}; {remedy}"));
+impl Reading {
+    fn of(text: &[u8], pools: &BTreeSet<String>) -> Result<Self, TableProblem> {
+        let (mut rows, mut doubts) = (Vec::new(), Vec::new());
+        let on_row = |_, key: &str, target: &str| {
+            rows.push((key.to_owned(), target.to_owned()));
+            Ok(())
+        };
+        read_rows_with_doubts(text, pools, on_row, |doubt| {
+            if doubts.len() < DOUBTS_SHOWN_MAX || doubts.iter().all(|kept: &Doubt| kept.risk != doubt.risk) {
+                doubts.push(doubt);
+            }
+        })?;
+        let Some(doubt) = doubts.iter().find(|it| it.risk == RewriteRisk::PoolColumn && !pools.is_empty())
+        else {
+            return Ok(Self { rows, doubts });
+        };
+        // This proxy may lack the pools of the more likely column, and all proxies must read the same column.
+        let mut reading = Self::of(text, &BTreeSet::new())?;
+        reading.doubts.push(Doubt::new(
+            doubt.line,
+            "two columns could have the pools".to_owned(),
+            doubt.remedy,
+        ));
+        Ok(reading)
     }
-    let Some(Doubt { line, cause, remedy, .. }) = doubt else { return Ok(text) };
-    // A header like `acme,db` is a row for a proxy with the pool `db`, so it stays.
-    let before = String::from_utf8_lossy(before);
-    let header = before.trim_start_matches('\u{feff}').lines().nth(line - 1).unwrap_or_default();
-    let names: Vec<_> = header.split([',', ';', '\t', ' ', '|']).filter(|name| !name.is_empty()).collect();
-    let text = format!("{}\n{}", names.join(","), text.split_once('\n').unwrap_or_default().1);
-    let (mut expected, mut is_same) = (rows.iter(), names.len() == 2);
-    let read = read_rows(text.as_bytes(), pools, |_, key, target| {
-        is_same &= expected.next().is_some_and(|row| (&*row.0, &*row.1) == (key, target));
-        Ok(())
-    });
-    let is_same = is_same && read.is_ok() && expected.next().is_none();
-    is_same.then_some(text).ok_or_else(|| format!("line {line}: {cause}; {remedy}"))
+
+    fn may_lose_text(&self) -> bool {
+        self.doubts.iter().any(|doubt| !matches!(doubt.risk, RewriteRisk::Header(..)))
+    }
+
+    /// The text of the rows. It must keep each row that a proxy with other pools uses.
+    fn rewrite(&self, pools: &BTreeSet<String>) -> Result<String, String> {
+        let mut text = write_rows(&self.rows);
+        for Doubt { line, cause, remedy, risk, .. } in &self.doubts {
+            let keeps_rows = match risk {
+                RewriteRisk::UnusedText | RewriteRisk::PoolColumn => true,
+                RewriteRisk::Rows => false,
+                RewriteRisk::Header(key, target) => {
+                    let with_header =
+                        write_rows(&[&[(key.clone(), target.clone())], &self.rows[..]].concat());
+                    with_header.split_once('\n').unwrap_or_default().1.clone_into(&mut text);
+                    Self::of(text.as_bytes(), pools).is_ok_and(|again| again.rows == self.rows)
+                }
+            };
+            if !keeps_rows {
+                return Err(format!("line {line}: {cause}; {remedy}"));
+            }
+        }
+        Ok(text)
+    }
 }
 
 #[cfg(test)]
@@ -248,18 +302,15 @@ mod tests {
     #[test]
     fn proxy_that_lacks_a_pool_loses_no_row_when_it_rewrites_the_value() {
         let rewritten = |before: &str| {
-            rewrite(
-                before.as_bytes(),
-                &[("b".into(), "south".into())],
-                &["north".into(), "south".into()].into(),
-            )
+            let pools = ["north".into(), "south".into()].into();
+            let mut reading = Reading::of(before.as_bytes(), &pools).unwrap();
+            change_row(&mut reading.rows, "b", Some("south"));
+            reading.rewrite(&pools)
         };
         assert_eq!(rewritten("tenant;pool\nb;north\n").unwrap(), "Key,Pool\nb,south\n");
         assert_eq!(rewritten("acme;db\nb;north\n").unwrap(), "acme,db\nb,south\n");
-        assert!(rewritten("tenant,cell,home_cell\nb,db,north\n").unwrap_err().contains("not from `cell`"));
         for (before, cause) in [
             ("a west\ntenant,pool\nb,north\n", "line 1: `a west` is skipped as a title"),
-            ("tenant,pool,note\nb,north,xa,west,y\n", "line 2: the row has more fields"),
             ("Database,prod\ntenant,pool\nb,north\n", "line 2: the row looks like a header"),
         ] {
             assert!(rewritten(before).unwrap_err().starts_with(cause), "{before:?}");

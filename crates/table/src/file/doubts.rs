@@ -1,4 +1,4 @@
-//! What is read without an error, but probably not as its writer meant it. `ringway check` warns of these doubts.
+//! What is read without an error, but probably not as its writer meant it. `ringway check` and the log warn of it.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use super::lines::Line;
 use super::parser::Row;
 use crate::shown;
 
+const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
 
@@ -23,21 +24,28 @@ pub struct Doubt {
     pub remedy: &'static str,
     /// Whether the doubt is that the keys are numbers, which is usual for shards and ranges.
     pub is_about_numbers: bool,
-    /// Whether a reader with other pools may read the header otherwise.
-    pub depends_on_pools: bool,
-    /// Whether the text may have a row that is skipped, or that is read from the wrong fields.
-    pub may_hide_row: bool,
+    /// What a text with only the rows that were read may lack.
+    pub risk: RewriteRisk,
+}
+
+/// What [`super::write_rows`] may lose of a text with a doubt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RewriteRisk {
+    /// Text that no reader uses, whatever its pools are.
+    UnusedText,
+    /// The header, which is this row for a reader with other pools.
+    Header(String, String),
+    /// The column from which a reader with other pools takes the pools.
+    PoolColumn,
+    /// Rows that are skipped, or that are read under a wrong header.
+    Rows,
 }
 
 impl Doubt {
-    /// A doubt that is not about numbers, does not depend on the pools, and hides no row.
+    /// A doubt that is not about numbers, and does not depend on the pools.
     #[must_use]
     pub fn new(line: usize, cause: String, remedy: &'static str) -> Self {
-        Self { line, cause, remedy, is_about_numbers: false, depends_on_pools: false, may_hide_row: false }
-    }
-
-    fn of_hidden_row(line: usize, cause: String, remedy: &'static str) -> Self {
-        Self { may_hide_row: true, ..Self::new(line, cause, remedy) }
+        Self { line, cause, remedy, is_about_numbers: false, risk: RewriteRisk::UnusedText }
     }
 }
 
@@ -131,7 +139,12 @@ pub(super) fn of_row(
         let cause = format!("the row {fault}, and is read as `{key}` with `{target}`");
         let remedy = "give each row a line with the columns of the header, put a cell with a separator in double \
                       quotes, and begin a title with `# `";
-        return Some(Doubt::of_hidden_row(row.line, cause, remedy));
+        // The line that is read as the header may be a title.
+        let has_wrong_header = fault == LIKE_HEADER
+            && layout.trial.hits == 0
+            && layout.header.as_ref().is_some_and(|it| it.target == 0);
+        let risk = if has_wrong_header { RewriteRisk::Rows } else { RewriteRisk::UnusedText };
+        return Some(Doubt { risk, ..Doubt::new(row.line, cause, remedy) });
     }
     let is_key_last = layout.header.as_ref().is_some_and(|header| header.key + 1 == header.names.len());
     (is_key_last && !line.has_end && line.text.ends_with(&*row.key)).then(|| {
@@ -161,7 +174,7 @@ fn fault_of_fields(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<String>) -> 
     match (has_more, has_fewer) {
         (true, _) => Some("has more fields than the header"),
         (_, true) => Some("has fewer fields than the header"),
-        _ => (!is_target(&row.target, pools) && is_header()).then_some("looks like a header"),
+        _ => (!is_target(&row.target, pools) && is_header()).then_some(LIKE_HEADER),
     }
 }
 
@@ -178,7 +191,8 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
     let titles = sample.lines.iter().take_while(|line| line.number < header.line).filter(may_be_row);
     let titles = titles.map(|line| {
         let cause = format!("`{}` is skipped as a title", shown(line.text.trim().as_bytes()));
-        Doubt::of_hidden_row(line.number, cause, "move a row below the header; begin a title with `# `")
+        let remedy = "move a row below the header; begin a title with `# `";
+        Doubt { risk: RewriteRisk::Rows, ..Doubt::new(line.number, cause, remedy) }
     });
     titles
         .chain(of_short_header(header, sample))
@@ -195,11 +209,7 @@ fn of_first_row(layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
     Header::is_likely(&names).then(|| {
         let cause =
             format!("`{}` is read as a row, because it names a pool", shown(line.text.trim().as_bytes()));
-        Doubt::of_hidden_row(
-            line.number,
-            cause,
-            "begin the file with a header whose column of pools is named `pool`",
-        )
+        Doubt::new(line.number, cause, "begin the file with a header whose column of pools is named `pool`")
     })
 }
 
@@ -214,7 +224,10 @@ fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
             shown(key.as_bytes())
         );
         let remedy = "in a row, correct the pool; in a header, name the column `pool`";
-        Doubt { depends_on_pools: true, ..Doubt::new(header.line, cause, remedy) }
+        Doubt {
+            risk: RewriteRisk::Header(key.clone(), target.clone()),
+            ..Doubt::new(header.line, cause, remedy)
+        }
     })
 }
 
@@ -230,7 +243,7 @@ fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Opti
     let spaced = names[..target].iter().find(|name| name.contains(' '))?;
     lines.any(|line| columns(&line.text).len() == names.len()).then(|| {
         let cause = format!("`{}` is read as several columns", shown(spaced.as_bytes()));
-        Doubt::of_hidden_row(header.line, cause, "separate the columns by commas or tabs")
+        Doubt::new(header.line, cause, "separate the columns by commas or tabs")
     })
 }
 
@@ -295,7 +308,8 @@ fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Optio
     let [chosen, other] = [&header.names[header.target], other].map(|name| shown(name.as_bytes()));
     let cause = format!("the pools are read from the column `{chosen}`, and not from `{other}`");
     let remedy = "give the name `pool` to the right column, and to no other";
-    Some(Doubt { depends_on_pools: layout.passed_over.is_some(), ..Doubt::new(header.line, cause, remedy) })
+    let risk = if layout.passed_over.is_some() { RewriteRisk::PoolColumn } else { RewriteRisk::UnusedText };
+    Some(Doubt { risk, ..Doubt::new(header.line, cause, remedy) })
 }
 
 /// `Store #12` is a usual name, and `acme #big` is not.
