@@ -390,3 +390,20 @@ fn large_table_is_loaded_at_startup_and_updated_when_its_file_changes() {
     run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
     assert_eq!(of("shop-029999.example.com"), "404 unlisted_key");
 }
+
+#[test]
+fn each_doubtful_line_of_a_table_file_is_logged_once() {
+    let (north, dir) = (Server::start("north"), tempfile::tempdir().expect("a directory"));
+    let rows = "firm,pool,note\na,north,xb,north,y\n";
+    replace(dir.path(), "firms.csv", rows);
+    let text = format!(
+        "{}tables: {{ firms: {{ file: '{}' }} }}\nroutes: [{{ key: {{ header: X-Firm }}, table: firms }}]\n",
+        pools(&[&north]),
+        dir.path().join("firms.csv").display()
+    );
+    let proxy = with_file(dir.path(), &text);
+    proxy.process.log_with("may be misread: line 2: the row has more fields");
+    replace(dir.path(), "firms.csv", &format!("{rows}NULL,north,\n"));
+    let log = proxy.process.log_with("may be misread: line 3: the key `NULL`");
+    assert_eq!(log.matches("may be misread").count(), 2, "{log}");
+}

@@ -237,3 +237,17 @@ fn doubtful_value_in_the_store_is_copied_and_then_rewritten() {
         assert_eq!(client.get(&format!("{url}.before-{version}")).text() == before, has_copy, "{before}");
     }
 }
+
+#[test]
+fn doubtful_lines_and_keys_of_a_shared_table_are_logged() {
+    for firms in [Firms::in_etcd, Firms::in_store].map(|start| start()) {
+        let proxy = firms.proxy("one");
+        proxy.call_ok("set", "key=1001.0&to=north");
+        proxy.proxy.process.log_with("may be misread: the key `1001.0` looks like a number");
+        if let TableHome::Store(cluster) = &firms.home {
+            Client::new()
+                .put(&format!("{}/kv/firms", cluster.proxy.url), b"firm,pool,note\na,north,xb,south,y\n");
+            proxy.proxy.process.log_with("may be misread: line 2: the row has more fields");
+        }
+    }
+}

@@ -11,11 +11,13 @@
 
 mod client;
 mod directory;
+mod doubt_log;
 mod options;
 mod shared;
 mod thread;
 
 pub use directory::AskedTable;
+pub use doubt_log::DoubtLog;
 pub use options::{BearerToken, DirectoryOptions, HttpUrl, SharedSource};
 pub use shared::{HeldMove, MoveOrder, MoveRefusal, PoolCheck, SharedTable, TableContext, TableRules};
 pub use thread::spawn_table_thread;

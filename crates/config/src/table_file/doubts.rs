@@ -1,18 +1,15 @@
-//! Finds the lines of a valid table file that `ringway check` warns of.
+//! Finds the lines of a valid table file that `ringway check` and the log warn of.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::BufReader;
 
 use ringway_table::Lookup;
-use ringway_table::file::{Doubt, doubt_of_key, read_rows, read_rows_with_doubts};
+use ringway_table::file::{DOUBTS_SHOWN_MAX, Doubt, doubt_of_key, read_rows, read_rows_with_doubts};
 
 use super::keys::{RouteKeys, broken_rule};
 use super::{BUFFER_BYTES, TableFile};
 use crate::problem::echo;
-
-/// Largest number of doubts that are listed for a file. Further doubts are only counted.
-const LISTED_MAX: usize = 10;
 
 /// The doubts about a file.
 #[derive(Debug, Default)]
@@ -22,6 +19,12 @@ pub(crate) struct Doubts {
 }
 
 impl TableFile {
+    /// The first doubts about the file that do not depend on routes. Blocks the thread.
+    #[must_use]
+    pub fn first_doubts(&self, pools: &BTreeSet<String>) -> Vec<Doubt> {
+        self.doubts(pools, &[]).unwrap_or_default().listed
+    }
+
     /// The doubts about the file, if these routes reach its table. `None` if it cannot be read. Blocks the thread.
     pub(crate) fn doubts(&self, pools: &BTreeSet<String>, routes: &[RouteKeys<'_>]) -> Option<Doubts> {
         let text = || self.open().ok().map(|(file, _)| BufReader::with_capacity(BUFFER_BYTES, file));
@@ -59,7 +62,7 @@ impl TableFile {
 
 impl Doubts {
     fn add(&mut self, doubt: Doubt) {
-        match self.listed.len() < LISTED_MAX {
+        match self.listed.len() < DOUBTS_SHOWN_MAX {
             true => self.listed.push(doubt),
             false => self.unlisted_count += 1,
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringway_backends::etcd::{KeyChange, WriteError};
 use ringway_table::Version;
+use ringway_table::file::Doubt;
 use ringway_table::row_move::WriteOutcome;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -92,6 +93,14 @@ impl RowClient {
             Ok((version, rows))
         })
         .await
+    }
+
+    /// The doubts about the lines that [`Self::read_all`] has just read.
+    pub(crate) fn doubts(&self) -> &[Doubt] {
+        match &self.members[self.used] {
+            Member::Etcd(_) => &[],
+            Member::Store(store) => &store.doubts,
+        }
     }
 
     /// The newest value of a key, and the version for [`Self::write`].

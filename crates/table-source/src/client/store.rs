@@ -33,6 +33,8 @@ pub(super) struct StoreRows {
     url: HttpUrl,
     /// The value that [`Self::read`] has found, and the pools that it knew.
     last: Option<(StoredValue, BTreeSet<String>)>,
+    /// The doubts about the value that [`Self::read_all`] has found.
+    pub(super) doubts: Vec<Doubt>,
 }
 
 struct StoredValue {
@@ -56,7 +58,12 @@ impl StoreRows {
         if part == Part::Registry {
             url.path.push_str(REGISTRY_ENDING);
         }
-        Self { connection: HttpConnection::new(url.endpoint.clone(), tls.clone()), url, last: None }
+        Self {
+            connection: HttpConnection::new(url.endpoint.clone(), tls.clone()),
+            url,
+            last: None,
+            doubts: Vec::new(),
+        }
     }
 
     pub(super) async fn read_all(
@@ -66,6 +73,7 @@ impl StoreRows {
     ) -> Result<Version, String> {
         let value = self.read_value(pools).await?;
         value.reading.rows.iter().for_each(|(key, text)| add(key.as_bytes(), text.as_bytes()));
+        self.doubts = value.reading.doubts;
         Ok(value.version)
     }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
 use ringway_proxy::HeldRow;
+use ringway_table::file::{DOUBTS_SHOWN_MAX, doubt_of_key};
 use ringway_table::row_move::{EndedMoves, FollowerStep, RowFollower};
 use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
 use tokio::time::{Instant, sleep};
 
 use super::{Follower, RETRY_PAUSE};
 use crate::client::{Part, RowClient, WatchEnd};
+use crate::doubt_log::{self, DoubtLog};
 
 /// A watch ends when its member stops, and another member may work. This many failures in a row are a problem.
 const WATCH_FAILURES_REPORTED: u32 = 3;
@@ -28,6 +30,7 @@ pub(super) struct RowsState {
     /// The holds in use, and the requests that each waits for.
     pub(super) held: BTreeMap<Key, (Move, HeldRow)>,
     pub(super) ended: EndedMoves,
+    doubts: DoubtLog,
     /// A row with `=KEY` that leads to no pool.
     name_problem: Option<String>,
     /// Why the source cannot be read.
@@ -109,7 +112,14 @@ impl Follower {
     }
 
     async fn read_rows(&self, client: &mut RowClient) -> Result<(), String> {
-        let (version, all) = client.read_all(&self.pools(), SourceRows::add).await?;
+        let in_use = self.source.table();
+        let add = |(all, doubts): &mut (SourceRows, Vec<String>), key: &[u8], value: &[u8]| {
+            all.add(key, value);
+            if doubts.len() < DOUBTS_SHOWN_MAX {
+                doubts.extend(self.doubt_of_new_key(&in_use, key));
+            }
+        };
+        let (version, (all, key_doubts)) = client.read_all(&self.pools(), add).await?;
         {
             let mut rows = self.rows.borrow_mut();
             if !rows.follower.handle_rows(version) {
@@ -121,6 +131,10 @@ impl Follower {
             }
             rows.changes.set_rows(&self.source.table(), all).map_err(|problem| problem.to_string())?;
             rows.source_problem = None;
+            let doubts =
+                client.doubts().iter().filter(|it| in_use.lookup() == Lookup::Key || !it.is_about_numbers);
+            rows.doubts.report(&self.name, doubts.cloned().collect());
+            key_doubts.iter().for_each(|doubt| doubt_log::warn(&self.name, doubt));
         }
         self.apply_changes(false);
         Ok(())
@@ -132,6 +146,9 @@ impl Follower {
             if rows.follower.handle_rows(version) {
                 changes.iter().for_each(|KeyChange { key, value }| rows.changes.add(key, value.as_deref()));
                 drop(rows);
+                let in_use = self.source.table();
+                let doubts = changes.iter().filter_map(|change| self.doubt_of_new_key(&in_use, &change.key));
+                doubts.take(DOUBTS_SHOWN_MAX).for_each(|doubt| doubt_log::warn(&self.name, &doubt));
                 self.apply_changes(false);
             }
         };
@@ -142,6 +159,14 @@ impl Follower {
             WatchEnd::Silent => Ok(()),
             WatchEnd::Outdated => self.read_rows(client).await,
         }
+    }
+
+    fn doubt_of_new_key(&self, in_use: &Table, key: &[u8]) -> Option<String> {
+        if in_use.lookup() != Lookup::Key || in_use.find(key).is_some() {
+            return None;
+        }
+        let (cause, remedy) = doubt_of_key(&String::from_utf8_lossy(key), &self.rules.borrow().pools)?;
+        Some(format!("the key `{}` {cause}; {remedy}", shown(key)))
     }
 
     /// Publishes the changes that can be used. `is_confirmed`: also the removal of most rows.

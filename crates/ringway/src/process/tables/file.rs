@@ -17,7 +17,7 @@ use ringway_node::priority::lower_thread_priority;
 use ringway_proxy::{TableSource, Unlisted};
 use ringway_table::file::read_rows;
 use ringway_table::{LoadCounts, Table, TableProblem, Version};
-use ringway_table_source::{TableStatus, spawn_table_thread};
+use ringway_table_source::{DoubtLog, TableStatus, spawn_table_thread};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -168,6 +168,9 @@ struct Follower {
     changing: Option<ChangingFile>,
     /// The table before the last one. Its memory is freed here, and not by a worker.
     replaced: Option<Arc<Table>>,
+    /// Whether the file in use has yet to be searched for doubts.
+    is_doubt_check_due: bool,
+    doubts: DoubtLog,
 }
 
 impl Follower {
@@ -178,7 +181,19 @@ impl Follower {
         source: TableSource,
         state: Arc<Mutex<TableStatus>>,
     ) -> Self {
-        Self { name, settings, pools, source, state, read: None, bytes: 0, changing: None, replaced: None }
+        Self {
+            name,
+            settings,
+            pools,
+            source,
+            state,
+            read: None,
+            bytes: 0,
+            changing: None,
+            replaced: None,
+            is_doubt_check_due: false,
+            doubts: DoubtLog::default(),
+        }
     }
 
     /// Follows the file until all senders of `orders` are gone. `first_look` is dropped after the first look.
@@ -216,7 +231,12 @@ impl Follower {
             }
             Ok(metadata) => {
                 let stamp = FileStamp::of(&metadata);
-                if self.read != Some(stamp) && !self.is_being_written(stamp, now) {
+                if self.read == Some(stamp) {
+                    // The search takes two further passes, for which a start or a commit must not wait.
+                    if std::mem::take(&mut self.is_doubt_check_due) {
+                        self.doubts.report(&self.name, self.settings.first_doubts(&self.pools));
+                    }
+                } else if !self.is_being_written(stamp, now) {
                     self.read_file(stamp, false);
                 }
             }
@@ -285,7 +305,7 @@ impl Follower {
         let table_name = &self.name;
         tracing::info!(table = table_name, rows, changed, "the table was read");
         self.replaced = Some(self.source.publish(table));
-        self.bytes = stamp.bytes;
+        (self.bytes, self.is_doubt_check_due) = (stamp.bytes, true);
         self.state(|state| {
             let rows_changed = state.rows_changed + changed as u64;
             *state = TableStatus {
