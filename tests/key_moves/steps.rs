@@ -382,3 +382,31 @@ fn callbacks_in_the_form_of_ghostferry_move_a_key() {
     callback("switch");
     assert_eq!(proxy.server_of(FIRM), "south");
 }
+
+#[test]
+fn switch_to_another_pool_than_that_of_the_hold_is_refused() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let to_north = TO_SOUTH.replace("south", "north");
+    for (end, query, server) in [("cancel", &*to_north, "north"), ("switch", TO_SOUTH, "south")] {
+        proxy.call_ok("hold", TO_SOUTH);
+        assert_eq!(proxy.call("switch", &to_north).reason(), "other_pool");
+        proxy.call_ok(end, query);
+        assert_eq!(proxy.server_of(FIRM), server);
+    }
+    assert_eq!(proxy.call("switch", &to_north).reason(), "other_pool", "a repeat is refused, too");
+}
+
+#[test]
+fn set_and_remove_warn_of_an_overlap_or_a_gap_until_a_range_of_shards_is_split() {
+    let mut firms = Firms::in_etcd();
+    firms.table_settings = ", key: { hash: murmur2, mod: 16 }";
+    let rows = [("0-15", Some("north".to_owned())), (FIRM, None), (NEIGHBOUR, None)];
+    firms.etcd().change(&rows.map(|(row, pool)| (format!("/firms/{row}"), pool)));
+    let proxy = firms.proxy("one");
+    let warning = |verb, query| proxy.call(verb, query).json()["warning"].to_string();
+    assert!(warning("set", "key=0-7&to=south").contains("has shard 0, too"));
+    assert!(warning("remove", "key=0-15").contains("no row has shards 8-15"));
+    assert_eq!(warning("set", "key=8-15&to=south"), "null");
+    proxy.wait_for_server(FIRM, "south");
+}

@@ -43,6 +43,9 @@ pub struct RowOrderView {
     /// Whether the proxy of a `forget` was registered.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub was_registered: Option<bool>,
+    /// Why the change of a `set` or `remove` is stored, but not in use.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub warning: Option<String>,
 }
 
 /// Carries out an order. `by`: the operator, for the log.
@@ -76,7 +79,9 @@ pub(super) async fn order(
         }
         RowVerb::Switch | RowVerb::Cancel => {
             let row = row_of(&table, query.required("key")?);
-            let change = table.end_hold(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch).await?;
+            let to = query.get("to").map(str::to_owned);
+            let change =
+                table.end_hold(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch, to).await?;
             Ok(view(row, change))
         }
         RowVerb::Set | RowVerb::Remove => {
@@ -84,8 +89,8 @@ pub(super) async fn order(
             let target =
                 (verb == RowVerb::Set).then(|| target(sources, query.required("to")?)).transpose()?;
             let to = target.as_ref().map(Target::to_string).unwrap_or_default();
-            table.set_row(row.clone(), target).await?;
-            Ok(RowOrderView { row, to, ..RowOrderView::default() })
+            let warning = table.set_row(row.clone(), target).await?;
+            Ok(RowOrderView { row, to, warning, ..RowOrderView::default() })
         }
         RowVerb::Forget => {
             let was_registered = Some(table.forget_proxy(query.required("proxy")?.to_owned()).await?);

@@ -215,17 +215,30 @@ impl SharedTable {
     /// order that has succeeded succeeds, too.
     ///
     /// # Errors
-    /// The row has no such hold, or the source does not answer.
-    pub async fn end_hold(&self, row: String, name: String, is_switch: bool) -> Result<Move, MoveRefusal> {
-        self.call(async move |follower| follower.end_hold_by_order(&row, name, is_switch).await).await
+    /// The row has no such hold, a switch would lead to another pool than `to`, or the source does not answer.
+    pub async fn end_hold(
+        &self,
+        row: String,
+        name: String,
+        is_switch: bool,
+        to: Option<String>,
+    ) -> Result<Move, MoveRefusal> {
+        self.call(async move |follower| {
+            follower.end_hold_by_order(&row, name, is_switch, to.as_deref()).await
+        })
+        .await
     }
 
-    /// Writes or removes a row without a hold.
+    /// Writes or removes a row without a hold. Returns a warning if the shards then have a gap or an overlap.
     ///
     /// # Errors
     /// The row is on hold for a move, or the source does not answer.
-    pub async fn set_row(&self, row: String, target: Option<Target>) -> Result<(), MoveRefusal> {
-        self.call(async move |follower| follower.set_row(&row, target).await).await
+    pub async fn set_row(&self, row: String, target: Option<Target>) -> Result<Option<String>, MoveRefusal> {
+        self.call(async move |follower| {
+            follower.set_row(&row, target).await?;
+            Ok(follower.shard_problem().await)
+        })
+        .await
     }
 
     /// Removes a proxy that has ended from the registry. Returns whether it was registered.

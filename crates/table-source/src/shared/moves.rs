@@ -9,7 +9,7 @@ use ringway_table::row_move::{
     HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
     Registry, StoredRow, WriteOutcome,
 };
-use ringway_table::{Lookup, Move, Target, Update, Version, shown};
+use ringway_table::{Lookup, Move, SourceRows, Table, TableChanges, Target, Update, Version, shown};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::registry::read_registry;
@@ -144,6 +144,7 @@ impl Follower {
         row: &str,
         name: String,
         is_switch: bool,
+        to: Option<&str>,
     ) -> Result<Move, MoveRefusal> {
         if is_switch {
             self.check_quiet(row, &name).await?;
@@ -153,7 +154,9 @@ impl Follower {
             let held = rows.held.get(row.as_bytes()).map(|(change, _)| change);
             rows.ended.find((row.as_bytes(), &name, is_switch), held, stored).cloned()
         };
-        self.end_hold(row, name.clone(), is_switch, find_ended).await
+        let to = to.filter(|_| is_switch);
+        let change = self.end_hold(row, name.clone(), is_switch, to, find_ended).await?;
+        check_pool(row, &change.to, to).map(|()| change)
     }
 
     /// Refuses the switch of a tool that has not waited for the result of its `hold`. A proxy without a report does not count:
@@ -185,15 +188,17 @@ impl Follower {
     }
 
     async fn cancel_hold(&self, row: &str, id: String) -> Result<Move, MoveRefusal> {
-        self.end_hold(row, id, false, |_| None).await
+        self.end_hold(row, id, false, None, |_| None).await
     }
 
-    /// `mover`: the id of the move, or its name. `find_ended`: the result if the row has no hold of this move.
+    /// `mover`: the id of the move, or its name. `to`: the only pool that may be written.
+    /// `find_ended`: the result if the row has no hold of this move.
     async fn end_hold(
         &self,
         row: &str,
         mover: String,
         is_switch: bool,
+        to: Option<&str>,
         find_ended: impl Fn(Option<&Target>) -> Option<Move>,
     ) -> Result<Move, MoveRefusal> {
         let mut end = if is_switch { HoldEnd::switch(mover) } else { HoldEnd::cancel(mover) };
@@ -202,6 +207,7 @@ impl Follower {
             let result = match end.step() {
                 HoldEndStep::ReadRow => self.read_row(client, row).await.map(|row| end.handle_row(row)),
                 HoldEndStep::WriteRow(version, target) => {
+                    check_pool(row, &target.to_string(), to)?;
                     let outcome = client.write(row, Some(&target.to_string()), version).await;
                     end.handle_write(outcome_of(&outcome));
                     may_have_switched |= is_switch && outcome_of(&outcome) == WriteOutcome::Unknown;
@@ -283,6 +289,19 @@ impl Follower {
         result.unwrap_or_else(|_| Err(MoveRefusal::unknown_outcome(row, None)))
     }
 
+    /// The gap or overlap of the shards in the source. A range is split by several orders, so none of them is refused.
+    pub(super) async fn shard_problem(&self) -> Option<String> {
+        let lookup @ Lookup::Shard(_) = self.source.table().lookup() else { return None };
+        let read = async |client: &mut RowClient| client.read_all(&self.pools(), SourceRows::add).await;
+        let (version, rows) = timeout(ORDER_TIMEOUT, self.with_client(Part::Table, read)).await.ok()?.ok()?;
+        let (empty, mut changes) = (Table::new(lookup), TableChanges::default());
+        let problem =
+            changes.set_rows(&empty, rows).and_then(|()| changes.apply(&empty, version, true)).err()?;
+        Some(format!(
+            "{problem}; no proxy applies a change or becomes ready until each shard has exactly one row"
+        ))
+    }
+
     /// Refuses to make a row another name if its own other names would then lead too far.
     fn check_names_after(&self, changed: [(&str, Option<Target>); 2]) -> Result<(), MoveRefusal> {
         let table = self.source.table();
@@ -327,6 +346,14 @@ impl Follower {
             Err(problem) => Err(MoveRefusal::of_source(&problem)),
         }
     }
+}
+
+/// Refuses a switch whose caller expects another pool, and so may have copied the data elsewhere.
+fn check_pool(row: &str, pool: &str, expected: Option<&str>) -> Result<(), MoveRefusal> {
+    let Some(expected) = expected.filter(|expected| *expected != pool) else { return Ok(()) };
+    let [row, expected] = [row, expected].map(|text| shown(text.as_bytes()));
+    let detail = format!("this move takes {row} to {pool}, and not to {expected}; nothing was changed");
+    Err(MoveRefusal::new("other_pool", detail, "correct `to`, or cancel the move and begin another one"))
 }
 
 /// A refused write has changed nothing, like one with a conflict.
