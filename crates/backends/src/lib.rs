@@ -83,7 +83,7 @@ pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
 pub use file::{FileEntry, FileOptions, ParseEntries, ParseList, TolerantFileOptions};
 pub use gossip::{GossipOptions, GroupViews};
-pub use list::{BackendAddress, ListedBackend};
+pub use list::{BackendAddress, ListedBackend, ipv4_twins};
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{

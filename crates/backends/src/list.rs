@@ -113,6 +113,19 @@ impl fmt::Display for BackendAddress {
     }
 }
 
+/// The pairs of backends of which the first has the address of the second in the form `[::ffff:10.0.0.1]:80`. Both stay
+/// in use, because keys would move without one of them.
+pub fn ipv4_twins<'b>(
+    backends: impl Iterator<Item = (SocketAddr, &'b NodeId)>,
+) -> Vec<(&'b NodeId, &'b NodeId)> {
+    let ids: BTreeMap<_, _> = backends.collect();
+    let twin = |address: &SocketAddr| {
+        let canonical = SocketAddr::new(address.ip().to_canonical(), address.port());
+        ids.get(&canonical).filter(|_| canonical.ip() != address.ip())
+    };
+    ids.iter().filter_map(|(address, id)| Some((*id, *twin(address)?))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

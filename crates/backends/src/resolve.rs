@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::gossip::GroupViews;
-use crate::list::{BackendAddress, ListedBackend};
+use crate::list::{BackendAddress, ListedBackend, ipv4_twins};
 use crate::listing::{Listing, Reading};
 use crate::reachable::{one_family, reachable_addresses};
 use crate::report;
@@ -454,6 +454,14 @@ impl Hosts {
             tracing::warn!(
                 %id, %address,
                 "a backend's address names no host, so its requests go to this host; list its host's own address"
+            );
+        }
+        let [known, twins] =
+            [&previous, &backends].map(|list| ipv4_twins(list.iter().map(|it| (it.address, &it.id))));
+        for (id, other) in twins.iter().filter(|pair| !known.contains(pair)) {
+            tracing::warn!(
+                %id, %other,
+                "two backends have one address, with and without `::ffff:`, so their server gets two shares; list it once"
             );
         }
         self.additions.last_backends.replace(backends.clone());

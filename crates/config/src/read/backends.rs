@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringway_backends::{
     BackendAddress, HOLD_REMOVED_DEFAULT, HealthOptions, HttpProbe, ListedBackend, Probe, RING_NAME_LABEL,
-    Source, check_ring, placed_by_lookup,
+    Source, check_ring, ipv4_twins, placed_by_lookup,
 };
 use ringway_control::backends::BACKENDS_MAX;
 use ringway_proxy::{FailureLimits, RoutingOptions};
@@ -152,6 +152,7 @@ pub(super) fn check_servers(
     if let Source::List(list) = &settings.source {
         warn_of_own_address(parent, servers, network, list);
         warn_of_unspecified_address(parent, servers, list);
+        warn_of_ipv4_twins(parent, servers, list);
     }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);
@@ -194,6 +195,21 @@ fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[Listed
             .accepted("the address of the server's host")
             .because("each proxy sends the requests for this server's keys to its own host")
             .remedy("write `127.0.0.1` if the server runs beside the proxy");
+    }
+}
+
+/// Warns of a server that is listed as `10.0.0.1:80` and as `[::ffff:10.0.0.1]:80`.
+fn warn_of_ipv4_twins(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
+    let addresses = list.iter().filter_map(|backend| match backend.address {
+        BackendAddress::Ip(address) => Some((address, &backend.id)),
+        BackendAddress::Host(..) => None,
+    });
+    if let Some((id, other)) = ipv4_twins(addresses).first() {
+        parent
+            .warn_in(place, "list", format!("`{id}` has the address of `{other}`, written with `::ffff:`"))
+            .accepted("one entry for each server")
+            .because("the server gets two shares of the keys, and a retry may reach it again")
+            .remedy("list it once, with `weight` for a larger share");
     }
 }
 
