@@ -99,6 +99,24 @@ fn node_with_a_full_disk_is_reported_and_other_nodes_lead_its_partitions() {
     Targets(&targets).assert_alerts(&["RingwayDiskImpaired"], wait);
 }
 
+#[test]
+fn derived_node_with_a_full_disk_is_reported_and_keeps_its_partitions() {
+    let mut cluster = Cluster::start(2);
+    let admin = cluster.proxy.admin.clone();
+    let owned =
+        || Client::new().get(&format!("{admin}/v1/map")).json()["nodes"][1]["owned"].as_u64().unwrap();
+    let before = owned();
+    cluster.node("n2").process.stop();
+    let file = cluster.dir.path().join("n2.yaml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "store: { free_bytes_min: 1048576GiB }\n").unwrap();
+    cluster.restart("n2");
+    eventually("the full disk in the status", || {
+        let status = String::from_utf8(run(&["status", "--admin", &admin]).stdout).unwrap();
+        (status.contains("disk of n2 is full") && status.contains("take no values")).then_some(())
+    });
+    assert_eq!(owned(), before);
+}
+
 /// Starts a node like `n1`, with the name `n4`, another command and changes to its file.
 fn start_like_n1(cluster: &Cluster, command: Command, changes: &[(&str, &str)]) -> Process {
     let dir = cluster.dir.path();

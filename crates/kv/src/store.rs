@@ -124,6 +124,16 @@ impl KvStore {
         self.shared.disk.spare_bytes()
     }
 
+    /// Whether values are refused for lack of space. If so, the writer measures the disk again for the next call.
+    #[must_use]
+    pub fn check_full(&self) -> bool {
+        let is_full = self.shared.metrics.full.get() != 0;
+        if is_full {
+            drop(self.shared.writer_commands.send(KvWriterCommand::Wake));
+        }
+        is_full
+    }
+
     /// Starts a dump of this running store as it is now, in the format of [`Self::dump`].
     ///
     /// # Errors

@@ -58,7 +58,7 @@ pub(crate) enum KvWriterCommand {
     Delete { key: Vec<u8>, condition: Precondition, done: ReplySender<DeleteOutcome> },
     /// A reader found the engine stopped. Reopens the engine, unless its reopen count has changed since.
     Reopen { reopen_count: u64, done: oneshot::Sender<()> },
-    /// There may be garbage to collect.
+    /// There may be garbage to collect, or space on a disk that was full.
     Wake,
     /// Commits the writes queued before this command, and ends the thread.
     Stop,
@@ -129,6 +129,8 @@ impl KvWriter {
             let Some(group) = self.next_group() else { break };
             if !group.is_empty() {
                 self.commit_group(group);
+            } else if self.shared.metrics.full.get() != 0 {
+                self.shared.check_disk();
             }
             self.collect_garbage();
         }

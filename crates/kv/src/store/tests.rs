@@ -540,6 +540,17 @@ mod full {
     }
 
     #[tokio::test]
+    async fn full_store_notices_free_space_without_a_write() {
+        let dir = TempDir::new().unwrap();
+        let store = open(dir.path(), KvOptions { free_bytes_min: 1_000_000, ..options() });
+        set_free(&store, Some(999_999));
+        assert_eq!(put(&store, b"k", b"x").await, Err(StoreError::DiskFull));
+        assert!(store.check_full());
+        set_free(&store, None);
+        ringway_testkit::wait::until("free space", async || !store.check_full()).await;
+    }
+
+    #[tokio::test]
     async fn full_disk_refuses_puts_but_serves_reads_and_deletes() {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path(), KvOptions { free_bytes_min: 1_000_000, ..options() });

@@ -92,7 +92,8 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
     let member = Member::start(options).await?;
     bridge.connect(&member);
     let identity = Arc::new(Mutex::new(identity));
-    let links = links::connect(&member, data.owner(), hints, identity, early_crashes.clone(), readmission);
+    let links =
+        links::connect(&member, &store, data.owner(), hints, identity, early_crashes.clone(), readmission);
 
     let unserved = super::UnservedPartitions::default();
     observe(&metrics, &member, Arc::clone(&unserved))?;

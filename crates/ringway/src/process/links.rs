@@ -2,9 +2,11 @@
 //! cluster's uuid.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use ringway_control::ClaimHint;
 use ringway_control::early_crashes::STEADY_AFTER;
+use ringway_control::{ClaimHint, Impairment};
+use ringway_kv::KvStore;
 use ringway_member::{Keyring, Member, MemberHandle, Readiness};
 use ringway_node::owner::MemberBridge;
 use ringway_node::{EarlyCrashes, Identity, OwnerHandle, Readmission};
@@ -12,6 +14,11 @@ use ringway_proxy::ClaimHints;
 use ringway_topology::ClusterUuid;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+use super::store::Store;
+
+/// Time between two checks whether the store of a `derived` node is full.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connecting tasks. They end when this value is dropped.
 pub(super) struct Links {
@@ -24,6 +31,7 @@ pub(super) struct Links {
 /// Connects the parts of a node. `owner` is the ownership engine, which exists only in `claimed` ownership.
 pub(super) fn connect(
     member: &Member,
+    store: &Store,
     owner: Option<&OwnerHandle>,
     hints: ClaimHints,
     identity: Arc<Mutex<Identity>>,
@@ -34,6 +42,9 @@ pub(super) fn connect(
     let formed =
         tokio::spawn(store_cluster_uuid(member.formed(), Arc::clone(&identity), failure_sender.clone()));
     let mut tasks = vec![pass_hints(member, hints), formed];
+    if let Store::Plain(store) = store {
+        tasks.push(tokio::spawn(report_full_disk(Arc::clone(store), member.handle())));
+    }
     if let Some(owner) = owner.cloned() {
         let keyring = member.keyring();
         let (readiness, member) = (member.readiness(), member.handle());
@@ -70,6 +81,18 @@ pub(super) fn pass_hints(member: &Member, hints: ClaimHints) -> JoinHandle<()> {
             member.hint(ClaimHint { partition: claim.partition, epoch: claim.epoch, owners });
         }
     })
+}
+
+/// Tells the cluster whether the store is full. In `claimed` ownership, the ownership engine does that.
+async fn report_full_disk(store: Arc<KvStore>, member: MemberHandle) {
+    let mut is_full = false;
+    loop {
+        if store.check_full() != is_full {
+            is_full = !is_full;
+            member.impaired(is_full.then_some(Impairment::DiskFull)).await;
+        }
+        tokio::time::sleep(FULL_CHECK_INTERVAL).await;
+    }
 }
 
 /// Gives every new version of the keyring to the ownership engine, which encrypts peer traffic with it.
