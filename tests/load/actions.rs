@@ -12,8 +12,14 @@ use crate::support::{Process, eventually, ringway};
 
 /// A short load on a correct server.
 fn load(dir: &Path, more: &[&str]) -> LoadRun {
+    load_with(dir, &[], more)
+}
+
+fn load_with(dir: &Path, variables: &[(&str, &str)], more: &[&str]) -> LoadRun {
     let target = format!("http://{}", Server::start(Fault::None).address);
-    LoadRun::in_dir(dir, &[&["--target", &target, "--rate", "50", "--duration", "1s"], more].concat())
+    let mut command = ringway();
+    command.envs(variables.iter().copied());
+    LoadRun::of(command, dir, &[&["--target", &target, "--rate", "50", "--duration", "1s"], more].concat())
 }
 
 /// Whether the process whose id is in this file runs.
@@ -181,4 +187,44 @@ fn misses_and_moved_keys_from_the_admin_listener_equal_the_counts_of_the_servers
         (moved, moved)
     );
     assert!(run.json["partitions_moved"].is_null() && run.page.contains("<b>Servers</b>"));
+}
+
+#[test]
+fn action_that_is_an_unset_or_empty_variable_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    load(dir.path(), &["--at=0s=${NO_ACTION}"]).expect(FAILED, "NO_ACTION: ");
+    load_with(dir.path(), &[("NO_ACTION", "")], &["--at=0s=${NO_ACTION}"])
+        .expect(BAD_INPUT, "$NO_ACTION is empty");
+    load(dir.path(), &["--at=0s=${NO_ACTION:-true}"]).expect(0, "");
+}
+
+#[test]
+fn output_of_a_command_has_the_names_of_variables_in_place_of_their_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables = [("PW", "s3cr3t-a\ns3cr3t-b"), ("DEPLOY_TOKEN", "s3cr3t-a-c"), ("REGION", "europe")];
+    for flag in ["--at=0s=", "--setup="] {
+        let command = format!("{flag}echo $PW $(printenv DEPLOY_TOKEN REGION); false");
+        let run = load_with(dir.path(), &variables, &[&command])
+            .expect(FAILED, "${PW} ${PW} ${DEPLOY_TOKEN} europe");
+        assert!(!format!("{}{}{}", run.printed, run.page, run.json).contains("s3cr3t"), "{}", run.json);
+    }
+}
+
+#[test]
+fn plain_words_of_headers_are_hidden_only_as_credentials_or_whole_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let shown = "ringway servers localhost tenant-1 Bearer session";
+    let run = load(
+        dir.path(),
+        &[
+            "--header=X-Client: ringway a1b2c3d4",
+            "--header=X-Role: server",
+            "--header=Host: localhost",
+            "--header=X-User: tenant-{key}",
+            "--header=Authorization: Bearer swordfish",
+            "--header=Cookie: session=letmein",
+            &format!("--at=0s=echo {shown} a1b2c3d4 server -pswordfish letmein"),
+        ],
+    );
+    assert_eq!(run.json["actions"][0]["output"], format!("{shown} (hidden) (hidden) -p(hidden) (hidden)"));
 }

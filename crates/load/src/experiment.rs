@@ -60,6 +60,15 @@ impl Experiment {
                 options.duration
             ));
         }
+        // `sh -u` fails for an unset variable, but not for an empty one.
+        let mut names =
+            self.commands().filter_map(|it| Some(it.trim().strip_prefix('$')?.trim_matches(['{', '}'])));
+        if let Some(name) = names.find(|name| std::env::var(name).is_ok_and(|value| value.trim().is_empty()))
+        {
+            return refuse(format!(
+                "the command ${name} is empty; set the variable, or write ${{{name}:-true}}"
+            ));
+        }
         if let Some(rate) = self.rate_end.filter(|rate| !(*rate > 0.0 && *rate <= RATE_MAX)) {
             return refuse(format!("--ramp-to {rate}; more than 0 and at most {RATE_MAX} is accepted"));
         }
@@ -85,8 +94,12 @@ impl Experiment {
 
     /// The texts that no report of this experiment may show.
     pub(crate) fn secrets(&self, options: &Options) -> Secrets {
-        let commands = self.setup.iter().chain(self.actions.iter().map(|action| &action.command));
-        Secrets::of(options.targets.iter().chain(&options.admins), commands)
+        Secrets::of(options.targets.iter().chain(&options.admins), self.commands())
+            .with_environment(self.commands())
+    }
+
+    fn commands(&self) -> impl Iterator<Item = &String> {
+        self.setup.iter().chain(self.actions.iter().map(|action| &action.command))
     }
 
     /// The actions by their time.

@@ -1,6 +1,7 @@
 //! Headers that the user adds to requests. Their values may be secrets, so no message or report shows them.
 //! The same holds for the credentials in the user's commands.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
@@ -11,8 +12,24 @@ use crate::options::OptionsError;
 use crate::target::{KEY_PLACEHOLDER, Target, Template};
 
 /// Headers whose values are no secrets.
-const PUBLIC: [&str; 6] =
-    ["accept", "accept-encoding", "cache-control", "connection", "content-type", "user-agent"];
+const PUBLIC: [&str; 9] = [
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "cache-control",
+    "connection",
+    "content-type",
+    "host",
+    "origin",
+    "user-agent",
+];
+/// Parts of the names of headers and variables with credentials.
+const CREDENTIAL_NAMES: [&str; 8] =
+    ["auth", "cookie", "credential", "key", "pass", "secret", "session", "token"];
+/// The words before the credentials in `Authorization` that are long enough to be taken for secrets.
+const SCHEMES: [&str; 4] = ["apikey", "bearer", "digest", "negotiate"];
+/// Longer sequences of letters are more likely tokens than words.
+const WORD_BYTES_MAX: usize = 12;
 /// Shorter words also occur in ordinary text, and are not hidden there.
 const SECRET_BYTES_MIN: usize = 6;
 /// The text in place of a secret.
@@ -45,10 +62,14 @@ pub struct Header {
     pub(crate) value: Template,
 }
 
-/// Texts that must not appear in a report, the longest first.
+/// Texts that must not appear in a report.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Secrets {
     texts: Vec<String>,
+    /// Values of ordinary headers, like `server`. They are not hidden inside longer words.
+    words: Vec<String>,
+    /// The values and names of the environment's variables that a command may print.
+    variables: Vec<(String, String)>,
     /// A header like `Authorization` has the key.
     pub(crate) has_keys: bool,
 }
@@ -66,6 +87,25 @@ pub fn without_credentials(text: &str) -> String {
 
 fn credentials(text: &str) -> impl Iterator<Item = Match<'_>> {
     CREDENTIALS.captures_iter(text).filter_map(|groups| groups.iter().skip(1).flatten().next())
+}
+
+fn names_credential(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    CREDENTIAL_NAMES.iter().any(|part| name.contains(part))
+}
+
+/// Whether a text is like `staging` or `Tenant-`.
+fn is_plain_word(text: &str) -> bool {
+    let word = text.trim_matches(['-', '_', '.', ':', '/', ' ']);
+    let rest = word.strip_prefix(|c: char| c.is_ascii_alphabetic());
+    word.len() <= WORD_BYTES_MAX
+        && rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_lowercase()))
+}
+
+/// The names after the `$` signs of a command.
+fn variables_of(command: &str) -> impl Iterator<Item = &str> {
+    let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    command.split('$').skip(1).filter_map(move |rest| rest.trim_start_matches('{').split(is_end).next())
 }
 
 impl Header {
@@ -121,27 +161,81 @@ impl Secrets {
         targets: impl Iterator<Item = &'t Target>,
         commands: impl Iterator<Item = &'t String>,
     ) -> Self {
-        let in_commands = commands.flat_map(|command| credentials(command));
-        let mut values = Vec::from_iter(in_commands.map(|secret| secret.as_str().trim().to_owned()));
-        let (mut secrets, mut has_keys) = (Vec::new(), false);
+        let mut secrets = Self::default();
+        for secret in commands.flat_map(|command| credentials(command)) {
+            secrets.add(secret.as_str().trim(), true);
+        }
         for target in targets {
-            secrets.extend(target.redis.as_ref().and_then(|session| session.password.clone()));
-            let headers = target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name)));
-            has_keys |= target.headers.iter().any(Header::has_key_as_credential);
-            values.extend(headers.map(|header| header.value.with(KEY_PLACEHOLDER)));
+            secrets.texts.extend(target.redis.as_ref().and_then(|session| session.password.clone()));
+            secrets.has_keys |= target.headers.iter().any(Header::has_key_as_credential);
+            for header in target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name))) {
+                secrets.add(&header.value.with(KEY_PLACEHOLDER), names_credential(&header.name));
+            }
         }
-        for part in values.iter().flat_map(|value| value.split(KEY_PLACEHOLDER)) {
+        secrets
+    }
+
+    /// Adds the variables that `commands` use, and those with the names of credentials, which a script may print.
+    pub(crate) fn with_environment<'t>(mut self, commands: impl Iterator<Item = &'t String>) -> Self {
+        let used = Vec::from_iter(commands.flat_map(|command| variables_of(command)));
+        for (name, value) in std::env::vars_os() {
+            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            if names_credential(&name) || used.contains(&&*name) {
+                // `echo $NAME` joins the lines of a value.
+                let lines = value.lines().map(str::trim).filter(|line| line.len() >= SECRET_BYTES_MIN);
+                self.variables.extend(lines.map(|line| (line.to_owned(), format!("${{{name}}}"))));
+            }
+        }
+        self
+    }
+
+    /// Adds a value and its words. Plain words are secrets only in credentials, and not as the name in `name=value`.
+    fn add(&mut self, value: &str, is_credential: bool) {
+        if !is_credential && is_plain_word(value) && value.len() >= SECRET_BYTES_MIN {
+            self.words.push(value.to_owned());
+        }
+        let is_name = |word: &str| {
+            let is_before_value =
+                |rest: &str| rest.starts_with('=') && rest[1..].starts_with(|c| !"=; ".contains(c));
+            SCHEMES.iter().any(|scheme| word.trim().eq_ignore_ascii_case(scheme))
+                || value.split(word).skip(1).all(is_before_value)
+        };
+        let is_secret = |word: &&str| {
+            word.len() >= SECRET_BYTES_MIN && (!is_plain_word(word) || is_credential && !is_name(word))
+        };
+        for part in value.split(KEY_PLACEHOLDER) {
             let words = part.split([' ', ';', ',', '=', ':', '"', '\'']).chain([part]);
-            secrets.extend(words.filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned));
+            self.texts.extend(words.filter(is_secret).map(str::to_owned));
         }
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        Self { texts: secrets, has_keys }
+    }
+
+    /// As [`Self::shown`], with the names of variables in place of their values.
+    pub(crate) fn shown_output(&self, output: &str) -> String {
+        self.replaced(output, &self.variables)
     }
 
     /// A text as a report may show it: without the secrets, and without control characters but line ends and tabs.
     pub(crate) fn shown(&self, text: &str) -> String {
-        let text =
-            self.texts.iter().fold(text.replace("\r\n", "\n"), |text, secret| text.replace(secret, HIDDEN));
+        self.replaced(text, &[])
+    }
+
+    fn replaced(&self, text: &str, variables: &[(String, String)]) -> String {
+        let mut secrets = Vec::from_iter(self.texts.iter().map(|secret| (secret, HIDDEN)));
+        secrets.extend(variables.iter().map(|(value, name)| (value, name.as_str())));
+        // A secret may contain a shorter one.
+        secrets.sort_by_key(|(secret, _)| Reverse(secret.len()));
+        let mut text =
+            secrets.iter().fold(text.replace("\r\n", "\n"), |text, (secret, by)| text.replace(*secret, by));
+        for word in &self.words {
+            let is_whole = |at: &usize| {
+                !text[..*at].ends_with(char::is_alphabetic)
+                    && !text[at + word.len()..].starts_with(char::is_alphabetic)
+            };
+            let starts = Vec::from_iter(text.rmatch_indices(word).map(|(at, _)| at).filter(is_whole));
+            for at in starts {
+                text.replace_range(at..at + word.len(), HIDDEN);
+            }
+        }
         let text = without_credentials(&text);
         text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
     }

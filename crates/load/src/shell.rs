@@ -113,7 +113,7 @@ impl Shell {
     fn start(&self, command: &str) -> io::Result<(Pid, File)> {
         let output = tempfile::tempfile_in(self.directory.path())?;
         let mut sh = Command::new("/bin/sh");
-        sh.args(["-e", "-c", "--", command]).envs(self.variables.iter().cloned()).process_group(0);
+        sh.args(["-eu", "-c", "--", command]).envs(self.variables.iter().cloned()).process_group(0);
         let child =
             sh.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?).spawn()?;
         let leader = Pid::from_child(&child);
@@ -125,7 +125,7 @@ impl Shell {
         let mut bytes = vec![0; OUTPUT_BYTES_MAX + OUTPUT_OVERLAP_BYTES];
         let start = output.metadata().map_or(0, |metadata| metadata.len()).saturating_sub(bytes.len() as u64);
         let read = output.read_at(&mut bytes, start).unwrap_or(0);
-        let text = self.secrets.shown(&String::from_utf8_lossy(&bytes[..read]));
+        let text = self.secrets.shown_output(&String::from_utf8_lossy(&bytes[..read]));
         let text = text.trim_end();
         let cut = (text.len().saturating_sub(OUTPUT_BYTES_MAX)..).find(|at| text.is_char_boundary(*at));
         match cut {
