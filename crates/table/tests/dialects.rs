@@ -353,6 +353,30 @@ fn header_with_the_name_of_a_pool_is_a_header_if_drawn_and_else_gives_a_doubt() 
     }
 }
 
+#[test]
+fn last_column_of_notes_may_name_a_pool_or_be_missing_and_gives_a_doubt() {
+    for text in [
+        "tenant,plan,pool,note\nacme,gold,north,was in west, south\n",
+        "tenant plan pool Comment\nacme gold north was south\n",
+        "tenant previous pool notes\nacme south north\n",
+    ] {
+        assert_eq!((load(text), doubts(text).len()), (Ok(owned(&[("acme", "north")])), 1), "{text}");
+    }
+}
+
+#[test]
+fn row_with_an_unknown_pool_is_no_header_because_of_its_note() {
+    let text = "tenant,pool,note\nacme,west,first tenant of this pool\n";
+    assert_eq!(rows_with(text, &pools()), Ok(owned(&[("acme", "west")])));
+}
+
+#[test]
+fn column_named_index_has_the_keys_unless_the_next_one_is_named_like_keys() {
+    let text = "index,region,pool\n0,eu,north\n1,us,south\n";
+    assert_eq!((load(text), doubts(text).len()), (Ok(owned(&[("0", "north"), ("1", "south")])), 1));
+    assert_eq!(load(&text.replace("region", "shop")), Ok(owned(&[("eu", "north"), ("us", "south")])));
+}
+
 /// Rows with notes. Keys have the separators and quotes of all dialects.
 fn table() -> impl Strategy<Value = Vec<(String, String, &'static str)>> {
     let keys = prop::collection::btree_set("[a-cé0-9]([a-c ,;|\"'#.-]{0,5}[a-c0-9])?", 1..24);

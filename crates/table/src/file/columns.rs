@@ -23,6 +23,8 @@ pub(super) struct Columns {
     target: usize,
     /// The names of the columns of keys and pools.
     names: [String; 2],
+    /// Whether a surplus or missing field most likely belongs to the last column.
+    ends_with_notes: bool,
 }
 
 impl Columns {
@@ -30,7 +32,15 @@ impl Columns {
     pub(super) fn new(fields: &[Cow<'_, str>], separator: char, header: &Header) -> Self {
         let positions = Self::positions(fields, separator);
         let names = [header.key, header.target].map(|column| header.names[column].clone());
-        Self { separator, positions, width: fields.len(), key: header.key, target: header.target, names }
+        Self {
+            separator,
+            positions,
+            width: fields.len(),
+            key: header.key,
+            target: header.target,
+            names,
+            ends_with_notes: header.ends_with_notes(),
+        }
     }
 
     /// The positions of the columns among the fields of a header.
@@ -55,12 +65,12 @@ impl Columns {
         let is_aligned = self.is_aligned(&fields).ok_or_else(|| unclear(row))?;
         if is_aligned {
             fields.retain(|field| self.separator == ' ' || !field.is_empty());
-            if self.may_be_shifted(&fields, pools) {
+            if !self.ends_with_notes && self.may_be_shifted(&fields, pools) {
                 return Err(unclear(row));
             }
         } else if self.separator != '\t' && fields.len() > self.width {
             // A separator in a cell without quotes moves the later cells. Programs that write bars never quote.
-            if self.separator == '|' || self.may_be_moved(&fields, pools) {
+            if self.separator == '|' || (!self.ends_with_notes && self.may_be_moved(&fields, pools)) {
                 return Err(unclear(row));
             }
         }
@@ -80,6 +90,9 @@ impl Columns {
     /// Whether fields beyond those of the header may have cut the row's key, moved its pool, or hidden a row.
     pub(super) fn has_doubtful_surplus(&self, row: &str, pools: &BTreeSet<String>) -> bool {
         let Ok(mut fields) = self.fields(row) else { return false };
+        if self.filled_if_shifted(&fields, pools) > Some(self.positions.len()) {
+            return true;
+        }
         let has_pool_at =
             |fields: &[Cow<'_, str>], at: usize| fields.get(at).is_some_and(|it| is_target(it, pools));
         if filled_width(&fields) <= self.width {
@@ -107,9 +120,10 @@ impl Columns {
     /// Whether a row has too few fields, and a missing one may have moved its pool to the left.
     pub(super) fn has_doubtful_gap(&self, row: &str, pools: &BTreeSet<String>) -> bool {
         self.fields(row).is_ok_and(|fields| {
-            fields.len() < self.positions.len()
-                && self.is_exported(&fields)
-                && self.may_be_shifted(&fields, pools)
+            self.filled_if_shifted(&fields, pools).is_some_and(|filled| filled < self.positions.len())
+                || fields.len() < self.positions.len()
+                    && self.is_exported(&fields)
+                    && self.may_be_shifted(&fields, pools)
         })
     }
 
@@ -154,6 +168,14 @@ impl Columns {
         let aligned = fields.iter().filter(|field| !field.is_empty()).nth(self.target);
         // A pool in the last column runs into the first cell of the second row.
         !second.is_empty() && (aligned != Some(second) || pools.iter().any(|pool| first.starts_with(pool)))
+    }
+
+    /// The number of fields of an aligned row in which another field could be the pool.
+    fn filled_if_shifted(&self, fields: &[Cow<'_, str>], pools: &BTreeSet<String>) -> Option<usize> {
+        self.is_aligned(fields).filter(|is_aligned| *is_aligned)?;
+        let filled =
+            Vec::from_iter(fields.iter().filter(|it| self.separator == ' ' || !it.is_empty()).cloned());
+        self.may_be_shifted(&filled, pools).then_some(filled.len())
     }
 
     /// Whether each separator of a row ends one cell.

@@ -32,6 +32,8 @@ pub(super) const SUBJECT_NAMES: [&str; 10] =
     ["account", "client", "company", "firm", "name", "org", "range", "shard", "shop", "user"];
 /// Names that suggest a column of keys more than `id` does.
 const KEY_NAMES: [&str; 8] = ["customer", "domain", "host", "hostname", "key", "slug", "subdomain", "tenant"];
+/// Names of a column of free text, in the singular.
+const NOTE_NAMES: [&str; 5] = ["comment", "description", "note", "reason", "remark"];
 
 /// The columns of a file.
 #[derive(Clone)]
@@ -72,6 +74,12 @@ impl Header {
     pub(super) fn is_likely(names: &[String]) -> bool {
         let readings = Self::readings(0, names, &BTreeSet::new());
         readings.first().is_some_and(|header| is_column_name(&names[header.key]))
+    }
+
+    /// Whether the last column, and no other, has free text.
+    pub(super) fn ends_with_notes(&self) -> bool {
+        let is_note = |name: &String| NOTE_NAMES.contains(&name.to_ascii_lowercase().trim_end_matches('s'));
+        self.names.iter().position(is_note) == Some(self.names.len() - 1)
     }
 
     /// The columns with a name, beside those of keys and pools.

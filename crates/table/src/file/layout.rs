@@ -11,7 +11,7 @@ use super::columns::Columns;
 use super::doubts::has_pool_field;
 use super::drawn::Drawing;
 use super::fields::{fields, pair};
-use super::header::{Header, is_index_name, is_key_name, is_name, is_target};
+use super::header::{Header, is_column_name, is_index_name, is_key_name, is_name, is_target};
 use super::lines::Line;
 use super::parser::{Parser, ROW_LINES_MAX};
 
@@ -187,6 +187,10 @@ impl Sample<'_> {
         // A column after the pools usually has notes. Then the numbers are the keys.
         let key =
             header.further_columns().find(|at| *at < header.target || is_key_name(&header.names[*at]))?;
+        // People also name a column of shards `index`.
+        if cells(line, divider, false)?.first()? == "index" && !is_column_name(&header.names[key]) {
+            return None;
+        }
         let header = Header { key, ..header.clone() };
         let layout = self.tried(syntax(divider, &cells(line, divider, true)?, &header), Some(header));
         let has_keys = layout.trial.keys.iter().collect::<BTreeSet<_>>().len() == numbers.len();

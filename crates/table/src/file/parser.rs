@@ -161,13 +161,20 @@ impl<'l> Parser<'l> {
             {
                 pair
             }
-            (Some(header), Ok(Some(_)) | Err(_)) if self.is_further_header(line, header)? => Ok(None),
+            (Some(header), Ok(Some(_)) | Err(_)) if self.is_further_header(line, header, pair.is_ok())? => {
+                Ok(None)
+            }
             _ => pair,
         }
     }
 
     /// Whether a line without a pool repeats the header, as in exports that `cat` has joined.
-    fn is_further_header(&mut self, line: &Line<'_>, header: &Header) -> Result<bool, String> {
+    fn is_further_header(
+        &mut self,
+        line: &Line<'_>,
+        header: &Header,
+        may_be_row: bool,
+    ) -> Result<bool, String> {
         fn words<'t>(text: &'t str, separators: &[char]) -> Vec<&'t str> {
             text.split(separators).filter(|word| !word.is_empty()).collect()
         }
@@ -186,7 +193,15 @@ impl<'l> Parser<'l> {
         let has_word = |word: &&str| found.iter().any(|found| found.trim_matches('"') == *word);
         let has_name = |at: usize| {
             let name = words(&header.names[at], &SEPARATORS);
-            !name.is_empty() && name.iter().all(has_word)
+            // The note of a row may have the same words.
+            let is_cell = || {
+                self.layout
+                    .cells(&line.text)
+                    .is_none_or(|cells| cells.iter().any(|cell| *cell == header.names[at]))
+            };
+            !name.is_empty()
+                && name.iter().all(has_word)
+                && (!may_be_row || self.layout.separator().is_none() || is_cell())
         };
         if has_name(header.key) && has_name(header.target) {
             return Err(format!(
