@@ -137,6 +137,9 @@ impl Planner<'_> {
             {
                 return Err(write::not_possible(if command.name == "copy" { "copy … db" } else { "move" }));
             }
+            _ if would_get_two_replies(request) => {
+                return Err(write::error("ERR must be exactly 16 hexadecimal characters"));
+            }
             _ if self.names_record(command, request) => {
                 return Err(write::error("ERR ringway: the key `ringway:record` belongs to the proxy"));
             }
@@ -345,6 +348,25 @@ impl<'a> Part<'a> {
 /// `WAIT` would answer at once, because it counts only writes of its own connection. Shard channels move with their slots.
 pub(crate) fn is_impossible_in_cluster(command: &Command) -> bool {
     matches!(command.name.as_str(), "wait" | "waitaof" | "spublish" | "ssubscribe")
+}
+
+/// Whether the command is a `SET … GET` with a digest of the wrong length. Redis 8.8 sends the old value and then an error,
+/// so each later command on a shared link would get the reply of the one before.
+#[inline(always)]
+pub(crate) fn would_get_two_replies(request: Request<'_>) -> bool {
+    #[inline(never)]
+    fn has_get_and_bad_digest(request: Request<'_>) -> bool {
+        let is_condition = |at| request.has_word(at, "IFDEQ") || request.has_word(at, "IFDNE");
+        let (mut has_get, mut has_bad_digest, mut at) = (false, false, 3);
+        while at < request.word_count() {
+            has_get |= request.has_word(at, "GET");
+            has_bad_digest |= is_condition(at) && request.word(at + 1).len() != 16;
+            // The value of a comparison may look like an option.
+            at += if request.has_word(at, "IFEQ") || request.has_word(at, "IFNE") { 2 } else { 1 };
+        }
+        has_get && has_bad_digest
+    }
+    request.word_count() >= 6 && request.has_word(0, "SET") && has_get_and_bad_digest(request)
 }
 
 /// Whether the command is a `BITFIELD` whose writes can all fail. It creates or pads its key even then, and the server does

@@ -34,7 +34,7 @@ use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::counters::{Failure, Origin};
 use crate::log_line::push_text;
-use crate::plan::{ClusterPort, Part, Plan, Planner};
+use crate::plan::{ClusterPort, Part, Plan, Planner, would_get_two_replies};
 use crate::server::link::{Dialect, Link, Purpose, Sending, Ticket};
 use crate::server::{OwnLink, SHARED_BYTES_MAX};
 use crate::view::{Keyspace, View};
@@ -252,6 +252,7 @@ impl Session {
             && !is_special
             && command.has_arity(request)
             && !needs_own_link(view, request)
+            && !would_get_two_replies(request)
             && keys.facts.held_since.is_none()
             && request.word(1) != record::KEY.as_bytes()
             && self.client.counters.access_log.is_none()
