@@ -94,8 +94,9 @@ fn worst_figures(burst: Burst, members: usize, seeds: u64) -> [f64; 3] {
 }
 
 /// Compares the tree with gossip alone, and prints the rows of the table in benches/gossip.md.
-fn compare_tree_with_gossip(members: usize, seeds: u64) {
-    for claims in [1, 512] {
+#[expect(clippy::print_stdout, reason = "the long run shows its figures")]
+fn compare_tree_with_gossip(members: usize) {
+    for (claims, seeds) in [(1, 3), (512, 1)] {
         for (lost_percent, gone_percent) in [(0, 0), (1, 0), (10, 0), (0, 1), (0, 10)] {
             let burst = Burst { claims, lost_percent, gone_percent, old_percent: 0 };
             let tree = worst_figures(burst, members, seeds);
@@ -110,7 +111,7 @@ fn compare_tree_with_gossip(members: usize, seeds: u64) {
 
 #[test]
 fn broadcast_tree_is_faster_than_gossip_and_sends_a_third_of_a_bursts_bytes() {
-    compare_tree_with_gossip(128, 1);
+    compare_tree_with_gossip(128);
 }
 
 /// `cargo xtask long gossip` runs this test with [`SEEDS`] seeds of every scenario that a promised figure needs.
@@ -150,7 +151,7 @@ fn membership_performance_targets_are_met() {
 fn broadcast_tree_is_faster_than_gossip_at_full_size() {
     // Larger groups have no targets for bursts.
     if full_size() <= 1_024 {
-        compare_tree_with_gossip(full_size(), 3);
+        compare_tree_with_gossip(full_size());
     }
 }
 
