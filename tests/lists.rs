@@ -363,7 +363,10 @@ fn outages_of_zookeeper_move_no_key_to_another_backend() {
 fn server_that_is_also_listed_with_its_mapped_ipv6_address_gives_a_warning() {
     let (server, dir) = (Server::start("a"), tempfile::tempdir().expect("a directory"));
     let port = server.address.port();
-    let text = format!("backends: {{ list: {{ a: '127.0.0.1:{port}', b: '[::ffff:127.0.0.1]:{port}' }} }}\n");
+    let text = format!(
+        "backends: {{ list: {{ a: '127.0.0.1:{port}', b: '[::ffff:127.0.0.1]:{port}' }} }}\n\
+         routes: [{{ key: {{ header: X-User }} }}]\n"
+    );
     let proxy = with_file(dir.path(), &text);
     proxy.process.log_with("`b` has the address of `a`");
     proxy.process.log_with("two backends have one address");

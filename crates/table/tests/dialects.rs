@@ -357,7 +357,7 @@ fn header_with_the_name_of_a_pool_is_a_header_if_drawn_and_else_gives_a_doubt() 
 fn last_column_of_notes_may_name_a_pool_or_be_missing_and_gives_a_doubt() {
     for text in [
         "tenant,plan,pool,note\nacme,gold,north,was in west, south\n",
-        "tenant plan pool Comment\nacme gold north was south\n",
+        "tenant plan pool Comment\nacme gold north south before\n",
         "tenant previous pool notes\nacme south north\n",
     ] {
         assert_eq!((load(text), doubts(text).len()), (Ok(owned(&[("acme", "north")])), 1), "{text}");
