@@ -81,7 +81,7 @@ pub(super) async fn order(
             let row = row_of(&table, query.required("key")?);
             let to = query.get("to").map(str::to_owned);
             let change =
-                table.end_hold(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch, to).await?;
+                table.end_hold_to(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch, to).await?;
             Ok(view(row, change))
         }
         RowVerb::Set | RowVerb::Remove => {
@@ -89,7 +89,8 @@ pub(super) async fn order(
             let target =
                 (verb == RowVerb::Set).then(|| target(sources, query.required("to")?)).transpose()?;
             let to = target.as_ref().map(Target::to_string).unwrap_or_default();
-            let warning = table.set_row(row.clone(), target).await?;
+            table.set_row(row.clone(), target).await?;
+            let warning = table.shard_problem().await;
             Ok(RowOrderView { row, to, warning, ..RowOrderView::default() })
         }
         RowVerb::Forget => {

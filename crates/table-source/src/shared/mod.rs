@@ -215,8 +215,16 @@ impl SharedTable {
     /// order that has succeeded succeeds, too.
     ///
     /// # Errors
-    /// The row has no such hold, a switch would lead to another pool than `to`, or the source does not answer.
-    pub async fn end_hold(
+    /// The row has no such hold, or the source does not answer.
+    pub async fn end_hold(&self, row: String, name: String, is_switch: bool) -> Result<Move, MoveRefusal> {
+        self.end_hold_to(row, name, is_switch, None).await
+    }
+
+    /// [`Self::end_hold`] for a caller that expects a switch to the pool `to`.
+    ///
+    /// # Errors
+    /// Also if the switch would lead to another pool.
+    pub async fn end_hold_to(
         &self,
         row: String,
         name: String,
@@ -229,16 +237,17 @@ impl SharedTable {
         .await
     }
 
-    /// Writes or removes a row without a hold. Returns a warning if the shards then have a gap or an overlap.
+    /// Writes or removes a row without a hold.
     ///
     /// # Errors
     /// The row is on hold for a move, or the source does not answer.
-    pub async fn set_row(&self, row: String, target: Option<Target>) -> Result<Option<String>, MoveRefusal> {
-        self.call(async move |follower| {
-            follower.set_row(&row, target).await?;
-            Ok(follower.shard_problem().await)
-        })
-        .await
+    pub async fn set_row(&self, row: String, target: Option<Target>) -> Result<(), MoveRefusal> {
+        self.call(async move |follower| follower.set_row(&row, target).await).await
+    }
+
+    /// The gap or overlap of the shards in the source, if it has one and responds.
+    pub async fn shard_problem(&self) -> Option<String> {
+        self.call(async |follower| Ok(follower.shard_problem().await)).await.ok().flatten()
     }
 
     /// Removes a proxy that has ended from the registry. Returns whether it was registered.
