@@ -104,9 +104,10 @@ impl Gossip {
         self.relink_not_before = now + RELINK_GAP_PER_MEMBER * self.members.live_count() as u32;
         let alive = [SELF].iter().chain(self.members.live()).filter_map(|slot| {
             let member = self.members.at(*slot).filter(|member| member.state() == State::Alive)?;
+            let key_hash = member.key_hash();
             Some((
-                member.key_hash(),
-                Peer { slot: *slot, generation: member.evidence.generation, addr: member.addr },
+                key_hash,
+                Peer { slot: *slot, key_hash, generation: member.evidence.generation, addr: member.addr },
             ))
         });
         let (hashes, peers): (Vec<u64>, Vec<Peer>) = alive.unzip();
@@ -144,6 +145,13 @@ impl Gossip {
                 }
                 TreeAction::Signal(to, signal, ids) => {
                     self.send_on_link(to, &signal.encode(&ids), &News::default())
+                }
+                TreeAction::Hello(key_hash) => {
+                    let target = self.members.with_key(key_hash).find(|slot| *slot != SELF);
+                    if let Some(slot) = target {
+                        self.stats.tree_relays += 1;
+                        self.send_to(slot, &Body::Hello { root: self.sums.root() });
+                    }
                 }
                 TreeAction::Gossip(id) => {
                     self.stats.tree_fallbacks += 1;

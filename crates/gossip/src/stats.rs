@@ -135,6 +135,8 @@ counters! {
     tree_repairs_abandoned,
     /// Grafted links that became lazy again.
     tree_prunes,
+    /// Hellos sent to a neighbour's silent neighbour.
+    tree_relays,
     /// Records that gossip spread in addition to the tree, because neighbours did not respond.
     tree_fallbacks,
     /// Announcements that were ignored, because too many records were missing.

@@ -168,6 +168,12 @@ fn member_that_is_cut_off_from_its_neighbours_sends_and_receives_records() {
     neighbours(&group, 0).into_iter().for_each(|at| group.cut(0, at));
     group.set_record(0, "sent", 1, b"x");
     group.run_until(S(1), all_have("sent"));
+    for key in ["relayed", "relayed again"] {
+        group.set_record(9, key, 1, b"x");
+        group.run_until(MS(1_300), all_have(key));
+    }
+    // A new generation begins new links, which are never confirmed.
+    group.with(0, |gossip, now| gossip.exceed_generation(now, 1));
     group.run(S(60));
     group.set_record(9, "received", 1, b"x");
     group.run_until(S(4), all_have("received"));

@@ -56,6 +56,7 @@ pub struct TreeLinks {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) slot: Slot,
+    pub(crate) key_hash: u64,
     pub(crate) generation: u64,
     pub(crate) addr: SocketAddr,
 }
@@ -68,6 +69,8 @@ pub(crate) enum TreeAction {
     Signal(SocketAddr, Signal, Vec<RecordId>),
     /// The tree may not reach every member, so gossip must spread this record, too.
     Gossip(RecordId),
+    /// Begin anti-entropy with the member that has this key hash.
+    Hello(u64),
 }
 
 /// One member's part of the broadcast tree.
@@ -103,6 +106,10 @@ struct Link {
     is_confirmed: bool,
     is_in_tree: bool,
     is_grafted: bool,
+    /// Before this time, the peer does not count as silent: it has acknowledged a record, or a relay was asked.
+    relay_not_before: Duration,
+    /// The key hash of the member for which the peer has asked this one to be the relay.
+    relay_target: Option<u64>,
     /// Recent records to push.
     pushes: BTreeSet<RecordId>,
     /// The signals of the next flush.
@@ -200,7 +207,13 @@ impl Tree {
         link.is_confirmed = true;
         match signal {
             Signal::Link => link.send(Signal::IHave, None),
-            Signal::IHave => ids.iter().for_each(|id| self.on_announced(now, at, *id, stats)),
+            Signal::IHave => {
+                if ids.iter().any(|id| self.recent.get(id).is_some_and(|record| !record.holders[at])) {
+                    link.relay_not_before = now + self.gossip_interval;
+                }
+                ids.iter().for_each(|id| self.on_announced(now, at, *id, stats));
+            }
+            Signal::Relay => link.relay_target = ids.first().map(|id| id.0),
             Signal::Graft => {
                 link.is_grafted = true;
                 link.pushes.extend(ids.iter().filter(|id| self.recent.contains_key(id)));
@@ -211,7 +224,8 @@ impl Tree {
 
     /// When to call [`flush`](Self::flush). An idle tree needs no timer.
     pub(crate) fn next_flush(&self, now: Duration) -> Option<Duration> {
-        let has_output = |link: &Link| !link.pushes.is_empty() || !link.signals.is_empty();
+        let has_output =
+            |link: &Link| !link.pushes.is_empty() || !link.signals.is_empty() || link.relay_target.is_some();
         let is_busy =
             self.has_overflowed || !self.queue.is_empty() || self.links.iter().flatten().any(has_output);
         let timers = [self.repeats.front(), self.repairs.front()].into_iter().flatten().map(|(due, _)| *due);
@@ -345,6 +359,9 @@ impl Tree {
                 *is_holder = true;
             }
         }
+        if !is_first {
+            ask_relays(&mut self.links, record.holders, now, self.gossip_interval * u32::from(REPEATS_MAX));
+        }
         record.repeats += 1;
         self.repeats.push_back((now + self.gossip_interval, id));
         needs_gossip && !std::mem::replace(&mut record.is_gossiped, true)
@@ -399,6 +416,8 @@ impl Link {
             is_confirmed: false,
             is_in_tree: false,
             is_grafted: false,
+            relay_not_before: Duration::ZERO,
+            relay_target: None,
             pushes: BTreeSet::new(),
             signals: BTreeMap::from([(Signal::Link, Vec::new())]),
         }
@@ -414,6 +433,7 @@ impl Link {
 
     fn flush(&mut self, recent: &BTreeMap<RecordId, RecentRecord>, actions: &mut Vec<TreeAction>) {
         let to = self.peer.addr;
+        actions.extend(self.relay_target.take().map(TreeAction::Hello));
         self.pushes.retain(|id| recent.contains_key(id));
         let (count, _) = fitting(self.pushes.iter(), recent, FLUSH_BYTES_MAX);
         if count > 0 {
@@ -430,6 +450,19 @@ impl Link {
 /// records on by gossip, and gossip needs many senders.
 fn needs_gossip(links: &PerLink<Option<Link>>) -> bool {
     links.iter().all(Option::is_none) || links.iter().flatten().any(|link| !link.is_confirmed)
+}
+
+/// Asks a holder of a record to reach each silent neighbour that lacks it. Only the link may be at fault.
+fn ask_relays(links: &mut PerLink<Option<Link>>, holders: PerLink<bool>, now: Duration, pause: Duration) {
+    for at in (0..LINKS_MAX).filter(|at| !holders[*at]) {
+        let Some(silent) = links[at].as_mut().filter(|link| link.relay_not_before <= now) else { continue };
+        silent.relay_not_before = now + pause;
+        let target = RecordId(silent.peer.key_hash);
+        let relay = (1..LINKS_MAX).map(|step| (at + step) % LINKS_MAX).find(|other| holders[*other]);
+        if let Some(relay) = relay.and_then(|other| links[other].as_mut()) {
+            relay.send(Signal::Relay, Some(target));
+        }
+    }
 }
 
 fn find_link(links: &mut PerLink<Option<Link>>, peer: Peer) -> Option<(usize, &mut Link)> {

@@ -22,6 +22,8 @@ pub(crate) enum Signal {
     Graft = u64::from_be_bytes(*b"tree:grf"),
     /// Takes a graft back.
     Prune = u64::from_be_bytes(*b"tree:prn"),
+    /// Asks the receiver to begin anti-entropy with a member. The key hash of that member takes the place of a record id.
+    Relay = u64::from_be_bytes(*b"tree:rly"),
 }
 
 impl Signal {
@@ -34,7 +36,7 @@ impl Signal {
     pub(crate) fn decode(body: &Body<'_>) -> Option<(Self, Vec<RecordId>)> {
         let Body::Delta(Ask::Keys(keys)) = body else { return None };
         let (marker, ids) = keys.split_first()?;
-        let all = [Self::Link, Self::IHave, Self::Graft, Self::Prune];
+        let all = [Self::Link, Self::IHave, Self::Graft, Self::Prune, Self::Relay];
         let signal = all.into_iter().find(|signal| *signal as u64 == *marker)?;
         Some((signal, ids.iter().copied().map(RecordId).collect()))
     }
