@@ -70,8 +70,10 @@ def ask_proxies(method: str, path: str, body: str = "") -> Iterator[Any]:
 
 def hand_over(keys: list[str]) -> None:
     """Sends the keys that all proxies give to another store there. A value that is there already is newer."""
-    if not all(any(node["id"] == name for node in pool["nodes"]) for pool in ask_proxies("GET", "/v1/map")):
-        raise HTTPException(f"{name} is not listed, so its values may be outdated")
+    for pool in ask_proxies("GET", "/v1/map"):
+        address = f"{ip.removeprefix('0.0.0.0')}:{port}"
+        if not any(node["id"] == name and node["data"].endswith(address) for node in pool["nodes"]):
+            raise HTTPException(f"{name} is not listed at {address}, so its values may be outdated")
     for key, *places in zip(keys, *ask_proxies("POST", "/v1/explain", "\n".join(keys))):
         owners, file = [place["owners"][0] for place in places if place["owners"]], values / f"k{key}"
         if len(owners) == len(proxies) and all(owner["id"] == owners[0]["id"] != name for owner in owners):

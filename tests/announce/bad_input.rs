@@ -185,6 +185,42 @@ fn replaced_machine_is_refused_when_it_returns() {
 }
 
 #[test]
+fn replaced_machine_that_starts_first_after_an_outage_does_not_win_its_name_back() {
+    let group = Group::new();
+    let [mut seed, mut former] = [1, 3].map(|number| group.cache(number, "web", ""));
+    former.stop();
+    let failed = with_script(group.companion(5, "web").with("--name s3"), "exit 7");
+    assert_eq!(outcome(&group, failed).0, 7);
+    former.start(&group);
+    former.stop();
+
+    let mut replacement = group.cache(4, "web", "--name s3");
+    replacement.stop();
+    seed.stop();
+    former.start(&group);
+    seed.start(&group);
+    assert_eq!(former.process.as_mut().unwrap().wait().code(), Some(5));
+    replacement.start(&group);
+    let proxy = group.proxy("p1", PROXY);
+    proxy.wait_for_list("s1 s3");
+    assert_eq!(proxy.map()["nodes"][1]["data"], format!("127.0.0.1:{}", replacement.port));
+}
+
+#[test]
+fn leave_that_no_member_has_heard_moves_no_key_at_the_next_start() {
+    let group = Group::new();
+    let (mut seed, mut leaving) = (group.cache(1, "web", ""), group.cache(2, "web", "--leave"));
+    let digest = group.proxy("p1", PROXY).wait_for_list("s1 s2");
+    seed.stop();
+    leaving.stop();
+    seed.start(&group);
+    let mut silent = with_script(leaving, "exec sleep 1000");
+    silent.spawn(&group);
+    assert_eq!(group.proxy("p2", PROXY).wait_for_list("s1 s2:left"), digest);
+    silent.stop();
+}
+
+#[test]
 fn hand_over_that_never_ends_fails_the_companion() {
     let group = Group::new();
     let _first = group.cache(1, "web", "");

@@ -56,7 +56,17 @@ impl OwnRecords {
         value: Vec<u8>,
         known_version: Option<u64>,
     ) -> RecordUpdate {
-        let first_version = self.first_version;
+        self.publish_from(self.first_version, key, value, known_version)
+    }
+
+    /// [`Self::publish`] for a record whose versions do not follow the generation.
+    pub(crate) fn publish_from(
+        &mut self,
+        first_version: u64,
+        key: String,
+        value: Vec<u8>,
+        known_version: Option<u64>,
+    ) -> RecordUpdate {
         let published = self.published.entry(key.clone()).or_insert(PublishedRecord {
             value: Vec::new(),
             version: 0,
@@ -91,9 +101,8 @@ impl OwnRecords {
         }
         self.has_overwritten = false;
         self.next_reassert_at = now + REASSERT_GAP;
-        let first_version = self.first_version;
         let overwritten = self.published.iter_mut().filter(|(_, published)| published.is_overwritten);
-        overwritten.map(|(key, published)| published.next_update(first_version, key.clone())).collect()
+        overwritten.map(|(key, published)| published.next_update(0, key.clone())).collect()
     }
 }
 

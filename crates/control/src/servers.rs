@@ -183,12 +183,11 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
     servers.iter().filter(|server| server.is_listed()).map(AnnouncedServer::backend).collect()
 }
 
-/// The [`Announcement::name_turn`] of a new directory.
+/// The [`Announcement::name_turn`] of a new directory. It follows the clock, because a founder knows no earlier turn.
 #[must_use]
-pub fn next_name_turn(all: &[AnnouncedServer], id: &NodeId) -> u32 {
-    all.iter()
-        .find(|known| known.id() == id)
-        .map_or(1, |known| known.record.server.name_turn.saturating_add(1))
+pub fn next_name_turn(all: &[AnnouncedServer], id: &NodeId, unix_seconds: u32) -> u32 {
+    let known = all.iter().find(|known| known.id() == id).map_or(0, |known| known.record.server.name_turn);
+    known.saturating_add(1).max(unix_seconds)
 }
 
 /// Checks that a server can be announced without taking the name or the address of another one. `has_own_dir`: the
@@ -202,8 +201,8 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
         all.iter().map(|known| &known.record.server).find(|other| server.is_replaced_by(other))
     {
         return Err(format!(
-            "the name {id} has passed to the server at {}, so the values here are outdated; empty this server and its \
-             --dir, and choose another --name. To take the name back, stop that server and empty only --dir",
+            "the name {id} has passed to the server at {}, which has a later --dir, so the values here may be outdated; \
+             leave this server stopped. To take the name back with these values, stop that server and empty this --dir",
             other.address
         ));
     }
@@ -341,7 +340,7 @@ mod tests {
             ("a:p:1:1 b:p:2:1:stopped", "a:q:1:0:own-dir", "the name a"),
             ("a:p:1:1:replacement", "a:p:2:0:own-dir", "the name a"),
             ("a:p:1:1:replacement:evicted", "a:p:2:0:own-dir", "the name a"),
-            ("a:p:1:1:replacement", "a:p:1:0:own-dir", ""),
+            ("a:p:1:1:replacement", "a:p:1:0:own-dir", "the name a"),
             ("a:p:1:1", "a:p:2:0:replacement", ""),
             ("a:p:1:1:evicted", "a:q:1:0", ""),
             ("a:p:1:1:stopped", "b:p:1:0", "the address"),

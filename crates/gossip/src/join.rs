@@ -25,8 +25,8 @@ const CONTEST_PAUSE: Duration = Duration::from_secs(10);
 /// Largest number of addresses remembered as asked, and of conflicts remembered as reported.
 const CONTESTS_MAX: usize = 16;
 
-/// One rank counts as this much uptime: 34 years.
-const RANK_MS: u64 = 1 << 40;
+/// One rank counts as this much uptime: 50 days.
+const RANK_MS: u64 = 1 << 32;
 
 /// The check whether a process at another address uses this member's id.
 #[derive(Debug)]
@@ -342,7 +342,10 @@ impl Gossip {
 
     fn uptime_ms(&self, now: Duration) -> u64 {
         let uptime = u64::try_from(now.saturating_sub(self.started_at).as_millis()).unwrap_or(u64::MAX);
-        uptime.saturating_add(RANK_MS.saturating_mul(self.id_status.rank.into()))
+        match self.id_status.rank {
+            0 => uptime,
+            rank => u64::from(rank) * RANK_MS + uptime.min(RANK_MS - 1),
+        }
     }
 
     /// Sends a datagram without updates. A contested newcomer must not send updates. At an address that may be vacant,

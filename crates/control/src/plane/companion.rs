@@ -8,7 +8,9 @@ use ringway_gossip::State;
 use ringway_topology::NodeId;
 
 use super::Plane;
-use crate::records::{Announcement, MemberKind, Order, OrderPhase, Record, ServerRecord, WEIGHT_KEY_PREFIX};
+use crate::records::{
+    Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, ServerRecord, WEIGHT_KEY_PREFIX,
+};
 use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE};
 
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
@@ -23,6 +25,8 @@ const OPERATORS_VERSION_STEP: u64 = 1 << 32;
 /// What a companion tells its plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CompanionCommand {
+    /// The [turn](Announcement::name_turn) of this companion's directory, which decides between two processes with its name.
+    Rank(u32),
     /// This companion is the first seed. It founds the group unless it meets a ready member in time.
     Found,
     /// The server is about to start at an address that [lists lack](servers::needs_claim). It gets the address, and no
@@ -89,7 +93,14 @@ impl Plane {
                 self.gate.found_group(now);
                 self.is_gate_stale = true;
             }
-            CompanionCommand::Claim(server) => self.take_address(now, server, true),
+            CompanionCommand::Rank(name_turn) => self.gossip.set_rank(name_turn),
+            CompanionCommand::Claim(server) => {
+                // A replacement that never passes its check must not lock the former machine out.
+                let known = self.directory.servers().find(|known| known.server.id == server.id);
+                let name_turn =
+                    known.map_or(server.name_turn, |known| known.server.name_turn.min(server.name_turn));
+                self.take_address(now, Announcement { name_turn, ..server }, true);
+            }
             CompanionCommand::Announce(server) => self.take_address(now, server, false),
             CompanionCommand::Leave => {
                 self.companion.is_leaving = true;
@@ -126,7 +137,6 @@ impl Plane {
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
         if self.readiness.is_ready() {
-            self.gossip.set_rank(server.name_turn);
             let turns = self.directory.servers().filter(|other| other.server.address == server.address);
             let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
             self.publish_server(now, ServerRecord { server, address_turn, is_stopped });
@@ -134,9 +144,21 @@ impl Plane {
     }
 
     fn publish_server(&mut self, now: Duration, record: ServerRecord) {
+        // No record of a replaced machine may override that of its replacement, however late it was written.
+        let first_version = u64::from(record.server.name_turn) << 32;
+        let known_version = self.gossip.record(&record.key()).map(|known| known.version);
+        let update =
+            self.own_records.publish_from(first_version, record.key(), record.encode(), known_version);
         // `gossip_record` reports a refusal.
-        let _ = self.publish_record(now, record.key(), record.encode());
+        let _ = self.gossip_record(now, update);
         (self.companion.record, self.companion.is_stale) = (Some(record), true);
+    }
+
+    /// Whether a stored record is the drain of this companion's last `--leave`. If the group has not heard of that drain,
+    /// a start must not spread it.
+    pub(super) fn is_own_leave(&self, key: &str, value: &[u8]) -> bool {
+        key.strip_prefix(ORDER_KEY_PREFIX) == Some(&*self.identity.id)
+            && Order::decode(value).is_ok_and(|order| order.by == BY_LEAVE)
     }
 
     /// Stops this companion if its server was replaced while it was cut off. This must happen before it reasserts its

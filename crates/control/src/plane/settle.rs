@@ -186,7 +186,7 @@ impl Plane {
                 self.restore_address(&key, &value);
                 continue;
             }
-            if !is_lasting(&key) {
+            if !is_lasting(&key) || self.is_own_leave(&key, &value) {
                 continue;
             }
             self.own_records.observe(&key, version, &value);

@@ -29,15 +29,15 @@ pub struct Announcement {
     pub weight: Weight,
     /// The others evict the server after its companion has been absent for this long, in whole seconds.
     pub evict_after: Option<Duration>,
-    /// Counts the directories that have had this name. The latest one keeps it.
+    /// Orders the directories that have had this name. The latest one keeps it.
     pub name_turn: u32,
 }
 
 impl Announcement {
-    /// Whether another machine has taken this server's name later. Its values are then the valid ones.
+    /// Whether another directory has taken this server's name later. Its values are then the valid ones.
     #[must_use]
     pub fn is_replaced_by(&self, other: &Self) -> bool {
-        other.id == self.id && other.name_turn > self.name_turn && other.address != self.address
+        other.id == self.id && other.name_turn > self.name_turn
     }
 }
 

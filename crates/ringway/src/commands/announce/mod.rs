@@ -18,6 +18,7 @@ use clap::Args;
 use ringway_backends::{CheckConnector, CheckOrder, HealthOptions, HttpProbe, Probe};
 use ringway_control::servers::{self, AnnouncedServer};
 use ringway_control::{Announcement, CompanionCommand, OrderPhase, Readiness};
+use ringway_member::clock::wall_generation;
 use ringway_member::{Fatal, FatalReason, Goodbye, Member};
 use ringway_topology::{ClusterName, NodeId, Weight, ZoneName};
 use tokio::time::{Instant, sleep, timeout};
@@ -144,13 +145,14 @@ struct Companion<'a> {
 impl Companion<'_> {
     /// Joins the group, starts the server and announces it. Returns only when the server has ended.
     async fn serve(&mut self, dir: &StateDir, ready_file: Option<&ReadyFile>) -> Result<ExitStatus, Failure> {
+        self.member.handle().companion(CompanionCommand::Rank(self.server.name_turn)).await;
         self.join().await;
         if dir.is_new() {
             let known = self.member.view().servers.clone().unwrap_or_default();
-            self.server.name_turn = servers::next_name_turn(&known, &self.server.id);
+            let unix_seconds = u32::try_from(wall_generation() / 1_000).unwrap_or(u32::MAX);
+            self.server.name_turn = servers::next_name_turn(&known, &self.server.id, unix_seconds);
         }
         self.check_name_and_address(dir).await?;
-        dir.keep_name(&self.server)?;
         if !self.args.command.is_empty() {
             self.wait_for_free_port().await?;
             self.claim_address().await;
@@ -161,6 +163,8 @@ impl Companion<'_> {
             wait_for_server(server, self.args.check.as_deref()).await;
             let known = member.view().servers.clone().unwrap_or_default();
             servers::admit(&known, server, !dir.is_new()).map_err(Failure::refused)?;
+            dir.keep_name(server)?;
+            member.handle().companion(CompanionCommand::Rank(server.name_turn)).await;
             member.handle().companion(CompanionCommand::Announce(server.clone())).await;
             *is_announced = true;
             let others = known.iter().filter(|it| it.is_listed() && it.id() != &server.id);
@@ -387,7 +391,8 @@ fn failure_of_member(member: &Member) -> impl Future<Output = Failure> + use<> {
     async {
         match fatal.await {
             Fatal::Refused(FatalReason::IdConflict { id, there, .. }) => Failure::refused(format!(
-                "the name {id} belongs to the member that runs at {there}; choose another --name, or stop that one"
+                "the name {id} belongs to the member that runs at {there}; choose another --name, or leave this server \
+                 stopped if that one has replaced it"
             )),
             Fatal::Refused(reason) => Failure::refused(format!(
                 "--join names a member of a storage cluster, and no companion: {reason}"
