@@ -93,7 +93,7 @@ fn worst_figures(burst: Burst, members: usize, seeds: u64) -> [f64; 3] {
         .map(|metric| quantile(&samples[&metric], 1.0).expect("a sample"))
 }
 
-/// Compares the tree with gossip alone, and prints the rows of the table in benches/gossip.md.
+/// Compares the tree with gossip alone, and prints a row for each burst.
 #[expect(clippy::print_stdout, reason = "the long run shows its figures")]
 fn compare_tree_with_gossip(members: usize) {
     for (claims, seeds) in [(1, 3), (512, 1)] {
