@@ -63,6 +63,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
         "cuts" => cuts(),
         "lists" => lists(),
+        "kubernetes" => kubernetes(),
         "key-moves" => key_moves(),
         "redis-servers" => redis_servers(),
         "redis-applications" => redis_applications(),
@@ -116,6 +117,7 @@ fn unknown(problem: &str) -> Result<()> {
          chaos        moves, crashes and pauses of a whole cluster under an audited load, at full scale\n  \
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
+         kubernetes   the Helm chart and a rollout under load, with a real API server; needs micromamba\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
@@ -213,6 +215,26 @@ fn lists() -> Result<()> {
     let (options, outages) =
         (["lists::outages", "--nocapture", "--test-threads", "5"], LIST_OUTAGES.to_string());
     run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_LIST_OUTAGES", &outages)))
+}
+
+/// Runs the end-to-end tests with Helm, and with a real API server and its controllers.
+fn kubernetes() -> Result<()> {
+    tools::test_tools()?;
+    tools::install_missing(&tools::NETWORK)?;
+    for (package, program) in [
+        ("kubernetes-server=1.34", "kube-apiserver"),
+        ("kubernetes-server=1.34", "kube-controller-manager"),
+        ("kubernetes-client=1.34", "kubectl"),
+        ("kubernetes-helm=4", "helm"),
+    ] {
+        let (installed, link) = (tools::conda_program(package, program)?, tools::bin_dir()?.join(program));
+        if !link.exists() {
+            std::os::unix::fs::symlink(installed, link).context(program)?;
+        }
+    }
+    // The whole workspace has the same features as for the other tests, so nothing is compiled again.
+    let selection = [&ALL_PROCESSES[..], &["--workspace"]].concat();
+    run_tests("test", &selection, &["kubernetes::", "--ignored", "--nocapture", "--test-threads", "1"], None)
 }
 
 /// Runs the end-to-end tests of moves under load, with more moves than `cargo xtask test`.

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use crate::run::{self, root, target_dir};
-use crate::tools::{Program, bin_dir, install_missing};
+use crate::tools::{Program, bin_dir, conda_program, install_missing};
 
 /// The packages of conda-forge with the oldest and the newest servers. The ordinary tests use Debian's Redis.
 pub(crate) const OTHER_SERVERS: [&str; 3] = ["redis-server=6.2", "redis-server=8", "valkey-server=9"];
@@ -32,12 +32,8 @@ pub(crate) fn install_server() -> Result<()> {
 
 /// Installs one of [`OTHER_SERVERS`], and returns the path of its program.
 pub(crate) fn install_other_server(package: &str) -> Result<String> {
-    let dir = target_dir().join("tools").join(package.replace('=', "-"));
-    let program = dir.join("bin").join(package.split('=').next().unwrap_or_default());
-    if !program.exists() {
-        run::check("micromamba", &["create", "--yes", "--prefix", &dir.to_string_lossy(), "--channel", "conda-forge", package])
-            .context("this run needs micromamba; `RINGWAY_REDIS_SERVER=PROGRAM cargo test redis::` tests any other server")?;
-    }
+    let program = conda_program(package, package.split('=').next().unwrap_or_default())
+        .context("`RINGWAY_REDIS_SERVER=PROGRAM cargo test redis::` tests any other server")?;
     Ok(program.to_string_lossy().into_owned())
 }
 

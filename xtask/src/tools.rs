@@ -153,6 +153,18 @@ pub(crate) fn nextest() -> Result<()> {
     }
 }
 
+/// Installs a package of conda-forge, such as `redis-server=8`, and returns the path of one of its programs.
+pub(crate) fn conda_program(package: &str, program: &str) -> Result<PathBuf> {
+    let dir = run::target_dir().join("tools").join(package.replace('=', "-"));
+    let program = dir.join("bin").join(program);
+    if !program.exists() {
+        let create =
+            ["create", "--yes", "--prefix", &dir.to_string_lossy(), "--channel", "conda-forge", package];
+        run::check("micromamba", &create).context("this run needs micromamba")?;
+    }
+    Ok(program)
+}
+
 /// Installs everything that the tests call: [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, Redis, a browser,
 /// the proxies whose hash rings ringway can follow, and the programs that check `packaging/`.
 pub(crate) fn test_tools() -> Result<()> {

@@ -1,9 +1,10 @@
-//! The HTTP client for etcd, Consul and the sources of tables.
+//! The HTTP client for etcd, Consul, Kubernetes and the sources of tables.
 //!
-//! Every request to etcd and Consul has its own connection. Requests are rare, and a new connection cannot be stale.
+//! Every request for a list has its own connection. Requests are rare, and a new connection cannot be stale.
 //! [`HttpConnection`] is for frequent requests.
 
 mod connection;
+mod lines;
 mod tls;
 
 use std::fmt;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use crate::reachable::connect;
 
 pub use connection::HttpConnection;
+pub(crate) use lines::Lines;
 pub use tls::ClientTls;
 
 /// Longest time for opening a connection, and for its TLS handshake.
@@ -32,7 +34,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// Longest part of an error page that a message quotes.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// The URL of etcd or Consul: `http://HOST:PORT` or `https://HOST:PORT`.
+/// The URL of etcd, Consul or Kubernetes: `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     has_tls: bool,
@@ -78,6 +80,11 @@ impl Endpoint {
     #[must_use]
     pub fn has_tls(&self) -> bool {
         self.has_tls
+    }
+
+    /// Whether the host is an IPv6 address.
+    pub(crate) fn is_ipv6(&self) -> bool {
+        self.authority.starts_with('[')
     }
 
     /// The endpoint with the name of the program there. Messages then name the program, too.
@@ -153,14 +160,18 @@ impl Endpoint {
                 "{self} responds with {status} and points to `{location}`; write that address in the settings"
             );
         }
-        let response = timeout(BODY_TIMEOUT, read(response, RESPONSE_BYTES_MAX)).await;
-        let body = response.ok().and_then(Result::ok).unwrap_or_default().into_body();
-        format!("{self} responds with {status}: {}", quoted(&body))
+        format!("{self} responds with {status}: {}", quoted(&error_body(response).await))
     }
 }
 
+/// The body of an error response; empty if it cannot be read.
+pub(crate) async fn error_body(response: Response<Incoming>) -> Bytes {
+    let response = timeout(BODY_TIMEOUT, read(response, RESPONSE_BYTES_MAX)).await;
+    response.ok().and_then(Result::ok).unwrap_or_default().into_body()
+}
+
 /// The beginning of a text from another program, for messages.
-fn quoted(text: &[u8]) -> String {
+pub(crate) fn quoted(text: &[u8]) -> String {
     let beginning: String = String::from_utf8_lossy(text).chars().take(QUOTED_CHARS_MAX).collect();
     beginning.trim().escape_debug().to_string()
 }

@@ -220,7 +220,7 @@ pub(crate) fn read_whole(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String>
 }
 
 /// The file's text without a byte order mark, which some editors write.
-fn decode_text(bytes: Vec<u8>) -> Result<String, String> {
+pub(crate) fn decode_text(bytes: Vec<u8>) -> Result<String, String> {
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
         return Err("is UTF-16 text; save it as UTF-8".to_owned());
     }

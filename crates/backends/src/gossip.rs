@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::backends::Backend;
 use ringway_control::servers::{self, AnnouncedServer};
 use ringway_control::{ClusterView, Readiness};
 use ringway_topology::ClusterName;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::list::{BackendAddress, ListedBackend};
+use crate::list::ListedBackend;
 use crate::listing::{Listing, Reading};
 
 /// A proxy that has just started has this long to join the group, before that counts as a fault of the source.
@@ -50,7 +49,7 @@ impl GossipOptions {
             ));
         }
         let own = servers::of_pool(view.servers.as_deref().unwrap_or_default(), self.pool.as_ref())?;
-        Ok(Listing::from(servers::list(&own).into_iter().map(listed).collect::<Vec<_>>()))
+        Ok(Listing::from(servers::list(&own).into_iter().map(ListedBackend::from).collect::<Vec<_>>()))
     }
 }
 
@@ -85,8 +84,4 @@ pub(crate) async fn follow_group(
             return std::future::pending().await;
         }
     }
-}
-
-fn listed(Backend { id, address, host, weight, zone, drain, metadata }: Backend) -> ListedBackend {
-    ListedBackend { id, address: BackendAddress::Ip(address), host, weight, zone, drain, metadata }
 }

@@ -25,6 +25,7 @@
 //! | [`etcd`] | the keys with a prefix, and every change |
 //! | [`consul`] | the instances of a service, and every change |
 //! | [`zookeeper`] | the children of a node, and every change |
+//! | [`kubernetes`] | the EndpointSlices of a Service, and every change |
 //! | [`gossip`] | the records of companions, at every change |
 //!
 //! # Example
@@ -61,6 +62,7 @@ mod endpoint;
 pub mod etcd;
 pub mod file;
 pub mod gossip;
+pub mod kubernetes;
 mod list;
 mod listing;
 mod members;
@@ -83,12 +85,13 @@ pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
 pub use file::{FileEntry, FileOptions, ParseEntries, ParseList, TolerantFileOptions};
 pub use gossip::{GossipOptions, GroupViews};
+pub use kubernetes::{ApiAccess, KubernetesOptions, ServicePort};
 pub use list::{BackendAddress, ListedBackend, ipv4_twins};
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{
     Backend, BackendEvent, BackendStatus, BackendsView, CheckOrder, CheckRules, HOLD_REMOVED_DEFAULT,
-    Observation, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
+    Observation, PodRules, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
 };
 pub use source::Source;
 pub use zookeeper::{Ensemble, ZooKeeperOptions};

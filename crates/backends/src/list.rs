@@ -69,6 +69,12 @@ impl ListedBackend {
     }
 }
 
+impl From<Backend> for ListedBackend {
+    fn from(Backend { id, address, host, weight, zone, drain, metadata }: Backend) -> Self {
+        Self { id, address: BackendAddress::Ip(address), host, weight, zone, drain, metadata }
+    }
+}
+
 /// The address of a backend.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackendAddress {

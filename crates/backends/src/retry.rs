@@ -21,7 +21,12 @@ impl Backoff {
     /// The pause after another failure: a random time between half of a limit and the whole limit. The limit doubles
     /// each time.
     pub(crate) fn pause(&mut self) -> Duration {
-        let limit = PAUSE_MIN.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
+        self.pause_up_to(PAUSE_MAX)
+    }
+
+    /// [`Self::pause`] with another longest pause.
+    pub(crate) fn pause_up_to(&mut self, pause_max: Duration) -> Duration {
+        let limit = PAUSE_MIN.saturating_mul(1 << self.failures.min(16)).min(pause_max);
         self.failures = self.failures.saturating_add(1);
         limit / 2 + random_up_to(limit / 2)
     }

@@ -6,6 +6,7 @@ use ringway_control::backends::Observation;
 use tokio::sync::mpsc;
 
 use crate::gossip::{self, GossipOptions, GroupViews};
+use crate::kubernetes::{self, KubernetesOptions};
 use crate::list::{BackendAddress, ListedBackend};
 use crate::listing::{Listing, Reading};
 use crate::resolve::{self, ListAdditions};
@@ -34,6 +35,8 @@ pub enum Source {
     ZooKeeper(ZooKeeperOptions),
     /// The servers that companions announce in a gossip group.
     Gossip(GossipOptions),
+    /// The pods of a Service in Kubernetes.
+    Kubernetes(KubernetesOptions),
 }
 
 /// The setting that names the source, for messages.
@@ -47,6 +50,7 @@ impl fmt::Display for Source {
             Self::Consul(_) => "backends.consul",
             Self::ZooKeeper(_) => "backends.zookeeper",
             Self::Gossip(_) => "backends.gossip",
+            Self::Kubernetes(_) => "backends.kubernetes",
         })
     }
 }
@@ -74,7 +78,7 @@ impl Source {
     /// Like [`Self::run`], but applies `additions` to every list.
     pub(crate) async fn run_with(self, additions: ListAdditions, observations: mpsc::Sender<Observation>) {
         let resolver = match &self {
-            Self::List(_) | Self::Gossip(_) => ResolverOptions::default(),
+            Self::List(_) | Self::Gossip(_) | Self::Kubernetes(_) => ResolverOptions::default(),
             Self::File(options) => options.resolver.clone(),
             Self::TolerantFile(options) => options.resolver.clone(),
             Self::Dns(options) => options.resolver.clone(),
@@ -101,6 +105,7 @@ impl Source {
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
             Self::Gossip(options) => gossip::follow_group(options, group, readings).await,
+            Self::Kubernetes(options) => kubernetes::follow_service(options, readings).await,
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn as_block(name: &str, value: &Node) -> Option<String> {
         "tls" if text == "true" => return Some("tls: {}".to_owned()),
         "cluster" => format!("name: {value}"),
         "node" | "router" => format!("id: {value}"),
-        "consul" => format!("service: {value}"),
+        "consul" | "kubernetes" => format!("service: {value}"),
         "dns" if text.starts_with('_') => format!("srv: {value}"),
         "access_log" => format!("to: {value}"),
         "hold" => format!("time: {value}"),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, RING_NAME_LABEL, ZONE_OF_BACKENDS};
+use ringway_control::backends::{Backend, POD_IS_GONE, RING_NAME_LABEL, ZONE_OF_BACKENDS};
 use ringway_resp::command::CommandTable;
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{KeyHasher, Map, NodeEntry, NodeId, NodeIndex, Partition};
@@ -154,6 +154,17 @@ impl PartialEq for Commands {
 impl Eq for Commands {}
 
 impl Facts {
+    /// The verdict on a cache's server that has left the list, and keeps its keys for a while.
+    #[must_use]
+    pub fn verdict_of_unlisted(&self) -> Verdict {
+        match self.members.iter().any(Backend::is_ephemeral) {
+            true => {
+                Verdict::Wrong { since: Duration::ZERO, problem: POD_IS_GONE.to_owned(), is_replica: false }
+            }
+            false => Verdict::Usable,
+        }
+    }
+
     /// Whether a map places keys as the record does. The map is computed from `members`, and so follows them a moment later.
     #[must_use]
     pub fn fits(&self, map: &Map) -> bool {

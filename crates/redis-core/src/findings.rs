@@ -312,6 +312,9 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
                 "list it if it belongs to this pool; otherwise commit the list, which leaves it out"
                     .to_owned()
             }
+            _ if watcher.listed.unusable_address().is_some() => {
+                format!("its keys get errors until the pod is ready; see `kubectl describe pod {name}`")
+            }
             TroubleKind::Unreadable => {
                 format!("upgrade this proxy; or delete a damaged record by {DELETE_RECORD}")
             }

@@ -206,7 +206,8 @@ impl Service {
         match facts.servers.get(id) {
             Some(server) => Some(server.verdict.obstacle()?.1.to_owned()),
             // The map follows a commit a moment later.
-            None => facts.stamp.map(|_| "it has left the pool".to_owned()),
+            None if facts.stamp.is_some() => Some("it has left the pool".to_owned()),
+            None => Some(facts.verdict_of_unlisted().obstacle()?.1.to_owned()),
         }
     }
 

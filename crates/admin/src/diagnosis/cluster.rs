@@ -124,6 +124,10 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         return problem(format!("{fault}; {check}{reason}"), &remedy);
     }
     match (node.health.as_str(), failed_check) {
+        ("left", Some(reason)) => problem(
+            format!("{fault}; {reason}"),
+            &format!("if it does not return soon, `kubectl describe pod {}` says why", node.id),
+        ),
         (_, Some(reason)) => problem(
             format!("{fault}; it fails its health check: {reason}"),
             "repair it, or take it out of the list",

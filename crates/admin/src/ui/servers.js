@@ -83,7 +83,7 @@ async function explainToReader(S, text) {
 function serverDialog(S, node) {
   const { id, data, minute } = node, others = S.nodes.filter((n) => n.up && n.takesPart && n !== node).length;
   const { last_check: check } = node, { fails_over: failsOver, unit, name } = S.protocol;
-  const companion = S.backends.companions?.[id], isStopped = companion && node.health === 'left';
+  const companion = S.backends.companions?.[id], isStopped = node.health === 'left';
   const figures = [`Address ${companion?.address ?? data}`, companion ? `companion ${companion.state}` : '',
     node.check_problem ? `${isStopped ? '' : 'health check fails: '}${node.check_problem}` : '',
     check ? `last health check at ${clock(check.at_ms, S.at)}, in ${millis(check.took_ms)}` : '',

@@ -1,4 +1,4 @@
-//! TLS for connections to etcd, Consul and ZooKeeper. The server's certificate is always verified.
+//! TLS for connections to the sources of lists and tables. The server's certificate is always verified.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -7,14 +7,14 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use ringway_client::Incoming;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
-use crate::endpoint::{ClientTls, Endpoint, RESPONSE_BYTES_MAX};
+use crate::endpoint::{ClientTls, Endpoint, Lines};
 
 /// Longest wait for a response. A cluster without a majority answers with an error after 7 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -271,13 +271,7 @@ impl Gateway {
         };
         let create = json!({ "key": key, "range_end": end, "start_revision": revision.to_string() });
         let response = self.send("/v3/watch", &json!({ "create_request": create })).await?;
-        Ok(Watch {
-            gateway: self,
-            body: response.into_body(),
-            unread: Vec::new(),
-            added_keys: 0,
-            is_compacted,
-        })
+        Ok(Watch { gateway: self, lines: Lines::new(response.into_body()), added_keys: 0, is_compacted })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -374,8 +368,7 @@ impl Gateway {
 /// An open watch. Its response has one JSON object per line.
 pub struct Watch<'a> {
     gateway: &'a Gateway,
-    body: Incoming,
-    unread: Vec<u8>,
+    lines: Lines,
     added_keys: isize,
     is_compacted: bool,
 }
@@ -393,25 +386,11 @@ impl Watch<'_> {
             return Ok(WatchMessage::End);
         }
         let endpoint = &self.gateway.endpoint;
-        let deadline = Instant::now() + silence_max;
-        loop {
-            if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.unread.drain(..=end).collect();
-                return self.read(&line);
-            }
-            let frame = match timeout_at(deadline, self.body.frame()).await {
-                Err(_) => return Ok(WatchMessage::Silence),
-                Ok(None) => return Err(format!("{endpoint} ended the watch")),
-                Ok(Some(frame)) => {
-                    frame.map_err(|error| format!("{endpoint}: the watch broke off: {error}"))?
-                }
-            };
-            self.unread.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
-            if self.unread.len() > RESPONSE_BYTES_MAX {
-                return Err(format!(
-                    "{endpoint}: a message of the watch is longer than {RESPONSE_BYTES_MAX} bytes"
-                ));
-            }
+        match timeout(silence_max, self.lines.next()).await {
+            Ok(Ok(Some(line))) => self.read(&line),
+            Ok(Ok(None)) => Err(format!("{endpoint} ended the watch")),
+            Ok(Err(problem)) => Err(format!("{endpoint}: {problem}")),
+            Err(_) => Ok(WatchMessage::Silence),
         }
     }
 

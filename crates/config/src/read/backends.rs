@@ -14,7 +14,7 @@ use ringway_proxy::{FailureLimits, RoutingOptions};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, ProxyRing, Weight};
 
 use super::network::{HOST_AND_PORT_PATTERN, Network, in_brackets};
-use super::{cluster, group, sources};
+use super::{cluster, group, kubernetes, sources};
 use crate::problem::echo;
 use crate::section::{Field, NamedEntry, Section};
 use crate::settings::BackendSettings;
@@ -29,13 +29,14 @@ const STATUSES_MAX: usize = 64;
 type ReadSource = fn(&Field<'_>) -> Option<Source>;
 
 /// The keys that name a list of backends, and what reads each.
-const SOURCES: [(&str, ReadSource); 7] = [
+const SOURCES: [(&str, ReadSource); 8] = [
     ("list", |field| Some(Source::List(read_list(field)))),
     ("file", sources::file),
     ("dns", sources::dns),
     ("etcd", sources::etcd),
     ("consul", sources::consul),
     ("zookeeper", sources::zookeeper),
+    ("kubernetes", kubernetes::source),
     ("gossip", group::source),
 ];
 
@@ -75,12 +76,15 @@ pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) ->
                 given_sources.get(1).map_or("", |(name, ..)| *name),
                 format!("names {} lists of servers", given_sources.len()),
             )
-            .accepted("one of list, file, dns, etcd, consul, zookeeper or gossip")
+            .accepted("one of list, file, dns, etcd, consul, zookeeper, kubernetes or gossip")
             .because("requests go to the servers of one list")
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
         return None;
     };
-    let source = read(field)?;
+    let mut source = read(field)?;
+    if let Source::Kubernetes(options) = &mut source {
+        options.pods.have_data = routing.ask_former_owner.is_some();
+    }
     if matches!(source, Source::Gossip(_)) {
         group::warn_of_hold_removed(section);
         hold_removed = Duration::ZERO;
@@ -254,8 +258,9 @@ fn check_ring_names(parent: &Section<'_>, place: &str, ring: ProxyRing, settings
         }
     }
     let by_lookup = placed_by_lookup(ring, list).map(|backend| format!("`{}`", backend.id));
-    let from_dns = matches!(settings.source, Source::Dns(_)) && ring != ProxyRing::HaProxy;
-    let placed_by_address = by_lookup.or_else(|| from_dns.then(|| "each server".to_owned()));
+    let has_changing_addresses =
+        matches!(settings.source, Source::Dns(_) | Source::Kubernetes(_)) && ring != ProxyRing::HaProxy;
+    let placed_by_address = by_lookup.or_else(|| has_changing_addresses.then(|| "each server".to_owned()));
     if let (Some(server), None) = (placed_by_address, &settings.ring_name) {
         parent.warn_in(
             place,

@@ -1,4 +1,4 @@
-//! `tls:` of etcd, Consul and ZooKeeper: the certificates for connections to them.
+//! `tls:` of etcd, Consul, Kubernetes and ZooKeeper: the certificates for connections to them.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -12,6 +12,7 @@ mod gossip;
 mod group;
 mod key;
 mod key_of_former_proxy;
+mod kubernetes;
 mod network;
 mod other_proxy;
 mod other_server;

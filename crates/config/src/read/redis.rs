@@ -9,7 +9,7 @@ use ringway_proxy::edge::ADDRESSES_MAX;
 use ringway_redis::{DATABASES, KeyHash, Login, Password, RedisOptions, SLOTS};
 use ringway_topology::{ClusterSettings, NodeId};
 
-use super::{backends, cluster, network};
+use super::{backends, cluster, kubernetes, network};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 
@@ -284,6 +284,9 @@ pub(super) fn fit_pool(
         .accepted(format!("at most {SLOTS}"))
         .because("most partitions would get no key")
         .remedy("write fewer, or `hash: placement` in `redis`");
+    }
+    if let Source::Kubernetes(source) = &mut backends.source {
+        kubernetes::fit_redis(pool, options, source);
     }
     let Source::List(list) = &backends.source else { return };
     if let Some(name) = options.replicas.keys().find(|name| !list.iter().any(|server| server.id == **name)) {

@@ -24,8 +24,8 @@ const SERVERS_MAX: usize = 16;
 /// Largest number of tags of a Consul service.
 const TAGS_MAX: usize = 16;
 
-const URL: &str = "`http://HOST:PORT` or `https://HOST:PORT`";
-const SOURCE_BECAUSE: &str = "the list of servers is read from there";
+pub(super) const URL: &str = "`http://HOST:PORT` or `https://HOST:PORT`";
+pub(super) const SOURCE_BECAUSE: &str = "the list of servers is read from there";
 
 /// Reads the path of a list file. The file contains the same mapping as `list`.
 pub(super) fn file(field: &Field<'_>) -> Option<Source> {

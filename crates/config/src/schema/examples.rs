@@ -27,7 +27,7 @@ impl FileKind {
         let [gossip, others] =
             [gossip, others].map(|rows| rows.into_iter().map(example).collect::<Vec<_>>().join("\n"));
         let list = format!("{LIST}\n{others}{ROUTES}");
-        let lists = [&list, SHORT_LIST, FILE, DNS, ETCD, CONSUL, ZOOKEEPER, GOSSIP];
+        let lists = [&list, SHORT_LIST, FILE, DNS, ETCD, CONSUL, ZOOKEEPER, KUBERNETES, GOSSIP];
         // A pool has the settings of `backends`, too.
         let pools = lists.map(|list| list.replacen("backends:", "pools:\n  any-name:", 1));
         let pools = pools.into_iter().chain(
@@ -196,6 +196,10 @@ backends: { consul:
 const ZOOKEEPER: &str = "\
 backends: { zookeeper:
     { connect: 'a:1', path: /a, user: a,
+      tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } } }";
+const KUBERNETES: &str = "\
+backends: { kubernetes:
+    { service: a, port: a, drain: [a], namespace: a, endpoint: 'https://a:1', token_file: /dev/null,
       tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null } } }";
 const GOSSIP: &str = "backends: { gossip: { seeds: ['a:1'], keyring_file: /dev/null, pool: a } }";
 

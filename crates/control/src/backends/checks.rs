@@ -139,8 +139,10 @@ impl Checks {
             std::mem::take(&mut self.schedule).into_iter().map(|(due, id)| (id, due)).collect();
         for listed @ Backend { id, address, host, .. } in backends {
             let is_stopped = listed.stop_reason().is_some();
-            let is_same =
-                |it: &BackendHealth| (it.address, &it.host, it.is_stopped) == (*address, host, is_stopped);
+            let is_same = |it: &BackendHealth| {
+                let stop_reason = it.problem.as_deref().filter(|_| it.is_stopped);
+                (it.address, &it.host, stop_reason) == (*address, host, listed.stop_reason())
+            };
             let known = previous.remove(id).filter(is_same);
             let due = match &known {
                 Some(_) => schedule.remove(id),

@@ -7,7 +7,7 @@
 //! 2. other backends in use, first those with an unchanged address;
 //! 3. new backends;
 //! 4. the previous forms of backends whose entries are unusable. They come last, because an address that the source
-//!    gives to another backend is no longer the same server.
+//!    gives to another backend is no longer the same server. A pod's previous address is never used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -84,7 +84,7 @@ pub fn resolve_conflicts(
         let before = previous.get(&backend.id);
         let has_address = before.is_some_and(|before| before.address == backend.address);
         let has_points = before.is_some_and(|before| ring_points(ring, before) == ring_points(ring, backend));
-        (!(has_address && has_points), !has_address, before.is_none(), backend.drain)
+        (!backend.owns_address(), !(has_address && has_points), !has_address, before.is_none(), backend.drain)
     });
     let mut unusable = invalid;
     for backend in &servers {
@@ -98,7 +98,8 @@ pub fn resolve_conflicts(
     }
     let mut kept = BTreeSet::new();
     for entry in &mut unusable {
-        let Some(before) = entry.id.as_ref().and_then(|id| previous.get(id)) else { continue };
+        let before = entry.id.as_ref().and_then(|id| previous.get(id));
+        let Some(before) = before.filter(|before| !before.is_ephemeral()) else { continue };
         if chosen.add(before).is_ok() {
             kept.insert(&before.id);
         }
@@ -148,7 +149,7 @@ impl ChosenBackends {
                 first.address
             ));
         }
-        if let Some(first) = self.ids_by_address.get(&address) {
+        if let Some(first) = self.ids_by_address.get(&address).filter(|_| backend.owns_address()) {
             return Err(format!(
                 "{id} has the address {address}, as {first} does; list each server once, with `weight` for a larger \
                  share"
@@ -161,7 +162,7 @@ impl ChosenBackends {
             }
             self.ids_by_ring_name.insert(name, id.clone());
         }
-        self.ids_by_address.insert(address, id.clone());
+        self.ids_by_address.extend(backend.owns_address().then(|| (address, id.clone())));
         self.by_id.insert(id, backend.clone());
         Ok(())
     }

@@ -8,7 +8,7 @@ use ringway_topology::placement::RingNameError;
 use ringway_topology::{NodeId, ProxyRing};
 use thiserror::Error;
 
-use super::{Backend, BackendEvent, ring};
+use super::{Backend, BackendEvent, POD_IS_GONE, ring};
 
 /// The maximum number of backends in one list. Every proxy checks all of them, and the placement runs on all of them
 /// after every change.
@@ -76,7 +76,9 @@ impl ListProblem {
             if names.insert(&backend.id, ()).is_some() {
                 return Err(Self::SameName(backend.id.clone()));
             }
-            if let Some(first) = addresses.insert(backend.address, &backend.id) {
+            if backend.owns_address()
+                && let Some(first) = addresses.insert(backend.address, &backend.id)
+            {
                 return Err(Self::SameAddress {
                     first: first.clone(),
                     second: backend.id.clone(),
@@ -152,10 +154,13 @@ impl BackendList {
         let active = self.entries.values().filter(|listed| !listed.backend.drain);
         let ring_names: BTreeSet<String> = active.filter_map(|listed| hashed_name(&listed.backend)).collect();
         for (id, mut entry) in previous {
+            if entry.backend.is_ephemeral() {
+                entry.backend = entry.backend.stopped(POD_IS_GONE);
+            }
             // Remove a missing backend at once if a listed backend has its address or its ring name. Otherwise
             // requests for the missing backend would reach the wrong server, or both would have the same points on
             // the ring.
-            let is_replaced = addresses.contains(&entry.backend.address)
+            let is_replaced = (entry.backend.owns_address() && addresses.contains(&entry.backend.address))
                 || hashed_name(&entry.backend).is_some_and(|name| ring_names.contains(&name));
             if is_replaced {
                 events.push(BackendEvent::Removed { id });

@@ -1,6 +1,6 @@
 //! Ordinary servers as backends: turns a list of servers into a partition map.
 //!
-//! A source is a list in the configuration, a watched file, DNS, etcd or Consul. `ringway-backends` reads it and
+//! A source is a list in the configuration, a watched file, DNS or a registry. `ringway-backends` reads it and
 //! reports every reading as one [`Observation`]. [`BackendPlane`] turns observations into maps, as [`crate::Plane`]
 //! does with gossip, and is driven the same way.
 //!
@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `conflicts` | which entries of a reading are used if some are invalid or contradict each other |
 //! | `list` | which backends are in use: identity by name, delayed removal, unusable lists |
+//! | `pods` | the list for the endpoints of a Kubernetes Service |
 //! | `ring` | the names that another proxy's ring hashes for backends |
 //! | `checks` | health checks: their schedule, and what results mean |
 //! | `plane` | the state machine: placement, maps, events |
@@ -22,6 +23,7 @@ mod conflicts;
 mod fixed_partitions;
 mod list;
 mod plane;
+mod pods;
 mod ring;
 mod view;
 
@@ -35,6 +37,7 @@ pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
+pub use pods::{POD_IS_GONE, PodEndpoint, PodList, PodRules, PodsProblem};
 pub use ring::{RING_NAME_LABEL, check_ring_names};
 pub use view::{BackendStatus, BackendsView, LastCheck};
 

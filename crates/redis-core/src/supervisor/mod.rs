@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, ListProblem, Observation};
+use ringway_control::backends::{Backend, ListProblem, Observation, POD_IS_GONE};
 use ringway_reason::finding::Finding;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -189,7 +189,8 @@ impl Supervisor {
                     Some("every server is drained".to_owned())
                 }
                 Ok(()) if self.settings.is_cluster => {
-                    return (self.cluster.seeds, self.list_problem) = (list, None);
+                    let seeds = list.into_iter().filter(|seed| seed.unusable_address().is_none()).collect();
+                    return (self.cluster.seeds, self.list_problem) = (seeds, None);
                 }
                 Ok(()) => {
                     self.wanted = Layout::new(&self.settings.placement, &self.settings.keys, &list);
@@ -230,6 +231,7 @@ impl Supervisor {
         let recorded = self.keeper.recorded_servers(&self.watchers, &self.listed);
         let (mut before, mut has_news) = (std::mem::take(&mut self.watchers), false);
         let listed = self.listed.iter().map(|listed| (listed, Origin::List));
+        let are_pods = self.listed.iter().any(Backend::is_ephemeral);
         for (server, origin) in listed.chain(recorded.iter().map(|(server, origin)| (server, *origin))) {
             if self.watchers.contains_key(&server.id) {
                 continue;
@@ -242,6 +244,10 @@ impl Supervisor {
             let mut watcher = known.unwrap_or_else(|| Watcher::new(server.clone(), origin));
             if origin == Origin::List && (&watcher.listed, watcher.origin) != (server, origin) {
                 (watcher.listed, watcher.origin, has_news) = (server.clone(), origin, true);
+            }
+            // The address of a pod that only the record names may belong to a foreign pod.
+            if are_pods && origin != Origin::List && watcher.listed.stop_reason() != Some(POD_IS_GONE) {
+                (watcher.listed, has_news) = (watcher.listed.ephemeral().stopped(POD_IS_GONE), true);
             }
             self.watchers.insert(server.id.clone(), watcher);
         }

@@ -132,6 +132,9 @@ impl Supervisor {
         for member in &mut members {
             let watcher = self.watchers.get(&member.id)?;
             (member.address, member.host) = (watcher.endpoint.address, watcher.endpoint.host.clone());
+            if let Some(reason) = watcher.listed.unusable_address() {
+                *member = member.clone().ephemeral().stopped(reason);
+            }
             let count = watcher.report.as_ref().ok().and_then(|report| report.databases);
             databases = databases.into_iter().chain(count).min();
             let former = before.and_then(|facts| facts.servers.get(&member.id));

@@ -140,7 +140,7 @@ impl Watcher {
 
     /// Whether only a record names the server, and may mean a server of another installation.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.origin == Origin::UnconfirmedRecord && !self.has_primary
+        self.origin == Origin::UnconfirmedRecord && !self.has_primary && !self.listed.is_ephemeral()
     }
 
     /// The record that the primary has shown last.
@@ -212,7 +212,9 @@ impl Watcher {
                 None => self.take_inspection(io.now, asked_in, result, settings),
             }
         }
-        let found = if self.origin == Origin::UnconfirmedRecord && settings.sentinels.is_empty() {
+        let found = if let Some(reason) = self.listed.unusable_address() {
+            Some(Err(reason.to_owned()))
+        } else if self.origin == Origin::UnconfirmedRecord && settings.sentinels.is_empty() {
             Some(Err(format!(
                 "only the record names its address {}, and no listed server is at its recorded address, as after the \
                  restore of a backup elsewhere",

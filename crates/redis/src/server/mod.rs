@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ringway_dispatch::Node;
-use ringway_redis_core::{Facts, ServerFacts, Verdict};
+use ringway_redis_core::{Facts, ServerFacts};
 use ringway_resp::keys::DATABASES_MAX;
 use ringway_resp::{Version, write};
 use tokio::time::Instant;
@@ -87,8 +87,8 @@ impl Server {
     pub(crate) fn update(&self, node: Rc<Node>, pool: Option<&Facts>) {
         let target = &mut *self.target.borrow_mut();
         // The map of a cache keeps a server for some time after the list has lost it. Nothing watches the server then.
-        let unwatched = || ServerFacts {
-            verdict: Verdict::Usable,
+        let unwatched = |pool: &Facts| ServerFacts {
+            verdict: pool.verdict_of_unlisted(),
             held_since: None,
             stamp: None,
             address: node.addr,
@@ -100,7 +100,7 @@ impl Server {
             record: None,
         };
         let facts = pool.and_then(|pool| {
-            pool.servers.get(&node.id).cloned().or_else(|| pool.stamp.is_none().then(unwatched))
+            pool.servers.get(&node.id).cloned().or_else(|| pool.stamp.is_none().then(|| unwatched(pool)))
         });
         (target.node, target.facts) = (node, facts);
     }

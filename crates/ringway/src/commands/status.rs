@@ -285,7 +285,7 @@ fn render(status: &Status) -> String {
 
 fn render_cluster(Cluster { members, map, nodes, hot }: &Cluster) -> String {
     let mut out = match &members.backends {
-        Some(backends) => render_servers(members, map) + &render_backends(backends),
+        Some(backends) => render_servers(members, map) + &render_backends(backends, map),
         None => render_nodes(members, map),
     };
     out.extend(map.claims.iter().map(|claims| render_moves(claims, nodes)));
@@ -362,7 +362,7 @@ fn render_nodes(members: &MembersView, map: &MapView) -> String {
 }
 
 /// The source of the backends, and the backends that are missing or fail. Warnings name the problem of the source.
-fn render_backends(backends: &BackendsView) -> String {
+fn render_backends(backends: &BackendsView, map: &MapView) -> String {
     let BackendsView { source, is_former_list, problem, age_seconds, missing, failing, .. } = backends;
     let age = age_seconds
         .filter(|age| *age >= 1.0)
@@ -376,7 +376,9 @@ fn render_backends(backends: &BackendsView) -> String {
         out.push_str(&format!("{id} is missing from the list and keeps its keys for a while\n"));
     }
     for (id, problem) in failing {
-        out.push_str(&format!("{id} fails its health check: {problem}\n"));
+        let is_stopped = map.nodes.iter().any(|node| node.health == "left" && node.id == *id);
+        let state = if is_stopped { "gets no requests" } else { "fails its health check" };
+        out.push_str(&format!("{id} {state}: {problem}\n"));
     }
     out
 }

@@ -190,7 +190,9 @@ impl Pools {
         let is_checked = settings.backends.health.is_some();
         let answer = |view: &ClusterView| {
             let servers = view.backends.as_ref().map_or(&[][..], |list| &list.backends[..]);
-            let has_result = |server: &BackendStatus| !is_checked || server.last_check.is_some();
+            let has_result = |server: &BackendStatus| {
+                !is_checked || server.last_check.is_some() || server.check_problem.is_some()
+            };
             if servers.iter().any(|server| has_result(server) && server.check_problem.is_none()) {
                 return Some(PoolAnswer::Ready);
             }

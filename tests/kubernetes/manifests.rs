@@ -1,20 +1,15 @@
 //! The files in `packaging/` for containers and Kubernetes.
 
-#![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
-
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
+use super::packaging;
 use crate::operating::free_net;
 use crate::support::workload::{assert_all_there, keys, store_all};
 use crate::support::{CLAIMED_PARTITIONS, Client, Process, finish, keyring_file, ringway, run_json};
 
 const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
-
-fn packaging(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging").join(path)
-}
 
 /// Checks a manifest without a cluster.
 fn validate(manifest: &Path) -> Output {

@@ -1,0 +1,160 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use ringway_topology::{ClusterSettings, Health, Map, PartitionCount, Phase};
+
+use super::*;
+use crate::backends::{BackendPlane, BackendPlaneOptions, Observation, resolve_conflicts};
+
+const HOLD: Duration = Duration::from_secs(30);
+
+fn pod(number: u16, host: u16) -> PodEndpoint {
+    let [high, low] = host.to_be_bytes();
+    PodEndpoint {
+        id: format!("p{number}").parse().unwrap(),
+        ip: [10, 0, high, low].into(),
+        port: Some(80),
+        zone: None,
+        is_serving: true,
+        is_terminating: false,
+        slice_version: 1,
+    }
+}
+
+/// Few names and addresses, so that they collide.
+fn any_endpoints() -> impl Strategy<Value = Vec<PodEndpoint>> {
+    let port = prop::option::weighted(0.8, Just(80));
+    let entry = (0..4_u16, 0..5_u16, port, any::<[bool; 2]>(), 0..2_u64).prop_map(
+        |(number, host, port, [is_serving, is_terminating], slice_version)| PodEndpoint {
+            port,
+            is_serving,
+            is_terminating,
+            slice_version,
+            ..pod(number, host)
+        },
+    );
+    vec(entry, 0..6)
+}
+
+/// The way from endpoints to maps, as in a proxy.
+struct Router {
+    list: PodList,
+    plane: BackendPlane,
+    map: Option<Arc<Map>>,
+    now: Duration,
+}
+
+impl Router {
+    fn new(have_data: bool) -> Self {
+        let options = BackendPlaneOptions {
+            settings: ClusterSettings::new("pods".parse().unwrap(), PartitionCount::new(64).unwrap()),
+            id: "proxy".parse().unwrap(),
+            admin: None,
+            version: String::new(),
+            source: String::new(),
+            is_fixed: false,
+            hold_removed: HOLD,
+            checks: None,
+            seed: 1,
+        };
+        let list = PodList::new(PodRules { have_data, ..PodRules::default() }, false);
+        Self { list, plane: BackendPlane::new(options, Duration::ZERO), map: None, now: Duration::ZERO }
+    }
+
+    fn see(&mut self, endpoints: &[PodEndpoint], then_wait: Duration) {
+        let (previous, result) = (self.list.backends().to_vec(), self.list.update(endpoints));
+        if let Ok(usable) = resolve_conflicts(None, &previous, self.list.backends().to_vec(), Vec::new()) {
+            assert_eq!(usable.unusable, []);
+            self.plane.handle_observation(self.now, Observation::Backends(usable.backends));
+        }
+        if let Err(problem) = result {
+            self.plane.handle_observation(self.now, Observation::Failed(format!("{problem:?}")));
+        }
+        self.now += then_wait;
+        self.plane.handle_timeout(self.now);
+        self.map = self.plane.poll_publish().or(self.map.take());
+    }
+
+    fn primaries(&self) -> Vec<NodeId> {
+        let map = self.map.as_ref().unwrap();
+        map.partitions().map(|it| map.node(map.owners(it).primary().unwrap()).unwrap().id.clone()).collect()
+    }
+}
+
+proptest! {
+    #[test]
+    fn map_has_a_live_backend_only_where_a_pod_of_its_name_serves(
+        steps in vec((any_endpoints(), 0..40_u64), 1..8),
+        have_data: bool,
+    ) {
+        let mut router = Router::new(have_data);
+        for (endpoints, seconds) in steps {
+            router.see(&endpoints, Duration::from_secs(seconds));
+            let live: Vec<_> = router.map.iter().flat_map(|map| map.nodes()).filter(|it| it.health != Health::Left).collect();
+            for node in &live {
+                let is_its_pod = |pod: &PodEndpoint| (&pod.id, pod.ip, pod.is_serving) == (&node.id, node.data.ip(), true);
+                prop_assert!(endpoints.iter().any(is_its_pod), "{node:?}");
+            }
+            prop_assert_eq!(live.iter().map(|node| node.data).collect::<BTreeSet<_>>().len(), live.len());
+            prop_assert!(live.is_empty() || live.iter().any(|node| node.phase == Phase::Active), "all are drained");
+        }
+    }
+
+    #[test]
+    fn pods_with_data_keep_their_keys_through_any_changes_within_the_hold(steps in vec(any_endpoints(), 1..8)) {
+        let mut router = Router::new(true);
+        router.see(&[0, 1, 2, 3].map(|number| pod(number, number)), HOLD);
+        let primaries = router.primaries();
+        for endpoints in steps {
+            router.see(&endpoints, if endpoints.is_empty() { HOLD * 100 } else { HOLD / 10 });
+            prop_assert_eq!(&router.primaries(), &primaries);
+        }
+    }
+
+    #[test]
+    fn order_of_the_endpoints_does_not_matter(mut endpoints in any_endpoints()) {
+        let list = |endpoints: &[PodEndpoint]| {
+            let mut list = PodList::new(PodRules::default(), false);
+            (list.update(endpoints), list.backends)
+        };
+        let first = list(&endpoints);
+        endpoints.reverse();
+        prop_assert_eq!(list(&endpoints), first);
+    }
+}
+
+#[test]
+fn address_of_a_terminating_pod_belongs_to_the_new_pod_even_before_that_is_ready() {
+    let mut list = PodList::new(PodRules::default(), false);
+    let old = PodEndpoint { is_terminating: true, ..pod(0, 7) };
+    list.update(&[old, PodEndpoint { is_serving: false, ..pod(1, 7) }]).unwrap();
+    let reasons: Vec<_> = list.backends().iter().filter_map(Backend::stop_reason).collect();
+    assert_eq!(reasons, ["its address has passed to p1", "its pod is not ready"]);
+}
+
+#[test]
+fn list_with_too_many_pods_keeps_its_names_and_follows_their_addresses() {
+    let mut list = PodList::new(PodRules::default(), false);
+    list.update(&[pod(0, 0), pod(1, 1)]).unwrap();
+    let crowd: Vec<_> = (1..=5_000).map(|number| pod(number, number + 1)).collect();
+    assert_eq!(list.update(&crowd), Err(PodsProblem::TooMany(5_000)));
+    let states: Vec<_> = list.backends().iter().map(|it| (it.address.ip(), it.stop_reason())).collect();
+    assert_eq!(states, [(pod(0, 0).ip, Some(POD_IS_GONE)), (pod(1, 2).ip, None)]);
+}
+
+#[test]
+fn dual_stack_pod_is_listed_once_and_a_single_family_needs_no_preference() {
+    let both = [pod(0, 1), PodEndpoint { ip: "fd00::1".parse().unwrap(), ..pod(0, 1) }];
+    for (endpoints, prefers_ipv6, is_ipv6) in [
+        (&both[..], false, false),
+        (&both[..], true, true),
+        (&both[..1], true, false),
+        (&both[1..], false, true),
+    ] {
+        let mut list = PodList::new(PodRules::default(), prefers_ipv6);
+        list.update(endpoints).unwrap();
+        assert_eq!(list.backends().iter().map(|it| it.address.is_ipv6()).collect::<Vec<_>>(), [is_ipv6]);
+    }
+}

@@ -1,0 +1,1 @@
+../../../../config/observability/ringway-alerts.yml

@@ -1,0 +1,66 @@
+{{/* ringway's file: `config` with the settings of a pod. A text stays as it is, and only gets further sections. */}}
+{{- define "ringway.config" -}}
+{{- $example := "{ backends: { kubernetes: { service: backend } }, routes: [{ key: { target: true } }] }" }}
+{{- $given := .Values.config | default (fromYaml $example) }}
+{{- $isText := kindIs "string" $given }}
+{{- $config := deepCopy $given }}
+{{- if $isText }}
+  {{- $config = fromYaml $given }}
+  {{- with $config.Error }}{{ fail (print "config is no valid YAML; `ringway check` names the line: " .) }}{{ end }}
+{{- end }}
+{{- $ofPod := .Files.Get "files/pod-settings.yaml" | fromYaml }}
+{{- if not $config.routes }}{{ $ofPod = omit $ofPod "listen" }}{{ end }}
+{{- if $isText }}
+  {{- $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
+  {{- range $section, $settings := $ofPod }}
+    {{- if hasKey $config $section }}
+      {{- range $key, $value := $settings }}
+        {{- if not (hasKey (get $config $section | default dict) $key) }}
+          {{- fail (printf "config is a text with a section `%s`; add `%s: %q` to it" $section $key $value) }}
+        {{- end }}
+      {{- end }}
+    {{- else }}
+      {{- dict $section $settings | toYaml | nindent 0 }}
+    {{- end }}
+  {{- end }}
+{{- else }}
+  {{- mergeOverwrite $ofPod $config | toYaml }}
+{{- end }}
+{{- end }}
+
+{{/* The port of a listener. Takes the name of its setting, and its address or addresses. */}}
+{{- define "ringway.port" -}}
+{{- $address := last . }}
+{{- if kindIs "slice" $address }}{{ $address = first $address }}{{ end }}
+{{- $address = toString $address }}
+{{- if or (regexMatch "^(127\\.|localhost|\\[::1\\])" $address) (not (regexMatch ":[1-9][0-9]*$" $address)) }}
+  {{- fail (printf "config: other pods cannot reach `%s`; write it as \"[::]:PORT\"" (first .)) }}
+{{- end }}
+{{- regexFind "[0-9]+$" $address }}
+{{- end }}
+
+{{/* The ports for clients, by their names, as YAML. */}}
+{{- define "ringway.clientPorts" -}}
+{{- $config := include "ringway.config" . | fromYaml }}
+{{- with dig "listen" "data" "" $config }}
+{{ hasKey $config "tls" | ternary "https" "http" }}: {{ include "ringway.port" (list "listen.data" .) }}
+{{- end }}
+{{- range $name, $pool := $config.pools }}
+  {{- if and (kindIs "map" $pool) (hasKey $pool "redis") }}
+    {{- $port := include "ringway.port" (list (print "pools." $name ".redis.listen") ($pool.redis).listen) }}
+redis-{{ $port }}: {{ $port }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The namespaces whose EndpointSlices the pod's account reads, as a JSON list. */}}
+{{- define "ringway.namespaces" -}}
+{{- $config := include "ringway.config" . | fromYaml }}
+{{- $namespaces := list }}
+{{- range append (values ($config.pools | default dict)) $config.backends }}
+  {{- if and (kindIs "map" .) (kindIs "map" .kubernetes) (not .kubernetes.endpoint) }}
+    {{- $namespaces = append $namespaces (.kubernetes.namespace | default $.Release.Namespace | toString) }}
+  {{- end }}
+{{- end }}
+{{- $namespaces | uniq | sortAlpha | toJson }}
+{{- end }}

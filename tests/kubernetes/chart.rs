@@ -1,0 +1,144 @@
+//! The Helm chart without a cluster.
+
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::fake_api::{FakeApi, PodState};
+use super::{PodProxy, ROUTES, packaging};
+use crate::redis::client::assert_has;
+use crate::support::plain::{Gate, Server, ok};
+use crate::support::{Client, Finally, TIMEOUT, eventually, finish_with, free_port, ringway, wait_for};
+
+/// The time for which kube-proxy and ingress controllers still send new connections to a deleted pod.
+const ENDPOINTS_DELAY: Duration = Duration::from_secs(2);
+
+fn chart_file(name: &str) -> String {
+    fs::read_to_string(packaging("helm/ringway").join(name)).unwrap()
+}
+
+/// The number after a text.
+fn number_after(text: &str, before: &str) -> u64 {
+    text.split_once(before).unwrap().1.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap()
+}
+
+/// Starts a proxy with the chart's settings, and waits for its readiness probe. Returns the probes' URL, too.
+fn start_pod(api: &FakeApi) -> (PodProxy, String) {
+    let [data, admin, probes] = [(); 3].map(|()| free_port());
+    let settings = chart_file("files/pod-settings.yaml")
+        .replace("[::]:8080", &format!("127.0.0.1:{data}\", admin: \"127.0.0.1:{admin}"))
+        .replace("[::]:8083", &format!("127.0.0.1:{probes}"));
+    let patient = "upstream: { total_timeout: 3m, head_timeout: 3m }";
+    let file = format!("{settings}backends: {{ {} }}\n{ROUTES}\n{patient}\n", api.source("service: cache"));
+    let (pod, probes) =
+        (PodProxy::start_as(ringway(), &file, [data, admin]), format!("http://127.0.0.1:{probes}"));
+    eventually("the pod is ready", || (probe(&probes, "readyz") == Some(200)).then_some(()));
+    (pod, probes)
+}
+
+fn probe(probes: &str, path: &str) -> Option<u16> {
+    Client::new().try_send("GET", &format!("{probes}/{path}"), &[], b"").ok().map(|response| response.status)
+}
+
+#[test]
+fn stop_sequence_of_the_chart_fails_no_request() {
+    let (api, gate) = (FakeApi::start(), Gate::default());
+    let slow_requests = gate.clone();
+    let respond = move |head: &str| {
+        if head.starts_with("POST /slow") {
+            slow_requests.wait();
+        }
+        ok("a", "")
+    };
+    let backend = Server::answering("a", ([127, 0, 0, 1], 0).into(), Arc::new(respond));
+    api.set_pod("a", backend.address, PodState::Ready);
+    let [(mut old, probes), (new, _)] = [(); 2].map(|()| start_pod(&api));
+    let (old_url, is_switched, is_over) = (old.url.clone(), AtomicBool::new(false), AtomicBool::new(false));
+    // A Service chooses the pod for each connection. An open connection stays at its pod until either side closes it.
+    let send_requests = |connection: &str| {
+        while !is_over.load(Ordering::SeqCst) {
+            let (client, url) =
+                (Client::new(), if is_switched.load(Ordering::SeqCst) { &new.url } else { &old_url });
+            while !is_over.load(Ordering::SeqCst) {
+                let response = client.send("POST", url, &[("connection", connection)], b"x");
+                assert_eq!(response.status, 200);
+                wait_for(Duration::from_millis(5));
+                if connection == "close" || response.header("connection") == "close" {
+                    break;
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        let _end = Finally(&is_over);
+        scope.spawn(|| send_requests("close"));
+        scope.spawn(|| send_requests("keep-alive"));
+        let slow = scope.spawn(|| Client::new().send("POST", &format!("{old_url}/slow"), &[], b"x").status);
+        eventually("the slow request has arrived", || (gate.waiting() == 1).then_some(()));
+        old.process.signal("TERM");
+        eventually("the readiness probe fails", || (probe(&probes, "readyz") == Some(503)).then_some(()));
+        wait_for(ENDPOINTS_DELAY);
+        is_switched.store(true, Ordering::SeqCst);
+        eventually("the pod refuses connections", || probe(&old_url, "").is_none().then_some(()));
+        assert_eq!(probe(&probes, "livez"), Some(200));
+        gate.open();
+        assert_eq!(slow.join().unwrap(), 200);
+        assert!(old.process.wait().success());
+    });
+}
+
+#[test]
+fn grace_period_of_the_chart_outlasts_the_stop_sequence() {
+    let grace = number_after(&chart_file("values.yaml"), "\nterminationGracePeriodSeconds: ");
+    let accept_grace = number_after(&chart_file("files/pod-settings.yaml"), "accept_grace: ");
+    assert!(grace > accept_grace + ringway_proxy::edge::EdgeOptions::default().drain_time.as_secs());
+}
+
+/// The objects for these values, or Helm's error.
+fn render(values: &str) -> Result<String, String> {
+    let mut helm = Command::new("helm");
+    helm.args(["template", "web", "--namespace=shop", "--values=-"]).arg(packaging("helm/ringway"));
+    let output = finish_with(helm, TIMEOUT, values.as_bytes());
+    let [objects, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(objects) } else { Err(error) }
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn chart_derives_roles_and_ports_from_the_configuration() {
+    let pools = "a: { kubernetes: { service: a } }, b: { kubernetes: { service: b } }, c: ['a:1'], \
+                 d: { kubernetes: { service: d, namespace: data }, redis: { listen: '[::]:6380' } }";
+    let objects = render(&format!("config: {{ pools: {{ {pools} }}, {ROUTES} }}")).unwrap();
+    assert_eq!(["\nkind: Role\n", "ClusterRole"].map(|kind| objects.matches(kind).count()), [2, 0]);
+    assert_has(&objects, "targetPort: redis-6380");
+
+    let objects =
+        render(&format!("config: |\n  backends: {{ list: {{ a: 'a:1' }} }} # {{{{ kept\n  {ROUTES}\n"))
+            .unwrap();
+    for part in ["# {{ kept", "accept_grace: 10s", "automountServiceAccountToken: false"] {
+        assert_has(&objects, part);
+    }
+    assert!(!objects.contains("kind: Role"));
+
+    let objects =
+        render("{ serviceMonitor: &on { enabled: true }, prometheusRule: *on, dashboard: *on }").unwrap();
+    for part in ["kind: ServiceMonitor", "alert: RingwayRequestsFail", "\"panels\""] {
+        assert_has(&objects, part);
+    }
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn chart_refuses_values_that_cannot_work() {
+    for (values, cause) in [
+        ("replicas: 3", "replicas"),
+        ("config: { backends: { kubernetes: { service: a } } }", "neither `routes` nor a Redis pool"),
+        ("config: { listen: { data: '127.0.0.1:8080' } }", "cannot reach `listen.data`"),
+        ("config: 'edge: { workers: 2 }'", "add `accept_grace"),
+        ("config: 'a: ['", "no valid YAML"),
+    ] {
+        assert_has(&render(values).unwrap_err(), cause);
+    }
+}

@@ -1,0 +1,75 @@
+//! Redis servers as pods.
+
+use super::fake_api::FakeApi;
+use super::fake_api::PodState::{Ready, Terminating};
+use crate::redis::client::assert_has;
+use crate::redis::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, key_on, three_servers};
+use crate::support::eventually;
+
+const KEYS: usize = 300;
+
+fn three_pods() -> (FakeApi, [RedisServer; 3]) {
+    let (api, pods) = (FakeApi::start(), three_servers());
+    ["r0", "r1", "r2"].iter().zip(&pods).for_each(|(name, pod)| api.set_pod(name, pod.address, Ready));
+    (api, pods)
+}
+
+fn config(api: &FakeApi, drained: &str, is_cache: bool, more: &str) -> String {
+    let source = api.source(&format!("service: cache, drain: [{drained}]"));
+    let hold = if is_cache { "hold_removed: 1h" } else { "" };
+    let pool = format!("{source}, redis: {{ listen: '127.0.0.1:0', cache: {is_cache} }}, {hold}");
+    format!("listen: {{ admin: '127.0.0.1:0' }}\npools: {{ main: {{ {pool} }} }}\n{more}\n")
+}
+
+fn wait_for_all_keys(proxy: &RedisProxy) {
+    eventually("all keys are found", || (proxy.client().found(KEYS) == KEYS).then_some(()));
+}
+
+#[test]
+fn gone_redis_pod_gets_no_connection_and_returns_with_its_keys_at_another_address() {
+    for is_cache in [false, true] {
+        let (api, [r0, r1, mut r2]) = three_pods();
+        RedisProxy::start(&config(&api, "", is_cache, PATIENT)).client().fill(KEYS);
+        let start = || RedisProxy::start(&config(&api, "", is_cache, IMPATIENT));
+        let mut proxies = vec![start()];
+        let (write, mut at_old_address) = (format!("SET {} wrong", key_on(&r1)), r1.client());
+        api.set_pod("r0", r0.address, Terminating);
+        api.remove_pod("r1");
+        proxies[0].wait_for_status("its pod is gone");
+        eventually("the proxy has left", || (at_old_address.info("connected_clients") == "1").then_some(()));
+        let connections = at_old_address.info("total_connections_received");
+        // This proxy knows the pod only from the record.
+        proxies.extend((!is_cache).then(start));
+        proxies.iter().for_each(|proxy| assert_has(&proxy.client().call(&write), "its pod is gone"));
+        assert_eq!(at_old_address.info("total_connections_received"), connections, "cache: {is_cache}");
+
+        // r2 gets the address of r1, before r1 is back.
+        let (mut new, mut reused) = (RedisServer::start(), r1);
+        new.restore_from(&reused);
+        reused.restore_from(&r2);
+        r2.process.kill();
+        api.set_pod("r2", reused.address, Ready);
+        let read = format!("EXISTS {}", key_on(&reused));
+        for proxy in &proxies {
+            eventually("r2 serves", || (proxy.client().call(&read) == "1").then_some(()));
+            assert_has(&proxy.client().call(&write), "its pod is gone");
+        }
+        api.set_pod("r1", new.address, Ready);
+        proxies.iter().for_each(wait_for_all_keys);
+    }
+}
+
+#[test]
+fn redis_pods_scale_out_and_in_by_a_commit_with_move() {
+    let ((api, _pods), new) = (three_pods(), RedisServer::start());
+    let proxy = RedisProxy::start(&config(&api, "", false, PATIENT));
+    proxy.client().fill(KEYS);
+    api.set_pod("r3", new.address, Ready);
+    proxy.operate(&["commit", &proxy.offered_digest("r3 is new"), "--move", "--wait"]);
+    assert_ne!(new.client().call("KEYS k*"), "[]");
+    proxy.reload(&config(&api, "r3", false, PATIENT));
+    proxy.operate(&["commit", &proxy.offered_digest("r3 is taken out"), "--move", "--wait"]);
+    api.remove_pod("r3");
+    drop(new);
+    assert_eq!(proxy.client().found(KEYS), KEYS);
+}
