@@ -3,6 +3,8 @@
 use std::fs;
 use std::net::{TcpListener, TcpStream};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::{Companion, Group, assert_has, example, words};
 use crate::support::{Cluster, eventually, free_port, run};
 
@@ -229,6 +231,30 @@ fn hand_over_that_never_ends_fails_the_companion() {
     process.signal("TERM");
     assert_eq!(process.wait().code(), Some(1));
     process.log_with("remaining values are not found");
+}
+
+#[test]
+fn hand_over_that_a_signal_or_the_end_of_the_server_cuts_short_fails_the_companion() {
+    let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
+    let _first = group.cache(1, "web", "");
+    let pid_file = dir.path().join("pid");
+    for (number, cause) in [(2, "another signal has arrived"), (3, "the server has ended")] {
+        let leaving = group.companion(number, "web").with("--leave --handed-over false --leave-timeout 1h");
+        let server = format!("python3 {} s 127.0.0.1:{}", example("backend.py"), leaving.port);
+        let mut leaving = with_script(leaving, &format!("echo $$ > {}; exec {server}", pid_file.display()));
+        leaving.start(&group);
+        let process = leaving.process.as_mut().unwrap();
+        process.signal("TERM");
+        process.log_with("stopping");
+        let pid = if number == 2 {
+            process.id()
+        } else {
+            fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()
+        };
+        kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::TERM).unwrap();
+        assert_eq!(process.wait().code(), Some(1));
+        process.log_with(cause);
+    }
 }
 
 #[test]

@@ -184,15 +184,9 @@ impl Companion<'_> {
             ready_file.map(|file| file.write(&addresses)).transpose()?;
             Ok::<_, Failure>(log_orders(member, &server.id).await)
         };
-        let ended = async {
-            match &mut self.child {
-                Some(child) => child.wait().await,
-                None => pending().await,
-            }
-        };
         let status = tokio::select! {
             never = announce => match never? {},
-            status = ended => status?,
+            status = end_of(&mut self.child) => status?,
         };
         match self.is_announced {
             true => tracing::error!(%status, "the server has ended; it keeps its keys"),
@@ -284,18 +278,26 @@ impl Companion<'_> {
         service_manager::stopping(
             2 * grace + stop_timeout + if leave { leave_timeout } else { Duration::ZERO },
         );
-        let mut code = ExitCode::SUCCESS;
+        let (mut code, mut child) = (ExitCode::SUCCESS, self.child.take());
         if is_planned && leave {
-            tokio::select! {
-                of_leave = self.leave() => code = of_leave,
-                _ = signals.next() => {}
+            let hand_over = tokio::select! {
+                result = self.leave() => result,
+                _ = end_of(&mut child) => Err("the server has ended"),
+                _ = signals.next() => Err("another signal has arrived"),
+            };
+            if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
+                tracing::error!(
+                    cause,
+                    "--handed-over has not succeeded; the server's remaining values are not found until it starts again"
+                );
+                code = ExitCode::FAILURE;
             }
         }
         self.member.handle().companion(CompanionCommand::Stop).await;
         if is_planned {
             let _ = timeout(grace, signals.next()).await;
         }
-        let status = match self.child.take().filter(|_| !matches!(end, Ok(Some(_)))) {
+        let status = match child.filter(|_| !matches!(end, Ok(Some(_)))) {
             Some(child) => child.stop(timeout(stop_timeout, signals.next())).await,
             None => None,
         };
@@ -305,7 +307,7 @@ impl Companion<'_> {
     }
 
     /// Drains the server, and waits until it has handed its values over. Fails if that takes too long.
-    async fn leave(&self) -> ExitCode {
+    async fn leave(&self) -> Result<(), &'static str> {
         self.member.handle().companion(CompanionCommand::Leave).await;
         let deadline = Instant::now() + self.args.leave_timeout;
         sleep(self.args.grace.max(HAND_OVER_INTERVAL)).await;
@@ -314,24 +316,26 @@ impl Companion<'_> {
                 tracing::warn!(
                     "the drain was taken back, or no other server is left: this one keeps its keys"
                 );
-                return ExitCode::SUCCESS;
+                return Ok(());
             }
-            let Some(command) = &self.args.handed_over else { return ExitCode::SUCCESS };
+            let Some(command) = &self.args.handed_over else { return Ok(()) };
             match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
                 Ok(true) => {
                     tracing::info!("the server has handed its values over");
-                    return ExitCode::SUCCESS;
+                    return Ok(());
                 }
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
-                _ => {
-                    tracing::error!(
-                        "--handed-over has not succeeded within --leave-timeout; the server's remaining values are not \
-                         found until it starts again"
-                    );
-                    return ExitCode::FAILURE;
-                }
+                _ => return Err("--leave-timeout has passed"),
             }
         }
+    }
+}
+
+/// Waits for the end of the server, if it is a child.
+async fn end_of(child: &mut Option<Child>) -> std::io::Result<ExitStatus> {
+    match child {
+        Some(child) => child.wait().await,
+        None => pending().await,
     }
 }
 
