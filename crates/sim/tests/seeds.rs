@@ -85,12 +85,6 @@ fn scenario(name: &str) -> Scenario {
     named(name).unwrap_or_else(|near| panic!("there is no scenario {name}; the nearest are {near:?}"))
 }
 
-/// In this schedule, each side of a split network evicts all servers of the other.
-#[test]
-fn companions_that_have_evicted_each_other_become_one_group_again() {
-    play_seeds(&scenario("announce"), 3_275..3_276).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
 /// In this schedule, a companion on the smaller side of a split still counts a majority when an absence ends.
 #[test]
 fn companion_whose_probes_fail_evicts_no_server() {

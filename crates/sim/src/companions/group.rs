@@ -172,8 +172,7 @@ impl Group {
 
     /// Commits a weight as a proxy does: with the phase that it knows.
     pub(super) fn order_weight(&mut self, proxy: usize, order: Order) {
-        let known = self.members[proxy].plane.as_ref().and_then(|plane| plane.view(self.now).servers);
-        if let Some(server) = known.iter().flatten().find(|server| *server.id() == order.node) {
+        if let Some(server) = self.servers_at(proxy).iter().find(|server| *server.id() == order.node) {
             self.command(proxy, "weight", Command::Order(Order { phase: server.phase(), ..order }));
         }
     }
@@ -181,6 +180,13 @@ impl Group {
     pub(super) fn lose_directory(&mut self, at: usize) {
         self.note("lost directory", at);
         self.members[at].directory.clear();
+    }
+
+    /// Gives the name of a server to a new directory.
+    #[cfg(test)]
+    pub(super) fn replace_machine(&mut self, at: usize) {
+        self.lose_directory(at);
+        self.members[at].server.iter_mut().for_each(|server| server.name_turn += 1);
     }
 
     /// Two servers crash, and one starts again at the address of the other.
@@ -246,11 +252,13 @@ impl Group {
         self.now = self.now.max(end);
     }
 
+    /// The servers that a member knows.
+    pub(super) fn servers_at(&self, at: usize) -> Vec<servers::AnnouncedServer> {
+        self.members[at].plane.as_ref().and_then(|plane| plane.view(self.now).servers).unwrap_or_default()
+    }
+
     pub(super) fn finish(mut self) -> Report {
-        let view = |member: &Member| {
-            member.plane.as_ref().and_then(|plane| plane.view(self.now).servers).unwrap_or_default()
-        };
-        let views: Vec<_> = self.members[COMPANIONS..].iter().map(view).collect();
+        let views: Vec<_> = (COMPANIONS..MEMBERS).map(|proxy| self.servers_at(proxy)).collect();
         let running: Vec<_> =
             self.members.iter().filter(|it| it.is_announced).filter_map(|it| it.server.as_ref()).collect();
         self.audit.check_end(self.now, &views, &running);

@@ -3,6 +3,8 @@
 
 mod audit;
 mod group;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

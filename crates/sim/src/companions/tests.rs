@@ -1,0 +1,62 @@
+//! Schedules that few random seeds reach.
+
+use super::*;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Plays a schedule in a complete group, and then mends the network. With an odd seed, servers have `--evict-after`.
+fn play(seed: u64, schedule: impl Fn(&mut Group)) {
+    let mut group = Group::new(seed, Trace::default());
+    (0..MEMBERS).for_each(|member| group.start(member));
+    group.run(MINUTE);
+    schedule(&mut group);
+    group.split(0);
+    (0..MEMBERS).for_each(|member| group.start(member));
+    group.run(CONVERGENCE_MAX);
+    assert_eq!(group.finish().violation.map(|violation| violation.what), None, "seed {seed}");
+}
+
+#[test]
+fn smaller_side_of_a_split_evicts_no_server() {
+    play(1, |group| {
+        group.split(0b1100);
+        group.run(10 * MINUTE);
+    });
+}
+
+#[test]
+fn sides_that_have_evicted_each_other_become_one_group_again() {
+    play(0, |group| {
+        group.split(0b0111 | 1 << COMPANIONS);
+        group.run(MINUTE);
+        for companion in 0..COMPANIONS {
+            let (phase, by) = (OrderPhase::Evicted, OPERATOR.to_owned());
+            let order = Order { node: name(companion), store: STORE, phase, weight: None, by };
+            group.audit.is_ordered[companion] = true;
+            group.command(COMPANIONS + usize::from(companion < 3), "order", Command::Order(order));
+        }
+        group.run(20 * MINUTE);
+    });
+}
+
+#[test]
+fn late_records_of_a_replaced_machine_do_not_override_those_of_its_replacement() {
+    play(0, |group| {
+        // Only m3 sees how m2 restarts.
+        group.split(0b1100);
+        for _ in 0..3 {
+            group.stop(2);
+            group.start(2);
+            group.run(MINUTE);
+        }
+        group.crash(2);
+        group.split(0b1000);
+        group.replace_machine(2);
+        group.start(2);
+        group.run(MINUTE);
+        group.crash(2);
+        group.split(0);
+        group.run(2 * MINUTE);
+        assert_eq!(group.servers_at(COMPANIONS)[2].record.server.name_turn, 2);
+    });
+}
