@@ -36,7 +36,7 @@ fn every_yaml_block_of_the_guide_passes_the_check() {
         for block in manual::blocks(&page, "yaml") {
             fs::write(dir.path().join("proxy.yaml"), &block).unwrap();
             let mut check = ringway();
-            check.current_dir(dir.path());
+            check.current_dir(dir.path()).env("CLIENTS_PASSWORD", "a long password");
             if block.starts_with("setup: ") {
                 // A scenario is read whole, but runs no command, and sends one request to a closed port.
                 let load = "load --scenario proxy.yaml --without setup --without at --without preload --duration 1ms";

@@ -137,6 +137,8 @@ fn chart_refuses_values_that_cannot_work() {
         ("config: { backends: { kubernetes: { service: a } } }", "neither `routes` nor a Redis pool"),
         ("config: { listen: { data: '127.0.0.1:8080' } }", "cannot reach `listen.data`"),
         ("config: 'edge: { workers: 2 }'", "add `accept_grace"),
+        ("config: '{\"routes\": [1]}'", "cannot extend it"),
+        ("config: { routes: [1], backends: { kubernetes: { namespace: 20240101 } } }", "in quotes"),
         ("config: 'a: ['", "no valid YAML"),
     ] {
         assert_has(&render(values).unwrap_err(), cause);

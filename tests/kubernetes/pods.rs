@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 
 use serde_json::json;
 
 use super::fake_api::PodState::{Ending, Ready, Starting, Terminating};
 use super::fake_api::{FakeApi, entry, slice};
 use super::{PodProxy, ROUTES};
-use crate::support::plain::Server;
-use crate::support::{Client, eventually, run_ok};
+use crate::support::plain::{Gate, Server, ok};
+use crate::support::{Client, eventually, run, run_ok};
 
 const KEYS: usize = 60;
 const NO_CHECKS: &str = "health: { check: none }";
@@ -59,6 +60,53 @@ fn gone_pod_gets_no_request_although_its_address_responds_and_all_others_are_dow
     drop((a, c));
     proxy.wait_for_status("fail the health checks");
     assert!(!responders(&proxy).contains('b'));
+}
+
+#[test]
+fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
+    for (method, is_reset, expected) in [("GET", true, "a"), ("PUT", true, "502"), ("GET", false, "a")] {
+        let (api, gate, a) = (FakeApi::start(), Gate::default(), Server::start("a"));
+        let at_pod = gate.clone();
+        let respond = move |head: &str| {
+            if head.contains("/k0 ") && at_pod.waiting() == 0 {
+                at_pod.wait();
+                // On a reused connection, this makes the proxy repeat the request.
+                return "no response\r\n\r\n".to_owned();
+            }
+            ok("b", "")
+        };
+        let b = Server::answering("b", ([127, 0, 0, 1], 0).into(), Arc::new(respond));
+        api.set_pod("a", a.address, Starting);
+        api.set_pod("b", b.address, Ready);
+        let backends = format!("backends: {{ {}, hold_removed: 1h }}", api.source("service: cache"));
+        let settings = "edge: { workers: 1 }\nupstream: { total_timeout: 2m, head_timeout: 2m }";
+        let proxy = PodProxy::with_file(&format!("{backends}\n{settings}\n{ROUTES}"));
+        proxy.wait_for_backends("a:stopped b");
+        assert_eq!(Client::new().get(&proxy.url).text(), "b");
+        std::thread::scope(|scope| {
+            let open = scope.spawn(|| proxy.responders(method, 1));
+            eventually("the request is at the pod", || (gate.waiting() == 1).then_some(()));
+            api.set_pod("a", a.address, Ready);
+            api.remove_pod("b");
+            proxy.wait_for_backends("a b:stopped");
+            if is_reset {
+                gate.open();
+            }
+            assert_eq!(open.join().unwrap(), [expected], "{method}");
+        });
+    }
+}
+
+#[test]
+fn pods_are_still_followed_after_a_reload_with_a_wrong_port() {
+    let (api, _pods, proxy) = three_pods("", ROUTES);
+    let path = proxy.dir.path().join("proxy.yaml");
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("port: http", "port: htpp")).unwrap();
+    run(&["reload", "--admin", &proxy.admin]);
+    proxy.wait_for_status("has no port `htpp`");
+    api.remove_pod("b");
+    proxy.wait_for_backends("a b:stopped c");
+    assert_eq!(responders(&proxy), "a c");
 }
 
 #[test]
@@ -193,7 +241,11 @@ fn pools_share_one_watch_which_outlasts_reloads() {
         eventually("the pod responds", || (Client::new().get(&url).text() == pod.name).then_some(()));
         eventually("one watch is open", || (api.state().watches.len() == 1).then_some(()));
     };
+    let readiness = || Client::new().get(&format!("{}/readyz", proxy.admin)).status;
+    proxy.wait_for_status("there is no Service");
+    assert_eq!(readiness(), 503);
     move_to(0, &pods[0]);
+    eventually("one pool with pods makes the proxy ready", || (readiness() == 200).then_some(()));
     move_to(69, &pods[1]);
     proxy.process.log_with("its pod is gone");
 

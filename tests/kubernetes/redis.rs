@@ -73,3 +73,18 @@ fn redis_pods_scale_out_and_in_by_a_commit_with_move() {
     drop(new);
     assert_eq!(proxy.client().found(KEYS), KEYS);
 }
+
+#[test]
+fn later_pods_found_no_second_pool_while_the_first_one_restarts() {
+    let (api, [first, second]) = (FakeApi::start(), [(); 2].map(|()| RedisServer::start()));
+    api.set_pod("redis-0", first.address, Ready);
+    let early = RedisProxy::start(&config(&api, "", false, PATIENT));
+    early.client().fill(KEYS);
+    api.set_pod("redis-1", second.address, Ready);
+    api.remove_pod("redis-0");
+    early.wait_for_status("redis-0 has no pod, and keeps its keys");
+    let late = RedisProxy::start_unready(&config(&api, "", false, PATIENT));
+    late.wait_for_status("redis-0, which may have one, is not listed");
+    api.set_pod("redis-0", first.address, Ready);
+    [early, late].iter().for_each(wait_for_all_keys);
+}

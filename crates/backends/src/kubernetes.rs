@@ -12,7 +12,7 @@ mod api;
 mod informer;
 mod slices;
 
-use ringway_control::backends::{BACKENDS_MAX, PodList, PodRules, PodsProblem};
+use ringway_control::backends::{BACKENDS_MAX, Backend, PodList, PodRules, PodsProblem};
 use tokio::sync::{mpsc, watch};
 
 use self::api::Api;
@@ -36,8 +36,12 @@ pub struct KubernetesOptions {
     pub pods: PodRules,
 }
 
-/// Follows the list until the receiver is dropped.
-pub(crate) async fn follow_service(options: KubernetesOptions, readings: mpsc::Sender<Reading>) {
+/// Follows the list until the receiver is dropped. `previous` is the list before a reload.
+pub(crate) async fn follow_service(
+    options: KubernetesOptions,
+    previous: Vec<Backend>,
+    readings: mpsc::Sender<Reading>,
+) {
     let api = match Api::locate(options.access.clone()).await {
         Ok(api) => api,
         Err(problem) => {
@@ -45,11 +49,12 @@ pub(crate) async fn follow_service(options: KubernetesOptions, readings: mpsc::S
             return std::future::pending().await;
         }
     };
-    let service = FollowedService {
+    let mut service = FollowedService {
         title: format!("`{}` in the namespace `{}`", options.service, api.namespace),
         pods: PodList::new(options.pods, api.endpoint.is_ipv6()),
         port: options.port,
     };
+    service.pods.inherit(previous);
     let informer = Informer::shared(api);
     let states = informer.subscribe(options.service);
     tokio::select! {

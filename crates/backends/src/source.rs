@@ -5,7 +5,7 @@ use std::fmt;
 use ringway_control::backends::Observation;
 use tokio::sync::mpsc;
 
-use crate::gossip::{self, GossipOptions, GroupViews};
+use crate::gossip::{self, GossipOptions};
 use crate::kubernetes::{self, KubernetesOptions};
 use crate::list::{BackendAddress, ListedBackend};
 use crate::listing::{Listing, Reading};
@@ -86,12 +86,13 @@ impl Source {
             Self::Consul(options) => options.resolver.clone(),
             Self::ZooKeeper(options) => options.resolver.clone(),
         };
-        let group = additions.group.clone();
-        resolve::run(resolver, additions, observations, |readings| self.send_readings(group, readings)).await;
+        let shared = additions.clone();
+        resolve::run(resolver, additions, observations, |readings| self.send_readings(shared, readings))
+            .await;
     }
 
     /// Reads the source until the receiver is dropped.
-    async fn send_readings(self, group: Option<GroupViews>, readings: mpsc::Sender<Reading>) {
+    async fn send_readings(self, additions: ListAdditions, readings: mpsc::Sender<Reading>) {
         match self {
             Self::List(backends) => {
                 if readings.send(Ok(Listing::from(backends))).await.is_ok() {
@@ -104,8 +105,10 @@ impl Source {
             Self::Etcd(options) => etcd::follow_prefix(options, readings).await,
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
-            Self::Gossip(options) => gossip::follow_group(options, group, readings).await,
-            Self::Kubernetes(options) => kubernetes::follow_service(options, readings).await,
+            Self::Gossip(options) => gossip::follow_group(options, additions.group, readings).await,
+            Self::Kubernetes(options) => {
+                kubernetes::follow_service(options, additions.last_backends.get(), readings).await
+            }
         }
     }
 }

@@ -29,6 +29,9 @@ const SESSION_CONNECT_PAUSE: Duration = Duration::from_millis(300);
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.
 pub const MAP_WATCH_DELAY: Duration = Duration::from_millis(25);
 
+/// A stopped server has this long to finish a read, before the next owner gets it. Health checks need about as long.
+const STOPPED_SERVER_PATIENCE: Duration = Duration::from_secs(5);
+
 /// Pause between two checks whether the node of an attempt can still be reached.
 const REACH_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -275,7 +278,7 @@ pub fn within_limits<T>(
 /// off: then it neither responds nor closes the connection.
 ///
 /// Returns [`Reason::Superseded`] if the partition has a newer claim. In `derived` ownership it returns
-/// [`Reason::UpstreamTimeout`] if the target is dead.
+/// [`Reason::UpstreamTimeout`] if the target is dead, or has stopped a while ago.
 async fn wait_until_superseded(
     pool: &Pool,
     partition: Partition,
@@ -290,11 +293,20 @@ async fn wait_until_superseded(
             node == Some(Health::Dead) && health == HealthView::Trusted
         }
     };
+    let has_stopped = || {
+        let health = pool.with_map(|map| map.node_by_id(&target.node.id).map(|(_, node)| node.health));
+        pool.is_plain && health == Some(Health::Left)
+    };
     let mut map_changes = pool.map_changes.clone();
     // Must come before the map is read. Otherwise a change in between would be missed.
     map_changes.mark_unchanged();
     while !(pool.with_map_and_health(|map, _, health| is_lost(map, health)) && upload.can_repeat()) {
-        if map_changes.changed().await.is_err() {
+        if has_stopped() {
+            tokio::time::sleep(STOPPED_SERVER_PATIENCE).await;
+            if has_stopped() && upload.can_repeat() {
+                break;
+            }
+        } else if map_changes.changed().await.is_err() {
             // The publisher of maps has ended, so only the timers can end the wait.
             std::future::pending::<()>().await;
         }

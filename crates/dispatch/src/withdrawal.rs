@@ -1,4 +1,4 @@
-//! When a tunnel, such as a subscription, must end because its node should no longer serve it.
+//! When a waiting request or a tunnel, such as a subscription, must end because its node should no longer serve it.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -63,6 +63,17 @@ impl TunnelNode {
 }
 
 impl Pool {
+    /// Whether an ordinary server has stopped, moved or left the list since it was chosen. A request that has waited must
+    /// then not be sent, because the address may belong to a foreign server.
+    #[cold]
+    #[must_use]
+    pub fn has_withdrawn(&self, node: &Node) -> bool {
+        let is_in_use = |map: &Map| {
+            map.node_by_id(&node.id).is_some_and(|(_, it)| it.data == node.addr && it.health != Health::Left)
+        };
+        self.is_plain && !self.with_map(is_in_use)
+    }
+
     /// Completes when the tunnel to this node must end: requests for the partition go to another node, or the node is
     /// dead and silent. With no partition, the first condition is that the node is no longer listed. `has_received`
     /// becomes `true` when the node sends bytes.

@@ -14,6 +14,9 @@
 //! and that a later change of the list would bring back.
 
 use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
@@ -265,15 +268,17 @@ async fn send(
     };
     let mut response = None;
     let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
-    let forwarding = forward(
-        &core.dispatcher.connections,
-        &target.node,
-        outstanding,
-        attempt_request,
-        &attempt,
-        &mut response,
-    );
-    let result = match tokio::time::timeout_at(until, forwarding).await {
+    let outcome = {
+        let (connections, node) = (&core.dispatcher.connections, &target.node);
+        let mut forwarding =
+            pin!(forward(connections, node, outstanding, attempt_request, &attempt, &mut response));
+        let unless_withdrawn = poll_fn(|cx| match !sent.get() && exchange.routed.pool.has_withdrawn(node) {
+            true => Poll::Ready(ForwardOutcome::NotSent(Reason::NoLiveOwner)),
+            false => forwarding.as_mut().poll(cx),
+        });
+        tokio::time::timeout_at(until, unless_withdrawn).await
+    };
+    let result = match outcome {
         Ok(ForwardOutcome::Answered) => response.ok_or(Reason::Internal),
         Ok(
             ForwardOutcome::NotSent(reason) | ForwardOutcome::Lost(reason) | ForwardOutcome::Stale(reason),

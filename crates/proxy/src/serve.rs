@@ -144,7 +144,9 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
     ) -> impl Future<Output = ControlFlow<Result<(), Reason>, AttemptOutcome>> {
         async move {
             let Self { core, exchange, response } = self;
+            let mut has_waited = false;
             if !exchange.routed.is_safe() && former_owner::is_relevant(exchange) {
+                has_waited = true;
                 match Box::pin(former_owner::prepare_write(core, exchange, target)).await {
                     Ok(()) => {}
                     Err(WriteEnd::Answered(answer)) => {
@@ -185,6 +187,12 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 let door = core.front_door(exchange.facts.route);
                 let mut grace = None;
                 let forwarding = pin!(poll_fn(|cx| {
+                    if std::mem::replace(&mut has_waited, true)
+                        && !sent.get()
+                        && exchange.routed.pool.has_withdrawn(&target.node)
+                    {
+                        return Poll::Ready(ForwardOutcome::NotSent(Reason::NoLiveOwner));
+                    }
                     let outcome = forwarding.as_mut().poll(cx);
                     door.inspect(|door| interim::remove_fields(|name| door.hides(name)));
                     if outcome.is_pending()
@@ -200,6 +208,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                     // connection.
                     Ok(ForwardOutcome::Stale(_)) if !is_repeated && exchange.may_be_repeated() => {
                         is_repeated = true;
+                        sent.set(false);
                     }
                     // The first copy may have been processed, so the client must not read that the request was refused.
                     Ok(ForwardOutcome::NotSent(_)) if is_repeated && !exchange.routed.is_safe() => {
@@ -215,9 +224,10 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             // Ordinary backends get no more copies of a request than `upstream.retries` says.
             exchange.routed.retries += u32::from(is_repeated && exchange.routed.pool.is_plain);
             exchange.facts.response_fault = response_fault.get();
-            let outcome = record_end(core, exchange, target, sent.get(), result, response);
+            let was_sent = sent.get() || is_repeated;
+            let outcome = record_end(core, exchange, target, was_sent, result, response);
             if outcome != AttemptOutcome::Answered {
-                exchange.facts.was_sent |= sent.get();
+                exchange.facts.was_sent |= was_sent;
                 other_server::note_failure(exchange, outcome);
                 return ControlFlow::Continue(outcome);
             }

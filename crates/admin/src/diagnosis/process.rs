@@ -178,6 +178,10 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
                 "stop it when it has handed its values over; `ringway activate {id}` takes the drain back"
             ),
         ),
+        ("leaving", true) if view.backends.iter().any(|list| list.source.ends_with(".kubernetes")) => (
+            format!("{id} is drained: other pods have its keys"),
+            "a deleted pod needs no step; otherwise take its name out of `kubernetes.drain`".to_owned(),
+        ),
         ("leaving", true) => (
             format!("{id} is drained: other servers have its keys"),
             "take `drain: true` out of the list to use the server again".to_owned(),

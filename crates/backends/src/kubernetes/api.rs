@@ -192,14 +192,16 @@ impl Api {
                 "it needs a token; set `token_file`".to_owned()
             }
             (StatusCode::FORBIDDEN, ..) => {
-                let subject = match user.and_then(|user| user.strip_prefix("system:serviceaccount:")) {
+                let account = user.and_then(|user| user.strip_prefix("system:serviceaccount:"));
+                let role = format!("ringway:{}", account.or(user).unwrap_or("proxy"));
+                let subject = match account {
                     Some(account) => format!("serviceaccount={account}"),
                     None => format!("user={}", user.unwrap_or("USER")),
                 };
                 format!(
                     "{} has no permission to list and watch EndpointSlices; grant it this Role: `kubectl -n {namespace} \
-                     create role ringway-endpoints --verb=list,watch --resource=endpointslices.discovery.k8s.io; kubectl \
-                     -n {namespace} create rolebinding ringway-endpoints --role=ringway-endpoints --{subject}`",
+                     create role {role} --verb=list,watch --resource=endpointslices.discovery.k8s.io; kubectl \
+                     -n {namespace} create rolebinding {role} --role={role} --{subject}`",
                     user.unwrap_or("the proxy")
                 )
             }

@@ -111,7 +111,12 @@ impl PodList {
         Self { rules, prefers_ipv6, backends: Vec::new() }
     }
 
-    /// The backends, ascending by name. Empty until an update has succeeded.
+    /// Takes over the pods of the list before a reload, so that they are followed even if no update succeeds.
+    pub fn inherit(&mut self, previous: Vec<Backend>) {
+        self.backends = previous.into_iter().filter(Backend::is_ephemeral).collect();
+    }
+
+    /// The backends, ascending by name.
     #[must_use]
     pub fn backends(&self) -> &[Backend] {
         &self.backends

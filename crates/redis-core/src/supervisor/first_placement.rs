@@ -1,6 +1,6 @@
 //! The first placement, which needs no operator if the settings find the keys that the servers hold already.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringway_control::backends::Backend;
@@ -127,6 +127,7 @@ impl Supervisor {
             || self.keeper.has_mixed_pools
             || is_offered
             || self.unusable_member().is_some()
+            || self.missing_first_pod().is_some()
         {
             return;
         }
@@ -174,6 +175,12 @@ impl Supervisor {
             let remedy = "start it, or correct its address or the login";
             return Some(Finding::problem(Code::NotPlaced, findings::backend(name), fault, remedy));
         }
+        if let Some(pod) = self.missing_first_pod() {
+            let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
+            let fault = format!("no listed pod has a layout, and {pod}, which may have one, is not listed");
+            let remedy = format!("wait for it; if there is no such pod, run `ringway commit {digest}`");
+            return Some(Finding::problem(Code::NotPlaced, Subject::Pool, fault, remedy).with_digest(digest));
+        }
         if let Some(misplaced) = &self.first_placement.misplaced {
             let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
             let commit = self.move_offer(&digest).unwrap_or_else(|obstacle| {
@@ -187,6 +194,18 @@ impl Supervisor {
         }
         let problem = self.first_placement.problem.as_ref()?;
         Some(Finding::problem(Code::NotPlaced, Subject::Pool, problem, "the proxy tries again every second"))
+    }
+
+    /// The pod 0 of a StatefulSet whose other pods are listed. It starts first, so it may have the only record, and the
+    /// others must not found a second pool while it restarts.
+    fn missing_first_pod(&self) -> Option<String> {
+        let pods = || self.listed.iter().filter(|it| it.is_ephemeral()).map(|it| it.id.as_str());
+        // The names of a Deployment's pods end with five characters, and those of addresses have dots.
+        let is_ordinal =
+            |(set, end): &(&str, &str)| !set.contains('.') && end.len() < 5 && end.parse::<u16>().is_ok();
+        let sets: BTreeSet<_> =
+            pods().filter_map(|pod| Some(pod.rsplit_once('-').filter(is_ordinal)?.0)).collect();
+        sets.iter().map(|set| format!("{set}-0")).find(|first| pods().all(|pod| pod != first))
     }
 
     fn unusable_member(&self) -> Option<(&str, &str)> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::backends::Backend;
+use ringway_control::backends::{Backend, POD_IS_GONE};
 use ringway_reason::finding::{Code, Finding, Subject};
 
 use super::{Output, Supervisor};
@@ -293,6 +293,27 @@ impl Supervisor {
     pub(super) fn layout_finding(&self, edition: &Edition) -> Option<Finding> {
         let pool = &self.settings.pool;
         let Some(state) = &edition.record.moving else {
+            let is_gone = |it: &&Watcher| {
+                it.listed.unusable_address() == Some(POD_IS_GONE)
+                    && !self.wanted.servers.contains_key(it.name())
+            };
+            if let Some(pod) = self
+                .watchers
+                .values()
+                .filter(is_gone)
+                .map(Watcher::name)
+                .find(|it| edition.record.has_member(it))
+            {
+                let digest = findings::layout_digest(pool, Some(edition), &self.wanted);
+                let fault = format!("{pod} has no pod, and keeps its keys");
+                let remedy = format!(
+                    "wait for its restart, or raise `replicas` again; only if its data is lost for good, `ringway commit \
+                     {digest}` goes on without those keys"
+                );
+                return Some(
+                    Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest),
+                );
+            }
             return findings::of_layout(
                 pool,
                 edition,

@@ -221,6 +221,14 @@ impl PoolSet for Pools {
         Box::pin(async move { Some(Arc::clone(&self.wake(name).await?.state)) })
     }
 
+    fn awaits_pods(&self, name: &str) -> bool {
+        self.running().get(name).is_some_and(|pool| {
+            let has_pods = pool.settings.iter().any(|it| matches!(it.backends.source, Source::Kubernetes(_)));
+            let has_list = pool.awake.borrow().iter().any(|it| it.backends.readiness().borrow().is_ready());
+            has_pods && !has_list
+        })
+    }
+
     fn awake(&self) -> Vec<(String, Arc<PoolState>)> {
         let state = |(name, pool): (&String, &RunningPool)| {
             Some((name.clone(), Arc::clone(&pool.awake.borrow().as_ref()?.state)))

@@ -11,7 +11,7 @@
 {{- $ofPod := .Files.Get "files/pod-settings.yaml" | fromYaml }}
 {{- if not $config.routes }}{{ $ofPod = omit $ofPod "listen" }}{{ end }}
 {{- if $isText }}
-  {{- $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
+  {{- $text := $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
   {{- range $section, $settings := $ofPod }}
     {{- if hasKey $config $section }}
       {{- range $key, $value := $settings }}
@@ -20,9 +20,14 @@
         {{- end }}
       {{- end }}
     {{- else }}
-      {{- dict $section $settings | toYaml | nindent 0 }}
+      {{- $text = print $text "\n" (dict $section $settings | toYaml) }}
+      {{- if not (hasKey (fromYaml $text) $section) }}
+        {{- $cause := "config is JSON, is indented or ends with `...`, so the chart cannot extend it" }}
+        {{- fail (printf "%s; add these settings to it: %s" $cause (toJson $ofPod)) }}
+      {{- end }}
     {{- end }}
   {{- end }}
+  {{- $text }}
 {{- else }}
   {{- mergeOverwrite $ofPod $config | toYaml }}
 {{- end }}
@@ -47,8 +52,10 @@
 {{- end }}
 {{- range $name, $pool := $config.pools }}
   {{- if and (kindIs "map" $pool) (hasKey $pool "redis") }}
-    {{- $port := include "ringway.port" (list (print "pools." $name ".redis.listen") ($pool.redis).listen) }}
+    {{- range prepend (($pool.redis).cluster_listen | default list) ($pool.redis).listen }}
+      {{- $port := include "ringway.port" (list (print "pools." $name ".redis.listen") .) }}
 redis-{{ $port }}: {{ $port }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -59,7 +66,9 @@ redis-{{ $port }}: {{ $port }}
 {{- $namespaces := list }}
 {{- range append (values ($config.pools | default dict)) $config.backends }}
   {{- if and (kindIs "map" .) (kindIs "map" .kubernetes) (not .kubernetes.endpoint) }}
-    {{- $namespaces = append $namespaces (.kubernetes.namespace | default $.Release.Namespace | toString) }}
+    {{- $namespace := dig "namespace" $.Release.Namespace .kubernetes }}
+    {{- if not (kindIs "string" $namespace) }}{{ fail "config: write `kubernetes.namespace` in quotes" }}{{ end }}
+    {{- $namespaces = append $namespaces $namespace }}
   {{- end }}
 {{- end }}
 {{- $namespaces | uniq | sortAlpha | toJson }}
