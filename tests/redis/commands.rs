@@ -219,6 +219,8 @@ fn commands_that_would_give_wrong_results_are_refused_and_the_connection_stays()
         ("COPY a a DB 1", "is not possible here"),
         ("SET a 2 IFDEQ 0 GET", "-ERR must be exactly 16"),
         ("set a 2 get ex 9 ifdne 00000000000000000", "-ERR must be exactly 16"),
+        ("SET a 2 EX IFEQ GET EX 100 IFDEQ a", "-ERR must be exactly 16"),
+        ("SET a 2 GET\0x IFDEQ\0 a", "-ERR must be exactly 16"),
         ("SWAPDB 0 1", "-ERR 'swapdb' is not possible here"),
         ("MOVE a 1", "is not possible here"),
         ("MONITOR", "is not possible here"),

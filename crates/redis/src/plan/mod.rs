@@ -356,15 +356,18 @@ pub(crate) fn is_impossible_in_cluster(command: &Command) -> bool {
 pub(crate) fn would_get_two_replies(request: Request<'_>) -> bool {
     #[inline(never)]
     fn has_get_and_bad_digest(request: Request<'_>) -> bool {
-        let is_condition = |at| request.has_word(at, "IFDEQ") || request.has_word(at, "IFDNE");
-        let (mut has_get, mut has_bad_digest, mut at) = (false, false, 3);
-        while at < request.word_count() {
-            has_get |= request.has_word(at, "GET");
-            has_bad_digest |= is_condition(at) && request.word(at + 1).len() != 16;
-            // The value of a comparison may look like an option.
-            at += if request.has_word(at, "IFEQ") || request.has_word(at, "IFNE") { 2 } else { 1 };
-        }
-        has_get && has_bad_digest
+        // Any word counts, also the argument of another option. Redis reads an option only up to a NUL.
+        let is_option = |at, option: &[u8]| {
+            request
+                .word(at)
+                .split(|byte| *byte == 0)
+                .next()
+                .is_some_and(|word| word.eq_ignore_ascii_case(option))
+        };
+        let has_bad_digest =
+            |at| (is_option(at, b"IFDEQ") || is_option(at, b"IFDNE")) && request.word(at + 1).len() != 16;
+        let count = request.word_count();
+        (3..count).any(|at| is_option(at, b"GET")) && (3..count - 1).any(has_bad_digest)
     }
     request.word_count() >= 6 && request.has_word(0, "SET") && has_get_and_bad_digest(request)
 }
