@@ -227,6 +227,9 @@ fn doubtful_value_in_the_store_is_copied_and_then_rewritten() {
         ("firm,previous,pool,city\na,south,north\n", "Key,Pool\na,north\n", true),
         ("firm,cell,group\na,west,north\n", "Key,Pool\na,west\n", true),
         ("Key,Pool\ncustomer,db\n", "Key,Pool\ncustomer,db\n", false),
+        ("Key,Pool\na,north\n#c,south\n", "Key,Pool\na,north\n", true),
+        ("Index,firm,pool\n7,a,north\n", "Key,Pool\n7,north\n", true),
+        ("acme db # big\na north\n", "acme,db\na,north\n", false),
         ("Hotel Name;Cell\na;north\n", "Hotel Name,Cell\na,north\n", false),
         ("firm,pool,note\na,north,big\n", "Key,Pool\na,north\n", false),
     ] {

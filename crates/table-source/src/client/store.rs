@@ -98,9 +98,10 @@ impl StoreRows {
         let Some((StoredValue { tag, mut reading, text: before, .. }, pools)) = last else {
             return Ok(WriteOutcome::Conflict);
         };
+        let needs_copy = reading.may_lose_text() && before != write_rows(&reading.rows).as_bytes();
         change_row(&mut reading.rows, key, text);
         let body = reading.rewrite(&pools).map_err(|problem| self.not_rewritten(&problem))?;
-        if reading.may_lose_text() && !before.starts_with(write_rows(&[]).as_bytes()) {
+        if needs_copy {
             self.keep_copy(before, version).await.map_err(|problem| self.not_rewritten(&problem))?;
         }
         let request = Request::put(&self.url.path).header(CONTENT_TYPE, "text/csv; charset=utf-8");

@@ -215,7 +215,7 @@ fn of_first_row(layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
 
 /// `acme,pod` may be a row with a wrong pool.
 fn of_short_header(header: &Header, sample: Sample<'_>) -> Option<Doubt> {
-    let [key, target] = &header.names[..] else { return None };
+    let [key, target] = header.names.split(|name| name.starts_with('#')).next()? else { return None };
     let may_be_pool = !target.to_ascii_lowercase().contains("pool") && !target.contains(['_', ' ']);
     let is_row = header.target == 1 && !is_column_name(key) && may_be_pool && !sample.pools.is_empty();
     is_row.then(|| {
@@ -268,7 +268,9 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     });
     let column = match header.key {
         _ if keys.is_empty() || is_named(&header.key, &["key"]) => return None,
-        key if is_index_name(&header.names[key]) => "a column without a name of its own".to_owned(),
+        key if is_index_name(&header.names[key]) || is_named(&key, &["index"]) => {
+            "a column without a name of its own".to_owned()
+        }
         key if is_serial => format!("`{}`, which has serial numbers", name(key)),
         key if keys.iter().all(|key| sample.pools.contains(key)) => {
             format!("`{}`, which has pools", name(key))
