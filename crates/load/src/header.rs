@@ -24,8 +24,8 @@ const PUBLIC: [&str; 9] = [
     "user-agent",
 ];
 /// Parts of the names of headers and variables with credentials.
-const CREDENTIAL_NAMES: [&str; 8] =
-    ["auth", "cookie", "credential", "key", "pass", "secret", "session", "token"];
+const CREDENTIAL_NAMES: [&str; 9] =
+    ["auth", "cookie", "credential", "key", "pass", "pwd", "secret", "session", "token"];
 /// The words before the credentials in `Authorization` that are long enough to be taken for secrets.
 const SCHEMES: [&str; 4] = ["apikey", "bearer", "digest", "negotiate"];
 /// Longer sequences of letters are more likely tokens than words.
@@ -175,12 +175,14 @@ impl Secrets {
         secrets
     }
 
-    /// Adds the variables that `commands` use, and those with the names of credentials, which a script may print.
+    /// Adds the variables that `commands` or secrets use, and those with the names of credentials. A script may print them.
     pub(crate) fn with_environment<'t>(mut self, commands: impl Iterator<Item = &'t String>) -> Self {
         let used = Vec::from_iter(commands.flat_map(|command| variables_of(command)));
         for (name, value) in std::env::vars_os() {
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-            if names_credential(&name) || used.contains(&&*name) {
+            let is_in_secret =
+                !is_plain_word(&value) && self.texts.iter().any(|secret| secret.contains(&*value));
+            if is_in_secret || names_credential(&name) || used.contains(&&*name) {
                 // `echo $NAME` joins the lines of a value.
                 let lines = value.lines().map(str::trim).filter(|line| line.len() >= SECRET_BYTES_MIN);
                 self.variables.extend(lines.map(|line| (line.to_owned(), format!("${{{name}}}"))));
@@ -204,7 +206,7 @@ impl Secrets {
             word.len() >= SECRET_BYTES_MIN && (!is_plain_word(word) || is_credential && !is_name(word))
         };
         for part in value.split(KEY_PLACEHOLDER) {
-            let words = part.split([' ', ';', ',', '=', ':', '"', '\'']).chain([part]);
+            let words = part.split([' ', ';', ',', '=', ':', '|', '&', '"', '\'']).chain([part]);
             self.texts.extend(words.filter(is_secret).map(str::to_owned));
         }
     }
@@ -269,6 +271,14 @@ mod tests {
             .shown("Bearer hunter22, hunter22, c2VjcmV0, text/plain");
         assert_eq!(hidden, "(hidden), (hidden), (hidden), text/plain");
         assert!(!format!("{target:?}").contains("hunter22"));
+    }
+
+    #[test]
+    fn token_inside_a_header_is_hidden_whatever_sets_it_apart() {
+        for header in ["Authorization: Bearer 12|swordfish", "Cookie: s=swordfish&u=1", "X-Pwd: swordfish"] {
+            let target = "http://h".parse::<Target>().unwrap().with_header(header.parse().unwrap());
+            assert_eq!(Secrets::of([&target].into_iter(), [].iter()).shown("-pswordfish"), "-p(hidden)");
+        }
     }
 
     #[test]
