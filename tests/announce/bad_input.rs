@@ -36,6 +36,7 @@ fn name_address_or_directory_of_another_server_is_refused() {
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let cases = [
         ("--name s1".to_owned(), 5, "the name s1 belongs to the member that runs at"),
+        ("--name s1 --dir s3.state".to_owned(), 5, "delete s3.state/refused-s1"),
         ("--name s2 --pool other".to_owned(), 5, "belongs to a server of the pool `web`"),
         ("--name s2".to_owned(), 5, "which runs without its companion"),
         (format!("--serve {}", first.port), 5, "belongs to the server s1"),
@@ -206,6 +207,21 @@ fn replaced_machine_that_starts_first_after_an_outage_does_not_win_its_name_back
     let proxy = group.proxy("p1", PROXY);
     proxy.wait_for_list("s1 s3");
     assert_eq!(proxy.map()["nodes"][1]["data"], format!("127.0.0.1:{}", replacement.port));
+}
+
+#[test]
+fn replacement_gets_no_request_and_moves_no_key_before_its_first_good_check() {
+    let group = Group::new();
+    let [_seed, mut former] = [1, 3].map(|number| group.cache(number, "web", ""));
+    let proxy = group.proxy("p1", PROXY);
+    let digest = proxy.wait_for_list("s1 s3");
+    former.kill();
+    proxy.wait_for_list("s1 s3:dead");
+    let options = format!("--name s3 --serve {} --weight 4 --zone other", former.port);
+    let mut replacement = with_script(group.companion(4, "web").with(&options), "exec sleep 1000");
+    replacement.spawn(&group);
+    assert_eq!(proxy.wait_for_list("s1 s3:left"), digest);
+    replacement.stop();
 }
 
 #[test]

@@ -243,12 +243,16 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     }
 }
 
-/// Whether a known server returns at an address that is not its own in the lists. Proxies may still send the requests of
-/// another server there, so they must hear of the change before the server listens.
+/// Whether a known server returns at an address that is not its own in the lists, or with a new directory. Proxies may
+/// still send the requests of another server there, so they must hear of the change before the server listens.
 #[must_use]
 pub fn needs_claim(all: &[AnnouncedServer], server: &Announcement) -> bool {
     let own = all.iter().find(|known| known.id() == &server.id);
-    own.is_some_and(|own| own.record.server.address != server.address || own.displaced_by.is_some())
+    own.is_some_and(|AnnouncedServer { record, displaced_by, .. }| {
+        record.server.address != server.address
+            || displaced_by.is_some()
+            || record.server.is_replaced_by(server)
+    })
 }
 
 #[cfg(test)]

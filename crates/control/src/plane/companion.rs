@@ -21,6 +21,8 @@ const COUNT_GAP_MAX: Duration = Duration::from_secs(3);
 /// The versions of operators' orders are multiples of this, and an automatic order adds 1 to the version that it replaces.
 /// So automatic orders never outrank an operator's order that their senders have not seen.
 const OPERATORS_VERSION_STEP: u64 = 1 << 32;
+/// A replacement repeats the order about its name with such a step, which outranks the automatic orders of the former machine.
+const REPLACEMENT_VERSION_STEP: u64 = 1 << 16;
 
 /// What a companion tells its plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,13 +97,20 @@ impl Plane {
             }
             CompanionCommand::Rank(name_turn) => self.gossip.set_rank(name_turn),
             CompanionCommand::Claim(server) => {
-                // A replacement that never passes its check must not lock the former machine out.
-                let known = self.directory.servers().find(|known| known.server.id == server.id);
-                let name_turn =
-                    known.map_or(server.name_turn, |known| known.server.name_turn.min(server.name_turn));
-                self.take_address(now, Announcement { name_turn, ..server }, true);
+                // A replacement that never passes its check must neither move keys nor lock the former machine out.
+                let known = self.known_server(&server.id).unwrap_or(&server).clone();
+                let name_turn = known.name_turn.min(server.name_turn);
+                self.take_address(now, Announcement { address: server.address, name_turn, ..known }, true);
             }
-            CompanionCommand::Announce(server) => self.take_address(now, server, false),
+            CompanionCommand::Announce(server) => {
+                if self.known_server(&server.id).is_some_and(|known| known.is_replaced_by(&server)) {
+                    let order = self.directory.order_by_name(&server.id).cloned();
+                    let order = order
+                        .unwrap_or_else(|| phase_order(server.id.clone(), OrderPhase::Active, BY_RETURN));
+                    self.spread_order_in_steps(now, order.key(), order.encode(), REPLACEMENT_VERSION_STEP);
+                }
+                self.take_address(now, server, false);
+            }
             CompanionCommand::Leave => {
                 self.companion.is_leaving = true;
                 let is_active = self.order_here().is_none_or(|order| order.phase == OrderPhase::Active);
@@ -135,6 +144,10 @@ impl Plane {
         }
     }
 
+    fn known_server(&self, id: &NodeId) -> Option<&Announcement> {
+        self.directory.servers().map(|known| &known.server).find(|known| known.id == *id)
+    }
+
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
         if self.readiness.is_ready() {
             let turns = self.directory.servers().filter(|other| other.server.address == server.address);
@@ -154,11 +167,13 @@ impl Plane {
         (self.companion.record, self.companion.is_stale) = (Some(record), true);
     }
 
-    /// Whether a stored record is the drain of this companion's last `--leave`. If the group has not heard of that drain,
-    /// a start must not spread it.
-    pub(super) fn is_own_leave(&self, key: &str, value: &[u8]) -> bool {
-        key.strip_prefix(ORDER_KEY_PREFIX) == Some(&*self.identity.id)
-            && Order::decode(value).is_ok_and(|order| order.by == BY_LEAVE)
+    /// If a stored record is the drain of this companion's last `--leave`: the order that it has replaced, one version
+    /// below. A start must not spread a drain that the group has not heard of, and must not forget that earlier orders
+    /// have ended.
+    pub(super) fn order_before_own_leave(&self, key: &str, value: &[u8]) -> Option<Vec<u8>> {
+        let is_own = key.strip_prefix(ORDER_KEY_PREFIX) == Some(&*self.identity.id);
+        let leave = is_own.then(|| Order::decode(value))?.ok().filter(|order| order.by == BY_LEAVE)?;
+        Some(phase_order(leave.node, OrderPhase::Active, BY_RETURN).encode())
     }
 
     /// Stops this companion if its server was replaced while it was cut off. This must happen before it reasserts its

@@ -186,9 +186,14 @@ impl Plane {
                 self.restore_address(&key, &value);
                 continue;
             }
-            if !is_lasting(&key) || self.is_own_leave(&key, &value) {
+            if !is_lasting(&key) {
                 continue;
             }
+            let (version, value) = match self.order_before_own_leave(&key, &value) {
+                Some(_) if version <= 1 => continue,
+                Some(order) => (version - 1, order),
+                None => (version, value),
+            };
             self.own_records.observe(&key, version, &value);
             match self.gossip.set_record(now, &key, version, value.clone()) {
                 Ok(()) => self.absorb_record(now, &key, version, &value),

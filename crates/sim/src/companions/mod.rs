@@ -52,12 +52,7 @@ fn inject_fault(group: &mut Group) {
         4 | 5 => group.start(member),
         6 => group.crash(member),
         7 => group.stop(companion),
-        8 => {
-            group.audit.has_left[companion] = true;
-            group.command(companion, "leave", Command::Companion(CompanionCommand::Leave));
-            group.run(Duration::from_secs(1));
-            group.stop(companion);
-        }
+        8 => leave(group, companion),
         9 | 10 => {
             let side = group.rng.below(1 << MEMBERS);
             group.split(side);
@@ -81,12 +76,24 @@ fn inject_fault(group: &mut Group) {
         }
         _ => {
             let phase = [OrderPhase::Active, OrderPhase::Leaving, OrderPhase::Evicted][group.rng.below(3)];
-            let order =
-                Order { node: name(companion), store: STORE, phase, weight: None, by: OPERATOR.to_owned() };
-            group.audit.is_ordered[companion] |= phase != OrderPhase::Active;
-            group.command(COMPANIONS + member % 2, "order", Command::Order(order));
+            order(group, COMPANIONS + member % 2, companion, phase);
         }
     }
+}
+
+/// Stops a companion that has `--leave`.
+fn leave(group: &mut Group, companion: usize) {
+    group.audit.has_left[companion] = true;
+    group.command(companion, "leave", Command::Companion(CompanionCommand::Leave));
+    group.run(Duration::from_secs(1));
+    group.stop(companion);
+}
+
+/// Gives an operator's order at a proxy.
+fn order(group: &mut Group, proxy: usize, companion: usize, phase: OrderPhase) {
+    let order = Order { node: name(companion), store: STORE, phase, weight: None, by: OPERATOR.to_owned() };
+    group.audit.is_ordered[companion] |= phase != OrderPhase::Active;
+    group.command(proxy, "order", Command::Order(order));
 }
 
 /// A member sees a companion stop, and misses its return.

@@ -30,17 +30,14 @@ fn sides_that_have_evicted_each_other_become_one_group_again() {
         group.split(0b0111 | 1 << COMPANIONS);
         group.run(MINUTE);
         for companion in 0..COMPANIONS {
-            let (phase, by) = (OrderPhase::Evicted, OPERATOR.to_owned());
-            let order = Order { node: name(companion), store: STORE, phase, weight: None, by };
-            group.audit.is_ordered[companion] = true;
-            group.command(COMPANIONS + usize::from(companion < 3), "order", Command::Order(order));
+            order(group, COMPANIONS + usize::from(companion < 3), companion, OrderPhase::Evicted);
         }
         group.run(20 * MINUTE);
     });
 }
 
 #[test]
-fn late_records_of_a_replaced_machine_do_not_override_those_of_its_replacement() {
+fn late_records_and_orders_of_a_replaced_machine_do_not_affect_its_replacement() {
     play(0, |group| {
         // Only m3 sees how m2 restarts.
         group.split(0b1100);
@@ -49,7 +46,7 @@ fn late_records_of_a_replaced_machine_do_not_override_those_of_its_replacement()
             group.start(2);
             group.run(MINUTE);
         }
-        group.crash(2);
+        leave(group, 2);
         group.split(0b1000);
         group.replace_machine(2);
         group.start(2);
@@ -57,6 +54,26 @@ fn late_records_of_a_replaced_machine_do_not_override_those_of_its_replacement()
         group.crash(2);
         group.split(0);
         group.run(2 * MINUTE);
-        assert_eq!(group.servers_at(COMPANIONS)[2].record.server.name_turn, 2);
+        let server = &group.servers_at(COMPANIONS)[2];
+        assert_eq!((server.record.server.name_turn, server.phase()), (2, OrderPhase::Active));
     });
+}
+
+#[test]
+fn restart_after_a_leave_revives_no_order_that_has_ended() {
+    for phase in [OrderPhase::Leaving, OrderPhase::Evicted] {
+        play(0, |group| {
+            order(group, COMPANIONS, 2, phase);
+            group.run(MINUTE);
+            group.split(0b100 | 1 << COMPANIONS);
+            order(group, COMPANIONS, 2, OrderPhase::Active);
+            group.run(MINUTE);
+            leave(group, 2);
+            group.crash(COMPANIONS);
+            group.split(0);
+            group.start(2);
+            group.run(2 * MINUTE);
+            assert_eq!(group.servers_at(COMPANIONS + 1)[2].phase(), OrderPhase::Active);
+        });
+    }
 }

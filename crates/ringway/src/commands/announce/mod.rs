@@ -111,11 +111,12 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
         let mut signals = StopSignals::install()?;
         child::outlive_passed_signals()?;
         let dir = StateDir::claim(&args.dir, &args.name).map_err(Failure::bad_input)?;
+        dir.check_refusal()?;
         let ready_file = args.ready_file.as_deref().map(ReadyFile::claim).transpose()?;
         let (options, server) = setup::member_options(&args, pool, &dir).await.map_err(Failure::bad_input)?;
         let member = Member::start(options).await.context("--listen and --dir")?;
         let mut companion = Companion { args: &args, server, member, child: None, is_announced: false };
-        let (readiness, failure) = (companion.member.readiness(), failure_of_member(&companion.member));
+        let (readiness, failure) = (companion.member.readiness(), failure_of_member(&companion.member, &dir));
         let end = tokio::select! {
             end = companion.serve(&dir, ready_file.as_ref()) => end.map(Some),
             error = failure => Err(error),
@@ -234,7 +235,7 @@ impl Companion<'_> {
             it.id() == &self.server.id && it.record.server.address != self.server.address && is_running
         };
         match known.iter().find(is_namesake).filter(|_| dir.is_new()).map(|it| &it.record.server) {
-            Some(other) if check(other, None).await.is_ok() => Err(Failure::refused(format!(
+            Some(other) if check(other, None).await.is_ok() => Err(dir.refuse_name(format!(
                 "the name {} belongs to the server at {}, which runs without its companion; choose another --name, or stop \
                  that server",
                 other.id, other.address
@@ -261,7 +262,7 @@ impl Companion<'_> {
     /// Keeps the requests of the address's former server away from this one.
     async fn claim_address(&self) {
         if servers::needs_claim(self.member.view().servers.as_deref().unwrap_or_default(), &self.server) {
-            tracing::info!(address = %self.server.address, "the address is new; the server starts after --grace");
+            tracing::info!(address = %self.server.address, "the address or --dir is new; the server starts after --grace");
             self.member.handle().companion(CompanionCommand::Claim(self.server.clone())).await;
             sleep(self.args.grace).await;
         }
@@ -283,6 +284,7 @@ impl Companion<'_> {
             let hand_over = tokio::select! {
                 result = self.leave() => result,
                 _ = end_of(&mut child) => Err("the server has ended"),
+                _ = self.member.fatal() => Err("this companion has failed or was replaced"),
                 _ = signals.next() => Err("another signal has arrived"),
             };
             if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
@@ -390,11 +392,11 @@ fn own_phase(member: &Member, id: &NodeId) -> OrderPhase {
         .map_or(OrderPhase::Active, AnnouncedServer::phase)
 }
 
-fn failure_of_member(member: &Member) -> impl Future<Output = Failure> + use<> {
+fn failure_of_member<'d>(member: &Member, dir: &'d StateDir) -> impl Future<Output = Failure> + use<'d> {
     let fatal = member.fatal();
     async {
         match fatal.await {
-            Fatal::Refused(FatalReason::IdConflict { id, there, .. }) => Failure::refused(format!(
+            Fatal::Refused(FatalReason::IdConflict { id, there, .. }) => dir.refuse_name(format!(
                 "the name {id} belongs to the member that runs at {there}; choose another --name, or leave this server \
                  stopped if that one has replaced it"
             )),

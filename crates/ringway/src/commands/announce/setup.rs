@@ -18,6 +18,7 @@ use ringway_topology::{ClusterName, NodeId, Weight};
 
 use super::AnnounceArgs;
 use crate::commands::addresses;
+use crate::exit::Failure;
 use crate::process::VERSION;
 
 const GOSSIP_PORT: u16 = 7946;
@@ -38,6 +39,8 @@ pub(super) struct StateDir {
     name_file: File,
     /// `None` if no server was announced from this directory.
     name_turn: Option<u32>,
+    /// Exists if this directory has asked for the name of a running server.
+    refusal_file: PathBuf,
 }
 
 impl StateDir {
@@ -72,11 +75,37 @@ impl StateDir {
                 format!("the file announced-name in --dir {shown} is damaged; empty the directory")
             })?),
         };
-        Ok(Self { path: path.to_owned(), name_file, name_turn })
+        Ok(Self {
+            path: path.to_owned(),
+            name_file,
+            name_turn,
+            refusal_file: path.join(format!("refused-{name}")),
+        })
     }
 
     pub(super) fn is_new(&self) -> bool {
         self.name_turn.is_none()
+    }
+
+    /// A new directory remembers that its name is taken. Otherwise a service manager would restart the companion until it
+    /// gets the name during a restart of the right server.
+    pub(super) fn refuse_name(&self, message: String) -> Failure {
+        if self.name_file.metadata().is_ok_and(|file| file.len() == 0)
+            && let Err(error) = File::create(&self.refusal_file)
+        {
+            tracing::warn!(%error, "--dir cannot store this refusal; do not start this companion again");
+        }
+        Failure::refused(message)
+    }
+
+    pub(super) fn check_refusal(&self) -> Result<(), Failure> {
+        if !self.refusal_file.exists() {
+            return Ok(());
+        }
+        Err(Failure::refused(format!(
+            "another server had this name at an earlier start; choose another --name, or delete {} to replace that server",
+            self.refusal_file.display()
+        )))
     }
 
     pub(super) fn keep_name(&self, server: &Announcement) -> anyhow::Result<()> {
