@@ -25,7 +25,12 @@ const WATCH_TIME: Duration = Duration::from_secs(18);
 const SCRAPE_PAUSE: Duration = Duration::from_millis(50);
 
 const EPOCHS: &str = "ringway_map_epochs";
+/// Attempts at the killed node. They go on until the proxy has the new claim.
+const AT_DEAD_NODE: &str = "ringway_upstream_failures_total";
+/// Responses with 421, and those of them that name a newer claim. The others come from a primary that does not serve yet.
 const MISDIRECTED: &str = "ringway_misdirected_total";
+const NEWER_CLAIMS: &str = "ringway_claim_hints_total";
+const HELD_SECONDS: &str = "ringway_hold_duration_seconds_sum";
 const GOSSIP_BYTES: [&str; 2] = [
     "ringway_gossip_events_total{event=\"datagram_bytes_sent\"",
     "ringway_gossip_events_total{event=\"stream_bytes_sent\"",
@@ -36,7 +41,10 @@ pub(crate) fn run(other: Option<&str>) -> Result<()> {
     let other = other.map(|path| Path::new(path).canonicalize().context(path.to_owned())).transpose()?;
     check("cargo", &["build", "--profile", RELEASE, "--locked", "--package", "ringway"])?;
     let this_build = target_dir().join(RELEASE).join("ringway");
-    println!("| build | new epochs | first proxy, s | last proxy, s | misdirected | gossip, kB per proxy |");
+    println!(
+        "| build | new epochs | first proxy, s | last proxy, s | at the dead node | 421 | with a newer claim | \
+         all holds, s | gossip, kB per proxy |"
+    );
     for _ in 0..ROUNDS {
         println!("| this | {} |", measure(&this_build, &this_build)?);
         if let Some(other) = &other {
@@ -66,11 +74,14 @@ fn measure(build: &Path, this_build: &Path) -> Result<String> {
     ensure!(growth(EPOCHS) > 0.0, "no claim has changed: see {}", cluster.dir.display());
     let proxies = PROXIES.len() as f64;
     Ok(format!(
-        "{:.0} | {:.2} | {:.2} | {:.0} | {:.0}",
+        "{:.0} | {:.2} | {:.2} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0}",
         growth(EPOCHS) / proxies,
         times[0].as_secs_f64(),
         times[times.len() - 1].as_secs_f64(),
+        growth(AT_DEAD_NODE),
         growth(MISDIRECTED),
+        growth(NEWER_CLAIMS),
+        growth(HELD_SECONDS),
         GOSSIP_BYTES.map(growth).iter().sum::<f64>() / proxies / 1_000.0
     ))
 }
