@@ -1,5 +1,7 @@
 //! A real API server with its controllers, and without a kubelet or a scheduler.
 
+#![expect(clippy::print_stdout, reason = "the long run reports its figures")]
+
 use std::fs;
 use std::process::Command;
 

@@ -1,5 +1,7 @@
 //! The chart and a StatefulSet at a real API server. The test plays the kubelet.
 
+#![expect(clippy::print_stdout, reason = "the long run reports its figures")]
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
