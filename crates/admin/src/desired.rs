@@ -36,6 +36,11 @@ pub(super) fn order_for<'v>(view: &'v ClusterView, node: &NodeEntry) -> Option<&
     orders.iter().find(|order| order.node == node.id && order.store == node.store)
 }
 
+/// The weight that a new order about a node must repeat. An announced server has a separate order for its weight.
+pub(super) fn weight_to_repeat(view: &ClusterView, node: &NodeEntry) -> Option<Weight> {
+    order_for(view, node).filter(|_| view.servers.is_none())?.weight
+}
+
 /// A node's phase. An order overrides the node's record.
 pub(super) fn phase_of(view: &ClusterView, node: &NodeEntry) -> OrderPhase {
     match (order_for(view, node), node.phase) {

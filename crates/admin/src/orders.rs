@@ -7,7 +7,7 @@ use ringway_topology::{Map, NodeEntry, NodeId, Ownership};
 use serde::{Deserialize, Serialize};
 
 use super::answer::AdminRefusal;
-use super::desired::{is_alive_or_suspect, order_for, phase_of};
+use super::desired::{is_alive_or_suspect, order_for, phase_of, weight_to_repeat};
 use super::routes::{DemoVerb, OrderVerb};
 use super::{AdminSources, announced};
 use crate::plan::parse_name;
@@ -69,7 +69,7 @@ pub(super) async fn order(
         OrderVerb::Evict => target.may_evict()?,
         OrderVerb::Activate => target.may_activate()?,
     };
-    let weight = order_for(&sources.view(), node).and_then(|order| order.weight);
+    let weight = weight_to_repeat(&sources.view(), node);
     let order = Order { node: node.id.clone(), store: node.store, phase, weight, by: by.to_owned() };
     spread_order(sources, map, order, verb.as_str()).await
 }

@@ -16,7 +16,7 @@ use super::AdminSources;
 use super::answer::AdminRefusal;
 use super::api::PartitionsView;
 use super::client::{AdminClient, member_url};
-use super::desired::{self, order_for};
+use super::desired::{self, weight_to_repeat};
 use super::orders::{self, OrderView};
 use crate::plan::{Changes, PartitionSize, PlanInput, PlanRefusal, PlanView, check_weight};
 
@@ -191,7 +191,7 @@ fn orders_of(
     let view = sources.view();
     let order = |id: &NodeId, phase, weight: Option<Weight>| {
         let (_, node) = map.node_by_id(id).ok_or_else(|| outdated_node(id))?;
-        let weight = weight.or_else(|| order_for(&view, node).and_then(|order| order.weight));
+        let weight = weight.or_else(|| weight_to_repeat(&view, node));
         Ok(Order { node: id.clone(), store: node.store, phase, weight, by: by.to_owned() })
     };
     let drains = changes.drain.iter().map(|id| order(id, OrderPhase::Leaving, None));

@@ -131,14 +131,13 @@ impl Plane {
         if !servers::is_group(&self.settings) {
             return self.spread_order(now, order.key(), order.encode());
         }
+        // An order sets a weight or a phase. Its other part would undo a change that this member has not seen.
+        if order.weight.is_some() {
+            return self.spread_order(now, format!("{WEIGHT_KEY_PREFIX}{}", order.node), order.encode());
+        }
         let known = self.order_about(&order.node);
         let is_automatic = known.as_ref().is_some_and(servers::ends_with_return);
-        let (phase, weight) = known.map_or((OrderPhase::Active, None), |known| (known.phase, known.weight));
-        // The unchanged part of an order would undo a change that this member has not seen.
-        if order.weight != weight && order.weight.is_some() {
-            self.spread_order(now, format!("{WEIGHT_KEY_PREFIX}{}", order.node), order.encode());
-        }
-        if order.phase != phase || (is_automatic && order.weight == weight) {
+        if is_automatic || order.phase != known.map_or(OrderPhase::Active, |known| known.phase) {
             let order = phase_order(order.node.clone(), order.phase, &order.by);
             self.spread_order_in_steps(now, order.key(), order.encode(), OPERATORS_VERSION_STEP);
         }

@@ -8,7 +8,7 @@ use ringway_control::plane::{
     DEBOUNCE_MAX_DEFAULT, DEBOUNCE_MIN_DEFAULT, REPLACE_AFTER_DEFAULT, SearchRules,
 };
 use ringway_control::{
-    Announcement, Command, CompanionCommand, MemberKind, Order, Plane, PlaneEvent, PlaneOptions, servers,
+    Announcement, Command, CompanionCommand, MemberKind, Plane, PlaneEvent, PlaneOptions, servers,
 };
 use ringway_gossip::{Config, Identity, Keyring, Via};
 use ringway_topology::{NodeId, Weight};
@@ -168,13 +168,6 @@ impl Group {
         self.command(at, "goodbye", Command::Leave);
         self.run(Duration::from_millis(500));
         self.crash(at);
-    }
-
-    /// Commits a weight as a proxy does: with the phase that it knows.
-    pub(super) fn order_weight(&mut self, proxy: usize, order: Order) {
-        if let Some(server) = self.servers_at(proxy).iter().find(|server| *server.id() == order.node) {
-            self.command(proxy, "weight", Command::Order(Order { phase: server.phase(), ..order }));
-        }
     }
 
     pub(super) fn lose_directory(&mut self, at: usize) {

@@ -70,9 +70,8 @@ fn inject_fault(group: &mut Group) {
         }
         15 => pause_during_restart(group, member, companion),
         16 => {
-            let (weight, by) = (Weight::new(2 + group.rng.below(9) as u32), WEIGHER.to_owned());
-            let order = Order { node: name(companion), store: STORE, phase: OrderPhase::Active, weight, by };
-            group.order_weight(COMPANIONS + member % 2, order);
+            let weight = 2 + group.rng.below(9) as u32;
+            order_weight(group, COMPANIONS + member % 2, companion, weight);
         }
         _ => {
             let phase = [OrderPhase::Active, OrderPhase::Leaving, OrderPhase::Evicted][group.rng.below(3)];
@@ -94,6 +93,15 @@ fn order(group: &mut Group, proxy: usize, companion: usize, phase: OrderPhase) {
     let order = Order { node: name(companion), store: STORE, phase, weight: None, by: OPERATOR.to_owned() };
     group.audit.is_ordered[companion] |= phase != OrderPhase::Active;
     group.command(proxy, "order", Command::Order(order));
+}
+
+/// Commits a weight at a proxy that knows the server.
+fn order_weight(group: &mut Group, proxy: usize, companion: usize, weight: u32) {
+    let (node, weight, by) = (name(companion), Weight::new(weight), WEIGHER.to_owned());
+    if group.servers_at(proxy).iter().any(|server| *server.id() == node) {
+        let order = Order { node, store: STORE, phase: OrderPhase::Active, weight, by };
+        group.command(proxy, "weight", Command::Order(order));
+    }
 }
 
 /// A member sees a companion stop, and misses its return.

@@ -77,3 +77,22 @@ fn restart_after_a_leave_revives_no_order_that_has_ended() {
         });
     }
 }
+
+#[test]
+fn weight_neither_ends_an_automatic_order_nor_makes_it_last() {
+    let absences: [fn(&mut Group, usize); 2] = [leave, Group::crash];
+    for (absence, phase) in absences.into_iter().zip([OrderPhase::Leaving, OrderPhase::Evicted]) {
+        play(u64::from(phase == OrderPhase::Evicted), |group| {
+            absence(group, 2);
+            for weight in [3, 3, 1] {
+                group.run(2 * MINUTE);
+                order_weight(group, COMPANIONS, 2, weight);
+            }
+            group.run(MINUTE);
+            assert_eq!(group.servers_at(COMPANIONS)[2].phase(), phase);
+            group.start(2);
+            group.run(MINUTE);
+            assert_eq!(group.servers_at(COMPANIONS)[2].phase(), OrderPhase::Active);
+        });
+    }
+}
