@@ -40,6 +40,14 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
     assert_all_hold(("redis-moves", run_with_moves), SEEDS_WITH_MOVES, &events);
 }
 
+/// A script invents a refusal just before a demotion; three servers lose their data while a move is paused.
+#[test]
+fn rare_redis_moves_keep_every_invariant() {
+    for seed in [4051, 8664] {
+        assert_eq!(run_with_moves(seed, Trace::Off).violation, None, "seed {seed}");
+    }
+}
+
 fn assert_all_hold((scenario, run): (&str, fn(u64, Trace) -> Outcome), seeds: u64, expected: &[&str]) {
     let (jobs, totals) =
         (std::thread::available_parallelism().map_or(1, usize::from), Mutex::new(BTreeMap::new()));

@@ -64,6 +64,8 @@ pub(super) struct Audit {
     /// When the scripts were last flushed, and when each proxy has first heard of that from each server.
     pub(super) flushed_at: Option<Duration>,
     pub(super) knows_of_flush: BTreeMap<(usize, usize), Duration>,
+    /// Each proxy that has believed an invented refusal, with the host and the process that have sent it.
+    deceived_links: Vec<(usize, usize, u64)>,
     well_since: Option<Duration>,
 }
 
@@ -247,9 +249,14 @@ impl World {
         self.log(|| format!("host {host} executes #{number}"));
         let by = (host, self.hosts[host].server.process, self.shards[host / 2].primary == host);
         let command = &mut self.audit.commands[number];
-        let (is_first, is_refused) =
-            (command.executed_by.replace(by).is_none(), command.result == Some(Result::Refused));
-        self.check(is_first, Invariant::Once, || format!("#{number} takes effect twice"));
+        let (before, is_refused) = (command.executed_by.replace(by), command.result == Some(Result::Refused));
+        // A refusal that a script invents just before its server becomes a replica cannot be told from a true one, so the
+        // commands from there on are repeated. That is harmless only at a deposed primary, whose writes are dropped.
+        let deposed = before.filter(|(former, _, was_primary)| *former != host && !was_primary);
+        let link = deposed.map(|(former, process, _)| (command.proxy, former, process));
+        self.audit.deceived_links.extend(link.filter(|_| command.kind == Kind::Lie));
+        let is_once = before.is_none() || link.is_some_and(|link| self.audit.deceived_links.contains(&link));
+        self.check(is_once, Invariant::Once, || format!("#{number} takes effect twice"));
         self.check(!is_refused, Invariant::Once, || format!("#{number} takes effect after its refusal"));
     }
 

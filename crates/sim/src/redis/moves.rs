@@ -252,7 +252,9 @@ impl World {
     }
 
     pub(super) fn resume_move(&mut self, proxy: usize) {
-        if self.proxies[proxy].findings.iter().any(|finding| finding.code == Code::MovesPaused) {
+        let finds = |code| self.proxies[proxy].findings.iter().any(|finding| finding.code == code);
+        // A server without its data cannot confirm the order, and each attempt delays the commits behind it.
+        if finds(Code::MovesPaused) && !finds(Code::DataLost) {
             let number = self.new_id();
             self.tell(proxy, Input::Pause(number, false));
         }
