@@ -168,6 +168,10 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("tenant,pool,note\na,north,bigb,south,small\n", "more fields than the header"),
         ("acme north # was,south\n", "name of a pool"),
         ("\"\",\"tenant\",\"pool\"\n\"1\",\"a\",\"north\"\n", "skipped as row numbers"),
+        ("index,host,pool\n0,a,north\n1,b,south\n", "skipped as row numbers"),
+        ("| index | host | pool |\n|---|---|---|\n| 0 | a | north |\n", "skipped as row numbers"),
+        ("acme,pod,# big\nglobex,south\n", "read as a header"),
+        ("Index,region,pool\n7,eu,north\n", "without a name"),
         (",tenant,pool\n7,a,north\n3,b,north\n", "without a name"),
         ("id,name,pool\n5,a,north\n6,b,north\n", "serial numbers"),
         ("id,shop,pool\n4,a,north\n1,b,north\n", "not from `shop`"),
@@ -472,7 +476,7 @@ proptest! {
             let text = format!("{mark}{}{mark}{}", first.text, second.text);
             let is_beyond_dialect = rows.iter().any(|(key, _)| (first.is_beyond_dialect)(key));
             // The columns of `sqlite3 -column` have other positions in each export.
-            let has_positions = text.contains("-  -");
+            let has_positions = text.lines().any(|line| line.starts_with("--") && line.contains("-  -"));
             // The store has no list of pools that would refuse a header as a row.
             match rows_with(&text, &pools()) {
                 Ok(read) => prop_assert!(read == rows || (is_beyond_dialect && load(&text).is_err()), "{}", text),

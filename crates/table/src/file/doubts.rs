@@ -250,12 +250,14 @@ fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Opti
 fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let name = |at: usize| shown(header.names[at].as_bytes());
     if let Some(first) = layout.first_row_number {
-        // Ids also begin with 1.
+        // Ids also begin with 1, and a column of shards may be named `index`.
+        let line = sample.lines.iter().find(|line| line.number == header.line)?;
+        let is_named = line.text.trim_start_matches(|c: char| !c.is_alphanumeric()).starts_with("index");
         let cause = format!(
             "the first column is skipped as row numbers, and the keys are read from `{}`",
             name(header.key)
         );
-        return (first == 1).then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
+        return (first == 1 || is_named).then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
     }
     let is_named =
         |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
