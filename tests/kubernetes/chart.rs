@@ -122,6 +122,9 @@ fn chart_derives_roles_and_ports_from_the_configuration() {
     }
     assert!(!objects.contains("kind: Role"));
 
+    let objects = render("{ strategy: { type: Recreate }, podLabels: null, podAnnotations: null }").unwrap();
+    assert!(objects.contains("type: Recreate") && !objects.contains("rollingUpdate"));
+
     let objects =
         render("{ serviceMonitor: &on { enabled: true }, prometheusRule: *on, dashboard: *on }").unwrap();
     for part in ["kind: ServiceMonitor", "alert: RingwayRequestsFail", "\"panels\""] {
@@ -139,6 +142,10 @@ fn chart_refuses_values_that_cannot_work() {
         ("config: 'edge: { workers: 2 }'", "add `accept_grace"),
         ("config: '{\"routes\": [1]}'", "cannot extend it"),
         ("config: { routes: [1], backends: { kubernetes: { namespace: 20240101 } } }", "in quotes"),
+        ("config: { routes: [1], listen: { data: '[::]:8083' } }", "has the port 8083"),
+        ("config: { pools: { a: { redis: { listen: '[::]:8081' } } } }", "has the port 8081"),
+        ("config: { routes: [1], listen: { data: ['[::]:80', '[::]:81'] } }", "remove `[::]:81`"),
+        ("fullnameOverride: 1st", "begin with a letter"),
         ("config: 'a: ['", "no valid YAML"),
     ] {
         assert_has(&render(values).unwrap_err(), cause);

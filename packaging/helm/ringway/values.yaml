@@ -42,6 +42,7 @@ podDisruptionBudget:
   enabled: true
   maxUnavailable: 1
 
+# livenessProbe and readinessProbe are merged with your values. For another kind of probe, set `httpGet: null`.
 livenessProbe:
   httpGet: { path: /livez, port: probes }
   periodSeconds: 10

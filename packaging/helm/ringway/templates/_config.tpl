@@ -41,7 +41,13 @@
 {{- if or (regexMatch "^(127\\.|localhost|\\[::1\\])" $address) (not (regexMatch ":[1-9][0-9]*$" $address)) }}
   {{- fail (printf "config: other pods cannot reach `%s`; write it as \"[::]:PORT\"" (first .)) }}
 {{- end }}
-{{- regexFind "[0-9]+$" $address }}
+{{- $port := regexFind "[0-9]+$" $address }}
+{{- range kindIs "slice" (last .) | ternary (last .) list }}
+  {{- if not (hasSuffix (print ":" $port) (toString .)) }}
+    {{- fail (printf "config: the Service leads to one port of `%s`; remove `%v`" (first $) .) }}
+  {{- end }}
+{{- end }}
+{{- $port }}
 {{- end }}
 
 {{/* The ports for clients, by their names, as YAML. */}}

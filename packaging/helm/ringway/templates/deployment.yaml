@@ -1,17 +1,21 @@
 {{- $config := include "ringway.config" . }}
+{{- $labels := .Values.podLabels | default dict }}
+{{- $annotations := .Values.podAnnotations | default dict }}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "ringway.metadata" (dict "root" .) }}
 spec:
   replicas: {{ .Values.replicaCount }}
   minReadySeconds: {{ .Values.minReadySeconds }}
-  strategy: {{- toYaml .Values.strategy | nindent 4 }}
+  {{- with .Values.strategy }}
+  strategy: {{- eq (.type | default "") "Recreate" | ternary (pick . "type") . | toYaml | nindent 4 }}
+  {{- end }}
   selector:
     matchLabels: {{- include "ringway.selectorLabels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "ringway.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      annotations: {{- merge (dict "checksum/config" (sha256sum $config)) .Values.podAnnotations | toYaml | nindent 8 }}
+      labels: {{- merge (include "ringway.labels" . | fromYaml) $labels | toYaml | nindent 8 }}
+      annotations: {{- merge (dict "checksum/config" (sha256sum $config)) $annotations | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "ringway.serviceAccountName" . | quote }}
       automountServiceAccountToken: {{ include "ringway.namespaces" . | fromJsonArray | empty | not }}
