@@ -64,6 +64,13 @@ impl PodProxy {
         Self { process, url, admin, dir }
     }
 
+    /// Replaces a text in the file. Returns whether `ringway reload` succeeds.
+    fn reload_with(&self, old: &str, new: &str) -> bool {
+        let path = self.dir.path().join("proxy.yaml");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(old, new)).unwrap();
+        run(&["reload", "--admin", &self.admin]).status.success()
+    }
+
     fn nodes(&self) -> Vec<Value> {
         let map = Client::new().get(&format!("{}/v1/map", self.admin)).json();
         map["nodes"].as_array().cloned().unwrap_or_default()

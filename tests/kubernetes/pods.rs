@@ -1,7 +1,6 @@
 //! Which pod gets a request, in each state of the pods and with each form of slices.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::sync::Arc;
 
 use serde_json::json;
@@ -10,9 +9,10 @@ use super::fake_api::PodState::{Ending, Ready, Starting, Terminating};
 use super::fake_api::{FakeApi, entry, slice};
 use super::{PodProxy, ROUTES};
 use crate::support::plain::{Gate, Server, ok};
-use crate::support::{Client, eventually, run, run_ok};
+use crate::support::{Client, eventually};
 
 const KEYS: usize = 60;
+const ONE_PATIENT_WORKER: &str = "edge: { workers: 1 }\nupstream: { total_timeout: 2m, head_timeout: 2m }";
 const NO_CHECKS: &str = "health: { check: none }";
 
 /// The pods `a`, `b` and `c`, and a proxy with further settings of `backends`. A gone pod keeps its keys for an hour.
@@ -62,25 +62,47 @@ fn gone_pod_gets_no_request_although_its_address_responds_and_all_others_are_dow
     assert!(!responders(&proxy).contains('b'));
 }
 
+/// The pod `b`. It holds the first request for `/k0` at the gate, and then makes the proxy repeat it.
+fn pod_that_resets(gate: Gate) -> Server {
+    let respond = move |head: &str| {
+        if head.contains("/k0 ") && gate.waiting() == 0 {
+            gate.wait();
+            return "no response\r\n\r\n".to_owned();
+        }
+        ok("b", "")
+    };
+    Server::answering("b", ([127, 0, 0, 1], 0).into(), Arc::new(respond))
+}
+
+#[test]
+fn open_request_of_a_removed_pool_is_not_repeated() {
+    let (api, gate) = (FakeApi::start(), Gate::default());
+    let b = pod_that_resets(gate.clone());
+    api.set_pod("b", b.address, Ready);
+    let pools = format!("pools: {{ former: {{ {} }} }}", api.source("service: cache"));
+    let routes = "routes: [{ pool: former, key: { target: true } }]";
+    let proxy = PodProxy::with_file(&format!("{pools}\n{ONE_PATIENT_WORKER}\n{routes}"));
+    eventually("the pod responds", || (Client::new().get(&proxy.url).text() == "b").then_some(()));
+    std::thread::scope(|scope| {
+        let open = scope.spawn(|| proxy.responders("PUT", 1));
+        eventually("the request is at the pod", || (gate.waiting() == 1).then_some(()));
+        proxy.reload_with("former", "renamed");
+        proxy.process.log_with("the pods of a removed pool get no further requests");
+        gate.open();
+        assert_eq!(open.join().unwrap(), ["502"]);
+    });
+    assert_eq!(responders(&proxy), "b");
+}
+
 #[test]
 fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
     for (method, is_reset, expected) in [("GET", true, "a"), ("PUT", true, "502"), ("GET", false, "a")] {
         let (api, gate, a) = (FakeApi::start(), Gate::default(), Server::start("a"));
-        let at_pod = gate.clone();
-        let respond = move |head: &str| {
-            if head.contains("/k0 ") && at_pod.waiting() == 0 {
-                at_pod.wait();
-                // On a reused connection, this makes the proxy repeat the request.
-                return "no response\r\n\r\n".to_owned();
-            }
-            ok("b", "")
-        };
-        let b = Server::answering("b", ([127, 0, 0, 1], 0).into(), Arc::new(respond));
+        let b = pod_that_resets(gate.clone());
         api.set_pod("a", a.address, Starting);
         api.set_pod("b", b.address, Ready);
         let backends = format!("backends: {{ {}, hold_removed: 1h }}", api.source("service: cache"));
-        let settings = "edge: { workers: 1 }\nupstream: { total_timeout: 2m, head_timeout: 2m }";
-        let proxy = PodProxy::with_file(&format!("{backends}\n{settings}\n{ROUTES}"));
+        let proxy = PodProxy::with_file(&format!("{backends}\n{ONE_PATIENT_WORKER}\n{ROUTES}"));
         proxy.wait_for_backends("a:stopped b");
         assert_eq!(Client::new().get(&proxy.url).text(), "b");
         std::thread::scope(|scope| {
@@ -100,9 +122,7 @@ fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
 #[test]
 fn pods_are_still_followed_after_a_reload_with_a_wrong_port() {
     let (api, _pods, proxy) = three_pods("", ROUTES);
-    let path = proxy.dir.path().join("proxy.yaml");
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace("port: http", "port: htpp")).unwrap();
-    run(&["reload", "--admin", &proxy.admin]);
+    proxy.reload_with("port: http", "port: htpp");
     proxy.wait_for_status("has no port `htpp`");
     api.remove_pod("b");
     proxy.wait_for_backends("a b:stopped c");
@@ -249,10 +269,8 @@ fn pools_share_one_watch_which_outlasts_reloads() {
     move_to(69, &pods[1]);
     proxy.process.log_with("its pod is gone");
 
-    let path = proxy.dir.path().join("proxy.yaml");
-    fs::write(&path, fs::read_to_string(&path).unwrap().replace(&file(0..70), &file(69..71))).unwrap();
     api.put(slice("s70", "staying", pods[1].address.port(), &[entry("q", "127.0.0.1", Starting)]));
-    run_ok(&["reload", "--admin", &proxy.admin]);
+    assert!(proxy.reload_with(&file(0..70), &file(69..71)));
     move_to(69, &pods[0]);
     move_to(70, &pods[0]);
 }

@@ -88,3 +88,35 @@ fn later_pods_found_no_second_pool_while_the_first_one_restarts() {
     api.set_pod("redis-0", first.address, Ready);
     [early, late].iter().for_each(wait_for_all_keys);
 }
+
+#[test]
+fn gone_redis_pod_gets_no_command_although_only_drained_pods_are_left() {
+    for is_cache in [false, true] {
+        let (api, pods) = three_pods();
+        let proxy = RedisProxy::start(&config(&api, "r1, r2", is_cache, IMPATIENT));
+        api.remove_pod("r0");
+        proxy.wait_for_status("its pod is gone");
+        assert_has(&proxy.client().call("SET k wrong"), "its pod is gone");
+        api.set_pod("r0", pods[0].address, Ready);
+        eventually("r0 serves", || (proxy.client().call("EXISTS k") == "0").then_some(()));
+    }
+}
+
+#[test]
+fn proxy_that_has_founded_a_pool_on_an_emptied_first_pod_stops_when_the_others_return() {
+    let ((api, [_r0, r1, r2]), emptied) = (three_pods(), RedisServer::start());
+    let before = RedisProxy::start(&config(&api, "", false, PATIENT));
+    before.client().fill(KEYS);
+    ["r1", "r2"].iter().for_each(|pod| api.remove_pod(pod));
+    before.wait_for_status("r1, r2 have no pods");
+    drop(before);
+    api.set_pod("r0", emptied.address, Ready);
+    let founder = RedisProxy::start(&config(&api, "", false, IMPATIENT));
+    for (name, pod) in [("r1", &r1), ("r2", &r2)] {
+        api.set_pod(name, pod.address, Ready);
+        founder.wait_for_status(&format!("{name} at {} belongs to another pool", pod.address));
+        assert_has(&founder.client().call("SET k wrong"), "different pools");
+    }
+    let restarted = RedisProxy::start(&config(&api, "", false, PATIENT));
+    assert_eq!(restarted.client().call(&format!("EXISTS {}", key_on(&r1))), "1");
+}

@@ -71,8 +71,12 @@ fn digest(pool: &str, text: &str) -> String {
     format!("{pool}-{:012x}", xxh3_64(text.as_bytes()) >> 16)
 }
 
-pub(crate) fn of_mixed_pools() -> Finding {
-    let remedy = format!("correct the list; a server forgets its pool by {DELETE_RECORD}");
+pub(crate) fn of_mixed_pools(keeper: &Keeper) -> Finding {
+    let step = match keeper.newest() {
+        Some(_) => "restart this proxy when all pods are ready, so that it uses the pool of most of them",
+        None => "correct the list",
+    };
+    let remedy = format!("{step}; a server forgets its pool by {DELETE_RECORD}");
     Finding::problem(Code::MixedPools, Subject::Pool, "the listed servers belong to different pools", remedy)
 }
 

@@ -105,8 +105,9 @@ impl SliceEntry {
         let pod_name = self.target_ref.as_ref().and_then(|pod| pod.name.as_ref());
         let name = pod_name.into_iter().chain(&self.hostname).find(|name| !name.is_empty()).cloned();
         let Conditions { ready, serving, terminating } = self.conditions;
+        let by_address = || port.map_or(ip.to_string(), |port| SocketAddr::new(ip, port).to_string());
         Ok(PodEndpoint {
-            id: node_id(&name.unwrap_or_else(|| SocketAddr::new(ip, port.unwrap_or(0)).to_string()))?,
+            id: node_id(&name.unwrap_or_else(by_address))?,
             ip,
             port,
             zone: self.zone.as_deref().and_then(zone_name),

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use ringway_topology::placement::RingNameError;
 use ringway_topology::{NodeId, ProxyRing};
 
-use super::{BACKENDS_MAX, Backend, ListProblem, ring};
+use super::{BACKENDS_MAX, Backend, ListProblem, follow_refused_list, ring};
 
 /// Longest description of an unusable entry, in characters. It quotes text that other programs write.
 const PROBLEM_CHARS_MAX: usize = 400;
@@ -93,6 +93,14 @@ pub fn resolve_conflicts(
         }
     }
     unusable.sort();
+    if chosen.by_id.is_empty() && servers.iter().any(Backend::is_ephemeral) {
+        let mut pods = Vec::from_iter(previous.values().copied().filter(|it| it.is_ephemeral()).cloned());
+        follow_refused_list(&mut pods, &servers);
+        pods.iter().for_each(|pod| _ = chosen.add(pod));
+        for entry in &mut unusable {
+            entry.keeps_previous = entry.id.as_ref().is_some_and(|id| chosen.by_id.contains_key(id));
+        }
+    }
     if chosen.by_id.is_empty() {
         return Err(unusable.first().map_or_else(|| ListProblem::Empty.to_string(), |it| it.problem.clone()));
     }

@@ -37,7 +37,7 @@ pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
-pub use pods::{POD_IS_GONE, PodEndpoint, PodList, PodRules, PodsProblem};
+pub use pods::{POD_IS_GONE, PodEndpoint, PodList, PodRules, PodsProblem, follow_refused_list};
 pub use ring::{RING_NAME_LABEL, check_ring_names};
 pub use view::{BackendStatus, BackendsView, LastCheck};
 

@@ -10,13 +10,12 @@
 //! *Invariant.* A backend that is not stopped has an address at which the endpoints show a serving pod of its name.
 
 use std::cmp::Reverse;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ringway_topology::{NodeId, Weight, ZoneName};
 
-use super::{BACKENDS_MAX, Backend};
+use super::{BACKENDS_MAX, Backend, RING_NAME_LABEL};
 
 /// The label in [`Backend::metadata`] that stores [`Backend::is_ephemeral`].
 const EPHEMERAL_LABEL: &str = "ringway ephemeral";
@@ -49,6 +48,21 @@ impl Backend {
     }
 }
 
+/// Gives the pods in `kept` the addresses and states that they have in `refused`, a newer list that cannot be used. Their
+/// keys stay. Whoever keeps an old list must call this, or the address of a gone pod stays in use.
+pub fn follow_refused_list(kept: &mut [Backend], refused: &[Backend]) {
+    let pods: BTreeMap<_, _> = refused.iter().filter(|it| it.is_ephemeral()).map(|it| (&it.id, it)).collect();
+    for kept in kept.iter_mut().filter(|it| it.is_ephemeral() && !pods.is_empty()) {
+        let Some(pod) = pods.get(&kept.id) else {
+            *kept = kept.clone().stopped(POD_IS_GONE);
+            continue;
+        };
+        let ring_name = kept.metadata.remove_entry(RING_NAME_LABEL);
+        let others = pod.metadata.clone().into_iter().filter(|(label, _)| label != RING_NAME_LABEL);
+        (kept.address, kept.metadata) = (pod.address, others.chain(ring_name).collect());
+    }
+}
+
 /// One entry of an EndpointSlice. A pod can have entries in several slices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodEndpoint {
@@ -69,7 +83,11 @@ pub struct PodEndpoint {
 }
 
 impl PodEndpoint {
-    /// Among entries with one name or one address, the one with the lowest rank counts.
+    fn is_ready(&self) -> bool {
+        self.is_serving && !self.is_terminating
+    }
+
+    /// Among entries with one address, the one with the lowest rank counts.
     fn rank(&self) -> impl Ord {
         let state = (self.is_terminating, self.port.is_none(), !self.is_serving, Reverse(self.slice_version));
         (state, &self.id, self.ip, self.port, &self.zone)
@@ -142,14 +160,16 @@ impl PodList {
             let kept_port = backends.get(&pod.id).map(|kept| kept.address.port());
             let Some(port) = pod.port.or(kept_port) else { continue };
             let backend = self.backend(pod, SocketAddr::new(pod.ip, port));
-            let backend = match owners.entry(backend.address) {
-                Entry::Occupied(owner) => {
-                    backend.stopped(&format!("its address has passed to {}", owner.get()))
-                }
-                Entry::Vacant(free) => {
-                    free.insert(&pod.id);
-                    backend
-                }
+            let owner = *owners.entry(backend.address).or_insert(pod);
+            let backend = if owner.id == pod.id {
+                backend
+            } else if pod.is_ready() && owner.is_ready() {
+                // One entry is outdated, and nothing tells which.
+                let reason = format!("{} and {} are both ready at one address", owner.id, pod.id);
+                backends.entry(owner.id.clone()).and_modify(|it| *it = it.clone().stopped(&reason));
+                backend.stopped(&reason)
+            } else {
+                backend.stopped(&format!("its address has passed to {}", owner.id))
             };
             if result.is_ok() || kept_port.is_some() {
                 backends.insert(pod.id.clone(), backend);
@@ -165,9 +185,13 @@ impl PodList {
         let is_preferred = |pod: &PodEndpoint| pod.ip.is_ipv6() == self.prefers_ipv6;
         let has_preferred = endpoints.iter().any(is_preferred);
         let mut pods: Vec<_> = endpoints.iter().filter(|pod| is_preferred(pod) == has_preferred).collect();
-        pods.sort_by_key(|&pod| pod.rank());
+        // An older slice may still show the former pod of a name as ready.
+        pods.sort_by_key(|&pod| {
+            (pod.is_terminating, pod.port.is_none(), Reverse(pod.slice_version), pod.rank())
+        });
         let mut names = BTreeSet::new();
         pods.retain(|&pod| names.insert(&pod.id));
+        pods.sort_by_key(|&pod| pod.rank());
         pods
     }
 

@@ -45,7 +45,7 @@ pub(crate) struct Keeper {
     pub(crate) in_force: Option<Edition>,
     /// A later edition that is accepted and not yet settled, and since when that is known.
     pub(crate) accepted: Option<(Edition, Duration)>,
-    /// The listed servers belong to different pools, and none has most of them.
+    /// The listed servers belong to different pools, and none has most of them; or most pods are not of the pool in use.
     pub(crate) has_mixed_pools: bool,
     /// The offers that servers have, by their change.
     offers: BTreeMap<u64, SeenOffer>,
@@ -167,7 +167,16 @@ impl Keeper {
             Some((stored.server == watcher.name(), edition?))
         });
         let in_use = editions().find(|edition| self.is_own_copy(edition, watchers, listed)).or(self.newest());
-        let newest = standing::newest(in_use, &stored.collect::<Vec<_>>());
+        let stored: Vec<_> = stored.collect();
+        // Pods are listed one by one. So this proxy may have founded a second pool on a first pod that had lost its data.
+        let is_outvoted = |own: &Edition| match standing::newest(None, &stored) {
+            Ok(majority) => majority.is_some_and(|it| it.record.pool != own.record.pool),
+            Err(_) => true,
+        };
+        if listed.iter().any(Backend::is_ephemeral) && in_use.is_some_and(is_outvoted) {
+            return self.has_mixed_pools = true;
+        }
+        let newest = standing::newest(in_use, &stored);
         let (is_mixed, newer) =
             (newest.is_err(), newest.ok().flatten().filter(|it| Some(*it) != self.newest()).cloned());
         self.has_mixed_pools = is_mixed;

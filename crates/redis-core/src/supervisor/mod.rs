@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, ListProblem, Observation, POD_IS_GONE};
+use ringway_control::backends::{Backend, ListProblem, Observation, POD_IS_GONE, follow_refused_list};
 use ringway_reason::finding::Finding;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -186,6 +186,7 @@ impl Supervisor {
             Observation::Backends(list) => match ListProblem::check(&list) {
                 Err(problem) => Some(problem.to_string()),
                 Ok(()) if list.iter().all(|server| server.drain) => {
+                    follow_refused_list(&mut self.listed, &list);
                     Some("every server is drained".to_owned())
                 }
                 Ok(()) if self.settings.is_cluster => {

@@ -289,30 +289,32 @@ impl Supervisor {
         })
     }
 
+    /// The finding about members without a pod. They may only be restarting, so it names all that a commit would drop.
+    fn gone_pods_finding(&self, edition: &Edition) -> Option<Finding> {
+        let gone = self.watchers.values().filter(|it| it.listed.unusable_address() == Some(POD_IS_GONE));
+        let is_dropped =
+            |name: &&str| edition.record.has_member(name) && !self.wanted.servers.contains_key(*name);
+        let gone: Vec<&str> = gone.map(Watcher::name).filter(is_dropped).collect();
+        let fault = match gone[..] {
+            [] => return None,
+            [pod] => format!("{pod} has no pod, and keeps its keys"),
+            _ => format!("{} have no pods, and keep their keys", gone.join(", ")),
+        };
+        let digest = findings::layout_digest(&self.settings.pool, Some(edition), &self.wanted);
+        let members = Vec::from_iter(self.wanted.servers.keys().map(String::as_str)).join(", ");
+        let remedy = format!(
+            "wait for the restart, or raise `replicas` again; only if all that data is lost for good, `ringway commit \
+             {digest}` goes on with {members}, and keys that change their server are not found any more"
+        );
+        Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
+    }
+
     /// The finding about a layout that is configured and not in force.
     pub(super) fn layout_finding(&self, edition: &Edition) -> Option<Finding> {
         let pool = &self.settings.pool;
         let Some(state) = &edition.record.moving else {
-            let is_gone = |it: &&Watcher| {
-                it.listed.unusable_address() == Some(POD_IS_GONE)
-                    && !self.wanted.servers.contains_key(it.name())
-            };
-            if let Some(pod) = self
-                .watchers
-                .values()
-                .filter(is_gone)
-                .map(Watcher::name)
-                .find(|it| edition.record.has_member(it))
-            {
-                let digest = findings::layout_digest(pool, Some(edition), &self.wanted);
-                let fault = format!("{pod} has no pod, and keeps its keys");
-                let remedy = format!(
-                    "wait for its restart, or raise `replicas` again; only if its data is lost for good, `ringway commit \
-                     {digest}` goes on without those keys"
-                );
-                return Some(
-                    Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest),
-                );
+            if let Some(finding) = self.gone_pods_finding(edition) {
+                return Some(finding);
             }
             return findings::of_layout(
                 pool,

@@ -44,7 +44,7 @@ impl Supervisor {
         let of_pool = match &self.keeper.in_force {
             _ if is_unreachable => unreachable,
             _ if self.settings.is_cluster => self.cluster.finding(now),
-            _ if self.keeper.has_mixed_pools => Some(findings::of_mixed_pools()),
+            _ if self.keeper.has_mixed_pools => Some(findings::of_mixed_pools(&self.keeper)),
             _ if self.keeper.accepted.is_some() => None,
             Some(in_force) => self.routing_problem(in_force).or_else(|| self.layout_finding(in_force)),
             None if self.settings.has_record() && !self.settings.is_read_only => {

@@ -44,6 +44,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait at the start for the first lists. A source that answers later costs its own pool alone.
 const FIRST_LISTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time in which the last requests of a removed pool may still connect to its pods.
+const REMOVED_PODS_GRACE: Duration = Duration::from_secs(1);
 
 /// What all pools of a process share.
 pub(super) struct PoolContext {
@@ -85,7 +87,14 @@ struct RunningPool {
     /// `None` while the pool is asleep, and until it is known whether its list can be read.
     awake: watch::Receiver<Option<Arc<AwakePool>>>,
     is_asleep: Arc<AtomicBool>,
+    snapshot: SnapshotCell,
     task: AbortHandle,
+}
+
+impl RunningPool {
+    fn has_pods(&self) -> bool {
+        self.settings.iter().any(|it| matches!(it.backends.source, Source::Kubernetes(_)))
+    }
 }
 
 impl Drop for RunningPool {
@@ -126,6 +135,9 @@ impl Pools {
     /// Follows these pools from now on, and ends all others. Returns the replies of pools whose settings are new.
     pub(super) fn set(&self, pools: BTreeMap<String, PoolSettings>) -> Vec<(String, PoolReply)> {
         let mut running = self.running();
+        for (_, pool) in running.iter().filter(|(name, pool)| !pools.contains_key(*name) && pool.has_pods()) {
+            tokio::spawn(withdraw_pods(pool.snapshot.clone()));
+        }
         running.retain(|name, _| pools.contains_key(name));
         let mut replies = Vec::new();
         for (name, settings) in pools {
@@ -223,9 +235,8 @@ impl PoolSet for Pools {
 
     fn awaits_pods(&self, name: &str) -> bool {
         self.running().get(name).is_some_and(|pool| {
-            let has_pods = pool.settings.iter().any(|it| matches!(it.backends.source, Source::Kubernetes(_)));
             let has_list = pool.awake.borrow().iter().any(|it| it.backends.readiness().borrow().is_ready());
-            has_pods && !has_list
+            pool.has_pods() && !has_list
         })
     }
 
@@ -257,6 +268,13 @@ impl PoolSet for Pools {
         };
         pools.into_iter().map(view).collect()
     }
+}
+
+/// Keeps the open requests of a removed pool from being repeated, because nothing follows the addresses of its pods.
+async fn withdraw_pods(snapshot: SnapshotCell) {
+    tokio::time::sleep(REMOVED_PODS_GRACE).await;
+    snapshot.publish(Arc::new(snapshot.load().with_health(|_| Health::Left)));
+    tracing::info!("the pods of a removed pool get no further requests");
 }
 
 /// Waits until each pool has read its list or has found out why it cannot, but not for long.
@@ -301,13 +319,13 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
             .checking(name, check_tls::connector(&context.data_plane, Some(name), settings.tls.clone())),
         shown_settings: watch::Sender::new(shown_settings(settings)),
         is_asleep: Arc::clone(&is_asleep),
-        snapshot,
+        snapshot: snapshot.clone(),
         maps,
         awake: awake_sender,
         changes: change_receiver,
     };
     let task: JoinHandle<()> = tokio::spawn(follower.run());
-    RunningPool { settings: None, source, changes, awake, is_asleep, task: task.abort_handle() }
+    RunningPool { settings: None, source, changes, awake, is_asleep, snapshot, task: task.abort_handle() }
 }
 
 fn shown_settings(settings: &PoolSettings) -> PoolSettingsView {

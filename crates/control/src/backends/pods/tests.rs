@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use ringway_topology::{ClusterSettings, Health, Map, PartitionCount, Phase};
+use ringway_topology::{ClusterSettings, Health, Map, PartitionCount, Phase, ProxyRing};
 
 use super::*;
 use crate::backends::{BackendPlane, BackendPlaneOptions, Observation, resolve_conflicts};
@@ -114,6 +114,27 @@ proptest! {
     }
 
     #[test]
+    fn pods_are_followed_whichever_of_their_ring_names_are_unusable(
+        steps in vec((any_endpoints(), any::<[bool; 4]>()), 1..8),
+    ) {
+        let (mut list, mut in_use) = (PodList::new(PodRules::default(), false), Vec::new());
+        for (endpoints, has_number) in steps {
+            let _ = list.update(&endpoints);
+            let mut listed = list.backends().to_vec();
+            for (backend, has_number) in listed.iter_mut().zip(has_number) {
+                let name = backend.id.as_str().replace('p', if has_number { "1" } else { "p" });
+                backend.metadata.insert(RING_NAME_LABEL.to_owned(), name);
+            }
+            let usable = resolve_conflicts(Some(ProxyRing::HaProxy), &in_use, listed, Vec::new());
+            in_use = usable.map_or(in_use, |usable| usable.backends);
+            for live in in_use.iter().filter(|it| it.stop_reason().is_none()) {
+                let is_its_pod = |pod: &PodEndpoint| (&pod.id, pod.ip, pod.is_serving) == (&live.id, live.address.ip(), true);
+                prop_assert!(endpoints.iter().any(is_its_pod), "{live:?}");
+            }
+        }
+    }
+
+    #[test]
     fn order_of_the_endpoints_does_not_matter(mut endpoints in any_endpoints()) {
         let list = |endpoints: &[PodEndpoint]| {
             let mut list = PodList::new(PodRules::default(), false);
@@ -132,6 +153,25 @@ fn address_of_a_terminating_pod_belongs_to_the_new_pod_even_before_that_is_ready
     list.update(&[old, PodEndpoint { is_serving: false, ..pod(1, 7) }]).unwrap();
     let reasons: Vec<_> = list.backends().iter().filter_map(Backend::stop_reason).collect();
     assert_eq!(reasons, ["its address has passed to p1", "its pod is not ready"]);
+}
+
+#[test]
+fn address_of_several_ready_pods_is_unused_until_one_is_left() {
+    let mut list = PodList::new(PodRules::default(), false);
+    let mut in_use = |endpoints: &[PodEndpoint]| {
+        list.update(endpoints).unwrap();
+        Vec::from_iter(list.backends().iter().map(|it| it.stop_reason().is_none()))
+    };
+    assert_eq!(in_use(&[pod(0, 7), pod(1, 7), pod(2, 7), pod(3, 8)]), [false, false, false, true]);
+    assert_eq!(in_use(&[pod(0, 7), PodEndpoint { slice_version: 2, ..pod(1, 7) }]), [false, false]);
+    assert_eq!(in_use(&[PodEndpoint { is_serving: false, ..pod(0, 7) }, pod(1, 7)]), [false, true]);
+}
+
+#[test]
+fn newer_slice_has_the_address_of_a_name_even_before_its_pod_is_ready() {
+    let mut list = PodList::new(PodRules::default(), false);
+    list.update(&[pod(0, 1), PodEndpoint { is_serving: false, slice_version: 2, ..pod(0, 2) }]).unwrap();
+    assert_eq!(list.backends()[0].stop_reason(), Some("its pod is not ready"));
 }
 
 #[test]
