@@ -225,6 +225,29 @@ fn replacement_gets_no_request_and_moves_no_key_before_its_first_good_check() {
 }
 
 #[test]
+fn failed_replacement_that_starts_first_after_an_outage_brings_no_old_settings_back() {
+    let group = Group::new();
+    let [mut seed, mut right] = [1, 3].map(|number| group.cache(number, "web", ""));
+    right.stop();
+    let mut failed = with_script(group.companion(4, "web").with("--name s3"), "exec sleep 1000");
+    failed.spawn(&group).log_with("the address or --dir is new");
+    failed.stop();
+    let mut right = right.with("--weight 4");
+    right.start(&group);
+    group.proxy("p1", PROXY).wait_for_list("s1 s3");
+    right.stop();
+    seed.stop();
+
+    fs::remove_file(group.path("s4.log")).unwrap();
+    failed.spawn(&group).log_with("the address or --dir is new");
+    seed.start(&group);
+    let (proxy, address) = (group.proxy("p2", PROXY), format!("127.0.0.1:{}", failed.port));
+    let claimed = || Some(proxy.map()["nodes"][1].clone()).filter(|node| node["data"] == address);
+    assert_eq!(eventually("the claim has arrived", claimed).0["weight"], 4);
+    failed.stop();
+}
+
+#[test]
 fn leave_that_no_member_has_heard_moves_no_key_at_the_next_start() {
     let group = Group::new();
     let (mut seed, mut leaving) = (group.cache(1, "web", ""), group.cache(2, "web", "--leave"));

@@ -99,13 +99,16 @@ impl Changes {
     pub fn apply(&self, before: &Membership) -> Result<Membership, String> {
         let mut after = before.clone();
         for id in &self.drain {
-            find(&after, id).ok_or_else(|| format!("drain {id}: the cluster has no such node"))?;
+            find(&after, id).ok_or_else(|| {
+                format!("drain {id}: the cluster has no such node, or it is drained already")
+            })?;
             after = after.without(id);
         }
         let existing_node = |after: &Membership, what: &str, id: &str| {
             let id: NodeId = parse_name(id)?;
-            find(after, &id)
-                .ok_or_else(|| format!("{what} {id}: the cluster has no such node, or the plan drains it"))
+            find(after, &id).ok_or_else(|| {
+                format!("{what} {id}: the cluster has no such node, or it is drained before or by this plan")
+            })
         };
         for (id, weight) in &self.weight {
             let node = existing_node(&after, "weight", id)?;

@@ -47,6 +47,8 @@ pub enum CompanionCommand {
 pub(super) struct Companion {
     /// What this process has announced.
     record: Option<ServerRecord>,
+    /// The record only claims an address. Its settings are borrowed from an earlier record.
+    is_claim: bool,
     is_leaving: bool,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
     absent_since: BTreeMap<NodeId, Duration>,
@@ -96,12 +98,7 @@ impl Plane {
                 self.is_gate_stale = true;
             }
             CompanionCommand::Rank(name_turn) => self.gossip.set_rank(name_turn),
-            CompanionCommand::Claim(server) => {
-                // A replacement that never passes its check must neither move keys nor lock the former machine out.
-                let known = self.known_server(&server.id).unwrap_or(&server).clone();
-                let name_turn = known.name_turn.min(server.name_turn);
-                self.take_address(now, Announcement { address: server.address, name_turn, ..known }, true);
-            }
+            CompanionCommand::Claim(server) => self.claim_address(now, &server),
             CompanionCommand::Announce(server) => {
                 if self.known_server(&server.id).is_some_and(|known| known.is_replaced_by(&server)) {
                     let order = self.directory.order_by_name(&server.id).cloned();
@@ -109,6 +106,7 @@ impl Plane {
                         .unwrap_or_else(|| phase_order(server.id.clone(), OrderPhase::Active, BY_RETURN));
                     self.spread_order_in_steps(now, order.key(), order.encode(), REPLACEMENT_VERSION_STEP);
                 }
+                self.companion.is_claim = false;
                 self.take_address(now, server, false);
             }
             CompanionCommand::Leave => {
@@ -145,6 +143,21 @@ impl Plane {
 
     fn known_server(&self, id: &NodeId) -> Option<&Announcement> {
         self.directory.servers().map(|known| &known.server).find(|known| known.id == *id)
+    }
+
+    /// A replacement that never passes its check must neither move keys nor lock the former machine out.
+    fn claim_address(&mut self, now: Duration, server: &Announcement) {
+        let known = self.known_server(&server.id).unwrap_or(server).clone();
+        let name_turn = known.name_turn.min(server.name_turn);
+        self.companion.is_claim = true;
+        self.take_address(now, Announcement { address: server.address, name_turn, ..known }, true);
+    }
+
+    /// Repeats a claim with the settings of the newer record that has overridden it. Returns whether it did.
+    pub(super) fn renew_claim(&mut self, now: Duration) -> bool {
+        let is_due = self.companion.is_claim && self.own_records.due().is_some_and(|due| due <= now);
+        let claim = self.companion.record.as_ref().filter(|_| is_due).map(|record| record.server.clone());
+        claim.inspect(|server| self.claim_address(now, server)).is_some()
     }
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
