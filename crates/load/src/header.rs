@@ -206,7 +206,7 @@ impl Secrets {
             word.len() >= SECRET_BYTES_MIN && (!is_plain_word(word) || is_credential && !is_name(word))
         };
         for part in value.split(KEY_PLACEHOLDER) {
-            let words = part.split([' ', ';', ',', '=', ':', '|', '&', '"', '\'']).chain([part]);
+            let words = part.split([' ', '\t', ';', ',', '=', ':', '|', '&', '@', '"', '\'']).chain([part]);
             self.texts.extend(words.filter(is_secret).map(str::to_owned));
         }
     }
@@ -214,6 +214,14 @@ impl Secrets {
     /// As [`Self::shown`], with the names of variables in place of their values.
     pub(crate) fn shown_output(&self, output: &str) -> String {
         self.replaced(output, &self.variables)
+    }
+
+    /// Removes the rest of a secret from the start of a text whose beginning is cut off.
+    pub(crate) fn after_cut_secret<'t>(&self, text: &'t str) -> &'t str {
+        let text = text.trim_start_matches(char::REPLACEMENT_CHARACTER);
+        let secrets = self.texts.iter().chain(self.variables.iter().map(|(value, _)| value));
+        let ends = secrets.flat_map(|secret| secret.char_indices().map(|(at, _)| &secret[at..]));
+        ends.filter_map(|end| text.strip_prefix(end)).min_by_key(|rest| rest.len()).unwrap_or(text)
     }
 
     /// A text as a report may show it: without the secrets, and without control characters but line ends and tabs.

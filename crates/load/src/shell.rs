@@ -126,7 +126,8 @@ impl Shell {
         let start = output.metadata().map_or(0, |metadata| metadata.len()).saturating_sub(bytes.len() as u64);
         let read = output.read_at(&mut bytes, start).unwrap_or(0);
         let text = self.secrets.shown_output(&String::from_utf8_lossy(&bytes[..read]));
-        let text = text.trim_end();
+        // Hidden secrets shorten the text, so its start may be kept.
+        let text = if start > 0 { self.secrets.after_cut_secret(&text) } else { &text }.trim_end();
         let cut = (text.len().saturating_sub(OUTPUT_BYTES_MAX)..).find(|at| text.is_char_boundary(*at));
         match cut {
             Some(cut) if cut > 0 || start > 0 => format!("…{}", &text[cut..]),
@@ -149,6 +150,26 @@ async fn failure_of(process: Pid) -> Option<String> {
                 };
             }
             Err(error) => return Some(format!("cannot be waited for: {error}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Target;
+
+    #[test]
+    fn cut_of_a_long_output_exposes_no_part_of_a_secret() {
+        for length in [100, 963, 5_000] {
+            let token = "7é".repeat(length);
+            let header = format!("X-Token: a{token}").parse().unwrap();
+            let target = "http://h".parse::<Target>().unwrap().with_header(header);
+            let shell = Shell::new(None, None, Secrets::of([&target].into_iter(), [].iter())).unwrap();
+            let output = tempfile::tempfile().unwrap();
+            output.write_all_at(format!("a{token}\n").repeat(99).as_bytes(), 0).unwrap();
+            let tail = shell.tail(&output);
+            assert!(tail.ends_with("(hidden)") && !tail.contains(['7', 'é']), "{tail}");
         }
     }
 }
