@@ -262,7 +262,15 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     let is_named =
         |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
     let likely = header.further_columns().find(|at| is_key_name(&header.names[*at]));
-    let other = likely.or_else(|| header.further_columns().next())?;
+    // pandas gives a column of keys such a name, too, if the keys were once the index.
+    let further_index = || {
+        let is_column =
+            |at: &usize| *at < header.target || (*at > header.target && !header.names[*at].is_empty());
+        (header.key + 1..header.names.len())
+            .find(is_column)
+            .filter(|_| is_index_name(&header.names[header.key]))
+    };
+    let other = likely.or_else(|| header.further_columns().next()).or_else(further_index)?;
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
     let is_serial = numbers.as_ref().is_some_and(|numbers| {
         (numbers.len() > 1 && are_consecutive(numbers))
