@@ -145,6 +145,8 @@ fn chart_refuses_values_that_cannot_work() {
         ("config: { routes: [1], listen: { data: '[::]:8083' } }", "has the port 8083"),
         ("config: { pools: { a: { redis: { listen: '[::]:8081' } } } }", "has the port 8081"),
         ("config: { routes: [1], listen: { data: ['[::]:80', '[::]:81'] } }", "remove `[::]:81`"),
+        ("config: { routes: [1], pools: { a: { redis: { listen: '[::]:8080' } } } }", "has the port 8080"),
+        ("config: { routes: [1], admin: { probes: '[::]:8081' } }", "has the port 8081"),
         ("fullnameOverride: 1st", "begin with a letter"),
         ("config: 'a: ['", "no valid YAML"),
     ] {

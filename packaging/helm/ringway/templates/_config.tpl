@@ -53,7 +53,7 @@
 {{/* The ports for clients, by their names, as YAML. */}}
 {{- define "ringway.clientPorts" -}}
 {{- $config := include "ringway.config" . | fromYaml }}
-{{- with dig "listen" "data" "" $config }}
+{{- with ($config.listen).data }}
 {{ hasKey $config "tls" | ternary "https" "http" }}: {{ include "ringway.port" (list "listen.data" .) }}
 {{- end }}
 {{- range $name, $pool := $config.pools }}

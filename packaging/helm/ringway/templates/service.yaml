@@ -1,5 +1,13 @@
 {{- $config := include "ringway.config" . | fromYaml }}
-{{- $admin := list $config.admin.probes (dig "listen" "admin" ":8081" $config) }}
+{{- $admin := ($config.listen).admin | default ":8081" | toString | regexFind "[0-9]+$" }}
+{{- $probes := include "ringway.port" (list "admin.probes" $config.admin.probes) }}
+{{- $taken := list }}
+{{- range include "ringway.clientPorts" . | fromYaml | values | toStrings | concat (list $admin $probes) }}
+  {{- if has . $taken }}
+    {{- fail (printf "config has the port %s twice; `listen.admin` has %s, and `admin.probes` %s" . $admin $probes) }}
+  {{- end }}
+  {{- $taken = append $taken . }}
+{{- end }}
 {{- if not (regexMatch "^[a-z]" (include "ringway.fullname" .)) }}
   {{- fail "the name of a Service must begin with a letter; set `fullnameOverride`" }}
 {{- end }}
@@ -11,9 +19,6 @@ spec:
   selector: {{- include "ringway.selectorLabels" . | nindent 4 }}
   ports:
     {{- range $name, $port := include "ringway.clientPorts" . | fromYaml }}
-      {{- if regexMatch (printf ":%v\"" $port) (toJson $admin) }}
-        {{- fail (printf "config: `admin.probes` or `listen.admin` has the port %v; choose another one" $port) }}
-      {{- end }}
     - name: {{ $name }}
       port: {{ hasPrefix "http" $name | ternary $.Values.service.port $port }}
       targetPort: {{ $name }}
