@@ -64,11 +64,15 @@ impl PodProxy {
         Self { process, url, admin, dir }
     }
 
-    /// Replaces a text in the file. Returns whether `ringway reload` succeeds.
-    fn reload_with(&self, old: &str, new: &str) -> bool {
+    /// Replaces a text in the file. Returns what `ringway reload` prints, with single spaces between all words.
+    fn reload_with(&self, old: &str, new: &str) -> String {
         let path = self.dir.path().join("proxy.yaml");
         fs::write(&path, fs::read_to_string(&path).unwrap().replace(old, new)).unwrap();
-        run(&["reload", "--admin", &self.admin]).status.success()
+        let output = run(&["reload", "--admin", &self.admin]);
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn nodes(&self) -> Vec<Value> {

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::fake_api::PodState::{Ending, Ready, Starting, Terminating};
 use super::fake_api::{FakeApi, entry, slice};
 use super::{PodProxy, ROUTES};
+use crate::redis::client::assert_has;
 use crate::support::plain::{Gate, Server, ok};
 use crate::support::{Client, eventually};
 
@@ -122,11 +123,28 @@ fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
 #[test]
 fn pods_are_still_followed_after_a_reload_with_a_wrong_port() {
     let (api, _pods, proxy) = three_pods("", ROUTES);
-    proxy.reload_with("port: http", "port: htpp");
+    assert_has(&proxy.reload_with("port: http", "port: htpp"), "has no port `htpp`");
     proxy.wait_for_status("has no port `htpp`");
     api.remove_pod("b");
     proxy.wait_for_backends("a b:stopped c");
     assert_eq!(responders(&proxy), "a c");
+}
+
+#[test]
+fn pool_with_a_new_placement_and_no_usable_list_does_not_keep_its_former_pods() {
+    let (api, pod) = (FakeApi::start(), Server::start("a"));
+    api.set_pod("a", pod.address, Ready);
+    let (right, wrong) = (api.source("service: cache"), api.source("service: cache, port: htpp"));
+    let routes = "routes: [{ pool: p, key: { target: true } }]\nhold: { time: 10ms }";
+    let proxy = PodProxy::with_file(&format!("pools: {{ p: {{ {right} }} }}\n{routes}"));
+    for faulty in
+        [format!("{wrong}, replicas: 2"), format!("{right}, placement: haproxy, ring_name: '{{id}}'")]
+    {
+        eventually("the pod responds", || (proxy.responders("POST", 1) == ["a"]).then_some(()));
+        assert_has(&proxy.reload_with(&right, &faulty), "the pool responds with 503");
+        assert_eq!(proxy.responders("POST", 1), ["503"]);
+        proxy.reload_with(&faulty, &right);
+    }
 }
 
 #[test]
@@ -270,7 +288,7 @@ fn pools_share_one_watch_which_outlasts_reloads() {
     proxy.process.log_with("its pod is gone");
 
     api.put(slice("s70", "staying", pods[1].address.port(), &[entry("q", "127.0.0.1", Starting)]));
-    assert!(proxy.reload_with(&file(0..70), &file(69..71)));
+    assert_has(&proxy.reload_with(&file(0..70), &file(69..71)), "active");
     move_to(69, &pods[0]);
     move_to(70, &pods[0]);
 }

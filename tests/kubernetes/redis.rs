@@ -1,7 +1,7 @@
 //! Redis servers as pods.
 
 use super::fake_api::FakeApi;
-use super::fake_api::PodState::{Ready, Terminating};
+use super::fake_api::PodState::{Ready, Starting, Terminating};
 use crate::redis::client::assert_has;
 use crate::redis::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, key_on, three_servers};
 use crate::support::eventually;
@@ -119,4 +119,23 @@ fn proxy_that_has_founded_a_pool_on_an_emptied_first_pod_stops_when_the_others_r
     }
     let restarted = RedisProxy::start(&config(&api, "", false, PATIENT));
     assert_eq!(restarted.client().call(&format!("EXISTS {}", key_on(&r1))), "1");
+    api.set_pod("r1", r1.address, Starting);
+    api.set_pod("r2", r2.address, Starting);
+    founder.wait_for_status("r2 cannot be used");
+    assert_has(&founder.client().call("SET k wrong"), "different pools");
+}
+
+#[test]
+fn gone_pod_of_a_cache_gets_no_command_after_a_reload_with_another_source() {
+    let (api, [r0, r1, r2]) = three_pods();
+    let file = config(&api, "", true, IMPATIENT);
+    RedisProxy::start(&config(&api, "", true, PATIENT)).client().fill(KEYS);
+    let proxy = RedisProxy::start(&file);
+    api.remove_pod("r1");
+    proxy.wait_for_status("its pod is gone");
+    let list = format!("list: {{ r0: '{}', r2: '{}' }}", r0.address, r2.address);
+    proxy.reload(&file.replace(&api.source("service: cache, drain: []"), &list));
+    let write = format!("SET {} wrong", key_on(&r1));
+    let reply = || Some(proxy.client().call(&write)).filter(|it| !it.contains("its pod is gone"));
+    assert_has(&eventually("the list is in use", reply).0, "has left the list");
 }

@@ -84,9 +84,11 @@ impl FollowedService {
             let problem = problem.or(list_problem.flatten());
             // A list ends a problem, so during a problem only a changed list is sent.
             let is_due = problem.is_none() || listing != last_listing;
+            // A reload reports the first reading.
+            let first_problem = problem.clone().filter(|_| last_listing.is_none()).map(Err);
             last_listing.clone_from(&listing);
             let listing = listing.filter(|listing| is_due && !listing.backends.is_empty());
-            for reading in listing.map(Ok).into_iter().chain(problem.map(Err)) {
+            for reading in first_problem.into_iter().chain(listing.map(Ok)).chain(problem.map(Err)) {
                 if readings.send(reading).await.is_err() {
                     return;
                 }
@@ -110,7 +112,7 @@ impl FollowedService {
                 None
             }
             Err(PodsProblem::NoPods) if slices.is_empty() => Some(format!(
-                "there is no Service {title}, or it has no selector; check `service` and `namespace`"
+                "there is no Service {title}, or it has no selector, so no pod gets requests; check `service` and `namespace`"
             )),
             Err(PodsProblem::NoPods) => Some(match listing.invalid.first() {
                 Some((_, entry)) => entry.problem.clone(),

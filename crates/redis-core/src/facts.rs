@@ -156,13 +156,13 @@ impl Eq for Commands {}
 impl Facts {
     /// The verdict on a cache's server that has left the list, and keeps its keys for a while.
     #[must_use]
-    pub fn verdict_of_unlisted(&self) -> Verdict {
-        match self.members.iter().any(Backend::is_ephemeral) {
-            true => {
-                Verdict::Wrong { since: Duration::ZERO, problem: POD_IS_GONE.to_owned(), is_replica: false }
-            }
-            false => Verdict::Usable,
-        }
+    pub fn verdict_of_unlisted(&self, is_stopped_in_map: bool) -> Verdict {
+        let problem = match self.members.iter().any(Backend::is_ephemeral) {
+            true => POD_IS_GONE,
+            false if is_stopped_in_map => "it has stopped, and has left the list",
+            false => return Verdict::Usable,
+        };
+        Verdict::Wrong { since: Duration::ZERO, problem: problem.to_owned(), is_replica: false }
     }
 
     /// Whether a map places keys as the record does. The map is computed from `members`, and so follows them a moment later.

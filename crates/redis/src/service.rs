@@ -207,7 +207,8 @@ impl Service {
             Some(server) => Some(server.verdict.obstacle()?.1.to_owned()),
             // The map follows a commit a moment later.
             None if facts.stamp.is_some() => Some("it has left the pool".to_owned()),
-            None => Some(facts.verdict_of_unlisted().obstacle()?.1.to_owned()),
+            // A stopped server gets no health checks.
+            None => Some(facts.verdict_of_unlisted(false).obstacle()?.1.to_owned()),
         }
     }
 

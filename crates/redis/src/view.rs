@@ -13,7 +13,7 @@ use ringway_redis_core::{Facts, ServerFacts, Verdict};
 use ringway_resp::cluster::{NodeAddress, Redirect};
 use ringway_resp::write;
 use ringway_route::Reason;
-use ringway_topology::{KeyHasher, Map, NodeIndex, Partition};
+use ringway_topology::{Health, KeyHasher, Map, NodeIndex, Partition};
 use tokio::time::Instant;
 
 use crate::counters::Failure;
@@ -82,12 +82,13 @@ impl View {
             let position = known.iter().position(|server| server.node().id == node.id);
             let server =
                 position.map_or_else(|| Rc::new(Server::new(Rc::clone(&node))), |at| known.swap_remove(at));
-            server.update(node, facts.as_deref().ok());
+            let is_stopped = map.node_by_id(&node.id).is_some_and(|(_, it)| it.health == Health::Left);
+            server.update(node, facts.as_deref().ok(), is_stopped);
             server
         });
         let servers: Vec<_> = servers.collect();
         known.retain(|server| server.has_links());
-        known.iter().for_each(|server| server.update(server.node(), None));
+        known.iter().for_each(|server| server.update(server.node(), None, false));
         let is_cluster = shared.options.borrow().is_cluster;
         let has_other_owners = |view: &Self| {
             !Arc::ptr_eq(&view.map, &map) || (is_cluster && terms(&view.facts).ne(terms(&facts)))

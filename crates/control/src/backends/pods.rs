@@ -83,13 +83,10 @@ pub struct PodEndpoint {
 }
 
 impl PodEndpoint {
-    fn is_ready(&self) -> bool {
-        self.is_serving && !self.is_terminating
-    }
-
-    /// Among entries with one address, the one with the lowest rank counts.
+    /// Among entries with one name or one address, the one with the lowest rank counts. An older slice may still show
+    /// the former pod of a name as ready.
     fn rank(&self) -> impl Ord {
-        let state = (self.is_terminating, self.port.is_none(), !self.is_serving, Reverse(self.slice_version));
+        let state = (self.is_terminating, self.port.is_none(), Reverse(self.slice_version), !self.is_serving);
         (state, &self.id, self.ip, self.port, &self.zone)
     }
 }
@@ -163,9 +160,9 @@ impl PodList {
             let owner = *owners.entry(backend.address).or_insert(pod);
             let backend = if owner.id == pod.id {
                 backend
-            } else if pod.is_ready() && owner.is_ready() {
+            } else if !pod.is_terminating {
                 // One entry is outdated, and nothing tells which.
-                let reason = format!("{} and {} are both ready at one address", owner.id, pod.id);
+                let reason = format!("{} and {} have one address", owner.id, pod.id);
                 backends.entry(owner.id.clone()).and_modify(|it| *it = it.clone().stopped(&reason));
                 backend.stopped(&reason)
             } else {
@@ -185,13 +182,9 @@ impl PodList {
         let is_preferred = |pod: &PodEndpoint| pod.ip.is_ipv6() == self.prefers_ipv6;
         let has_preferred = endpoints.iter().any(is_preferred);
         let mut pods: Vec<_> = endpoints.iter().filter(|pod| is_preferred(pod) == has_preferred).collect();
-        // An older slice may still show the former pod of a name as ready.
-        pods.sort_by_key(|&pod| {
-            (pod.is_terminating, pod.port.is_none(), Reverse(pod.slice_version), pod.rank())
-        });
+        pods.sort_by_key(|&pod| pod.rank());
         let mut names = BTreeSet::new();
         pods.retain(|&pod| names.insert(&pod.id));
-        pods.sort_by_key(|&pod| pod.rank());
         pods
     }
 

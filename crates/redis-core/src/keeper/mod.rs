@@ -45,8 +45,10 @@ pub(crate) struct Keeper {
     pub(crate) in_force: Option<Edition>,
     /// A later edition that is accepted and not yet settled, and since when that is known.
     pub(crate) accepted: Option<(Edition, Duration)>,
-    /// The listed servers belong to different pools, and none has most of them; or most pods are not of the pool in use.
+    /// The listed servers belong to different pools, and none has most of them; or half of the pods are foreign.
     pub(crate) has_mixed_pools: bool,
+    /// The pods that had the record of another pool when they last replied.
+    foreign_pods: BTreeSet<String>,
     /// The offers that servers have, by their change.
     offers: BTreeMap<u64, SeenOffer>,
     pub(crate) servers: BTreeMap<NodeId, ServerState>,
@@ -132,6 +134,7 @@ impl Keeper {
         }
         if self.newest().is_some() || watchers.values().all(|watcher| watcher.reported_in.is_some()) {
             self.follow_newest(io.now, watchers, listed);
+            self.has_mixed_pools |= self.count_foreign_pods(watchers);
         }
         if let Some((_, state)) = self.moving().filter(|(_, state)| state.copied_in != self.last_switch.0) {
             self.last_switch = (state.copied_in, io.tick);
@@ -158,6 +161,22 @@ impl Keeper {
         watchers.values().for_each(|watcher| self.note_record(io.tick, watcher));
     }
 
+    /// Returns whether another pool has as many pods as the one in use. Pods are listed one by one, so this proxy may have
+    /// founded a second pool on a first pod that had lost its data.
+    fn count_foreign_pods(&mut self, watchers: &Watchers) -> bool {
+        let Some(Edition { record, .. }) = &self.in_force else { return false };
+        for pod in watchers.values().filter(|it| it.listed.is_ephemeral() && it.report.is_ok()) {
+            match pod.stored().and_then(|stored| stored.edition.as_ref()) {
+                Some(edition) if edition.record.pool != record.pool => {
+                    self.foreign_pods.insert(pod.name().to_owned())
+                }
+                _ => self.foreign_pods.remove(pod.name()),
+            };
+        }
+        let own = record.addresses.keys().filter(|name| !self.foreign_pods.contains(*name));
+        !self.foreign_pods.is_empty() && self.foreign_pods.len() >= own.count()
+    }
+
     fn follow_newest(&mut self, now: Duration, watchers: &Watchers, listed: &[Backend]) {
         let editions = || watchers.values().filter_map(|watcher| watcher.stored()?.edition.as_ref());
         let stored = watchers.values().filter_map(|watcher| {
@@ -167,16 +186,7 @@ impl Keeper {
             Some((stored.server == watcher.name(), edition?))
         });
         let in_use = editions().find(|edition| self.is_own_copy(edition, watchers, listed)).or(self.newest());
-        let stored: Vec<_> = stored.collect();
-        // Pods are listed one by one. So this proxy may have founded a second pool on a first pod that had lost its data.
-        let is_outvoted = |own: &Edition| match standing::newest(None, &stored) {
-            Ok(majority) => majority.is_some_and(|it| it.record.pool != own.record.pool),
-            Err(_) => true,
-        };
-        if listed.iter().any(Backend::is_ephemeral) && in_use.is_some_and(is_outvoted) {
-            return self.has_mixed_pools = true;
-        }
-        let newest = standing::newest(in_use, &stored);
+        let newest = standing::newest(in_use, &stored.collect::<Vec<_>>());
         let (is_mixed, newer) =
             (newest.is_err(), newest.ok().flatten().filter(|it| Some(*it) != self.newest()).cloned());
         self.has_mixed_pools = is_mixed;

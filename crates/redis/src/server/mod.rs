@@ -84,11 +84,11 @@ impl Server {
     }
 
     /// Follows a new view.
-    pub(crate) fn update(&self, node: Rc<Node>, pool: Option<&Facts>) {
+    pub(crate) fn update(&self, node: Rc<Node>, pool: Option<&Facts>, is_stopped_in_map: bool) {
         let target = &mut *self.target.borrow_mut();
         // The map of a cache keeps a server for some time after the list has lost it. Nothing watches the server then.
         let unwatched = |pool: &Facts| ServerFacts {
-            verdict: pool.verdict_of_unlisted(),
+            verdict: pool.verdict_of_unlisted(is_stopped_in_map),
             held_since: None,
             stamp: None,
             address: node.addr,

@@ -459,9 +459,11 @@ impl PoolFollower {
                     reloads.spawn(reload(self.settings.backends.clone(), reply));
                 }
                 Some(Ok((reply, result))) = reloads.join_next() => {
-                    // Without a list, the map is empty, and the last one stays in use.
+                    // Without a list, the map is empty, and the last one stays in use. But nothing follows its pods.
                     if pool.backends.readiness().borrow().is_ready() {
                         self.publish(pool.backends.snapshot().load());
+                    } else if matches!(self.settings.backends.source, Source::Kubernetes(_)) {
+                        self.publish(Arc::new(map_without_servers(&self.settings)));
                     }
                     pool.state.forget_checks();
                     let _ = reply.send(result.map_err(|problem| self.with_consequence(&problem)));

@@ -156,7 +156,7 @@ fn address_of_a_terminating_pod_belongs_to_the_new_pod_even_before_that_is_ready
 }
 
 #[test]
-fn address_of_several_ready_pods_is_unused_until_one_is_left() {
+fn address_of_several_pods_is_unused_until_one_is_left() {
     let mut list = PodList::new(PodRules::default(), false);
     let mut in_use = |endpoints: &[PodEndpoint]| {
         list.update(endpoints).unwrap();
@@ -164,7 +164,8 @@ fn address_of_several_ready_pods_is_unused_until_one_is_left() {
     };
     assert_eq!(in_use(&[pod(0, 7), pod(1, 7), pod(2, 7), pod(3, 8)]), [false, false, false, true]);
     assert_eq!(in_use(&[pod(0, 7), PodEndpoint { slice_version: 2, ..pod(1, 7) }]), [false, false]);
-    assert_eq!(in_use(&[PodEndpoint { is_serving: false, ..pod(0, 7) }, pod(1, 7)]), [false, true]);
+    assert_eq!(in_use(&[PodEndpoint { is_serving: false, ..pod(0, 7) }, pod(1, 7)]), [false, false]);
+    assert_eq!(in_use(&[PodEndpoint { is_terminating: true, ..pod(0, 7) }, pod(1, 7)]), [false, true]);
 }
 
 #[test]
