@@ -85,12 +85,6 @@ fn scenario(name: &str) -> Scenario {
     named(name).unwrap_or_else(|near| panic!("there is no scenario {name}; the nearest are {near:?}"))
 }
 
-/// In this schedule, a companion on the smaller side of a split still counts a majority when an absence ends.
-#[test]
-fn companion_whose_probes_fail_evicts_no_server() {
-    play_seeds(&scenario("announce"), 107..108).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
 #[test]
 fn simulated_scenarios_have_no_violation_with_any_tested_random_seed() {
     let Ok(name) = std::env::var("RINGWAY_SCENARIO") else {

@@ -24,15 +24,33 @@ fn smaller_side_of_a_split_evicts_no_server() {
     });
 }
 
+/// Its probes become slower, so it may still count a majority when an absence ends.
+#[test]
+fn companion_whose_probes_fail_evicts_no_server() {
+    for (seed, side) in (1..20).step_by(2).flat_map(|seed| [(seed, 0b01), (seed, 0b11)]) {
+        play(seed, |group| {
+            group.crash(2);
+            group.split(side);
+            group.run(MINUTE);
+        });
+    }
+}
+
 #[test]
 fn sides_that_have_evicted_each_other_become_one_group_again() {
     play(0, |group| {
-        group.split(0b0111 | 1 << COMPANIONS);
+        // Each side has one seed.
+        let side = 0b1101;
+        group.split(side | 1 << COMPANIONS);
         group.run(MINUTE);
         for companion in 0..COMPANIONS {
-            order(group, COMPANIONS + usize::from(companion < 3), companion, OrderPhase::Evicted);
+            order(group, COMPANIONS + (side >> companion & 1), companion, OrderPhase::Evicted);
         }
-        group.run(20 * MINUTE);
+        group.run(MINUTE);
+        // New processes know no dead members that gossip would try again.
+        (0..MEMBERS).for_each(|member| group.crash(member));
+        (0..MEMBERS).for_each(|member| group.start(member));
+        group.run(5 * MINUTE);
     });
 }
 
