@@ -160,7 +160,8 @@ fn request_without_a_key_goes_to_the_server_with_the_fewest_open_requests() {
         for _ in 0..40 {
             let router = router.clone();
             open.push(tokio::task::spawn_local(async move { call(&router, request("/web/a")).await }));
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            let unfinished = || open.iter().filter(|request| !request.is_finished()).count();
+            eventually(|| unfinished() == slow.requests().len()).await;
         }
         let counts = [&slow, &quick].map(|server| server.requests().len());
         assert!(
