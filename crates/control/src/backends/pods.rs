@@ -48,8 +48,8 @@ impl Backend {
     }
 }
 
-/// Gives the pods in `kept` the addresses and states that they have in `refused`, a newer list that cannot be used. Their
-/// keys stay. Whoever keeps an old list must call this, or the address of a gone pod stays in use.
+/// Updates the addresses and states of the pods in `kept` from `refused`, a newer list that cannot be used. No key moves.
+/// A caller that rejects a list must call this function. Otherwise the proxy sends requests to deleted pods.
 pub fn follow_refused_list(kept: &mut [Backend], refused: &[Backend]) {
     let pods: BTreeMap<_, _> = refused.iter().filter(|it| it.is_ephemeral()).map(|it| (&it.id, it)).collect();
     for kept in kept.iter_mut().filter(|it| it.is_ephemeral() && !pods.is_empty()) {
