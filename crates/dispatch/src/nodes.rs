@@ -151,7 +151,7 @@ impl Nodes {
         let node = match table.by_id.entry(entry.id.clone()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let tls = self.source.tls_for_new_server(self.tls.as_ref()).ok()?;
+                let tls = self.source.tls_for_new_server(entry, self.tls.as_ref()).ok()?;
                 place.insert(self.create_node(entry, table.map.host_name(&entry.id), tls))
             }
         };

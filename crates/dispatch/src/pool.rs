@@ -5,14 +5,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use ringway_net::tls::UpstreamTls;
 use ringway_net::upstream::UpstreamPools;
 use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, RetryBudget};
-use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition, Phase, SnapshotReader};
+use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase, SnapshotReader};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -91,11 +91,19 @@ struct SharedPool {
     /// For routes with [`BusyOptions`](crate::BusyOptions).
     loads: SharedLoads,
     rooms: Arc<Rooms>,
-    /// TLS by the options of the last reload, if there was one.
-    reloaded_tls: OnceLock<Mutex<Option<UpstreamTls>>>,
-    /// Number of reloads that hold the pool's requests.
-    holds: AtomicUsize,
+    reloads: Mutex<Reloads>,
     release_gates: ReleaseGates,
+}
+
+/// How reloads have changed a pool's TLS.
+#[derive(Default)]
+struct Reloads {
+    /// TLS by the options of the last reload. `None` before the first one.
+    tls: Option<Option<UpstreamTls>>,
+    /// Number of reloads that hold the pool's requests.
+    holds: usize,
+    /// A reload has changed TLS together with the list.
+    has_held: bool,
 }
 
 /// Holds the requests that come under new options, until it is dropped.
@@ -104,7 +112,7 @@ pub struct PoolHold(PoolSource);
 
 impl Drop for PoolHold {
     fn drop(&mut self) {
-        self.0.0.holds.fetch_sub(1, Ordering::SeqCst);
+        self.0.reloads().holds -= 1;
     }
 }
 
@@ -145,8 +153,7 @@ impl PoolSource {
             has_own_listener,
             loads: SharedLoads::default(),
             rooms,
-            reloaded_tls: OnceLock::new(),
-            holds: AtomicUsize::new(0),
+            reloads: Mutex::default(),
             release_gates: ReleaseGates::default(),
         }))
     }
@@ -214,13 +221,19 @@ impl PoolSource {
 
     /// Sets TLS by the options that were just published. Requests under earlier options need it for new servers.
     pub fn set_tls(&self, tls: Option<UpstreamTls>) {
-        *self.0.reloaded_tls.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner) = tls;
+        self.reloads().tls = Some(tls);
+    }
+
+    fn reloads(&self) -> MutexGuard<'_, Reloads> {
+        self.0.reloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Holds the requests under the next options, while the list of servers changes with them.
     #[must_use]
     pub fn hold(&self) -> PoolHold {
-        self.0.holds.fetch_add(1, Ordering::SeqCst);
+        let mut reloads = self.reloads();
+        reloads.holds += 1;
+        reloads.has_held = true;
         PoolHold(self.clone())
     }
 
@@ -234,15 +247,23 @@ impl PoolSource {
         &self.0.rooms
     }
 
-    /// TLS for a server that a worker with `own` has not used yet. *Errors*: a reload is turning TLS on or off, so the server
-    /// may be of either list.
-    pub(crate) fn tls_for_new_server(&self, own: Option<&UpstreamTls>) -> Result<Option<UpstreamTls>, ()> {
-        let reloaded =
-            self.0.reloaded_tls.get().map(|tls| tls.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        match reloaded.filter(|tls| tls.is_some() != own.is_some()) {
-            Some(_) if self.0.holds.load(Ordering::SeqCst) > 0 => Err(()),
-            reloaded => Ok(reloaded.unwrap_or_else(|| own.cloned())),
+    /// TLS for a server that a worker with `own` has not used yet. The worker's options and its map can each be several
+    /// reloads old, so only the newest ones say whether the server uses TLS.
+    ///
+    /// *Errors*: a reload is turning TLS on or off, or the server is of a former list.
+    pub(crate) fn tls_for_new_server(
+        &self,
+        server: &NodeEntry,
+        own: Option<&UpstreamTls>,
+    ) -> Result<Option<UpstreamTls>, ()> {
+        let reloads = self.reloads();
+        let is_listed = || {
+            self.feed().snapshot.load().node_by_id(&server.id).is_some_and(|(_, it)| it.data == server.data)
+        };
+        if reloads.holds > 0 || (reloads.has_held && !is_listed()) {
+            return Err(());
         }
+        Ok(reloads.tls.clone().filter(|tls| tls.is_some() != own.is_some()).unwrap_or_else(|| own.cloned()))
     }
 
     /// Counts a tunnel as open until the returned value is dropped.
@@ -405,7 +426,8 @@ impl Pool {
     #[inline]
     pub fn is_ready(&self) -> bool {
         if !self.ready.get() {
-            self.ready.set(self.source.0.holds.load(Ordering::SeqCst) == 0 && (self.source.feed().ready)());
+            let is_held = self.source.reloads().holds > 0;
+            self.ready.set(!is_held && (self.source.feed().ready)());
         }
         self.ready.get()
     }

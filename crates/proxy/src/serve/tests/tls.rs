@@ -354,3 +354,25 @@ fn reload_of_unchanged_tls_files_keeps_connections() {
         assert_eq!(call(&router, get()).await.0, 200);
     });
 }
+
+#[test]
+fn request_under_old_options_uses_no_new_server_while_a_later_reload_turns_tls_on_again() {
+    run(async {
+        let cluster = Cluster::derived(&[(FakeNode::start([]).await.addr, Alive)]);
+        let authority = Authority::new();
+        let encrypted = by_tls(authority.trusted());
+        let routers = Routers::new(encrypted.clone(), cluster.feed()).unwrap();
+        let old = routers.make(cluster.metrics.worker(0)).dispatcher();
+        let pool = &old.pools[0];
+        let has_server = || pool.nodes.at(ringway_topology::NodeIndex(0)).is_some();
+        routers.reload(options()).unwrap();
+        let hold = routers.hold_for_new_tls(&encrypted);
+        routers.reload(encrypted).unwrap();
+        assert!(!has_server(), "the map has the server without TLS");
+        cluster.publish(map(Ownership::Derived, 0, &[(FakeNode::start([]).await.addr, Alive)]));
+        drop(hold);
+        assert!(!has_server(), "the worker still has that map");
+        pool.with_map(|_| ());
+        assert!(has_server());
+    });
+}
