@@ -139,3 +139,22 @@ fn gone_pod_of_a_cache_gets_no_command_after_a_reload_with_another_source() {
     let reply = || Some(proxy.client().call(&write)).filter(|it| !it.contains("its pod is gone"));
     assert_has(&eventually("the list is in use", reply).0, "has left the list");
 }
+
+#[test]
+fn views_of_a_cache_name_a_mistyped_drain_a_wrong_port_and_gone_pods() {
+    let (api, pods) = three_pods();
+    let file = config(&api, "r-1", true, IMPATIENT);
+    let proxy = RedisProxy::start(&file);
+    proxy.wait_for_status("`r-1` in `drain`: no pod has this name");
+    assert_has(
+        &proxy.reload(&file.replace("service: cache", "service: cache, port: htpp")),
+        "has no port `htpp`",
+    );
+    proxy.reload(&file);
+    api.set_pod("r0", pods[0].address, Starting);
+    // Without r2, the pool refuses all commands.
+    for pod in ["r1", "r2"] {
+        api.remove_pod(pod);
+        proxy.wait_for_status(&format!("the keys of {pod} get errors: its pod is gone"));
+    }
+}

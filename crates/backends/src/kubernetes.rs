@@ -109,6 +109,9 @@ impl FollowedService {
                     let problem = "no container declares the `targetPort` of the Service's port".to_owned();
                     listing.add(format!("the pod {id}"), None, Err(problem));
                 }
+                for id in self.pods.unknown_drains() {
+                    listing.add(format!("`{id}` in `drain`"), None, Err("no pod has this name".to_owned()));
+                }
                 None
             }
             Err(PodsProblem::NoPods) if slices.is_empty() => Some(format!(

@@ -28,6 +28,8 @@ rbac:
 
 service:
   type: ClusterIP
+  # service.externalTrafficPolicy `Local` keeps the clients' addresses behind a NodePort or LoadBalancer.
+  externalTrafficPolicy: Cluster
   # service.port leads to `listen.data`. Each Redis pool gets the port of its `redis.listen`.
   port: 80
   annotations: {}

@@ -92,6 +92,22 @@ pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding
     findings
 }
 
+/// The stopped backends of a pool without failover that its protocol does not report, because the list lacks them.
+pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[Finding]) -> Vec<Finding> {
+    let Some(backends) = members.backends.as_ref().filter(|_| !members.protocol().fails_over) else {
+        return Vec::new();
+    };
+    let is_reported = |id: &str| {
+        reported.iter().any(|it| it.code == Code::BackendUnusable && it.subject.backend() == Some(id))
+    };
+    let stopped = map.nodes.iter().filter(|it| it.health == "left" && it.owned > 0 && !is_reported(&it.id));
+    let problem = |node: &NodeView| {
+        let fault = format!("the keys of {} get errors: {}", node.id, backends.failing.get(&node.id)?);
+        Some(Finding::problem(Code::BackendUnusable, of_node(&node.id), fault, "bring it back"))
+    };
+    stopped.filter_map(problem).collect()
+}
+
 fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Finding {
     let state = format!("{} {}", node.id, text::state_of(&node.health));
     let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");

@@ -81,6 +81,7 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
         own.iter().cloned().partition(|it| it.code.is_of_past_requests());
     findings.extend(others);
     findings.extend(cluster::node_findings(members, map));
+    findings.extend(cluster::stopped_owners(members, map, &own));
     findings.extend(nodes.iter().flat_map(|nodes| cluster::report_findings(nodes, map)));
     findings.extend(of_requests);
     findings.sort_by_key(Finding::is_warning);

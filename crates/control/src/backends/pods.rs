@@ -10,7 +10,7 @@
 //! *Invariant.* A backend that is not stopped has an address at which the endpoints show a serving pod of its name.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use ringway_topology::{NodeId, Weight, ZoneName};
@@ -117,13 +117,15 @@ pub struct PodList {
     rules: PodRules,
     prefers_ipv6: bool,
     backends: Vec<Backend>,
+    /// The names and ports of the pods that have left the list, newest first. The map may still hold their keys.
+    gone: VecDeque<(NodeId, u16)>,
 }
 
 impl PodList {
     /// An empty list. `prefers_ipv6` chooses the address family of a dual-stack Service.
     #[must_use]
     pub fn new(rules: PodRules, prefers_ipv6: bool) -> Self {
-        Self { rules, prefers_ipv6, backends: Vec::new() }
+        Self { rules, prefers_ipv6, backends: Vec::new(), gone: VecDeque::new() }
     }
 
     /// Takes over the pods of the list before a reload, so that they are followed even if no update succeeds.
@@ -135,6 +137,13 @@ impl PodList {
     #[must_use]
     pub fn backends(&self) -> &[Backend] {
         &self.backends
+    }
+
+    /// The names that the operator drains, and that no pod has or has had.
+    pub fn unknown_drains(&self) -> impl Iterator<Item = &NodeId> {
+        let known = self.backends.iter().map(|it| &it.id).chain(self.gone.iter().map(|(id, _)| id));
+        let known: BTreeSet<_> = known.collect();
+        self.rules.drained.iter().filter(move |id| !known.contains(id))
     }
 
     /// Takes all endpoints of the Service, in any order. Returns the pods that are left out because they lack the port.
@@ -149,12 +158,15 @@ impl PodList {
             0 => Err(PodsProblem::NoPort),
             _ => Ok(pods.iter().filter(|pod| pod.port.is_none()).map(|pod| pod.id.clone()).collect()),
         };
-        let kept = std::mem::take(&mut self.backends).into_iter().filter(|_| result.is_err());
+        let previous = std::mem::take(&mut self.backends);
+        let kept = previous.iter().filter(|_| result.is_err()).cloned();
+        let gone: BTreeMap<_, _> = self.gone.iter().filter(|_| result.is_err()).cloned().collect();
         let mut backends: BTreeMap<NodeId, Backend> =
             kept.map(|it| (it.id.clone(), Backend { drain: false, ..it.stopped(POD_IS_GONE) })).collect();
         let mut owners = BTreeMap::new();
         for pod in pods {
-            let kept_port = backends.get(&pod.id).map(|kept| kept.address.port());
+            let kept_port =
+                backends.get(&pod.id).map(|kept| kept.address.port()).or_else(|| gone.get(&pod.id).copied());
             let Some(port) = pod.port.or(kept_port) else { continue };
             let backend = self.backend(pod, SocketAddr::new(pod.ip, port));
             let owner = *owners.entry(backend.address).or_insert(pod);
@@ -172,6 +184,9 @@ impl PodList {
                 backends.insert(pod.id.clone(), backend);
             }
         }
+        previous.into_iter().for_each(|it| self.gone.push_front((it.id, it.address.port())));
+        self.gone.retain(|(id, _)| !backends.contains_key(id));
+        self.gone.truncate(BACKENDS_MAX.saturating_sub(backends.len()));
         self.backends = backends.into_values().collect();
         self.settle_drains();
         result

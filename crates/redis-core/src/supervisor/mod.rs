@@ -180,6 +180,17 @@ impl Supervisor {
         self.keeper.moving().map(|_| self.listed.clone())
     }
 
+    /// `members` with the present states of their pods, for the views of a pool that refuses all commands. `None` if they
+    /// are no pods.
+    #[must_use]
+    pub fn pods_of(&self, members: &[Backend]) -> Option<Vec<Backend>> {
+        (!members.is_empty() && self.listed.iter().any(Backend::is_ephemeral)).then(|| {
+            let mut pods: Vec<_> = members.iter().cloned().map(Backend::ephemeral).collect();
+            follow_refused_list(&mut pods, &self.listed);
+            pods
+        })
+    }
+
     fn take_list(&mut self, observation: Observation) {
         self.list_problem = match observation {
             Observation::Failed(problem) => Some(problem),

@@ -323,12 +323,20 @@ impl Supervisor {
                 (&self.usage, |digest| self.move_offer(digest)),
             );
         };
-        let fault = "keys are moving to another layout than this proxy's file has";
+        let has_pods = self.listed.iter().any(|it| it.is_ephemeral());
+        let fault = match has_pods {
+            true => {
+                "keys are moving to other pods than the Service and this proxy's file name now; a pod may be restarting"
+            }
+            false => "keys are moving to another layout than this proxy's file has",
+        };
         let warning = |remedy: &str| Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy);
         if self.wants_back(edition, state) && state.stage != Stage::Done {
             let digest = findings::turn_digest(pool, edition, state);
+            let first_step =
+                if has_pods { "wait for the pod, or update the file" } else { "update the file" };
             let remedy =
-                format!("update the file; or run `ringway commit {digest} --move` to move the keys back");
+                format!("{first_step}; or run `ringway commit {digest} --move` to move the keys back");
             return Some(warning(&remedy).with_digest(digest));
         }
         (self.wanted != *destination(edition, state)).then(|| warning("wait until they have moved"))
@@ -379,6 +387,9 @@ impl Supervisor {
         } else if let Some(name) = needed.into_iter().find(is_unusable) {
             let remedy = match self.listed.iter().any(|listed| listed.id.as_str() == name) {
                 true => "repair that server",
+                false if self.listed.iter().any(|it| it.is_ephemeral()) => {
+                    "wait for its pod, or raise `replicas` again"
+                }
                 false => "repair that server; if it has another primary, list it again with `drain: true`",
             };
             Some(warning(Code::MoveStalled, format!("the move waits for {name}"), remedy))

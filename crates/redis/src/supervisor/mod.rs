@@ -85,12 +85,12 @@ impl Driver {
         // Closed until the first order.
         let (mut lists, mut placed) = (mpsc::channel(1).1, mpsc::channel(1).0);
         let (shared, mut last_commit) = (Arc::clone(&self.shared), 0);
-        let mut options = shared.options.subscribe();
+        let (mut options, mut is_new_source) = (shared.options.subscribe(), false);
         loop {
             tokio::select! {
                 order = orders.recv() => match order {
                     Some(Order::Follow(new_lists, new_placed)) => {
-                        (lists, placed, self.observations.1) = (new_lists, new_placed, false);
+                        (lists, placed, is_new_source) = (new_lists, new_placed, true);
                     }
                     Some(Order::Operate(operation, reply)) => {
                         last_commit += 1;
@@ -103,7 +103,19 @@ impl Driver {
                     }
                     None => return,
                 },
-                Some(observation) = lists.recv() => self.handle(Input::List(observation)),
+                Some(observation) = lists.recv() => {
+                    // A reload reports the first observation, so that must come from the new source.
+                    if std::mem::take(&mut is_new_source) {
+                        self.observations.1 = false;
+                        if matches!(observation, Observation::Failed(_)) {
+                            let _ = placed.send(observation.clone()).await;
+                        }
+                    }
+                    self.handle(Input::List(observation));
+                    if !self.observations.0.is_empty() {
+                        self.update_observations();
+                    }
+                }
                 Ok(()) = options.changed() => {
                     self.settings = options.borrow().settings(&shared.pool, self.settings.placement.clone());
                     self.handle(Input::Configure(Box::new(self.settings.clone())));
@@ -198,21 +210,9 @@ impl Driver {
                 });
             }
             Output::Facts(facts) => {
-                let observations: Vec<_> = match &facts {
-                    Ok(facts) => {
-                        let problem = facts.list_problem.clone().map(Observation::Failed);
-                        [Observation::Backends(facts.members.clone())].into_iter().chain(problem).collect()
-                    }
-                    Err(problem) => match self.supervisor.servers_of_move() {
-                        Some(servers) => vec![Observation::Backends(servers)],
-                        None => vec![Observation::Failed(problem.clone())],
-                    },
-                };
                 // The facts come first: a worker that has the new map must not route by the old facts.
                 let _ = self.shared.facts.send_replace(facts);
-                if observations != self.observations.0 {
-                    self.observations = (observations, false);
-                }
+                self.update_observations();
             }
             Output::Findings(findings) => self.report(&findings),
             Output::Committed(number, result) => {
@@ -220,6 +220,26 @@ impl Driver {
                     let _ = reply.send(result);
                 }
             }
+        }
+    }
+
+    /// Derives the map's list from the published facts.
+    fn update_observations(&mut self) {
+        let last_members = match self.observations.0.first() {
+            Some(Observation::Backends(members)) => &members[..],
+            _ => &[],
+        };
+        let (members, problem) = match &*self.shared.facts.borrow() {
+            Ok(facts) => (Some(facts.members.clone()), facts.list_problem.clone()),
+            Err(problem) => match self.supervisor.servers_of_move() {
+                Some(servers) => (Some(servers), None),
+                None => (self.supervisor.pods_of(last_members), Some(problem.clone())),
+            },
+        };
+        let observations: Vec<_> =
+            members.map(Observation::Backends).into_iter().chain(problem.map(Observation::Failed)).collect();
+        if observations != self.observations.0 {
+            self.observations = (observations, false);
         }
     }
 

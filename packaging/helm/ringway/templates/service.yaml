@@ -16,6 +16,9 @@ kind: Service
 {{ include "ringway.metadata" (dict "root" . "annotations" .Values.service.annotations) }}
 spec:
   type: {{ .Values.service.type }}
+  {{- if ne .Values.service.type "ClusterIP" }}
+  externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
+  {{- end }}
   selector: {{- include "ringway.selectorLabels" . | nindent 4 }}
   ports:
     {{- range $name, $port := include "ringway.clientPorts" . | fromYaml }}

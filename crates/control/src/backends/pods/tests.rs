@@ -199,3 +199,17 @@ fn dual_stack_pod_is_listed_once_and_a_single_family_needs_no_preference() {
         assert_eq!(list.backends().iter().map(|it| it.address.is_ipv6()).collect::<Vec<_>>(), [is_ipv6]);
     }
 }
+
+#[test]
+fn restarted_pod_returns_although_the_list_can_get_no_new_names() {
+    let without_port = [0, 1, 2].map(|number| PodEndpoint { port: None, ..pod(number, number + 9) });
+    let crowd: Vec<_> = (0..5_000).map(|number| pod(number, number + 9)).collect();
+    for endpoints in [&without_port[..], &crowd] {
+        let mut list = PodList::new(PodRules::default(), false);
+        list.update(&[pod(0, 0), pod(1, 1)]).unwrap();
+        list.update(&[pod(0, 0)]).unwrap();
+        list.update(endpoints).unwrap_err();
+        let states: Vec<_> = list.backends().iter().map(|it| (it.address, it.stop_reason())).collect();
+        assert_eq!(states, [9, 10].map(|host| (SocketAddr::new(pod(0, host).ip, 80), None)));
+    }
+}
