@@ -2,6 +2,7 @@
 //! The same holds for the credentials in the user's commands.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
@@ -213,7 +214,23 @@ impl Secrets {
 
     /// As [`Self::shown`], with the names of variables in place of their values.
     pub(crate) fn shown_output(&self, output: &str) -> String {
-        self.replaced(output, &self.variables)
+        self.without_fragments(&self.replaced(output, &self.variables))
+    }
+
+    /// Hides the long parts of secrets that a command has cut or wrapped.
+    fn without_fragments(&self, text: &str) -> String {
+        const FRAGMENT_BYTES_MIN: usize = 16;
+        let fragments = self.texts.iter().flat_map(|secret| secret.as_bytes().windows(FRAGMENT_BYTES_MIN));
+        let (fragments, mut shown, mut hidden_until) = (BTreeSet::from_iter(fragments), String::new(), 0);
+        for (at, character) in text.char_indices() {
+            if text.as_bytes().get(at..at + FRAGMENT_BYTES_MIN).is_some_and(|part| fragments.contains(part)) {
+                shown.push_str(if at >= hidden_until { HIDDEN } else { "" });
+                hidden_until = at + FRAGMENT_BYTES_MIN;
+            } else if at >= hidden_until {
+                shown.push(character);
+            }
+        }
+        shown
     }
 
     /// Removes the rest of a secret from the start of a text whose beginning is cut off.

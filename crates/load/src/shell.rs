@@ -170,6 +170,7 @@ mod tests {
             output.write_all_at(format!("a{token}\n").repeat(99).as_bytes(), 0).unwrap();
             let tail = shell.tail(&output);
             assert!(tail.ends_with("(hidden)") && !tail.contains(['7', 'é']), "{tail}");
+            assert_eq!(shell.secrets.shown_output(&format!("< {} >", &token[..60])), "< (hidden) >");
         }
     }
 }

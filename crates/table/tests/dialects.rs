@@ -172,6 +172,7 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("| index | host | pool |\n|---|---|---|\n| 0 | a | north |\n", "skipped as row numbers"),
         ("acme,pod,# big\nglobex,south\n", "read as a header"),
         (",index,pool\n0,a,north\n1,b,south\n", "not from `index`"),
+        ("id,index,pool\n1,a,north\n2,b,south\n", "serial numbers"),
         ("level_0;pool;index\n0;north;a\n", "not from `index`"),
         (",Unnamed: 0,pool\n0,a,north\n", "without a name"),
         (",,pool\n0,a,north\n", "without a name"),

@@ -10,11 +10,14 @@ use serde_json::json;
 use super::admin::AdminConnection;
 use crate::keys::Keys;
 use crate::moves::KeyMoves;
+use crate::random::mix;
 use crate::request::encode;
 use crate::target::{KEY_PLACEHOLDER, Target, Template};
 
 /// Maximum number of keys that are asked about. A share of this many keys is exact to 1.6 points in 19 of 20 cases.
 const KEYS_MAX: u32 = 4_096;
+/// Number of evenly spread keys whose requests are explained, to find their route and how it reads a key.
+const EXAMPLES_MAX: usize = 16;
 /// Longest reason of a refusal that is shown, in characters.
 const REASON_CHARS_MAX: usize = 300;
 
@@ -64,10 +67,10 @@ impl Census {
 }
 
 impl KeySample {
-    /// An evenly spread sample of the first `count` keys.
+    /// One key of each equal part of the first `count` keys. A fixed step would meet only some shards of a table by modulo.
     pub(crate) fn new(target: &Target, keys: &Keys, count: u32) -> Self {
         let (count, size) = (u64::from(count), u64::from(count.min(KEYS_MAX)));
-        let names = (0..size).map(|index| keys.owned_name((index * count / size) as u32)).collect();
+        let names = (0..size).map(|part| keys.owned_name(key_in_part(part, size, count) as u32)).collect();
         Self { target: target.clone(), names }
     }
 
@@ -77,6 +80,9 @@ impl KeySample {
 
     async fn servers(&self, admin: &AdminConnection) -> Result<Vec<Option<String>>, String> {
         let (path, keys) = match self.target.is_redis() {
+            true if self.target.redis.as_ref().is_some_and(|it| it.database != 0) => {
+                return Err("the admin listener explains only the keys of database 0".to_owned());
+            }
             true => (admin.of_pool("/v1/explain"), self.names.clone()),
             false => self.keys_on_route(admin).await?,
         };
@@ -91,7 +97,7 @@ impl KeySample {
     /// The path that explains keys on the target's route, and the key that this route reads for each name.
     async fn keys_on_route(&self, admin: &AdminConnection) -> Result<(String, Vec<String>), String> {
         let (mut route, mut examples) = (String::new(), Vec::new());
-        for name in [0, self.names.len() / 2, self.names.len() - 1].map(|at| self.names[at].as_str()) {
+        for name in examples_of(&self.names) {
             let target = &self.target;
             let mut headers = vec![("Host", target.host.with(name))];
             headers
@@ -102,6 +108,9 @@ impl KeySample {
                 ask(admin, "/v1/explain/request", "application/json", &request.to_string()).await?;
             let key =
                 explained.explanation.map(|it| percent_decode_str(&it.key).decode_utf8_lossy().into_owned());
+            if !examples.is_empty() && route != explained.route {
+                return Err("the keys take different routes".to_owned());
+            }
             examples.push((name, key.unwrap_or_default()));
             route = explained.route;
         }
@@ -111,6 +120,21 @@ impl KeySample {
         let path = format!("/v1/explain?route={}", utf8_percent_encode(&route, NON_ALPHANUMERIC));
         Ok((path, self.names.iter().map(|name| key_of(name)).collect()))
     }
+}
+
+fn key_in_part(part: u64, parts: u64, count: u64) -> u64 {
+    let (start, end) = (part * count / parts, (part + 1) * count / parts);
+    start + mix(part) % (end - start)
+}
+
+/// Some evenly spread names, the last one, and one for each way in which a route may spell names.
+fn examples_of(names: &[String]) -> impl Iterator<Item = &str> {
+    let spelled = [
+        names.iter().find(|it| it.to_lowercase() != **it),
+        names.iter().find(|it| encode(it) != it.as_str()),
+    ];
+    let spread = names.iter().step_by(names.len().div_ceil(EXAMPLES_MAX)).chain(names.last());
+    spread.chain(spelled.into_iter().flatten()).map(String::as_str)
 }
 
 /// Finds the rule by which a route makes its key from a name. It must explain all examples of a name and its key.
@@ -166,6 +190,22 @@ async fn ask<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sample_has_the_right_share_of_each_shard_by_modulo() {
+        for (count, shards) in [(4_096, 4), (8_192, 4), (65_536, 16), (12_288, 3)] {
+            let in_first =
+                (0..4_096).filter(|part| key_in_part(*part, 4_096, count).is_multiple_of(shards)).count();
+            assert!((in_first as u64).abs_diff(4_096 / shards) < 100, "{in_first} of {count}");
+        }
+    }
+
+    #[test]
+    fn examples_show_each_spelling() {
+        let mut names = vec!["a".to_owned(); 100];
+        (names[1], names[2], names[99]) = ("B".to_owned(), "c d".to_owned(), "z".to_owned());
+        assert_eq!(Vec::from_iter(examples_of(&names).filter(|name| *name != "a")), ["z", "B", "c d"]);
+    }
 
     #[test]
     fn key_of_a_route_is_inferred_only_if_it_follows_the_name() {

@@ -268,7 +268,7 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
             |at: &usize| *at < header.target || (*at > header.target && !header.names[*at].is_empty());
         (header.key + 1..header.names.len())
             .find(is_column)
-            .filter(|_| is_index_name(&header.names[header.key]))
+            .filter(|at| is_index_name(&header.names[header.key]) || is_named(at, &["index"]))
     };
     let other = likely.or_else(|| header.further_columns().next()).or_else(further_index)?;
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
