@@ -122,8 +122,11 @@ fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
 
 #[test]
 fn pods_are_still_followed_after_a_reload_with_a_wrong_port() {
-    let (api, _pods, proxy) = three_pods("", ROUTES);
+    let (api, pods, proxy) = three_pods("", ROUTES);
+    api.remove_pod("c");
+    proxy.wait_for_backends("a b c:stopped");
     assert_has(&proxy.reload_with("port: http", "port: htpp"), "has no port `htpp`");
+    api.set_pod("c", pods[2].address, Ready);
     proxy.wait_for_status("has no port `htpp`");
     api.remove_pod("b");
     proxy.wait_for_backends("a b:stopped c");
@@ -291,4 +294,19 @@ fn pools_share_one_watch_which_outlasts_reloads() {
     assert_has(&proxy.reload_with(&file(0..70), &file(69..71)), "active");
     move_to(69, &pods[0]);
     move_to(70, &pods[0]);
+}
+
+#[test]
+fn pod_without_the_port_is_used_only_in_a_headless_service() {
+    let (api, mut without_port) =
+        (FakeApi::start(), slice("cache", "s", 0, &[entry("worker", "127.0.0.5", Ready)]));
+    without_port["ports"] = json!(null);
+    without_port["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] =
+        json!("endpointslice-controller.k8s.io");
+    api.put(without_port.clone());
+    let proxy = PodProxy::start(&format!("{}, {NO_CHECKS}", api.source("service: cache, port: 81")));
+    proxy.wait_for_status("has no TCP port that a pod declares");
+    without_port["metadata"]["labels"]["service.kubernetes.io/headless"] = json!("");
+    api.put(without_port);
+    proxy.wait_for_backends("worker");
 }

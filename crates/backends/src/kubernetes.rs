@@ -12,7 +12,7 @@ mod api;
 mod informer;
 mod slices;
 
-use ringway_control::backends::{BACKENDS_MAX, Backend, PodList, PodRules, PodsProblem};
+use ringway_control::backends::{BACKENDS_MAX, PodList, PodRules, PodsProblem};
 use tokio::sync::{mpsc, watch};
 
 use self::api::Api;
@@ -22,6 +22,7 @@ pub use self::slices::ServicePort;
 use self::slices::Slices;
 use crate::list::ListedBackend;
 use crate::listing::{Listing, Reading};
+use crate::resolve::ListAdditions;
 
 /// A Service in Kubernetes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,10 +37,10 @@ pub struct KubernetesOptions {
     pub pods: PodRules,
 }
 
-/// Follows the list until the receiver is dropped. `previous` is the list before a reload.
+/// Follows the list until the receiver is dropped.
 pub(crate) async fn follow_service(
     options: KubernetesOptions,
-    previous: Vec<Backend>,
+    additions: ListAdditions,
     readings: mpsc::Sender<Reading>,
 ) {
     let api = match Api::locate(options.access.clone()).await {
@@ -53,8 +54,9 @@ pub(crate) async fn follow_service(
         title: format!("`{}` in the namespace `{}`", options.service, api.namespace),
         pods: PodList::new(options.pods, api.endpoint.is_ipv6()),
         port: options.port,
+        additions,
     };
-    service.pods.inherit(previous);
+    service.pods.inherit(service.additions.last_backends.get(), service.additions.gone_pods.get());
     let informer = Informer::shared(api);
     let states = informer.subscribe(options.service);
     tokio::select! {
@@ -69,6 +71,7 @@ struct FollowedService {
     title: String,
     port: Option<ServicePort>,
     pods: PodList,
+    additions: ListAdditions,
 }
 
 impl FollowedService {
@@ -110,7 +113,11 @@ impl FollowedService {
                     listing.add(format!("the pod {id}"), None, Err(problem));
                 }
                 for id in self.pods.unknown_drains() {
-                    listing.add(format!("`{id}` in `drain`"), None, Err("no pod has this name".to_owned()));
+                    listing.add(
+                        format!("`{id}` in `drain`"),
+                        None,
+                        Err("no pod has this name; keep it if that pod is about to start".to_owned()),
+                    );
                 }
                 None
             }
@@ -126,6 +133,7 @@ impl FollowedService {
                 "the Service {title} has {count} pods, and at most {BACKENDS_MAX} can be used; split it into pools"
             )),
         };
+        self.additions.gone_pods.replace(self.pods.gone());
         listing.backends = self.pods.backends().iter().cloned().map(ListedBackend::from).collect();
         // Invalid entries count towards the limit, and a refused list would leave gone pods in use.
         listing.invalid.truncate(BACKENDS_MAX - listing.backends.len());

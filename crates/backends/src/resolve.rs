@@ -20,7 +20,7 @@ use std::time::Duration;
 use ringway_control::backends::{
     Backend, Observation, RenamedBackend, UnresolvedBackend, UnusableEntry, UsableList, resolve_conflicts,
 };
-use ringway_topology::ProxyRing;
+use ringway_topology::{NodeId, ProxyRing};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -64,7 +64,7 @@ impl LastAddresses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(host).copied()
     }
 
-    fn replace(&self, hosts: BTreeMap<String, IpAddr>) {
+    pub(crate) fn replace(&self, hosts: BTreeMap<String, IpAddr>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = hosts;
     }
 }
@@ -78,7 +78,7 @@ impl<T: Clone> SharedValue<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn replace(&self, value: T) {
+    pub(crate) fn replace(&self, value: T) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = value;
     }
 }
@@ -102,6 +102,8 @@ pub(crate) struct ListAdditions {
     pub(crate) ring: Option<ProxyRing>,
     /// The last usable list. It outlasts a reload, so that an unusable entry moves no keys then either.
     pub(crate) last_backends: SharedValue<Vec<Backend>>,
+    /// The pods that may return to that list, with their ports.
+    pub(crate) gone_pods: SharedValue<Vec<(NodeId, u16)>>,
     pub(crate) faults: ListFaults,
     /// The process's group of companions, if it has one.
     pub(crate) group: Option<GroupViews>,

@@ -106,9 +106,7 @@ impl Source {
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
             Self::Gossip(options) => gossip::follow_group(options, additions.group, readings).await,
-            Self::Kubernetes(options) => {
-                kubernetes::follow_service(options, additions.last_backends.get(), readings).await
-            }
+            Self::Kubernetes(options) => kubernetes::follow_service(options, additions, readings).await,
         }
     }
 }

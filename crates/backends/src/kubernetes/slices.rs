@@ -88,6 +88,15 @@ impl Slice {
         self.metadata.labels.get(SERVICE_LABEL).map(String::as_str)
     }
 
+    /// Whether the Service may have no ports. Otherwise a slice without ports has the pods that lack its `targetPort`.
+    fn may_lack_ports(&self) -> bool {
+        let labels = &self.metadata.labels;
+        labels.contains_key("service.kubernetes.io/headless")
+            || labels
+                .get("endpointslice.kubernetes.io/managed-by")
+                .is_none_or(|it| it != "endpointslice-controller.k8s.io")
+    }
+
     /// The names and numbers of the TCP ports.
     fn tcp_ports(&self) -> impl Iterator<Item = (&str, u16)> {
         let tcp = self.ports.iter().filter(|port| port.protocol.as_deref().is_none_or(|it| it == "TCP"));
@@ -153,7 +162,11 @@ impl Slices {
         };
         let mut endpoints = Vec::new();
         for (name, slice) in &self.0 {
-            let port = slice.tcp_ports().find(is_wanted).map(|(_, number)| number).or(undeclared);
+            let port = slice
+                .tcp_ports()
+                .find(is_wanted)
+                .map(|(_, number)| number)
+                .or(undeclared.filter(|_| slice.may_lack_ports()));
             let version = slice.metadata.resource_version.parse().unwrap_or(0);
             for entry in &slice.endpoints {
                 match entry.endpoint(port, version) {

@@ -129,8 +129,15 @@ impl PodList {
     }
 
     /// Takes over the pods of the list before a reload, so that they are followed even if no update succeeds.
-    pub fn inherit(&mut self, previous: Vec<Backend>) {
+    pub fn inherit(&mut self, previous: Vec<Backend>, gone: Vec<(NodeId, u16)>) {
+        self.gone = gone.into();
         self.backends = previous.into_iter().filter(Backend::is_ephemeral).collect();
+    }
+
+    /// The names and ports of the pods that have left the list, for [`Self::inherit`].
+    #[must_use]
+    pub fn gone(&self) -> Vec<(NodeId, u16)> {
+        self.gone.iter().cloned().collect()
     }
 
     /// The backends, ascending by name.
@@ -185,7 +192,8 @@ impl PodList {
             }
         }
         previous.into_iter().for_each(|it| self.gone.push_front((it.id, it.address.port())));
-        self.gone.retain(|(id, _)| !backends.contains_key(id));
+        let without_port: BTreeSet<_> = result.iter().flatten().collect();
+        self.gone.retain(|(id, _)| !backends.contains_key(id) && !without_port.contains(id));
         self.gone.truncate(BACKENDS_MAX.saturating_sub(backends.len()));
         self.backends = backends.into_values().collect();
         self.settle_drains();

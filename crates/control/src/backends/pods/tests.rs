@@ -213,3 +213,13 @@ fn restarted_pod_returns_although_the_list_can_get_no_new_names() {
         assert_eq!(states, [9, 10].map(|host| (SocketAddr::new(pod(0, host).ip, 80), None)));
     }
 }
+
+#[test]
+fn pod_that_was_left_out_for_its_port_stays_out_when_the_others_go() {
+    let (mut list, without_port) =
+        (PodList::new(PodRules::default(), false), PodEndpoint { port: None, ..pod(1, 1) });
+    list.update(&[pod(0, 0), pod(1, 1)]).unwrap();
+    list.update(&[pod(0, 0), without_port.clone()]).unwrap();
+    assert_eq!(list.update(&[without_port]), Err(PodsProblem::NoPort));
+    assert!(list.backends().iter().all(|it| it.stop_reason().is_some()));
+}
