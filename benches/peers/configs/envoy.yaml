@@ -45,4 +45,4 @@ static_resources:
           - lb_endpoints:
               {{ENDPOINTS}}
       {{HEALTH_CHECKS}}
-      {{UPSTREAM_TLS}}
+      {{UPSTREAM}}

@@ -11,5 +11,5 @@ routes:
 # Every peer has the same number of workers. The limits allow thousands of concurrent requests, because memory
 # is measured with that many.
 edge: { workers: 1, concurrency_max: {{CONNECTIONS}} }
-upstream: { connections_per_node_max: {{CONNECTIONS}}{{UPSTREAM_TLS}} }
+upstream: { connections_per_node_max: {{CONNECTIONS}}{{UPSTREAM}} }
 {{TLS}}

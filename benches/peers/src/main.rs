@@ -3,10 +3,12 @@
 //! `bench-peer backend` answers requests. `bench-peer load` sends requests and checks the answers. `bench-peer floor`
 //! and `redis-floor` are proxies that do nothing but forward, and show what that alone costs. All share [`poll`] (epoll
 //! without a runtime), [`http`] and [`websocket`] (the parts of these protocols that they need) and [`arguments`].
+//! Only [`grpc`] uses libraries for its protocol.
 
 mod arguments;
 mod backend;
 mod floor;
+mod grpc;
 mod http;
 mod load;
 mod poll;
@@ -21,6 +23,8 @@ bench-peer backend --listen A,B,C [--tls-listen D,E,F --certificate FILE --key F
                 answers requests on each address
 bench-peer floor --listen A --backends A,B,C  forwards requests and does nothing else
 bench-peer redis-floor --listen A --backends A,B,C  the same for Redis
+bench-peer grpc-backend --listen A,B,C  returns each gRPC message
+bench-peer load calls|streams|quiet --target A --seconds S --connections N
 bench-peer load closed|rate|messages|commands|handshakes|hold --target A --seconds S [--connections N]
                 [--rate R] [--body 128|16384] [--pipeline N] [--certificate FILE]";
 
@@ -31,6 +35,8 @@ fn main() -> ExitCode {
         ["backend", rest @ ..] => backend::run(rest),
         ["floor", rest @ ..] => floor::run(rest),
         ["redis-floor", rest @ ..] => redis_floor::run(rest),
+        ["grpc-backend", rest @ ..] => grpc::backend(rest),
+        ["load", kind @ ("calls" | "streams" | "quiet"), rest @ ..] => grpc::load(kind, rest),
         ["load", kind, rest @ ..] => load::run(kind, rest),
         _ => {
             eprintln!("{USAGE}");

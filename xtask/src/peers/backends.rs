@@ -22,6 +22,7 @@ pub(super) struct Backends {
     pub(super) plain: [SocketAddr; BACKENDS],
     pub(super) tls: [SocketAddr; BACKENDS],
     pub(super) redis: [SocketAddr; BACKENDS],
+    pub(super) grpc: [SocketAddr; BACKENDS],
     pub(super) many: Vec<SocketAddr>,
 }
 
@@ -32,8 +33,8 @@ impl Backends {
         let port = free_port();
         let many =
             (0..MANY).map(|at| SocketAddr::from(([127, 9, (at / 250) as u8, (at % 250 + 1) as u8], port)));
-        let [plain, tls, redis] = [(); 3].map(|()| [(); BACKENDS].map(address));
-        Self { plain, tls, redis, many: many.collect() }
+        let [plain, tls, redis, grpc] = [(); 4].map(|()| [(); BACKENDS].map(address));
+        Self { plain, tls, redis, grpc, many: many.collect() }
     }
 
     /// Starts the process on the core of the load. It needs the certificate `ecdsa`. Fails if it does not start.
@@ -57,6 +58,17 @@ impl Backends {
         let mut process = ProcessTree::start(machine, "backend", machine.pinned(machine.load_core, &words))?;
         // It opens its listeners in this order.
         process.wait_for("listening", START_TIMEOUT, || TcpStream::connect(self.tls[BACKENDS - 1]).ok())?;
+        Ok(process)
+    }
+
+    /// Starts the gRPC backends on the core of the load. Fails if they do not start.
+    pub(super) fn start_grpc(&self, machine: &Machine, programs: &Programs) -> Result<ProcessTree> {
+        let (program, addresses) =
+            (programs.bench_peer.to_string_lossy(), self.grpc.map(|it| it.to_string()).join(","));
+        let words = [&*program, "grpc-backend", "--listen", &addresses].map(str::to_owned);
+        let mut process =
+            ProcessTree::start(machine, "grpc-backend", machine.pinned(machine.load_core, &words))?;
+        process.wait_for("listening", START_TIMEOUT, || TcpStream::connect(self.grpc[BACKENDS - 1]).ok())?;
         Ok(process)
     }
 

@@ -46,7 +46,9 @@ impl Sample {
 /// Loads a proxy as a row says. Fails if an answer was wrong or missing.
 pub(super) fn run(setup: &BenchSetup<'_>, proxy: &Proxy, row: Row, seconds: f64) -> Result<Sample> {
     match row.load() {
-        Load::BenchPeer { .. } | Load::Commands { .. } => run_bench_peer(setup, proxy, row, seconds),
+        Load::BenchPeer { .. } | Load::Commands { .. } | Load::Grpc { .. } => {
+            run_bench_peer(setup, proxy, row, seconds)
+        }
         Load::Http2 => http2(setup.machine, proxy, seconds),
         Load::Checks | Load::NotInRounds => bail!("{} has another load", row.name()),
     }
@@ -65,6 +67,7 @@ fn bench_peer_command(
             (kind, connections, [("body", Some(body)), ("rate", rate.map(|rate| rate as usize))].to_vec())
         }
         Load::Commands { clients, pipeline } => ("commands", clients, vec![("pipeline", Some(pipeline))]),
+        Load::Grpc { kind, connections } => (kind, connections, Vec::new()),
         _ => bail!("not a load of bench-peer"),
     };
     let program = setup.programs.bench_peer.to_string_lossy().into_owned();
@@ -239,6 +242,18 @@ pub(super) fn memory(setup: &BenchSetup<'_>, proxy: &Proxy, connections: usize) 
         idle: per_connection(idle),
         in_flight: per_connection(peak),
     })
+}
+
+/// Opens 10,000 gRPC streams, 25 on each connection. Returns their number, and their memory in MiB.
+pub(super) fn quiet_streams(setup: &BenchSetup<'_>, proxy: &Proxy) -> Result<(String, f64)> {
+    run_bench_peer(setup, proxy, Row::Streams, 1.0)?;
+    sleep(SETTLE);
+    let (empty, quiet) = (proxy.running.resident_kib(), Load::Grpc { kind: "quiet", connections: 400 });
+    let words = bench_peer_command(setup, proxy.address, quiet, Variant::Grpc, 1.0)?;
+    let mut load = InteractiveProcess::start(setup.machine, "load", &words)?;
+    let count = load.read_reply("ready")?;
+    sleep(SETTLE);
+    Ok((count, proxy.running.resident_kib().saturating_sub(empty) as f64 / 1_024.0))
 }
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ pub(super) struct Results {
     /// The latency row without a proxy, one sample for each round.
     pub(super) direct: Vec<Sample>,
     pub(super) memory: BTreeMap<Peer, Memory>,
+    /// The results of [`load::quiet_streams`].
+    pub(super) quiet_streams: BTreeMap<Peer, (String, f64)>,
 }
 
 /// Measures everything that the options ask for. Rows that are measured only once come first. If a peer fails there, no
@@ -41,6 +43,12 @@ pub(super) fn all(setup: &BenchSetup<'_>, options: &Options) -> Result<Results> 
             let found = memory(setup, peer).with_context(|| format!("memory of {}", peer.name()))?;
             results.memory.insert(peer, found);
         }
+    }
+    for peer in peers_of(options, Row::QuietStreams).filter(|_| options.rows.contains(&Row::QuietStreams)) {
+        let found = load::quiet_streams(setup, &setup.start(peer, Row::QuietStreams.variant())?);
+        results
+            .quiet_streams
+            .insert(peer, found.with_context(|| format!("quiet streams of {}", peer.name()))?);
     }
     let mut shuffler = Shuffler::new();
     let rows: Vec<Row> = options.rows.iter().copied().filter(|row| row.load() != Load::NotInRounds).collect();

@@ -83,7 +83,7 @@ impl<'a> BenchSetup<'a> {
             certificate(machine, name, key)?;
         }
         let backends = Backends::choose();
-        let mut processes = vec![backends.start(machine, programs)?];
+        let mut processes = vec![backends.start(machine, programs)?, backends.start_grpc(machine, programs)?];
         if rows.iter().any(|row| row.variant() == Variant::Redis) {
             processes.extend(backends.start_redis(machine)?);
         }

@@ -58,6 +58,7 @@ pub(super) fn page(results: &Results, options: &Options, circumstances: &Circums
         }
     }
     memory(&mut page, results);
+    quiet_streams(&mut page, results);
     page
 }
 
@@ -162,6 +163,17 @@ fn memory(page: &mut String, results: &Results) {
         let Memory { connections, open, idle, in_flight } = memory;
         let _ =
             writeln!(page, "| {} | {open:.1} | {idle:.1} | {in_flight:.1} | {connections} |", peer.name());
+    }
+    page.push('\n');
+}
+
+fn quiet_streams(page: &mut String, results: &Results) {
+    if results.quiet_streams.is_empty() {
+        return;
+    }
+    let _ = writeln!(page, "## {}\n\n| | MiB | streams |\n|---|---|---|", Row::QuietStreams.title());
+    for (peer, (count, mib)) in &results.quiet_streams {
+        let _ = writeln!(page, "| {} | {mib:.0} | {count} |", peer.name());
     }
     page.push('\n');
 }

@@ -19,12 +19,15 @@ pub(super) enum Row {
     TlsBackends,
     Messages,
     LargeMessages,
+    Calls,
+    Streams,
     Commands,
     CommandsOfMany,
     Pipelines,
     PipelinesOfMany,
     Checks,
     Memory,
+    QuietStreams,
 }
 
 /// The load of a row.
@@ -34,6 +37,8 @@ pub(super) enum Load {
     BenchPeer { kind: &'static str, connections: usize, body: usize, rate: Option<u32> },
     /// `bench-peer load commands` with this many clients, and this many commands in a row.
     Commands { clients: usize, pipeline: usize },
+    /// `bench-peer load` with this kind of gRPC, and this many connections of 25 streams.
+    Grpc { kind: &'static str, connections: usize },
     /// `h2load`.
     Http2,
     /// None but the health checks. The row starts its own proxies.
@@ -43,7 +48,7 @@ pub(super) enum Load {
 }
 
 impl Row {
-    pub(super) const ALL: [Self; 19] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::Small,
         Self::Large,
         Self::Rate2k,
@@ -57,12 +62,15 @@ impl Row {
         Self::TlsBackends,
         Self::Messages,
         Self::LargeMessages,
+        Self::Calls,
+        Self::Streams,
         Self::Commands,
         Self::CommandsOfMany,
         Self::Pipelines,
         Self::PipelinesOfMany,
         Self::Checks,
         Self::Memory,
+        Self::QuietStreams,
     ];
 
     /// As `--only` names it.
@@ -92,6 +100,13 @@ impl Row {
             }
             Self::Messages => ("ws-128", "WebSocket messages of 128 B, 64 connections, saturated"),
             Self::LargeMessages => ("ws-16k", "WebSocket answers of 16 KiB, 64 connections, saturated"),
+            Self::Calls => {
+                ("grpc-calls", "gRPC, unary calls of 128 B, 8 connections of 25 streams, saturated")
+            }
+            Self::Streams => {
+                ("grpc-streams", "gRPC, streamed messages of 128 B, 8 connections of 25 streams, saturated")
+            }
+            Self::QuietStreams => ("grpc-memory", "Memory of quiet gRPC streams"),
             Self::Commands => ("redis-50", "Redis, 50 clients, one command at a time"),
             Self::CommandsOfMany => ("redis-500", "Redis, 500 clients, one command at a time"),
             Self::Pipelines => ("redis-50x16", "Redis, 50 clients, 16 commands in a row"),
@@ -107,6 +122,7 @@ impl Row {
             Self::TlsRequests | Self::TlsEcdsa => Variant::TlsEcdsa,
             Self::TlsRsa => Variant::TlsRsa,
             Self::Http2 => Variant::Http2,
+            Self::Calls | Self::Streams | Self::QuietStreams => Variant::Grpc,
             Self::TlsBackends => Variant::TlsBackends,
             Self::Messages | Self::LargeMessages => Variant::WebSocket,
             _ if matches!(self.load(), Load::Commands { .. }) => Variant::Redis,
@@ -135,7 +151,9 @@ impl Row {
             Self::Pipelines => Load::Commands { clients: 50, pipeline: 16 },
             Self::PipelinesOfMany => Load::Commands { clients: 500, pipeline: 16 },
             Self::Checks => Load::Checks,
-            Self::Memory => Load::NotInRounds,
+            Self::Calls => Load::Grpc { kind: "calls", connections: 8 },
+            Self::Streams => Load::Grpc { kind: "streams", connections: 8 },
+            Self::Memory | Self::QuietStreams => Load::NotInRounds,
         }
     }
 
@@ -160,6 +178,9 @@ impl Row {
             (Peer::Floor, _) => Some("it forwards requests of HTTP/1.1 only"),
             (Peer::Pingora, Self::TlsRequests | Self::TlsEcdsa | Self::TlsRsa | Self::TlsBackends) => {
                 Some("built without TLS")
+            }
+            (Peer::Pingora, Self::Calls | Self::Streams | Self::QuietStreams) => {
+                Some("built without HTTP/2 to backends")
             }
             (Peer::Pingora | Peer::Nginx, Self::Checks) => Some("it makes no health checks"),
             _ => None,

@@ -36,7 +36,7 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
         results.memory.get(&Peer::Ringway).map(|memory| MedianEstimate::exact(metric(memory)))
     };
     let ours_and_theirs = [Peer::Ringway, Peer::HaProxy];
-    let rows: [(&str, Option<MedianEstimate>, f64, f64); 22] = [
+    let rows: [(&str, Option<MedianEstimate>, f64, f64); 26] = [
         ("CPU ÷ HAProxy, saturated", cpu(Row::Small, Peer::HaProxy), 0.90, 0.75),
         ("CPU ÷ nginx, saturated", cpu(Row::Small, Peer::Nginx), 0.75, 0.60),
         ("CPU ÷ Envoy, saturated", cpu(Row::Small, Peer::Envoy), 0.33, 0.27),
@@ -56,6 +56,10 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
         ("CPU ÷ HAProxy, backends with TLS", cpu(Row::TlsBackends, Peer::HaProxy), 0.95, 0.80),
         ("CPU ÷ HAProxy, WebSocket messages", cpu(Row::Messages, Peer::HaProxy), 0.95, 0.80),
         ("CPU ÷ HAProxy, WebSocket, 16 KiB", cpu(Row::LargeMessages, Peer::HaProxy), 0.95, 0.80),
+        ("CPU ÷ HAProxy, unary calls", cpu(Row::Calls, Peer::HaProxy), 1.0, 1.0),
+        ("CPU ÷ Envoy, unary calls", cpu(Row::Calls, Peer::Envoy), 0.5, 0.5),
+        ("CPU ÷ HAProxy, streamed messages", cpu(Row::Streams, Peer::HaProxy), 1.0, 1.0),
+        ("CPU ÷ Envoy, streamed messages", cpu(Row::Streams, Peer::Envoy), 0.5, 0.5),
         ("CPU ÷ HAProxy, health checks", cpu(Row::Checks, Peer::HaProxy), 0.95, 0.80),
         (
             "added latency, one connection, p50 ÷ HAProxy's",

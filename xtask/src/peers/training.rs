@@ -17,7 +17,7 @@ use crate::run;
 
 /// The rows of the comparison that are run, and for how many seconds. The profile has a branch's share of all branches,
 /// so the most common requests have the most time.
-const ROWS: [(Row, f64); 10] = [
+const ROWS: [(Row, f64); 12] = [
     (Row::Small, 6.0),
     (Row::Large, 2.0),
     (Row::Latency, 3.0),
@@ -26,6 +26,8 @@ const ROWS: [(Row, f64); 10] = [
     (Row::Http2, 3.0),
     (Row::TlsBackends, 2.0),
     (Row::Messages, 1.0),
+    (Row::Calls, 2.0),
+    (Row::Streams, 1.0),
     (Row::Commands, 2.0),
     (Row::Pipelines, 1.0),
 ];

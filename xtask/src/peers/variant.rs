@@ -21,6 +21,8 @@ pub(super) enum Variant {
     /// The backends speak TLS.
     TlsBackends,
     WebSocket,
+    /// Clients and backends speak gRPC.
+    Grpc,
     /// Clients and backends speak the protocol of Redis.
     Redis,
     /// Health checks of many backends ([`super::checks`]).
@@ -45,6 +47,7 @@ impl Variant {
             Self::TlsRsa => "tls-rsa",
             Self::TlsBackends => "tls-backends",
             Self::WebSocket => "websocket",
+            Self::Grpc => "grpc",
             Self::Redis => "redis",
             Self::Checks => "checks",
         }
@@ -66,6 +69,7 @@ impl Facts<'_> {
         match self.variant {
             Variant::Checks => &self.backends.many,
             Variant::TlsBackends => &self.backends.tls,
+            Variant::Grpc => &self.backends.grpc,
             Variant::Redis => &self.backends.redis,
             _ => &self.backends.plain,
         }
@@ -97,7 +101,7 @@ impl Facts<'_> {
     fn haproxy(&self) -> Vec<(&'static str, String)> {
         let pair = self.certificate();
         let listener = match self.variant {
-            Variant::Http2 => "proto h2".to_owned(),
+            Variant::Http2 | Variant::Grpc => "proto h2".to_owned(),
             Variant::TlsEcdsa | Variant::TlsRsa => format!("ssl crt {pair}.both.pem ssl-min-ver TLSv1.3"),
             _ => String::new(),
         };
@@ -105,6 +109,7 @@ impl Facts<'_> {
             Variant::TlsBackends => {
                 format!(" ssl verify required ca-file {pair}.pem sni str({NAME}) verifyhost {NAME}")
             }
+            Variant::Grpc => " proto h2".to_owned(),
             Variant::Checks => " check inter 2s".to_owned(),
             _ => String::new(),
         };
@@ -122,7 +127,7 @@ impl Facts<'_> {
     fn nginx(&self) -> Vec<(&'static str, String)> {
         let pair = self.certificate();
         let (listener, tls) = match self.variant {
-            Variant::Http2 => ("http2", String::new()),
+            Variant::Http2 | Variant::Grpc => ("http2", String::new()),
             Variant::TlsEcdsa | Variant::TlsRsa => (
                 "ssl",
                 format!("ssl_certificate {pair}.pem; ssl_certificate_key {pair}.key; ssl_protocols TLSv1.3;"),
@@ -137,6 +142,7 @@ impl Facts<'_> {
                      proxy_ssl_server_name on; proxy_ssl_protocols TLSv1.3;"
                 ),
             ),
+            Variant::Grpc => ("grpc", String::new()),
             _ => ("http", String::new()),
         };
         let [connection, upgrade] =
@@ -144,6 +150,7 @@ impl Facts<'_> {
         vec![
             ("LISTEN_OPTIONS", listener.to_owned()),
             ("TLS", tls),
+            ("MODULE", if self.variant == Variant::Grpc { "grpc" } else { "proxy" }.to_owned()),
             ("SCHEME", scheme.to_owned()),
             ("PROXY_OPTIONS", options),
             ("CONNECTION", connection.to_owned()),
@@ -162,7 +169,7 @@ impl Facts<'_> {
         };
         let versions =
             "tls_params: { tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3 }";
-        let (tls, upstream_tls) = match self.variant {
+        let (tls, upstream) = match self.variant {
             Variant::TlsEcdsa | Variant::TlsRsa => (
                 socket(
                     "Downstream",
@@ -183,6 +190,7 @@ impl Facts<'_> {
                     ),
                 ),
             ),
+            Variant::Grpc => (String::new(), "http2_protocol_options: {}".to_owned()),
             _ => (String::new(), String::new()),
         };
         let checks = match self.variant {
@@ -197,9 +205,13 @@ impl Facts<'_> {
             _ => "",
         };
         vec![
-            ("CODEC", if self.variant == Variant::Http2 { "HTTP2" } else { "HTTP1" }.to_owned()),
+            (
+                "CODEC",
+                if matches!(self.variant, Variant::Http2 | Variant::Grpc) { "HTTP2" } else { "HTTP1" }
+                    .to_owned(),
+            ),
             ("TLS", tls),
-            ("UPSTREAM_TLS", upstream_tls),
+            ("UPSTREAM", upstream),
             ("HEALTH_CHECKS", checks),
             ("UPGRADES", upgrades.to_owned()),
             (
@@ -223,8 +235,9 @@ impl Facts<'_> {
             }
             _ => String::new(),
         };
-        let upstream_tls = match self.variant {
+        let upstream = match self.variant {
             Variant::TlsBackends => format!(", tls: {{ ca: {pair}.pem, name: {NAME} }}"),
+            Variant::Grpc => ", protocol: http2".to_owned(),
             _ => String::new(),
         };
         let checks = match self.variant {
@@ -233,7 +246,7 @@ impl Facts<'_> {
         };
         vec![
             ("TLS", tls),
-            ("UPSTREAM_TLS", upstream_tls),
+            ("UPSTREAM", upstream),
             ("HEALTH", checks),
             ("SERVERS", self.each(", ", |number, address| format!("b{number}: \"{address}\""))),
         ]
@@ -250,6 +263,7 @@ mod tests {
             plain: [1, 2, 3].map(address),
             tls: [4, 5, 6].map(address),
             redis: [7, 8, 9].map(address),
+            grpc: [10, 11, 12].map(address),
             many: (100..200).map(address).collect(),
         };
         let facts = Facts { variant, backends: &backends, dir: "/x" };
