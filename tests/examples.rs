@@ -17,6 +17,11 @@ fn redis_example_shards_keys_over_three_servers() {
 }
 
 #[test]
+fn grpc_example_shards_tenants_and_counts_statuses() {
+    assert_prints("grpc", "code=\"UNIMPLEMENTED\"} 1");
+}
+
+#[test]
 fn own_store_example_finds_all_keys_after_a_join_and_a_drain() {
     assert_prints("own-store", "blob-1 has handed all its keys over");
 }

@@ -24,6 +24,7 @@ mod failover;
 mod faults;
 mod former_proxy;
 mod getting_started;
+mod grpc;
 mod idle;
 mod key_moves;
 mod keys;

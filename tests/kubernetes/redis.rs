@@ -151,9 +151,9 @@ fn views_of_a_cache_name_a_mistyped_drain_a_wrong_port_and_gone_pods() {
         "has no port `htpp`",
     );
     proxy.reload(&file);
-    api.set_pod("r0", pods[0].address, Starting);
-    // Without r2, the pool refuses all commands.
-    for pod in ["r1", "r2"] {
+    api.set_pod("r3", ([127, 0, 0, 2], pods[0].address.port()).into(), Starting);
+    // With only that pod, the pool refuses all commands.
+    for pod in ["r0", "r1", "r2"] {
         api.remove_pod(pod);
         proxy.wait_for_status(&format!("the keys of {pod} get errors: its pod is gone"));
     }

@@ -1,5 +1,7 @@
 //! Health checks: each opens a connection to a backend, and may send a request.
 
+mod http2;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -52,6 +54,13 @@ pub enum Probe {
     Connect,
     /// The backend answers a request with an expected status.
     Http(HttpProbe),
+    /// The same over HTTP/2.
+    Http2(HttpProbe),
+    /// The backend says `SERVING` to `grpc.health.v1.Health/Check`.
+    Grpc {
+        /// The service that is asked about. Empty: the whole server.
+        service: String,
+    },
 }
 
 /// An HTTP request, and the statuses of a healthy backend.
@@ -153,6 +162,8 @@ impl HealthOptions {
                     Ok(())
                 }
                 Probe::Http(probe) => probe.send_request(address, stream).await,
+                Probe::Http2(probe) => http2::check_status(probe, address, stream).await,
+                Probe::Grpc { service } => http2::check_service(service, address, stream).await,
             }
         };
         let timed_out = |_| format!("{address}: no response within {} ms", self.timeout.as_millis());

@@ -12,6 +12,7 @@ use ringway_gossip::Keyring;
 use ringway_kv::KvOptions;
 use ringway_node::OwnerOptions;
 use ringway_proxy::edge::EdgeOptions;
+use ringway_proxy::options::{StreamTimeouts, UpstreamProtocol};
 use ringway_proxy::tls::UpstreamTls;
 use ringway_proxy::{
     BudgetOptions, FailureLimits, HostPattern, KeyPart, OutlierOptions, PoolOptions, PoolSource,
@@ -143,6 +144,10 @@ pub struct PoolSettings {
     /// Whether the pool may have no map and no health checks while it gets no requests. The first request then waits for
     /// the map.
     pub may_sleep: bool,
+    /// The version of HTTP that the servers speak.
+    pub protocol: UpstreamProtocol,
+    /// The time limits of gRPC calls.
+    pub grpc_timeouts: StreamTimeouts,
     /// The servers are Redis or Valkey. `None`: they speak HTTP.
     pub redis: Option<RedisOptions>,
 }
@@ -160,11 +165,13 @@ impl PoolSettings {
             budget: self.budget,
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
+            multiplexing: self.protocol.multiplexing(),
+            stream_timeouts: self.grpc_timeouts,
             checks_responses: self
                 .backends
                 .health
                 .as_ref()
-                .is_some_and(|health| matches!(health.probe, Probe::Http(_))),
+                .is_some_and(|health| health.probe != Probe::Connect),
         }
     }
 }

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_net::tls::UpstreamTls;
 use ringway_net::upstream::{NodePool, OutstandingGuard, UpstreamPools};
 use ringway_route::{Bypass, HealthView, NodeLoads, OutlierDetector, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
@@ -16,7 +15,7 @@ use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
-use crate::pool::{PoolSource, PublishedPool};
+use crate::pool::{PoolSource, PublishedPool, Transport};
 
 /// How long after its last answer a node that looks dead gets all requests for its partitions.
 const ANSWERING_TIME: Duration = Duration::from_secs(1);
@@ -30,7 +29,7 @@ const DETOUR_CHOICES_MAX: usize = 4;
 pub struct Nodes {
     /// The name of the pool, if it has one. Metrics and logs put it in front of a node's name.
     pool: Option<String>,
-    tls: Option<UpstreamTls>,
+    transport: Transport,
     source: PoolSource,
     outlier: OutlierOptions,
     /// The nodes are ordinary servers, which are spared while they only fail.
@@ -96,7 +95,7 @@ impl Nodes {
         let table = NodeTable { map, health, map_version: 0, by_index, by_id: BTreeMap::new() };
         Self {
             pool: pool.name.clone(),
-            tls: pool.options.tls.clone(),
+            transport: Transport { tls: pool.options.tls.clone(), multiplexing: pool.options.multiplexing },
             source: pool.options.source.clone(),
             outlier,
             are_plain: pool.is_plain,
@@ -139,7 +138,7 @@ impl Nodes {
         (table.map_version, table.health)
     }
 
-    /// The node at an index of the current map. `None` also for a new server while a reload turns TLS on or off.
+    /// The node at an index of the current map. `None` also for a new server while a reload changes the transport.
     pub fn at(&self, index: NodeIndex) -> Option<Rc<Node>> {
         let mut table = self.table.borrow_mut();
         let table = &mut *table;
@@ -151,8 +150,8 @@ impl Nodes {
         let node = match table.by_id.entry(entry.id.clone()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let tls = self.source.tls_for_new_server(entry, self.tls.as_ref()).ok()?;
-                place.insert(self.create_node(entry, table.map.host_name(&entry.id), tls))
+                let transport = self.source.transport_to(entry, &self.transport)?;
+                place.insert(self.create_node(entry, table.map.host_name(&entry.id), transport))
             }
         };
         *slot = Some(Rc::clone(node));
@@ -160,16 +159,22 @@ impl Nodes {
     }
 
     #[cold]
-    fn create_node(&self, entry: &NodeEntry, host: Option<&str>, tls: Option<UpstreamTls>) -> Rc<Node> {
+    fn create_node(&self, entry: &NodeEntry, host: Option<&str>, transport: Transport) -> Rc<Node> {
         let (id, addr) = (entry.id.as_str(), entry.data);
-        let tls = tls.map(|tls| tls.to_node(id, host, addr.ip()));
+        let tls = transport.tls.map(|tls| tls.to_node(id, host, addr.ip()));
         let name = self.pool.as_ref().map_or_else(|| id.to_owned(), |pool| format!("{pool}/{id}"));
         let metrics = self.metrics.node(&name);
         Rc::new(Node {
             id: entry.id.clone(),
             addr,
             host: host.map(str::to_owned),
-            pool: self.connections.add(&name, addr, tls, Arc::clone(metrics.connections())),
+            pool: self.connections.add_speaking(
+                &name,
+                addr,
+                tls,
+                transport.multiplexing,
+                Arc::clone(metrics.connections()),
+            ),
             metrics,
             outlier: Cell::default(),
             bypass: Cell::default(),
@@ -265,6 +270,11 @@ impl Node {
     #[inline]
     pub fn count_answer(&self, status: StatusClass, elapsed: Duration) {
         self.metrics.answer(status, elapsed);
+    }
+
+    /// Marks a response that was counted as an expected error.
+    pub fn count_expected_error(&self) {
+        self.metrics.expected_error();
     }
 
     /// Counts such a request that got no response.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_net::tls::UpstreamTls;
+use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
 use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, RetryBudget};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase, SnapshotReader};
@@ -55,6 +55,28 @@ pub struct PoolOptions {
     pub ask_former_owner: Option<Duration>,
     /// Whether a server passes its health checks only if it responds to a request.
     pub checks_responses: bool,
+    /// The protocol of the servers, if requests share connections in it.
+    pub multiplexing: Option<NodeProtocol>,
+    /// The limits of requests that have none by default.
+    pub stream_timeouts: StreamTimeouts,
+}
+
+/// The time limits of requests that last as long as their clients want. `None`: no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StreamTimeouts {
+    /// Replaces [`PoolOptions::total_timeout`].
+    pub total: Option<Duration>,
+    /// Replaces [`PoolOptions::head_timeout`].
+    pub head: Option<Duration>,
+    /// The longest pause inside a request or a response.
+    pub idle: Option<Duration>,
+}
+
+/// How connections to a pool's servers are made.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub(crate) tls: Option<UpstreamTls>,
+    pub(crate) multiplexing: Option<NodeProtocol>,
 }
 
 impl PoolOptions {
@@ -95,14 +117,16 @@ struct SharedPool {
     release_gates: ReleaseGates,
 }
 
-/// How reloads have changed a pool's TLS.
+/// How reloads have changed a pool's [`Transport`].
 #[derive(Default)]
 struct Reloads {
     /// TLS by the options of the last reload. `None` before the first one.
     tls: Option<Option<UpstreamTls>>,
+    /// The same for the protocol.
+    multiplexing: Option<Option<NodeProtocol>>,
     /// Number of reloads that hold the pool's requests.
     holds: usize,
-    /// A reload has changed TLS together with the list.
+    /// A reload has changed the transport together with the list.
     has_held: bool,
 }
 
@@ -224,6 +248,11 @@ impl PoolSource {
         self.reloads().tls = Some(tls);
     }
 
+    /// [`Self::set_tls`] for [`PoolOptions::multiplexing`].
+    pub fn set_multiplexing(&self, multiplexing: Option<NodeProtocol>) {
+        self.reloads().multiplexing = Some(multiplexing);
+    }
+
     fn reloads(&self) -> MutexGuard<'_, Reloads> {
         self.0.reloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -247,23 +276,20 @@ impl PoolSource {
         &self.0.rooms
     }
 
-    /// TLS for a server that a worker with `own` has not used yet. The worker's options and its map can each be several
-    /// reloads old, so only the newest ones say whether the server uses TLS.
+    /// The transport to a server that a worker with `own` has not used yet. The worker's options and its map can each be
+    /// several reloads old, so only the newest ones say what the server speaks.
     ///
-    /// *Errors*: a reload is turning TLS on or off, or the server is of a former list.
-    pub(crate) fn tls_for_new_server(
-        &self,
-        server: &NodeEntry,
-        own: Option<&UpstreamTls>,
-    ) -> Result<Option<UpstreamTls>, ()> {
+    /// `None`: a reload is changing the transport, or the server is of a former list.
+    pub(crate) fn transport_to(&self, server: &NodeEntry, own: &Transport) -> Option<Transport> {
         let reloads = self.reloads();
         let is_listed = || {
             self.feed().snapshot.load().node_by_id(&server.id).is_some_and(|(_, it)| it.data == server.data)
         };
         if reloads.holds > 0 || (reloads.has_held && !is_listed()) {
-            return Err(());
+            return None;
         }
-        Ok(reloads.tls.clone().filter(|tls| tls.is_some() != own.is_some()).unwrap_or_else(|| own.cloned()))
+        let tls = reloads.tls.as_ref().filter(|tls| tls.is_some() != own.tls.is_some()).unwrap_or(&own.tls);
+        Some(Transport { tls: tls.clone(), multiplexing: reloads.multiplexing.unwrap_or(own.multiplexing) })
     }
 
     /// Counts a tunnel as open until the returned value is dropped.
@@ -300,7 +326,7 @@ impl PublishedPool {
     pub(crate) fn has_nodes_of(&self, other: &Self) -> bool {
         let (own, others) = (&self.options, &other.options);
         (&self.name, self.is_plain, own.outlier) == (&other.name, other.is_plain, others.outlier)
-            && own.tls == others.tls
+            && (&own.tls, own.multiplexing) == (&others.tls, others.multiplexing)
             && own.source.is_same(&others.source)
     }
 }

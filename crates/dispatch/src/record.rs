@@ -26,6 +26,9 @@ pub enum AttemptFailure {
     NotSent(Reason),
     /// The request may have been processed, and its response is lost.
     Lost(Reason),
+    /// As `Lost`, but outlier detection ignores it: the client's own deadline has passed, only this request is affected, or
+    /// another request has reported the same loss.
+    Blameless(Reason),
     /// The client's fault: its request broke off, paused for too long, or must not be sent.
     RequestFailed(Reason),
     /// [`within_limits`](crate::attempts::within_limits) ended the attempt.
@@ -67,6 +70,11 @@ pub fn record_answer(
     request.pool.nodes.report(&target.node, || dispatcher.now(), is_expected_error || !is_node_failure);
 }
 
+/// Records that a node has begun a response whose status comes at its end. The caller counts it then.
+pub fn record_open_answer(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, target: &AttemptTarget) {
+    record_end(dispatcher, request, target, true, true);
+}
+
 /// Records that an attempt brought no response for the client, and reduces that to the outcome that the verdict needs.
 /// `was_sent`: at least a part of the request was, or may have been, sent.
 #[cold]
@@ -100,6 +108,11 @@ pub fn record_failure(
         }
         // The client's fault, so it does not count against the node.
         AttemptFailure::RequestFailed(reason) => AttemptOutcome::RequestBody(reason),
+        AttemptFailure::Blameless(reason) => {
+            node.metrics.failure(elapsed);
+            node.metrics.note_failure(reason.label());
+            if reason == Reason::Deadline { AttemptOutcome::Deadline } else { AttemptOutcome::Lost(reason) }
+        }
         AttemptFailure::NotSent(reason) => {
             record_lost(reason);
             AttemptOutcome::NotSent(reason)

@@ -1,7 +1,7 @@
 //! The body type of requests and responses in the data plane.
 
 pub(crate) mod client;
-pub(crate) mod idle;
+pub mod idle;
 pub mod replayable;
 
 use std::fmt;
@@ -62,6 +62,10 @@ pub trait BodyFollower {
     fn size_hint(&self) -> SizeHint;
     /// [`Body::idle_max`] of the body that is passed on.
     fn idle_max(&self) -> Option<Duration>;
+    /// [`Body::begin_drain`].
+    fn begin_drain(&mut self) {}
+    /// [`Body::poll_while_unread`].
+    fn poll_while_unread(&mut self, _: &mut Context<'_>) {}
 }
 
 impl Body {
@@ -106,6 +110,23 @@ impl Body {
             BodyKind::Upstream(body) => body.silence_max(),
             BodyKind::Followed(follower) => follower.idle_max(),
             BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => None,
+        }
+    }
+
+    /// Tells a response without an end of its own that its connection is about to close. May be called repeatedly.
+    #[cold]
+    pub fn begin_drain(&mut self) {
+        if let BodyKind::Followed(follower) = &mut self.inner {
+            follower.begin_drain();
+        }
+    }
+
+    /// Lets a response send the rest of its request, or leave its backend, although its client takes no frame at the moment.
+    pub fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
+        match &mut self.inner {
+            BodyKind::Followed(follower) => follower.poll_while_unread(cx),
+            BodyKind::Upstream(body) => body.send_request(cx),
+            BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => {}
         }
     }
 

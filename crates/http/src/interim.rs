@@ -52,9 +52,6 @@ pub(crate) fn take_collected() -> Option<Vec<InterimAnswer>> {
 /// The response is dropped when no connection collects, as in an embedded router.
 #[cold]
 pub(crate) fn forward(status: StatusCode, fields: &[httparse::Header<'_>]) {
-    if COLLECTOR.get() == Collector::Absent {
-        return;
-    }
     let fields = fields.iter().filter_map(|field| {
         Some((HeaderName::try_from(field.name).ok()?, HeaderValue::from_bytes(field.value).ok()?))
     });
@@ -62,6 +59,15 @@ pub(crate) fn forward(status: StatusCode, fields: &[httparse::Header<'_>]) {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
         headers.append(name, value);
+    }
+    forward_parsed(status, headers);
+}
+
+/// [`forward`] for fields in a map.
+#[cold]
+pub(crate) fn forward_parsed(status: StatusCode, mut headers: HeaderMap) {
+    if COLLECTOR.get() == Collector::Absent {
+        return;
     }
     fields::remove_connection(&mut headers);
     fields::remove_hop_by_hop(&mut headers);

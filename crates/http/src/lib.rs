@@ -16,9 +16,9 @@
 //!
 //! - This crate knows no cluster: no keys, partitions, routes or maps. `cargo xtask tidy` refuses a dependency on the
 //!   crates that do.
-//! - A connection belongs to one worker thread, in which all of its requests and bodies stay. A request takes no lock
-//!   and writes no memory that another worker writes.
-//! - No task drives a connection to a node. The task that handles the request reads and writes the socket itself.
+//! - A connection belongs to one worker thread, in which all of its requests and bodies stay. A request waits for no
+//!   lock and writes no memory that another worker writes.
+//! - No task drives an HTTP/1.1 connection to a node. The task of the request reads and writes the socket itself.
 //! - A head that two parsers could read differently is refused. docs/internals/http-parsing.md has the table.
 //! - The fields that a service does not inspect are forwarded unparsed ([`http1::unparsed_head`]).
 //!
@@ -45,8 +45,15 @@ pub mod tls {
     pub use ringway_net::tls::*;
 
     /// HTTP/1.1 towards nodes.
-    pub const HTTP1: NodeProtocol =
-        NodeProtocol { alpn: b"http/1.1", refusal: "the node does not speak HTTP/1.1 over TLS" };
+    pub const HTTP1: NodeProtocol = NodeProtocol {
+        alpn: b"http/1.1",
+        refusal: "the node does not speak HTTP/1.1 over TLS; check `upstream.protocol`",
+    };
+    /// HTTP/2 towards backends.
+    pub const HTTP2: NodeProtocol = NodeProtocol {
+        alpn: b"h2",
+        refusal: "the backend does not speak HTTP/2 over TLS; check `upstream.protocol`",
+    };
 }
 pub mod upstream;
 pub mod websocket;

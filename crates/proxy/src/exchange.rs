@@ -20,13 +20,14 @@ use tokio::time::Instant;
 
 use crate::access_log::AccessLogLine;
 use crate::front_door::{self, Visit};
+use crate::grpc::{Call, Code, Deadline};
 use crate::headers::{
     self, AttemptHeaders, AttemptRequest, ContractHeaders, HeaderFindings, RINGWAY_REQUEST_ID,
     ScreeningResult, X_REQUEST_ID,
 };
 use crate::ids::{TraceId, WriteId};
 use crate::key::{self, RoutingHead};
-use crate::limits::RouteLimits;
+use crate::limits::{RouteLimits, UNLIMITED};
 use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
 use crate::other_server::OtherServerState;
@@ -96,6 +97,8 @@ pub(crate) struct RequestFacts {
     pub(crate) response_fault: Option<UpstreamResponseError>,
     /// The client asks to turn its connection, or its stream, into a tunnel.
     pub(crate) tunnel: Option<Box<TunnelRequest>>,
+    /// Set for a gRPC call whose route leads to backends of HTTP/2.
+    pub(crate) call: Option<Box<Call>>,
     /// The session of a client that has one.
     pub(crate) session: Option<Box<ClientSession>>,
     /// The sticky session of a client that is routed by it.
@@ -162,6 +165,7 @@ impl RequestFacts {
             request_id: None,
             response_fault: None,
             tunnel: None,
+            call: None,
             session: None,
             sticky_session: None,
             visit: None,
@@ -209,6 +213,9 @@ impl RequestFacts {
     ) {
         if let Some(mut line) = self.log_line.take() {
             line.record_progress(progress, self.request_id.as_ref());
+            if self.screened.grpc {
+                line.set_grpc_status(Code::of_head(response));
+            }
             line.follow(response, reason);
         }
     }
@@ -281,7 +288,14 @@ impl<'r> Exchange<'r> {
             };
         let LocatedKey { partition, hash, is_keyless } = key;
         let pool = &core.dispatcher.pools[limits.pool];
-        if let Some(pause_max) = limits.client_idle {
+        let (mut time, mut client_idle) = (&limits.time, limits.client_idle);
+        if facts.screened.grpc
+            && let Some(calls) = &limits.calls
+            && let Some(call) = Call::of(parts, lines.as_ref(), started)
+        {
+            (time, client_idle, facts.call) = (&calls.time, calls.idle.or(Some(UNLIMITED)), Some(call));
+        }
+        if let Some(pause_max) = client_idle {
             body.set_client_pause_max(pause_max);
         }
         if let Some(visit) = &facts.visit
@@ -338,7 +352,7 @@ impl<'r> Exchange<'r> {
                 pool,
                 partition,
                 access,
-                &limits.time,
+                time,
                 preferred_server,
             ),
             facts,
@@ -452,7 +466,22 @@ impl<'r> Exchange<'r> {
     pub(crate) fn change_pool(&mut self, core: &'r RouterCore, limits: &'r RouteLimits, key: &[u8]) {
         let pool = &core.dispatcher.pools[limits.pool];
         (self.limits, self.facts.pool, self.write_id) = (limits, Some(limits.pool), None);
-        self.routed.change_pool(pool, key, &limits.time);
+        let calls = limits.calls.as_ref().filter(|_| self.facts.call.is_some());
+        self.routed.change_pool(pool, key, calls.map_or(&limits.time, |calls| &calls.time));
+    }
+
+    /// The deadline that the client of a gRPC call has set.
+    pub(crate) fn deadline(&self) -> Option<&Deadline> {
+        self.facts.call.as_ref()?.deadline.as_ref()
+    }
+
+    /// Whether a response has a gRPC status, which counts in place of its HTTP status. Some HTTP statuses say more
+    /// about the backend than the gRPC status that clients make of them.
+    #[inline]
+    pub(crate) fn ends_with_status(&self, response: &Response<UpstreamBody>) -> bool {
+        self.facts.call.is_some()
+            && !matches!(response.status().as_u16(), 421 | 429 | 500..)
+            && response.version() == Version::HTTP_2
     }
 
     /// The parts of the request that routing reads.

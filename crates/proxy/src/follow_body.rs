@@ -43,4 +43,12 @@ impl<F: FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame> BodyFollower for F
     fn idle_max(&self) -> Option<Duration> {
         self.body.idle_max()
     }
+
+    fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
+        self.body.poll_while_unread(cx);
+    }
+
+    fn begin_drain(&mut self) {
+        self.body.begin_drain();
+    }
 }

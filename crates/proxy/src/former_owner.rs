@@ -261,7 +261,8 @@ async fn send(
     let attempt = AttemptState {
         request_body: &request_body,
         claimed: false,
-        is_plain_backend: true,
+        pool: exchange.routed.pool,
+        deadline: None,
         sent: &sent,
         response_fault: &response_fault,
         open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
@@ -281,7 +282,10 @@ async fn send(
     let result = match outcome {
         Ok(ForwardOutcome::Answered) => response.ok_or(Reason::Internal),
         Ok(
-            ForwardOutcome::NotSent(reason) | ForwardOutcome::Lost(reason) | ForwardOutcome::Stale(reason),
+            ForwardOutcome::NotSent(reason)
+            | ForwardOutcome::Lost(reason)
+            | ForwardOutcome::Stale(reason)
+            | ForwardOutcome::Blameless(reason),
         ) => Err(reason),
         // The client's fault, so it does not count against the server.
         Ok(ForwardOutcome::RequestBody(reason)) => return Err(SendFailure::Lost(reason)),

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_dispatch::{Node, NodeRefusal};
+use ringway_dispatch::{Node, NodeRefusal, Pool};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::upstream::{
     OutstandingGuard, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError, UpstreamPools,
@@ -14,6 +14,8 @@ use ringway_http::upstream::{
 use ringway_route::Reason;
 
 use crate::claim::Claim;
+use crate::forward_http2::forward_http2;
+use crate::grpc::Deadline;
 use crate::headers::{AttemptRequest, RINGWAY_CLAIM, RINGWAY_OUTCOME};
 use crate::table::{OpenRequest, watched_head};
 
@@ -33,6 +35,8 @@ pub(crate) enum ForwardOutcome {
     NotSent(Reason),
     /// The request may have been processed, and its response is lost.
     Lost(Reason),
+    /// [`AttemptFailure::Blameless`](ringway_dispatch::AttemptFailure::Blameless).
+    Blameless(Reason),
     /// As `Lost`, on a reused connection that had ended or held the rest of an earlier response. Most likely the node
     /// closed the connection before it saw the request.
     Stale(Reason),
@@ -52,12 +56,12 @@ pub(crate) enum ForwardOutcome {
 /// | 409 with `Ringway-Outcome: forgotten` | [`NodeRefusal::Forgotten`] |
 fn refusal_of(
     response: &Response<UpstreamBody>,
-    AttemptState { is_plain_backend: plain, claimed, .. }: &AttemptState<'_>,
+    AttemptState { pool, claimed, .. }: &AttemptState<'_>,
 ) -> Option<NodeRefusal> {
     let claimed = *claimed;
     let outcome = || response.headers().get(RINGWAY_OUTCOME).map_or(&b""[..], |value| value.as_bytes());
     match response.status() {
-        StatusCode::MISDIRECTED_REQUEST if !plain => {
+        StatusCode::MISDIRECTED_REQUEST if !pool.is_plain => {
             let claim = response.headers().get(RINGWAY_CLAIM).and_then(Claim::parse);
             Some(NodeRefusal::Misdirected(claim.map(Into::into)))
         }
@@ -70,14 +74,15 @@ fn refusal_of(
 
 /// What an attempt needs to know about its request and its node. Through the cells the attempt reports to its caller,
 /// even if the caller drops the attempt before it ends.
-#[derive(Debug, Clone)]
 pub(crate) struct AttemptState<'a> {
     /// The request's body.
     pub(crate) request_body: &'a ReplayableBody,
     /// The node keeps to the contract of `claimed` ownership.
     pub(crate) claimed: bool,
-    /// The node is an ordinary backend: all its responses are for the client.
-    pub(crate) is_plain_backend: bool,
+    /// The pool of the node.
+    pub(crate) pool: &'a Pool,
+    /// The client's own deadline.
+    pub(crate) deadline: Option<&'a Deadline>,
     /// At least a part of the request was, or may have been, sent.
     pub(crate) sent: &'a Cell<bool>,
     /// What was wrong with the node's response.
@@ -91,76 +96,87 @@ pub(crate) struct AttemptState<'a> {
 ///
 /// If a pooled connection turns out to be closed before anything was sent on it, another connection replaces it. This
 /// does not count as a further attempt. Dropping the future cancels the request by closing its connection.
-pub(crate) async fn forward(
-    connections: &UpstreamPools,
+#[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
+pub(crate) fn forward(
+    connections: &Rc<UpstreamPools>,
     node: &Rc<Node>,
     outstanding: OutstandingGuard,
     attempt_request: AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
     response_slot: &mut Option<Response<UpstreamBody>>,
-) -> ForwardOutcome {
-    let mut lease = match connections.lease(&node.pool).await {
-        Ok(lease) => lease,
-        Err(reason) => return ForwardOutcome::NotSent(reason),
-    };
-    // The request is prepared only after the lease. So a request that waits for a connection takes no buffer and reads
-    // nothing from its client.
-    let mut request = match PreparedRequest::new(attempt_request) {
-        Ok(request) => request,
-        Err(error) => return classify_failure(node, attempt, error),
-    };
-    loop {
-        let reused = lease.reused;
-        let mut call = UpstreamCall::new(lease, request);
-        let head = match attempt.open_write {
-            None => call.head(attempt.sent).await,
-            Some(open) => {
-                let head;
-                // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
-                (call, head) = match Box::pin(watched_head(call, open, attempt.sent)).await {
-                    Ok(ended) => ended,
-                    Err(error) => return classify_failure(node, attempt, error),
-                };
-                head
-            }
+) -> impl Future<Output = ForwardOutcome> {
+    async move {
+        if node.pool.is_multiplexed() {
+            // Boxed: unboxed it would enlarge the future of every request.
+            let result = Box::pin(forward_http2(connections, node, attempt_request, attempt)).await;
+            return result
+                .map(|response| *response_slot = Some(response))
+                .err()
+                .unwrap_or(ForwardOutcome::Answered);
+        }
+        let mut lease = match connections.lease(&node.pool).await {
+            Ok(lease) => lease,
+            Err(reason) => return ForwardOutcome::NotSent(reason),
         };
-        let error = match head {
-            Ok(head) => match call.begin_response(head, outstanding, response_slot) {
-                Ok(response) => {
-                    let Some(refusal) = refusal_of(response, attempt) else {
-                        return ForwardOutcome::Answered;
+        // The request is prepared only after the lease. So a request that waits for a connection takes no buffer and reads
+        // nothing from its client.
+        let mut request = match PreparedRequest::new(attempt_request) {
+            Ok(request) => request,
+            Err(error) => return classify_failure(node, attempt, error),
+        };
+        loop {
+            let reused = lease.reused;
+            let mut call = UpstreamCall::new(lease, request);
+            let head = match attempt.open_write {
+                None => call.head(attempt.sent).await,
+                Some(open) => {
+                    let head;
+                    // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
+                    (call, head) = match Box::pin(watched_head(call, open, attempt.sent)).await {
+                        Ok(ended) => ended,
+                        Err(error) => return classify_failure(node, attempt, error),
                     };
-                    let status = response.status();
-                    if let Some(response) = response_slot.take() {
-                        // Boxed: few requests need this future, and unboxed it would enlarge the future of every
-                        // request.
-                        Box::pin(drain_refusal(response, attempt.request_body)).await;
+                    head
+                }
+            };
+            let error = match head {
+                Ok(head) => match call.begin_response(head, outstanding, response_slot) {
+                    Ok(response) => {
+                        let Some(refusal) = refusal_of(response, attempt) else {
+                            return ForwardOutcome::Answered;
+                        };
+                        let status = response.status();
+                        if let Some(response) = response_slot.take() {
+                            // Boxed: few requests need this future, and unboxed it would enlarge the future of every
+                            // request.
+                            Box::pin(drain_refusal(response, attempt.request_body)).await;
+                        }
+                        return ForwardOutcome::Refused(status, refusal);
                     }
-                    return ForwardOutcome::Refused(status, refusal);
+                    Err(error) => error,
+                },
+                Err(UpstreamCallError::NotSent) if reused => {
+                    request = call.into_request();
+                    attempt.request_body.stop_waiting();
+                    lease = match connections.lease(&node.pool).await {
+                        Ok(lease) => lease,
+                        Err(reason) => return ForwardOutcome::NotSent(reason),
+                    };
+                    continue;
+                }
+                Err(
+                    error @ (UpstreamCallError::NoResponse
+                    | UpstreamCallError::Protocol(UpstreamResponseError::Beginning)),
+                ) if reused => {
+                    return match classify_failure(node, attempt, error) {
+                        ForwardOutcome::Lost(reason) => ForwardOutcome::Stale(reason),
+                        outcome => outcome,
+                    };
                 }
                 Err(error) => error,
-            },
-            Err(UpstreamCallError::NotSent) if reused => {
-                request = call.into_request();
-                attempt.request_body.stop_waiting();
-                lease = match connections.lease(&node.pool).await {
-                    Ok(lease) => lease,
-                    Err(reason) => return ForwardOutcome::NotSent(reason),
-                };
-                continue;
-            }
-            Err(
-                error @ (UpstreamCallError::NoResponse
-                | UpstreamCallError::Protocol(UpstreamResponseError::Beginning)),
-            ) if reused => {
-                return match classify_failure(node, attempt, error) {
-                    ForwardOutcome::Lost(reason) => ForwardOutcome::Stale(reason),
-                    outcome => outcome,
-                };
-            }
-            Err(error) => error,
-        };
-        return classify_failure(node, attempt, error);
+            };
+            return classify_failure(node, attempt, error);
+        }
     }
 }
 

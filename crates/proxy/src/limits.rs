@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits};
+use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits, StreamTimeouts};
 
 use crate::KeySource;
 use crate::options::{RoutingOptions, UpstreamOptions};
@@ -14,7 +14,7 @@ use crate::sticky::RouteCookie;
 use crate::table::LimitsByKey;
 
 /// Stands for "no limit" where a duration is added to a time: a year, which no request outlives.
-const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(crate) const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A route's settings with all defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +40,27 @@ pub(crate) struct RouteLimits {
     /// [`RoutePolicy::errors_expected`].
     pub(crate) errors_expected: bool,
     pub(crate) other_server: Option<Box<OtherServerRules>>,
+    /// The limits of gRPC calls. `None` if the backends do not speak HTTP/2.
+    pub(crate) calls: Option<CallLimits>,
+}
+
+/// The limits of a gRPC call: only those that the operator has set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CallLimits {
+    pub(crate) time: RequestLimits,
+    /// Longest pause of either side.
+    pub(crate) idle: Option<Duration>,
+}
+
+impl CallLimits {
+    fn new(policy: &RoutePolicy, StreamTimeouts { total, head, idle }: StreamTimeouts) -> Self {
+        let limit = |time: Option<Duration>| time.filter(|time| !time.is_zero());
+        let time = RequestLimits {
+            total: limit(policy.total_timeout.or(total)).unwrap_or(UNLIMITED),
+            attempt: limit(policy.head_timeout.or(policy.total_timeout).or(head)).unwrap_or(UNLIMITED),
+        };
+        Self { time, idle: limit(policy.idle_timeout.or(idle)) }
+    }
 }
 
 impl RouteLimits {
@@ -53,13 +74,22 @@ impl RouteLimits {
             let changes_request =
                 options.front_door.iter().chain(&policy.front_door).any(|it| !it.request.is_empty());
             let loses_key = policy.pool_by_key.is_some() && (changes_request || route.key.has_client());
+            let calls_in = |pool: &PublishedPool| {
+                pool.options.multiplexing.map(|_| CallLimits::new(policy, pool.options.stream_timeouts))
+            };
             let limits_in = |pool: usize| {
                 let PoolOptions { total_timeout, head_timeout, .. } = pools[pool].options;
                 let general = UpstreamOptions { total_timeout, head_timeout, ..options.upstream.clone() };
                 let sticky_cookie = sticky_cookie.clone();
                 let other_server =
                     OtherServerRules::of(&route.name, policy, None).or_else(|| loses_key.then(Box::default));
-                Self { pool, sticky_cookie, other_server, ..Self::new(policy, &general, route.reads) }
+                Self {
+                    pool,
+                    sticky_cookie,
+                    other_server,
+                    calls: calls_in(&pools[pool]),
+                    ..Self::new(policy, &general, route.reads)
+                }
             };
             // `RoutingOptions::check` refuses names of other pools.
             let pool = pools.iter().position(|pool| pool.name == policy.pool).unwrap_or(0);
@@ -73,6 +103,12 @@ impl RouteLimits {
             Self {
                 key_rule: key_rule(route, policy),
                 has_plain_servers: by_key.is_some() || pools[pool].is_plain,
+                // A call may have to wait for its pool.
+                calls: if by_key.is_some() {
+                    pools.iter().find_map(calls_in)
+                } else {
+                    calls_in(&pools[pool])
+                },
                 by_key,
                 other_server: OtherServerRules::of(&route.name, policy, backup.map(limits_in))
                     .or_else(|| loses_key.then(Box::default)),
@@ -102,6 +138,7 @@ impl RouteLimits {
             sticky_cookie: None,
             errors_expected: policy.errors_expected,
             other_server: None,
+            calls: None,
         }
     }
 }
@@ -130,6 +167,20 @@ mod tests {
         assert_eq!((limits.time.total, limits.time.attempt), (upstream.total_timeout, upstream.head_timeout));
         assert_eq!((limits.client_idle, limits.node_idle), (None, Some(S * 300)));
         assert!(limits.reads.is_any() && !limits.only_reads);
+    }
+
+    #[test]
+    fn grpc_call_has_only_the_limits_that_are_set_and_those_of_its_route_come_first() {
+        let of = |policy: &RoutePolicy, timeouts| {
+            let CallLimits { time, idle } = CallLimits::new(policy, timeouts);
+            (time.total, time.attempt, idle)
+        };
+        let (none, set) =
+            (RoutePolicy::default(), StreamTimeouts { total: Some(S * 3), head: Some(S), idle: Some(S * 2) });
+        assert_eq!(of(&none, StreamTimeouts::default()), (UNLIMITED, UNLIMITED, None));
+        assert_eq!(of(&none, set), (S * 3, S, Some(S * 2)));
+        let route = RoutePolicy { total_timeout: Some(S * 9), idle_timeout: Some(Duration::ZERO), ..none };
+        assert_eq!(of(&route, set), (S * 9, S * 9, None));
     }
 
     #[test]

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, Method, header};
 use ipnet::IpNet;
+pub use ringway_dispatch::StreamTimeouts;
 pub use ringway_dispatch::hold::HoldOptions;
 use ringway_dispatch::pool::{GeneralOptions, PoolOptions, PoolSource};
 use ringway_http::client::{self, Client};
 use ringway_http::edge::EdgeOptions;
-use ringway_http::tls::UpstreamTls;
+use ringway_http::tls::{HTTP2, NodeProtocol, UpstreamTls};
 use ringway_route::{BudgetOptions, OutlierOptions, Reason};
 use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
@@ -98,6 +99,8 @@ impl GeneralOptions for RoutingOptions {
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
             checks_responses: self.checks_responses,
+            multiplexing: upstream.protocol.multiplexing(),
+            stream_timeouts: upstream.grpc_timeouts,
         }
     }
 }
@@ -368,6 +371,28 @@ pub struct UpstreamOptions {
     pub tunnel_idle_timeout: Duration,
     /// TLS towards nodes, which also verifies their identity. Default: no TLS.
     pub tls: Option<UpstreamTls>,
+    /// The protocol of backends. Storage nodes always get HTTP/1.1.
+    pub protocol: UpstreamProtocol,
+    /// The time limits of gRPC calls to backends of HTTP/2, in place of those above. Default: none.
+    pub grpc_timeouts: StreamTimeouts,
+}
+
+/// The version of HTTP that backends speak.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum UpstreamProtocol {
+    /// HTTP/1.1.
+    #[default]
+    Http1,
+    /// HTTP/2: with prior knowledge in clear text, and by ALPN over TLS.
+    Http2,
+}
+
+impl UpstreamProtocol {
+    /// [`PoolOptions::multiplexing`].
+    #[must_use]
+    pub fn multiplexing(self) -> Option<NodeProtocol> {
+        (self == Self::Http2).then_some(HTTP2)
+    }
 }
 
 impl Default for UpstreamOptions {
@@ -387,6 +412,8 @@ impl Default for UpstreamOptions {
             tunnels_max: 8_192,
             tunnel_idle_timeout: Duration::from_secs(3_600),
             tls: None,
+            protocol: UpstreamProtocol::default(),
+            grpc_timeouts: StreamTimeouts::default(),
         }
     }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{IncompleteCounter, TunnelTerms, UpstreamBody, UpstreamResponseError};
+use ringway_http::upstream::{
+    IncompleteCounter, StreamError, TunnelTerms, UpstreamBody, UpstreamResponseError,
+};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
@@ -17,6 +19,7 @@ use ringway_topology::{Ownership, Partition};
 use crate::error::{Problem, put_request_id};
 use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
 use crate::front_door;
+use crate::grpc::{self, Code};
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
 use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, RouteMetrics, StatusClass, UnknownOutcome};
@@ -25,7 +28,8 @@ use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
-const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
+pub(crate) const DEAD_NODE_SILENCE_MAX: Duration =
+    Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
 
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
 const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";
@@ -100,6 +104,7 @@ impl RouterCore {
             Some(_) => open_body(exchange, node_response.body()),
             None => None,
         };
+        let ends_with_status = exchange.ends_with_status(&node_response);
         let may_be_long =
             exchange.facts.tunnel.is_some() || node_response.body().size_hint().exact().is_none();
         if exchange.routed.progress.is_outcome_unknown {
@@ -111,13 +116,18 @@ impl RouterCore {
             self.note_example(exchange, node_response.status());
         }
         node_response.body_mut().set_incomplete_counter(|| {
-            let route = self.matched_route_metrics(&exchange.facts).filter(|_| !is_failure)?;
+            let route =
+                self.matched_route_metrics(&exchange.facts).filter(|_| !is_failure && !ends_with_status)?;
             Some(Box::new(IncompleteOfRoute(route.clone())))
         });
         let session = exchange.facts.session.take();
         let session_fields = session
             .map(|session| session.response_fields(node_response.headers(), exchange.routed.partition));
-        let mut response = node_response.map(Body::upstream);
+        let mut response = if ends_with_status {
+            grpc::follow(self, exchange, node_response)
+        } else {
+            node_response.map(Body::upstream)
+        };
         let mut connection = if may_be_long { rooms::follow(self, exchange, &response) } else { None };
         exchange.recycle_headers();
         let (facts, routed) = (&mut exchange.facts, &exchange.routed);
@@ -165,7 +175,8 @@ impl RouterCore {
             keeps_session = state.is_at_backup || state.keeps_session;
             state.follow(&mut response, progress.node.as_deref());
         }
-        self.finish(&mut response, facts, progress);
+        let class = (!ends_with_status).then(|| response.status().into());
+        self.finish(&mut response, class, facts, progress);
         if response.status().is_server_error() && exchange.limits.errors_expected {
             self.route_metrics(facts).expected_error();
         }
@@ -245,6 +256,9 @@ impl RouterCore {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }
         let mut response = self.respond_with_error(facts, progress, reason);
+        if reason == Reason::Deadline && facts.call.is_some() && exchange.limits.errors_expected {
+            self.route_metrics(facts).expected_error();
+        }
         // In `derived` ownership a write has no id, so a refusal must not make the other router repeat it.
         let is_claimed =
             || exchange.routed.pool.with_map(|map| map.settings().ownership == Ownership::Claimed);
@@ -267,7 +281,8 @@ impl RouterCore {
             return response;
         };
         put_request_id(&mut response, facts.request_id.as_ref());
-        self.finish(&mut response, facts, progress);
+        let class = response.status().into();
+        self.finish(&mut response, Some(class), facts, progress);
         facts.attach_log_line(progress, &mut response, None);
         response
     }
@@ -303,6 +318,12 @@ impl RouterCore {
         let pseudonym = &self.identity.pseudonym;
         let mut response =
             if facts.screened.grpc { problem.grpc_response(pseudonym) } else { problem.response(pseudonym) };
+        let is_reset =
+            matches!(facts.response_fault, Some(UpstreamResponseError::Stream(StreamError::Reset(_))));
+        if facts.screened.grpc && shows_fault && is_reset {
+            // The backend may have processed the call, and clients repeat calls after `UNAVAILABLE`.
+            Code::INTERNAL.put(response.headers_mut());
+        }
         put_request_id(&mut response, facts.request_id.as_ref());
         let is_end_uncertain = matches!(
             reason,
@@ -314,7 +335,7 @@ impl RouterCore {
         }
         self.count_cause(facts, &problem);
         self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
-        self.finish(&mut response, facts, progress);
+        self.finish(&mut response, Some(reason.status().into()), facts, progress);
         facts.attach_log_line(progress, &mut response, Some(reason));
         response
     }
@@ -366,6 +387,9 @@ impl RouterCore {
     /// Counts a request whose client has left before the response began.
     #[cold]
     pub(crate) fn count_abandoned(&self, exchange: &Exchange<'_>) {
+        if exchange.facts.call.is_some() {
+            return self.count_cancelled_call(exchange);
+        }
         // On such a route, clients may end long polls themselves.
         if !exchange.limits.errors_expected {
             let route = self.route_metrics(&exchange.facts);
@@ -377,6 +401,27 @@ impl RouterCore {
             );
             exchange.routed.progress.node.iter().for_each(|node| node.count_abandoned());
         }
+    }
+
+    /// Counts a gRPC call whose client has left before the response began. Only an expired call has failed.
+    fn count_cancelled_call(&self, exchange: &Exchange<'_>) {
+        let (now, route, progress) =
+            (clock::now(), self.route_metrics(&exchange.facts), &exchange.routed.progress);
+        let has_expired = exchange.deadline().is_some_and(|deadline| deadline.is_due(now));
+        route.code(if has_expired { Code::DEADLINE_EXCEEDED } else { Code::CANCELLED }.name());
+        if !has_expired {
+            return;
+        }
+        route.response(exchange.facts.method.into(), StatusClass::ServerError, now - progress.started);
+        if exchange.limits.errors_expected {
+            return route.expected_error();
+        }
+        route.cause(
+            Reason::Deadline.label(),
+            StatusClass::ServerError,
+            exchange.head().uri.path().as_bytes(),
+        );
+        progress.node.iter().for_each(|node| node.count_failure(now - progress.attempt_started));
     }
 
     fn log_error(&self, problem: &Problem<'_>, attempts: u32, request_id: Option<&TraceId>) {
@@ -397,11 +442,23 @@ impl RouterCore {
         self.dispatcher.log_error(&failed);
     }
 
-    /// Counts a response and adds `Ringway-Explain` and `Server-Timing` where they are wanted.
-    fn finish(&self, response: &mut Response<Body>, facts: &RequestFacts, progress: &RequestProgress) {
+    /// Counts a response under `class`, if that is known already. Adds `Ringway-Explain` and `Server-Timing` on request.
+    fn finish(
+        &self,
+        response: &mut Response<Body>,
+        class: Option<StatusClass>,
+        facts: &RequestFacts,
+        progress: &RequestProgress,
+    ) {
         let now = clock::now();
         let elapsed = now.saturating_duration_since(progress.started);
-        self.route_metrics(facts).response(facts.method.into(), response.status().into(), elapsed);
+        if let Some(class) = class {
+            let route = self.route_metrics(facts);
+            route.response(facts.method.into(), class, elapsed);
+            if facts.screened.grpc {
+                Code::of_head(response).inspect(|code| route.code(code.name()));
+            }
+        }
         if self.has_front_doors() {
             front_door::finish(self.front_door(facts.route), facts.visit.as_deref(), response);
         }

@@ -153,21 +153,29 @@ impl Routers {
         self.published.store(Arc::clone(&published));
         for PublishedPool { options, .. } in &published.dispatch.pools {
             options.source.set_tls(options.tls.clone());
+            options.source.set_multiplexing(options.multiplexing);
         }
         Ok(())
     }
 
-    /// Holds the requests of each pool whose TLS these options turn on or off. Call this before [`Self::reload`], and
-    /// drop a pool's hold when its new list is in use. `None` is the pool of all routes that name none.
+    /// Holds the requests of each pool whose TLS these options turn on or off, or whose protocol they change. Call this
+    /// before [`Self::reload`], and drop a pool's hold when its new list is in use.
+    /// `None` is the pool of all routes that name none.
     #[must_use]
     pub fn hold_for_new_tls(&self, options: &RoutingOptions) -> BTreeMap<Option<String>, PoolHold> {
-        let uses_tls = |name: &Option<String>| match name {
-            Some(name) => options.pools.get(name).map(|pool| pool.tls.is_some()),
-            None => Some(options.upstream.tls.is_some()),
+        let transport = |name: &Option<String>| match name {
+            Some(name) => options.pools.get(name).map(|pool| (pool.tls.is_some(), pool.multiplexing)),
+            None => Some((
+                options.upstream.tls.is_some(),
+                options.upstream.protocol.multiplexing().filter(|_| options.headers.plain_backends),
+            )),
         };
         let published = self.published.load();
         let pools = published.dispatch.pools.iter().filter(|pool| !pool.options.source.has_own_listener());
-        let changed = pools.filter(|pool| uses_tls(&pool.name) == Some(pool.options.tls.is_none()));
+        let changed = pools.filter(|pool| {
+            transport(&pool.name)
+                .is_some_and(|new| new != (pool.options.tls.is_some(), pool.options.multiplexing))
+        });
         changed.map(|pool| (pool.name.clone(), pool.options.source.hold())).collect()
     }
 
@@ -386,6 +394,10 @@ impl WorkerService for Router {
     fn opens_websockets(&self) -> bool {
         let core = self.worker.current_core();
         core.options.upstream.upgrades.iter().any(|protocol| protocol.eq_ignore_ascii_case(WEBSOCKET))
+    }
+
+    fn isolates_streams(&self) -> bool {
+        self.worker.current_core().limits.iter().any(|limits| limits.calls.is_some())
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {

@@ -80,7 +80,10 @@ fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<Publish
         name: None,
         is_plain: options.headers.plain_backends,
         is_only: options.pools.is_empty(),
-        options: PoolOptions::new(source.clone(), options),
+        options: PoolOptions {
+            multiplexing: options.upstream.protocol.multiplexing().filter(|_| options.headers.plain_backends),
+            ..PoolOptions::new(source.clone(), options)
+        },
     };
     let named = options.pools.iter().map(|(name, options)| PublishedPool {
         name: Some(name.clone()),

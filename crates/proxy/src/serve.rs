@@ -17,7 +17,8 @@ use crate::router_core::RouterCore;
 use crate::{other_server, table};
 use http::{Request, Response, StatusCode};
 use ringway_dispatch::{
-    AttemptFailure, AttemptTarget, Upload, dispatch, record_answer, record_failure, within_limits,
+    AttemptFailure, AttemptTarget, Upload, dispatch, record_answer, record_failure, record_open_answer,
+    within_limits,
 };
 use ringway_http::body::Body;
 use ringway_http::body::replayable::ReplayableBody;
@@ -66,11 +67,12 @@ pub(crate) fn serve_request(
         // map may be published.
         task_yield::yield_to_others().await;
         // Waits for the end of a body of unknown length, so that the body can be sent with its length. gRPC is
-        // excluded: its streams go both ways, and its servers accept chunks.
+        // excluded: its streams go both ways, and its servers accept chunks. HTTP/2 needs no length.
         let ScreeningResult { length, grpc, .. } = exchange.facts.screened;
         if exchange.request_body.is_open_ended()
             && !length
             && !grpc
+            && exchange.limits.calls.is_none()
             && !exchange.request_body.awaits_continue()
         {
             // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
@@ -166,7 +168,8 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             let attempt = AttemptState {
                 request_body: &request_body,
                 claimed: target.claimed,
-                is_plain_backend: exchange.routed.pool.is_plain,
+                pool: exchange.routed.pool,
+                deadline: exchange.deadline(),
                 sent: &sent,
                 response_fault: &response_fault,
                 open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
@@ -265,6 +268,10 @@ fn record_end(
     result: Result<ForwardOutcome, Reason>,
     response_slot: &mut Option<Response<UpstreamBody>>,
 ) -> AttemptOutcome {
+    if response_slot.as_ref().is_some_and(|response| exchange.ends_with_status(response)) {
+        record_open_answer(&core.dispatcher, &exchange.routed, target);
+        return AttemptOutcome::Answered;
+    }
     let (dispatcher, routed) = (&core.dispatcher, &mut exchange.routed);
     let failure = match (result, response_slot.as_ref()) {
         (Ok(ForwardOutcome::Answered), Some(response)) => {
@@ -288,6 +295,10 @@ fn record_end(
         }
         (Ok(ForwardOutcome::NotSent(reason)), _) => AttemptFailure::NotSent(reason),
         (Ok(ForwardOutcome::Lost(reason) | ForwardOutcome::Stale(reason)), _) => AttemptFailure::Lost(reason),
+        (Ok(ForwardOutcome::Blameless(Reason::Deadline)), _) if exchange.limits.errors_expected => {
+            AttemptFailure::RequestFailed(Reason::Deadline)
+        }
+        (Ok(ForwardOutcome::Blameless(reason)), _) => AttemptFailure::Blameless(reason),
         (Ok(ForwardOutcome::RequestBody(reason)), _) => AttemptFailure::RequestFailed(reason),
         (Err(reason), _) => AttemptFailure::GivenUp(reason),
     };

@@ -153,7 +153,7 @@ impl Reason {
             }
             Self::UpstreamProtocol => (
                 "the responses of their servers are invalid",
-                "check the ports in the list, and `upstream.tls`",
+                "check the ports in the list, `upstream.protocol` and `upstream.tls`",
             ),
             Self::UpstreamStatus => ("their servers respond with errors", "see the logs of the servers"),
             Self::UpstreamTimeout | Self::Deadline | Self::OutcomeUnknown => (

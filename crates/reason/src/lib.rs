@@ -205,12 +205,12 @@ impl Reason {
         const INTERNAL: u8 = 13;
         const UNAVAILABLE: u8 = 14;
         match self.status() {
-            400 | 408 => INVALID_ARGUMENT,
+            400 => INVALID_ARGUMENT,
             404 | 501 | 505 => UNIMPLEMENTED,
             403 => PERMISSION_DENIED,
             413 | 414 | 429 | 431 => RESOURCE_EXHAUSTED,
             502 | 503 => UNAVAILABLE,
-            504 => DEADLINE_EXCEEDED,
+            408 | 504 => DEADLINE_EXCEEDED,
             _ => INTERNAL,
         }
     }

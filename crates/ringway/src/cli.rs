@@ -330,11 +330,12 @@ pub(crate) struct ProxyArgs {
     /// The YAML file, given with a flag.
     #[arg(long, short, value_name = "FILE", conflicts_with = "file")]
     pub config: Option<PathBuf>,
-    /// A server to send requests to, instead of a file; redis://HOST:PORT for Redis or Valkey. Repeat it for each server,
-    /// or separate them by commas.
+    /// A server to send requests to, instead of a file; grpc://HOST:PORT for gRPC, redis://HOST:PORT for Redis or Valkey.
+    /// Repeat it for each server, or separate them by commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = addresses::target)]
     pub to: Vec<addresses::Target>,
     /// With --to: the part of a request that is its key. Requests with the same key go to the same server.
+    /// For gRPC, header:x-key takes the place of path.
     #[arg(
         long,
         value_name = "path|header:NAME|query:NAME|cookie:NAME|sticky_cookie:NAME",

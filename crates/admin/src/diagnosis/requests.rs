@@ -11,6 +11,7 @@ use ringway_proxy::FailureLimits;
 use ringway_proxy::metrics::{
     CauseTraffic, EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, NO_ROUTE, NodeTraffic, TrafficTotals,
 };
+use ringway_reason::Reason;
 use ringway_reason::advice::{Advice, REMOVED_ROW};
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
@@ -128,6 +129,7 @@ struct Judge<'j> {
     history: &'j RequestHistory,
     latest: &'j Sample,
     causes: &'j BTreeMap<CauseKey, CauseTraffic>,
+    nodes: &'j BTreeMap<String, NodeTraffic>,
     standards: Standards<'j>,
     /// What clients send.
     unit: &'static str,
@@ -146,7 +148,14 @@ impl RequestHistory {
             self.last_failure_at = now;
         }
         let unit = standards.protocol.traits().unit;
-        let judge = Judge { history: self, latest: &latest, causes: &totals.causes, standards, unit };
+        let judge = Judge {
+            history: self,
+            latest: &latest,
+            causes: &totals.causes,
+            nodes: &totals.nodes,
+            standards,
+            unit,
+        };
         let failures = judge.failures();
         let bypassed =
             totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
@@ -301,7 +310,14 @@ impl<'j> Judge<'j> {
     fn failing_server(&self, server: Subject, recent: &Recent<'_>) -> Finding {
         let Recent { counts: Counts { requests, errors, incomplete, unanswered, .. }, time, .. } = recent;
         let id = server.backend().unwrap_or_default();
-        let (fault, remedy) = if unanswered > errors {
+        let is_invalid =
+            self.nodes.get(id).is_some_and(|it| it.last_failure == Reason::UpstreamProtocol.label());
+        let (fault, remedy) = if unanswered > errors && is_invalid {
+            (
+                format!("{id} sends no valid response to {unanswered}"),
+                "check its log, its port and `upstream.protocol`",
+            )
+        } else if unanswered > errors {
             (format!("{id} does not respond to {unanswered}"), "see whether it hangs, and restart it")
         } else if incomplete * 2 > *errors {
             (format!("{id} breaks off or stalls its responses to {incomplete}"), "see its log and its disks")

@@ -10,6 +10,7 @@ use ringway_backends::{
     Source, check_ring, ipv4_twins, placed_by_lookup,
 };
 use ringway_control::backends::BACKENDS_MAX;
+use ringway_proxy::options::{UpstreamOptions, UpstreamProtocol};
 use ringway_proxy::{FailureLimits, RoutingOptions};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, ProxyRing, Weight};
 
@@ -64,8 +65,8 @@ pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) ->
     let because =
         "the ring of another proxy places each server by the text that the other proxy hashed for it";
     let ring_name = section.parsed("ring_name", RING_NAME, because);
-    let health = health(section);
-    routing.checks_responses = health.as_ref().is_some_and(|health| matches!(health.probe, Probe::Http(_)));
+    let health = health(section, &routing.upstream);
+    routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
     routing.ask_former_owner = ask_former_owner(section);
     failures(section, &mut routing.failures);
     let given_sources: Vec<_> =
@@ -448,6 +449,9 @@ pub(super) fn address(field: &Field<'_>) -> Option<BackendAddress> {
             let remedy = match (without_scheme("http://"), without_scheme("https://")) {
                 (Some(address), _) => format!("write `{address}`"),
                 (_, Some(address)) => format!("write `{address}`, and `upstream: {{ tls: {{}} }}`"),
+                _ if text.starts_with("grpc://") => {
+                    "write HOST:PORT alone, and `upstream: { protocol: http2 }`".to_owned()
+                }
                 _ if text.starts_with("redis") && text.contains("://") => {
                     "write HOST:PORT alone, in a pool with `redis`; a password goes into `redis.password`"
                         .to_owned()
@@ -468,7 +472,7 @@ pub(super) fn address(field: &Field<'_>) -> Option<BackendAddress> {
 }
 
 /// Reads the health checks; `None` if they are turned off.
-fn health(backends: &Section<'_>) -> Option<HealthOptions> {
+fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOptions> {
     let mut health = HealthOptions::default();
     let keys = [
         "check",
@@ -476,6 +480,7 @@ fn health(backends: &Section<'_>) -> Option<HealthOptions> {
         "method",
         "host",
         "statuses",
+        "service",
         "port",
         "interval",
         "fast_interval",
@@ -515,12 +520,25 @@ fn health(backends: &Section<'_>) -> Option<HealthOptions> {
     health.port = (port != 0).then_some(port);
     let because = "checks speak TLS where requests do; some services respond to them in the clear, on a port of their own";
     section.flag("tls", &mut health.tls, because);
-    let because = "`http` requests a path, `tcp` opens a connection, `none` treats every server as alive";
-    let checks = [("http", Check::Http), ("tcp", Check::Tcp), ("none", Check::None)];
+    let because = "`http` requests a path, `grpc` asks `grpc.health.v1`, `tcp` opens a connection, `none` treats every server as alive";
+    let checks = [("http", Check::Http), ("grpc", Check::Grpc), ("tcp", Check::Tcp), ("none", Check::None)];
     let http_only_key =
         ["path", "method", "host", "statuses"].into_iter().find(|key| section.field(key).is_some());
     let default_check = if http_only_key.is_some() { Check::Http } else { Check::Tcp };
-    match (section.choice("check", &checks, because).unwrap_or(default_check), http_only_key) {
+    let (check, service) =
+        (section.choice("check", &checks, because).unwrap_or(default_check), section.text("service"));
+    if service.is_some() && check != Check::Grpc {
+        section
+            .refuse("service", "is set, and `check` is not `grpc`")
+            .accepted("only with `check: grpc`")
+            .because("the other checks name no service")
+            .remedy("take the line out, or write `check: grpc`");
+    }
+    let is_http2 = upstream.protocol == UpstreamProtocol::Http2;
+    // Such a port usually belongs to a small server of HTTP/1.1 beside the service.
+    let has_plain_port = health.port.is_some() && !(health.tls && upstream.tls.is_some());
+    match (check, http_only_key) {
+        (Check::Http, _) if is_http2 && !has_plain_port => health.probe = Probe::Http2(http_probe(&section)),
         (Check::Http, _) => health.probe = Probe::Http(http_probe(&section)),
         (check, Some(key)) => {
             section
@@ -532,6 +550,14 @@ fn health(backends: &Section<'_>) -> Option<HealthOptions> {
                 return None;
             }
         }
+        (Check::Grpc, None) if is_http2 => {
+            health.probe = Probe::Grpc { service: service.map_or("", |(name, _)| name).to_owned() }
+        }
+        (Check::Grpc, None) => section
+            .refuse("check", "is `grpc`, and the backends do not speak HTTP/2")
+            .accepted("only with `upstream: { protocol: http2 }`")
+            .because("gRPC needs HTTP/2")
+            .remedy("set `upstream.protocol`, or choose another check"),
         (Check::Tcp, None) => {}
         (Check::None, None) => return None,
     }
@@ -541,6 +567,7 @@ fn health(backends: &Section<'_>) -> Option<HealthOptions> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Check {
     Http,
+    Grpc,
     Tcp,
     None,
 }

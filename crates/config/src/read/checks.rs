@@ -163,6 +163,12 @@ pub(super) fn proxy(root: &Section<'_>, network: &Network, routing: &RoutingOpti
             .because("nodes that `ringway kv` runs speak in the clear, and every request to one gets 502")
             .remedy("take `tls` out if the nodes are ringway's");
     }
+    if routing.upstream.protocol.multiplexing().is_some() && !root.has("", "pools") {
+        root.warn_in("upstream", "protocol", "has no effect")
+            .accepted("`http2` with `backends` or `pools`")
+            .because("storage nodes always get HTTP/1.1")
+            .remedy("take the line out");
+    }
     if network.gossip.seeds.is_empty() {
         root.warn("gossip", "there are no seeds")
             .accepted("`gossip.seeds` with at least one node")

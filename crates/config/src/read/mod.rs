@@ -178,6 +178,8 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
         routing.outlier.dead_percent_max = 100;
     }
     routing.upstream.body_idle_timeout = Some(policy::node_idle_timeout(root, &edge));
+    routing.upstream.grpc_timeouts.idle =
+        root.has("edge", "body_idle_timeout").then_some(edge.body_idle_timeout);
     let mut pools = pools::read(root, &routing, &network);
     let former_proxy = |pool: Option<&str>| match pool {
         Some(name) => pools.get(name)?.cluster.algorithm.ring(),

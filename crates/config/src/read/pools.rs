@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringway_backends::{ListedBackend, Source};
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::options::ROUTES_MAX;
+use ringway_proxy::options::UpstreamProtocol;
 use ringway_proxy::{HoldOptions, KeySource, RoutePolicy, RoutingOptions, Unlisted};
 use ringway_topology::ClusterName;
 
@@ -90,6 +91,8 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         ask_former_owner: routing.ask_former_owner,
         failures: routing.failures,
         may_sleep,
+        protocol: if redis.is_some() { UpstreamProtocol::Http1 } else { routing.upstream.protocol },
+        grpc_timeouts: routing.upstream.grpc_timeouts,
         redis,
     })
 }

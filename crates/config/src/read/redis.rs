@@ -256,8 +256,7 @@ pub(super) fn fit_pool(
     settings: &mut ClusterSettings,
     backends: &mut BackendSettings,
 ) {
-    let has_http_check =
-        backends.health.as_ref().is_some_and(|health| matches!(health.probe, Probe::Http(_)));
+    let has_http_check = backends.health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
     let is_set = |key: &&str| {
         pool.has("", key)
             && (*key != "health" || has_http_check)

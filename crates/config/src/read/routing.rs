@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_proxy::options::{REPLAY_BYTES_MAX, may_be_upgrade};
+use ringway_proxy::options::{REPLAY_BYTES_MAX, UpstreamProtocol, may_be_upgrade};
 use ringway_proxy::{
     BudgetOptions, HeaderOptions, HoldOptions, OutlierOptions, RoutingOptions, UpstreamOptions,
 };
@@ -23,6 +23,7 @@ const UPGRADES_MAX: usize = 16;
 pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
     let mut options = RoutingOptions::default();
     upstream_rows().read(root, &mut options.upstream);
+    limit_calls(root, &mut options.upstream);
     retry_budget_rows().read(root, &mut options.budget);
     hold_rows().read(root, &mut options.hold);
     outlier(root, &mut options);
@@ -46,8 +47,24 @@ pub(super) fn read_of_pool(pool: &Section<'_>, options: &mut RoutingOptions) {
     retry_budget_rows().read(pool, &mut options.budget);
     outlier(pool, options);
     options.upstream.tls = None;
-    let upstream = upstream_rows().restricted_to(&["total_timeout", "head_timeout", "retries", "tls"]);
+    let upstream =
+        upstream_rows().restricted_to(&["total_timeout", "head_timeout", "retries", "protocol", "tls"]);
     upstream.read(pool, &mut options.upstream);
+    limit_calls(pool, &mut options.upstream);
+}
+
+/// Applies the timeouts that the file sets to gRPC calls, too. The defaults would cut quiet streams.
+fn limit_calls(parent: &Section<'_>, upstream: &mut UpstreamOptions) {
+    let timeouts = &mut upstream.grpc_timeouts;
+    timeouts.total =
+        parent.has("upstream", "total_timeout").then_some(upstream.total_timeout).or(timeouts.total);
+    timeouts.head = parent.has("upstream", "head_timeout").then_some(upstream.head_timeout).or(timeouts.head);
+}
+
+fn protocol(upstream: &Section<'_>, options: &mut UpstreamOptions) {
+    let choices = [("http1", UpstreamProtocol::Http1), ("http2", UpstreamProtocol::Http2)];
+    let because = "the proxy speaks this version of HTTP to the backends; gRPC needs `http2`";
+    options.protocol = upstream.choice("protocol", &choices, because).unwrap_or(options.protocol);
 }
 
 pub(super) fn trusted_row() -> Row<()> {
@@ -70,10 +87,10 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .because("a node that takes longer to accept a connection counts as failed"),
         R::time("total_timeout", |o| &mut o.total_timeout, MS..=HOUR)
             .doc("Longest time for a whole request, attempts and holds included; 504 after it.")
-            .because("a request gets 504 when its time is over, attempts and holds included"),
+            .because("a request gets 504 when its time is over, attempts and holds included").commented_out(),
         R::time("head_timeout", |o| &mut o.head_timeout, MS..=HOUR)
             .doc("Longest wait for the head of one attempt's response.")
-            .because("a single attempt must leave time for retries"),
+            .because("a single attempt must leave time for retries").commented_out(),
         R::time("idle_timeout", |o| &mut o.idle_timeout, MS..=HOUR)
             .doc("An unused connection is closed after this time; keep it below the nodes' edge.idle_timeout.")
             .because("keep it below the nodes' own idle timeout, so that a connection is not closed as it is used"),
@@ -105,6 +122,11 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
         R::time("tunnel_idle_timeout", |o| &mut o.tunnel_idle_timeout, SECOND..=DAY)
             .doc("A tunnel without traffic is closed after this time.")
             .because("a peer that has vanished without closing the connection would keep its tunnel for ever"),
+        R::custom("protocol", protocol)
+            .doc("The version of HTTP that backends speak: `http1` or `http2`. gRPC needs `http2`. Its calls have only \
+                  the timeouts that the file sets. Default http1.")
+            .example("http1")
+            .only(Role::Proxy),
         // Storage nodes forward requests to each other without TLS.
         R::custom("tls", |section, o| o.tls = upstream_tls::read(section))
             .doc("TLS to the servers of `backends`. Certificates are always verified. `ca`: a PEM file with the \

@@ -5,10 +5,10 @@
 
 # Further services behind this proxy, up to 1024, each with servers of its own. `NAME: [ADDRESS]` is enough. A pool
 # takes all settings of `backends`, those of the placement in `cluster`, and its own `retry_budget`, `outlier` and
-# `upstream` (`total_timeout`, `head_timeout`, `retries`, `tls`). It takes over the timeouts, retries, `retry_budget` and
-# `outlier` of this file, but neither its placement nor its TLS. A file with `pools` needs neither `gossip` nor
-# `backends`. config/pools.yaml is a file to start from. With `redis`, the servers of a pool are Redis or Valkey, and the
-# pool has a listener in place of routes; config/redis.yaml shows these settings.
+# `upstream` (`total_timeout`, `head_timeout`, `retries`, `protocol`, `tls`). It takes over the timeouts, retries,
+# protocol, `retry_budget` and `outlier` of this file, but neither its placement nor its TLS. A file with `pools` needs
+# neither `gossip` nor `backends`. config/pools.yaml is a file to start from. With `redis`, the servers of a pool are Redis
+# or Valkey, and the pool has a listener in place of routes; config/redis.yaml shows these settings.
 # pools: { web: { list: { web-1: "10.0.0.12:8080" } }, pictures: ["10.0.0.13:8080"] }
 
 # Tables say in which pool a key lives, up to 64. `file` has lines like `shop-812,web`, and is read again when it changes.

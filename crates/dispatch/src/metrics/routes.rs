@@ -11,6 +11,7 @@ use ringway_reason::advice::INCOMPLETE_RESPONSE;
 use super::cells::{Histogram, MetricsTable};
 use super::named::{NamedCells, NamedHandle};
 use super::worker::{NamedCounters, REASONS_LABELLED_MAX, RequestClass, StatusClass};
+use super::{Metrics, Series};
 
 /// The route label of requests that matched no route.
 pub const NO_ROUTE: &str = "none";
@@ -35,6 +36,8 @@ pub struct RouteCells {
     pub(crate) incomplete: Counter,
     /// Empty until the first error.
     causes: OnceLock<MetricsTable<CauseCells>>,
+    /// Requests by the status code of their own protocol. Empty until the first one.
+    codes: OnceLock<MetricsTable<Counter>>,
     pool: OnceLock<NamedHandle<PoolCells>>,
 }
 
@@ -67,6 +70,11 @@ impl RouteCells {
     /// Counts the response to a request that was not read. Its duration would make a process under overload look fast.
     pub fn response_to_unread(&self, status: StatusClass) {
         self.requests[RequestClass::Other.index()][status.index()].increment();
+    }
+
+    /// Counts a request under the status code of its protocol, for [`Metrics::codes`].
+    pub fn code(&self, code: &'static str) {
+        self.codes.get_or_init(|| MetricsTable::new(REASONS_LABELLED_MAX)).cells(code).increment();
     }
 
     /// Marks a response that was counted as an expected error.
@@ -153,5 +161,28 @@ impl NamedCounters {
             Some(((pool.to_owned(), route.to_owned()), cells))
         });
         outside.chain(inside).collect()
+    }
+}
+
+impl Metrics {
+    /// Returns a function that reads the counts of [`RouteCells::code`], with the labels `route`, `code` and `pool`.
+    pub fn codes(&self) -> impl Fn() -> Vec<Series> + Send + Sync + use<> {
+        let shared = Arc::clone(&self.shared);
+        move || {
+            let (mut routes, mut sums) = (shared.named.routes_by_pool(), BTreeMap::<_, u64>::new());
+            let without_route = routes.entry((String::new(), NO_ROUTE.to_owned())).or_default();
+            without_route.extend(shared.workers().iter().map(|cells| Arc::clone(&cells.no_route)));
+            for (name, workers) in &routes {
+                for (code, count) in
+                    workers.iter().filter_map(|it| it.codes.get()).flat_map(MetricsTable::in_use)
+                {
+                    *sums.entry((name, code)).or_default() += count.value();
+                }
+            }
+            let series = sums.into_iter().map(|(((pool, route), code), sum)| {
+                Series::of_count(sum).label("route", route).label("code", code).label("pool", pool)
+            });
+            series.collect()
+        }
     }
 }

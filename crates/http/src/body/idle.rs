@@ -18,14 +18,17 @@ pub struct BodyIdle {
 /// Measures how long no byte of a body has moved.
 ///
 /// *Cost*: nothing until a body has to wait. Then one timer per body, which is reset only when it fires.
-pub(crate) struct BodyIdleTimer {
+#[derive(Debug)]
+pub struct BodyIdleTimer {
     limit: Duration,
     since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl BodyIdleTimer {
-    pub(crate) fn new(limit: Duration) -> Self {
+    /// A timer for pauses of at most `limit`.
+    #[must_use]
+    pub fn new(limit: Duration) -> Self {
         Self { limit, since: None, timer: None }
     }
 
@@ -36,12 +39,12 @@ impl BodyIdleTimer {
     }
 
     /// Ends the current pause: bytes have moved.
-    pub(crate) fn end(&mut self) {
+    pub fn end(&mut self) {
         self.since = None;
     }
 
     /// Call this while no byte moves. Ready when the pause has reached the limit.
-    pub(crate) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<BodyIdle> {
+    pub fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<BodyIdle> {
         let due = *self.since.get_or_insert_with(Instant::now) + self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
         loop {

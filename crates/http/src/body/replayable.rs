@@ -123,6 +123,13 @@ impl ReplayableBody {
         }
     }
 
+    /// Frees the buffer when the next frame arrives. Call this when no further attempt can follow.
+    pub fn stop_buffering(&self) {
+        if let Some(shared) = &self.shared {
+            shared.borrow_mut().buffered_bytes_max = 0;
+        }
+    }
+
     /// Whether the whole body can be sent again.
     #[must_use]
     pub fn replayable(&self) -> bool {
@@ -339,6 +346,13 @@ impl http_body::Body for AttemptBody {
 }
 
 impl AttemptBody {
+    /// The same body from its start, which replaces this one. `None` if the start is no longer buffered.
+    #[must_use]
+    pub fn restart(&self) -> Option<Self> {
+        let body = ReplayableBody { shared: self.shared.clone() };
+        body.replayable().then(|| body.start_attempt())
+    }
+
     /// Whether the client waits for `100 Continue` and the body was not read yet.
     pub(crate) fn awaits_continue(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.borrow().awaits_continue())

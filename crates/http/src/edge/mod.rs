@@ -82,6 +82,12 @@ pub trait WorkerService: Sized + 'static {
         false
     }
 
+    /// Whether unread request bodies must not stall the other streams of their HTTP/2 connection. A connection can then take
+    /// 256 KiB for each stream. Asked once for each connection.
+    fn isolates_streams(&self) -> bool {
+        false
+    }
+
     /// Whether the service can take requests. Health checks at [`EdgeOptions::health_path`] report it.
     fn is_ready(&self) -> bool {
         true

@@ -47,6 +47,10 @@ impl ResponseBody {
         AnsweredRequest { _body: self.body, _ticket: self.ticket }
     }
 
+    pub(super) fn inner(&mut self) -> &mut Body {
+        &mut self.body
+    }
+
     /// A timer for pauses of the client.
     pub(super) fn client_pause(&self) -> BodyIdleTimer {
         BodyIdleTimer::new(self.client_pause_max)

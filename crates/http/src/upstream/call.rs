@@ -22,6 +22,7 @@ use crate::upstream::codec::{
     AddedFields, RequestHeadError, ResponseBodyEnd, UpstreamHeadReader, UpstreamRequest,
     UpstreamResponseError, UpstreamResponseHead,
 };
+use crate::upstream::http2::{Http2Body, StreamError};
 use crate::upstream::upload::{UploadError, UpstreamUpload};
 use crate::upstream::{ConnectionLease, OutstandingGuard, Tunnel};
 
@@ -226,14 +227,9 @@ impl UpstreamCall {
         };
         let mut unparsed_head = opening.map(UnparsedHead::Answer);
         let stream = match rest {
-            Some(rest) => Some(Box::new(UpstreamBodyStream {
-                call: self,
-                rest,
-                idle_max,
-                silence_max: None,
-                silent_since: None,
-                on_incomplete: None,
-            })),
+            Some(rest) => {
+                Some(UpstreamBodyStream::new(BodySource::Http1(Http1Body { call: self, rest, idle_max })))
+            }
             None if end == ResponseBodyEnd::Tunnel => {
                 unparsed_head = Some(UnparsedHead::Tunnel(Box::new(Tunnel::new(self.lease, self.input))));
                 None
@@ -244,7 +240,7 @@ impl UpstreamCall {
             }
         };
         let frame = frame.filter(|frame| !frame.is_empty());
-        let body = UpstreamBody { unparsed_head, frame, stream, _outstanding: outstanding };
+        let body = UpstreamBody { unparsed_head, frame, stream, _outstanding: Some(outstanding) };
         let response = slot.insert(Response::new(body));
         *response.status_mut() = status;
         if is_http10 {
@@ -280,21 +276,36 @@ pub struct UpstreamBody {
     frame: Option<Bytes>,
     /// `None` when the connection has no more data for this body.
     stream: Option<Box<UpstreamBodyStream>>,
-    _outstanding: OutstandingGuard,
+    /// `None` over HTTP/2, where a body occupies no connection.
+    _outstanding: Option<OutstandingGuard>,
 }
 
 /// A body that is still being received.
 #[derive(Debug)]
 struct UpstreamBodyStream {
-    call: UpstreamCall,
-    rest: RemainingBody,
-    /// [`UpstreamResponseHead::idle_max`].
-    idle_max: Duration,
+    source: BodySource,
+    /// A body that breaks off or stalls counts as a fault of its node.
+    counts_faults: bool,
     /// [`UpstreamBody::silence_max`].
     silence_max: Option<Duration>,
     /// Since when the client waits for the node's next frame.
     silent_since: Option<Instant>,
     on_incomplete: Option<Box<dyn IncompleteCounter>>,
+}
+
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the stream is boxed as a whole")]
+enum BodySource {
+    Http1(Http1Body),
+    Http2(Http2Body),
+}
+
+#[derive(Debug)]
+struct Http1Body {
+    call: UpstreamCall,
+    rest: RemainingBody,
+    /// [`UpstreamResponseHead::idle_max`].
+    idle_max: Duration,
 }
 
 /// Counts a response whose body broke off or stalled, beside the counters of its node.
@@ -328,9 +339,63 @@ enum UpstreamBodyError {
 }
 
 /// A frame, if there is one, and whether it is the last one.
-type FrameAndEnd = (Option<Frame<Bytes>>, bool);
+pub(super) type FrameAndEnd = (Option<Frame<Bytes>>, bool);
 
 impl UpstreamBodyStream {
+    fn new(source: BodySource) -> Box<Self> {
+        Box::new(Self {
+            source,
+            counts_faults: true,
+            silence_max: None,
+            silent_since: None,
+            on_incomplete: None,
+        })
+    }
+
+    /// Number of bytes that are left, if it is known.
+    fn length(&self) -> Option<u64> {
+        match &self.source {
+            BodySource::Http1(Http1Body { rest: RemainingBody::Length(left), .. }) => Some(*left),
+            BodySource::Http1(_) => None,
+            BodySource::Http2(body) => body.length,
+        }
+    }
+
+    /// Counts a body that is dropped before its end, if the node has stalled. A body without a length may be a stream of
+    /// events, whose pauses are no fault.
+    #[cold]
+    fn count_stall(&self) {
+        let has_stalled = self.silent_since.is_some_and(|since| since.elapsed() >= STALL_TIME);
+        if has_stalled && self.counts_faults && self.length().is_some() {
+            match &self.source {
+                BodySource::Http1(body) if body.call.upload.is_done() => {
+                    body.call.lease.count_stalled_response()
+                }
+                BodySource::Http2(body) if body.is_request_sent() => {
+                    body.counters().stalled_responses.increment()
+                }
+                _ => return,
+            }
+            self.on_incomplete.iter().for_each(|counter| counter.count());
+        }
+    }
+
+    /// Counts a body that has broken off, unless the client's own body was the cause.
+    #[cold]
+    fn count_error(&self, error: &BoxError) {
+        let is_of_client = matches!(error.downcast_ref(), Some(UpstreamBodyError::RequestBody))
+            || matches!(error.downcast_ref(), Some(StreamError::RequestBody));
+        if self.counts_faults && !is_of_client {
+            match &self.source {
+                BodySource::Http1(body) => body.call.lease.count_broken_response(),
+                BodySource::Http2(body) => body.counters().broken_responses.increment(),
+            }
+            self.on_incomplete.iter().for_each(|counter| counter.count());
+        }
+    }
+}
+
+impl Http1Body {
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<FrameAndEnd, UpstreamBodyError>> {
         if let Poll::Ready(Err(UploadError::Body)) = self.call.upload.poll_send(cx, &mut self.call.lease) {
             return Poll::Ready(Err(UpstreamBodyError::RequestBody));
@@ -344,17 +409,6 @@ impl UpstreamBodyStream {
                 (0, _) => return Poll::Ready(Err(UpstreamBodyError::Truncated)),
                 _ => {}
             }
-        }
-    }
-
-    /// Counts a body that is dropped before its end, if the node has stalled. A body without a length may be a stream of
-    /// events, whose pauses are no fault.
-    #[cold]
-    fn count_stall(&self) {
-        let has_stalled = self.silent_since.is_some_and(|since| since.elapsed() >= STALL_TIME);
-        if has_stalled && matches!(self.rest, RemainingBody::Length(_)) && self.call.upload.is_done() {
-            self.call.lease.count_stalled_response();
-            self.on_incomplete.iter().for_each(|counter| counter.count());
         }
     }
 
@@ -394,6 +448,24 @@ impl Drop for UpstreamBody {
 }
 
 impl UpstreamBody {
+    /// `body` is `None` if the response has ended with its head.
+    pub(super) fn of_http2(body: Option<Http2Body>) -> Self {
+        let stream = body.map(|body| UpstreamBodyStream::new(BodySource::Http2(body)));
+        Self { unparsed_head: None, frame: None, stream, _outstanding: None }
+    }
+
+    /// Sends more of a request over HTTP/2, whose two directions are independent.
+    pub(crate) fn send_request(&mut self, cx: &mut Context<'_>) {
+        if let Some(BodySource::Http2(body)) = self.stream.as_mut().map(|stream| &mut stream.source) {
+            body.send_request(cx);
+        }
+    }
+
+    /// Leaves it to the caller to count a body that does not arrive whole.
+    pub fn count_no_faults(&mut self) {
+        self.stream.iter_mut().for_each(|stream| stream.counts_faults = false);
+    }
+
     /// How long the node may be silent inside the body. `None`: the listener's limit holds, or the body is complete.
     pub(crate) fn silence_max(&self) -> Option<Duration> {
         self.stream.as_ref().and_then(|stream| stream.silence_max)
@@ -420,7 +492,11 @@ impl UpstreamBody {
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         let Some(stream) = &mut self.stream else { return Poll::Ready(None) };
-        let Poll::Ready(piece) = stream.poll_piece(cx) else {
+        let piece = match &mut stream.source {
+            BodySource::Http1(body) => body.poll_piece(cx).map_err(BoxError::from),
+            BodySource::Http2(body) => body.poll_piece(cx).map_err(BoxError::from),
+        };
+        let Poll::Ready(piece) = piece else {
             stream.silent_since.get_or_insert_with(ringway_net::clock::now);
             return Poll::Pending;
         };
@@ -428,22 +504,20 @@ impl UpstreamBody {
         let polled = match piece {
             Ok((frame, false)) => return Poll::Ready(frame.map(Ok)),
             Ok((frame, true)) => {
-                if let Some(stream) = self.stream.take() {
-                    stream.call.complete(stream.idle_max);
+                if let Some(stream) = self.stream.take()
+                    && let BodySource::Http1(body) = stream.source
+                {
+                    body.call.complete(body.idle_max);
                 }
                 Ok(frame)
             }
             Err(error) => {
-                // The request's body is the client's.
-                if !matches!(error, UpstreamBodyError::RequestBody) {
-                    stream.call.lease.count_broken_response();
-                    stream.on_incomplete.iter().for_each(|counter| counter.count());
-                }
+                stream.count_error(&error);
                 Err(error)
             }
         };
         self.stream = None;
-        Poll::Ready(polled.map_err(Into::into).transpose())
+        Poll::Ready(polled.transpose())
     }
 
     /// Whether no frame is left.
@@ -456,10 +530,10 @@ impl UpstreamBody {
     #[must_use]
     pub fn size_hint(&self) -> SizeHint {
         let first = self.frame.as_ref().map_or(0, |frame| frame.len() as u64);
-        match self.stream.as_ref().map(|stream| &stream.rest) {
+        match self.stream.as_ref().map(|stream| stream.length()) {
             None => SizeHint::with_exact(first),
-            Some(RemainingBody::Length(left)) => SizeHint::with_exact(first.saturating_add(*left)),
-            Some(_) => SizeHint::default(),
+            Some(Some(left)) => SizeHint::with_exact(first.saturating_add(left)),
+            Some(None) => SizeHint::default(),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::http1::head::{
 };
 use crate::http1::output_buffer::OutputBuffer;
 use crate::http1::unparsed_head::{FieldLines, FieldSorting, RawTarget, ResponseOpening};
+use crate::http2::frame::kind;
 use crate::interim;
 
 /// Maximum number of interim responses (1xx) to one request.
@@ -206,6 +207,15 @@ pub enum UpstreamResponseError {
     /// There are bytes before the status line.
     #[error("the response does not begin with `HTTP/`")]
     Beginning,
+    /// The reply to HTTP/1.1 is a frame of HTTP/2.
+    #[error("the backend speaks only HTTP/2; set `upstream.protocol: http2`")]
+    OnlyHttp2,
+    /// The reply to the preface of HTTP/2 is no frame.
+    #[error("the backend does not speak HTTP/2; check `upstream.protocol` and `upstream.tls`")]
+    NotHttp2,
+    /// A stream of HTTP/2 has ended without a response.
+    #[error(transparent)]
+    Stream(super::StreamError),
     /// The head is larger than `HEAD_BYTES_MAX`.
     #[error("the response head is over the bound of {HEAD_BYTES_MAX} bytes")]
     HeadTooLarge,
@@ -327,7 +337,10 @@ impl UpstreamHeadReader {
     ) -> Result<Option<UpstreamResponseHead>, UpstreamResponseError> {
         while !input.is_empty() {
             if input[0] != b'H' {
-                return Err(UpstreamResponseError::Beginning);
+                return Err(match input[..] {
+                    [0, 0, _, kind::SETTINGS | kind::GOAWAY, ..] => UpstreamResponseError::OnlyHttp2,
+                    _ => UpstreamResponseError::Beginning,
+                });
             }
             if self.is_partial && input.len() > STATUS_LINE_BYTES && !self.scan.has_new_empty_line(input) {
                 return check_head_size(input.len());

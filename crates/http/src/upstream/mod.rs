@@ -6,14 +6,16 @@
 //! lease is dropped, which closes the connection at once.
 //!
 //! `upload` sends requests. `codec` writes request heads and parses response heads. `call` combines them. `tunnel` is
-//! a connection after a successful `Upgrade`.
+//! a connection after a successful `Upgrade`. `http2` is for backends that speak HTTP/2 instead.
 
 mod call;
 mod codec;
+mod http2;
 mod tunnel;
 mod upload;
 
 pub use call::{IncompleteCounter, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError};
 pub use codec::{AddedFields, UpstreamRequest, UpstreamResponseError, UpstreamResponseHead};
+pub use http2::{ConnectError, Http2Call, StreamError, StreamLease};
 pub use ringway_net::upstream::*;
 pub use tunnel::{Tunnel, TunnelCapacity, TunnelPermit, TunnelTerms, Withdrawal};

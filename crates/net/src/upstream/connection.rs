@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::buffers::{BUFFER_BYTES, PooledBuffer};
@@ -188,7 +188,11 @@ impl ConnectionLease {
     /// Takes the connection out of its pool for good: it never returns, and no longer counts towards the node's limit.
     pub fn leave_pool(&mut self) {
         self.connection.count_guard.leave_pool();
-        // Requests have timeouts. Such a connection may be silent for as long as both sides want.
+        self.watch_peer();
+    }
+
+    /// Lets the kernel find a node that has vanished, for a connection whose silence no timeout limits.
+    pub fn watch_peer(&self) {
         self.connection.stream.watch(PeerWatch::NODE);
     }
 
@@ -231,6 +235,19 @@ impl ConnectionLease {
     #[inline]
     fn counters(&self) -> &NodeConnectionCounters {
         self.connection.count_guard.metrics_guard.counters()
+    }
+}
+
+impl AsyncRead for ConnectionLease {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let polled = AsyncRead::poll_read(Pin::new(&mut self.connection.stream), cx, buffer);
+        self.counters().received_bytes.add((buffer.filled().len() - before) as u64);
+        polled
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Workers share none of this. No task drives a connection: the task that handles the request reads and writes the
 //! socket itself. A connection is lent as a [`ConnectionLease`]. [`ConnectionLease::release`] returns it to its pool. In
-//! every other case (client gone, error, timeout) the lease is dropped, which closes the connection at once.
+//! every other case (client gone, error, timeout) the lease is dropped, which closes the connection at once. A protocol
+//! that multiplexes keeps its leases, and drives them itself ([`NodePool::shared_connections`]).
 //!
 //! `pool` opens connections and enforces their limits. `connection` lends and pools them. `stream` moves their bytes.
 

@@ -1,6 +1,7 @@
 //! One worker's pools of connections to the nodes, and their limits.
 
-use std::cell::{Cell, RefCell};
+use std::any::Any;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
@@ -74,6 +75,10 @@ pub struct NodePool {
     tls_fault: Cell<Option<TlsFault>>,
     counters: Arc<NodeConnectionCounters>,
     idle: RefCell<Vec<IdleConnection>>,
+    /// [`Self::is_multiplexed`].
+    is_multiplexed: bool,
+    /// [`Self::shared_connections`].
+    shared: OnceCell<Box<dyn Any>>,
     limits: PoolLimits,
     /// Number of connections that are open or being opened.
     connections: Cell<usize>,
@@ -123,10 +128,25 @@ impl UpstreamPools {
         tls: Option<NodeTls>,
         counters: Arc<NodeConnectionCounters>,
     ) -> Rc<NodePool> {
+        self.add_speaking(name, addr, tls, None, counters)
+    }
+
+    /// [`Self::add`] for a node that may speak another protocol, in which requests share connections.
+    #[must_use]
+    pub fn add_speaking(
+        &self,
+        name: &str,
+        addr: SocketAddr,
+        tls: Option<NodeTls>,
+        multiplexing: Option<NodeProtocol>,
+        counters: Arc<NodeConnectionCounters>,
+    ) -> Rc<NodePool> {
         let pool = Rc::new(NodePool {
             name: name.to_owned(),
             addr,
-            tls: tls.map(|tls| tls.speaking(self.protocol)),
+            tls: tls.map(|tls| tls.speaking(multiplexing.unwrap_or(self.protocol))),
+            is_multiplexed: multiplexing.is_some(),
+            shared: OnceCell::new(),
             tls_fault: Cell::new(None),
             counters,
             idle: RefCell::default(),
@@ -182,7 +202,7 @@ impl UpstreamPools {
     #[cold]
     async fn lease_new(&self, node: &Rc<NodePool>) -> Result<ConnectionLease, Reason> {
         loop {
-            if node.connections.get() < self.limits.connections_per_node_max {
+            if !node.is_full() {
                 if node.connecting.get() < CONNECTS_PER_NODE_MAX {
                     let connection = self.connect(node).await?;
                     return Ok(ConnectionLease::new(connection, false));
@@ -311,7 +331,42 @@ impl NodePool {
         &self.recovered
     }
 
-    pub(super) fn counters(&self) -> &Arc<NodeConnectionCounters> {
+    /// Whether requests share their connections.
+    #[inline]
+    #[must_use]
+    pub fn is_multiplexed(&self) -> bool {
+        self.is_multiplexed
+    }
+
+    /// The protocol's list of the connections that requests share. It is dropped with the pool.
+    ///
+    /// # Panics
+    /// An earlier call had another type.
+    pub fn shared_connections<T: Any + Default>(&self) -> &T {
+        self.shared.get_or_init(|| Box::new(T::default())).downcast_ref().expect("a node has one protocol")
+    }
+
+    /// Whether the connections use TLS.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Whether no further connection may be opened.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.connections.get() >= self.limits.connections_per_node_max
+    }
+
+    /// The limits of the connections.
+    #[must_use]
+    pub fn limits(&self) -> &PoolLimits {
+        &self.limits
+    }
+
+    /// The counters of the connections.
+    #[must_use]
+    pub fn counters(&self) -> &Arc<NodeConnectionCounters> {
         &self.counters
     }
 

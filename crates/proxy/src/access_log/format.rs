@@ -71,6 +71,9 @@ pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'
     let (millis, micros) = (record.times.duration.as_millis(), record.times.duration.subsec_micros() % 1_000);
     push_member(out, "version", Some(version(record.version).as_bytes()));
     push(out, format_args!(",\"status\":{status},\"bytes\":{bytes},\"duration_ms\":{millis}.{micros:03}"));
+    if let Some(code) = record.grpc_status {
+        push_member(out, "grpc_status", Some(code.name().as_bytes()));
+    }
     push_member(out, "route", non_empty(texts.route));
     push_number(out, "partition", record.partition.map(|Partition(partition)| partition.into()));
     push_number(out, "epoch", record.epoch.map(|epoch| epoch.0));
@@ -154,6 +157,7 @@ mod tests {
 
     fn record() -> LineRecord {
         LineRecord {
+            grpc_status: None,
             // 2024-02-29T23:59:59.007Z
             times: LineTimes { started_ms: 1_709_251_199_007, duration: Duration::from_micros(1_234_567) },
             peer: "[2001:db8::1]:4711".parse().unwrap(),

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::METHOD_BYTES_MAX;
 use super::client_texts::{ClientTextLengths, ClientTexts};
 use super::format::{self, RecordTexts};
+use crate::grpc::{Code, ENDED_BY_PROXY};
 use crate::ids::TraceId;
 
 /// Longer names of routes are cut.
@@ -48,6 +49,7 @@ pub(crate) struct LineRecord {
     pub(super) peer: SocketAddr,
     pub(super) version: Version,
     pub(super) status: u16,
+    pub(super) grpc_status: Option<Code>,
     pub(super) bytes: u64,
     pub(super) partition: Option<Partition>,
     pub(super) epoch: Option<Epoch>,
@@ -95,6 +97,7 @@ pub(crate) struct AccessLogLine {
     version: Version,
     client_texts: ClientTexts,
     status: u16,
+    grpc_status: Option<Code>,
     bytes: u64,
     route: Option<Rc<str>>,
     partition: Option<Partition>,
@@ -150,6 +153,7 @@ impl AccessLogLine {
             version: Version::HTTP_11,
             client_texts: ClientTexts::with_buffer(worker_log.text_buffer()),
             status: STATUS_CLIENT_GONE,
+            grpc_status: None,
             bytes: 0,
             route: None,
             partition: None,
@@ -166,6 +170,11 @@ impl AccessLogLine {
     /// Records the name of the request's route.
     pub(crate) fn set_route(&mut self, name: Option<Rc<str>>) {
         self.route = name;
+    }
+
+    /// Records the status of a gRPC call that has ended with its head.
+    pub(crate) fn set_grpc_status(&mut self, code: Option<Code>) {
+        self.grpc_status = code;
     }
 
     /// Records how the request went so far.
@@ -220,6 +229,7 @@ impl AccessLogLine {
             peer: self.peer,
             version: self.version,
             status: self.status,
+            grpc_status: self.grpc_status,
             bytes: self.bytes,
             partition: self.partition,
             epoch: self.epoch,
@@ -237,7 +247,15 @@ impl BodyFollower for AccessLogLine {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(cx));
         match &frame {
-            Some(Ok(frame)) => self.bytes += frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Ok(frame)) => match frame.data_ref() {
+                Some(data) => self.bytes += data.len() as u64,
+                None => {
+                    self.grpc_status = frame.trailers_ref().and_then(Code::in_fields);
+                    if frame.trailers_ref().is_some_and(|trailers| trailers.contains_key(ENDED_BY_PROXY)) {
+                        self.end = ResponseEnd::Broken;
+                    }
+                }
+            },
             Some(Err(_)) => self.end = ResponseEnd::Broken,
             None => self.end = ResponseEnd::Complete,
         }
@@ -246,6 +264,14 @@ impl BodyFollower for AccessLogLine {
 
     fn idle_max(&self) -> Option<Duration> {
         self.body.as_ref().and_then(Body::idle_max)
+    }
+
+    fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
+        self.body.iter_mut().for_each(|body| body.poll_while_unread(cx));
+    }
+
+    fn begin_drain(&mut self) {
+        self.body.iter_mut().for_each(Body::begin_drain);
     }
 
     fn is_end_stream(&self) -> bool {

@@ -35,6 +35,8 @@ impl Metrics {
         let edge = EdgeWorkers::default();
         let workers = edge.clone();
         shared.declare(EDGE_METRICS, move || workers.all())?;
+        let help = "gRPC calls that have ended, by route, status code and pool.";
+        shared.declare([Metric::counter("grpc_calls_total", help, Vec::clone)], shared.codes())?;
         Ok(Self { shared, edge })
     }
 

@@ -34,7 +34,7 @@ use crate::table::{KeyDetails, NoPool, PendingPool};
 /// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
 pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
 
-/// A WebSocket or an event stream at an ordinary server.
+/// A WebSocket, an event stream or a gRPC stream at an ordinary server.
 pub(crate) struct LongConnection {
     /// The parts of its request that routes match.
     method: Method,
@@ -77,7 +77,6 @@ pub(crate) fn follow(
     exchange: &Exchange<'_>,
     response: &Response<Body>,
 ) -> Option<Rc<LongConnection>> {
-    let (request, facts) = (&exchange.routed, &exchange.facts);
     let is_event_stream = |value: &[u8]| {
         value.get(..EVENT_STREAM.len()).is_some_and(|it| it.eq_ignore_ascii_case(EVENT_STREAM))
     };
@@ -86,9 +85,16 @@ pub(crate) fn follow(
             || (response.status().is_success()
                 && response_values(response, header::CONTENT_TYPE).any(is_event_stream))
     };
-    if !request.pool.is_plain || exchange.method() != Method::GET || !is_long() {
+    if !exchange.routed.pool.is_plain || exchange.method() != Method::GET || !is_long() {
         return None;
     }
+    join(core, exchange)
+}
+
+/// Makes a request that has its response a member of its key's room.
+#[cold]
+pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<LongConnection>> {
+    let (request, facts) = (&exchange.routed, &exchange.facts);
     let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
     let key = state.map(|state| state.key.clone()).filter(|key| !key.is_empty());
     let key = key.or_else(|| facts.sticky_session.as_ref().map(|session| session.key().into_bytes().into()));

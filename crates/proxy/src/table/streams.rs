@@ -11,7 +11,7 @@ use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use ringway_http::body::{Body, BodyFollower, BoxError};
-use ringway_http::upstream::{UpstreamCall, UpstreamCallError, UpstreamResponseHead};
+use ringway_http::upstream::{StreamError, UpstreamCall, UpstreamCallError, UpstreamResponseHead};
 use tokio::runtime::Handle;
 
 use super::open_requests::OpenRequest;
@@ -68,6 +68,25 @@ fn keep_open(open: &OpenRequest, answer: impl Future<Output = ()> + 'static) {
     });
 }
 
+/// [`keep_open`] until the end of a response. A connection that has timed out is no end: its server may only be frozen.
+pub(crate) fn keep_open_until_end(
+    open: &OpenRequest,
+    response: impl Future<Output = Result<Body, StreamError>> + 'static,
+) {
+    let read = async move {
+        let mut body = response.await?;
+        while body.frame().await.transpose()?.is_some() {}
+        Ok::<_, BoxError>(())
+    };
+    keep_open(open, async move {
+        if read.await.is_err_and(|it| {
+            matches!(it.downcast_ref(), Some(StreamError::ConnectionLost { has_timed_out: true, .. }))
+        }) {
+            std::future::pending().await
+        }
+    });
+}
+
 /// Why a request stays open while the body of its response arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpenBody {
@@ -98,8 +117,7 @@ struct OpenResponse {
 impl Drop for OpenResponse {
     fn drop(&mut self) {
         if let Some(open) = self.open.as_ref().filter(|_| self.kind == OpenBody::Write) {
-            let mut body = std::mem::take(&mut self.body);
-            keep_open(open, async move { while let Some(Ok(_)) = body.frame().await {} });
+            keep_open_until_end(open, std::future::ready(Ok(std::mem::take(&mut self.body))));
         }
     }
 }

@@ -63,7 +63,13 @@ pub(crate) async fn wait_for_pool<'r>(
                 None => held.insert(HeldRequest::enter(&core.dispatcher, pending.share(), 0)?),
             };
             exchange.routed.progress.held_since = Some(held.since);
-            if pending.wait(held.until).await {
+            let is_worthwhile = match exchange.deadline() {
+                Some(deadline) => {
+                    timeout_at(deadline.at, pending.wait(held.until)).await.map_err(|_| Reason::Deadline)?
+                }
+                None => pending.wait(held.until).await,
+            };
+            if is_worthwhile {
                 continue;
             }
         }

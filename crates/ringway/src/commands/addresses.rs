@@ -8,13 +8,24 @@ use ringway_backends::BackendAddress;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) address: BackendAddress,
-    pub(crate) is_redis: bool,
+    pub(crate) protocol: Protocol,
 }
 
-/// Parses a [`server`], or `redis://HOST:PORT`.
+/// What a server in `--to` speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Http,
+    Grpc,
+    Redis,
+}
+
+/// Parses a [`server`], `grpc://HOST:PORT` or `redis://HOST:PORT`.
 pub(crate) fn target(text: &str) -> Result<Target, String> {
+    if let Some(rest) = text.strip_prefix("grpc://") {
+        return Ok(Target { address: server(rest.trim_end_matches('/'))?, protocol: Protocol::Grpc });
+    }
     let Some((scheme @ ("redis" | "valkey" | "rediss" | "valkeys"), rest)) = text.split_once("://") else {
-        return Ok(Target { address: server(text)?, is_redis: false });
+        return Ok(Target { address: server(text)?, protocol: Protocol::Http });
     };
     if scheme.ends_with("ss") || scheme == "valkeys" || rest.contains('@') {
         return Err("servers with TLS or a password need a file; `ringway init redis` writes one".to_owned());
@@ -24,7 +35,7 @@ pub(crate) fn target(text: &str) -> Result<Target, String> {
         return Err(format!("each client chooses its database itself; write `redis://{authority}`"));
     }
     let with_port = |problem: &str| format!("{authority}:6379").parse().map_err(|_| problem.to_owned());
-    Ok(Target { address: authority.parse().or_else(with_port)?, is_redis: true })
+    Ok(Target { address: authority.parse().or_else(with_port)?, protocol: Protocol::Redis })
 }
 
 /// An argument with `…` in place of a URL's login, if that may have a password.
@@ -41,7 +52,7 @@ pub(crate) fn server(text: &str) -> Result<BackendAddress, String> {
     if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u16>() {
         return format!("127.0.0.1:{port}").parse().map_err(str::to_owned);
     }
-    if text.starts_with("https://") {
+    if text.starts_with("https://") || text.starts_with("grpcs://") {
         return Err(
             "servers with TLS need a file with `upstream: { tls: {} }`; docs/guide/tls.md has an example"
                 .to_owned(),

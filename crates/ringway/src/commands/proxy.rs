@@ -8,6 +8,7 @@ use ringway_backends::BackendAddress;
 use ringway_config::{Config, ProxyConfig};
 
 use crate::cli::{ProxyArgs, admin_option};
+use crate::commands::addresses::Protocol;
 use crate::commands::init::quoted;
 use crate::commands::{load_with_settings, print, runtime};
 use crate::exit::Failure;
@@ -118,7 +119,7 @@ fn count_of_servers(count: usize) -> String {
 
 /// The address for clients of a proxy without a file.
 fn listen_address(args: &ProxyArgs) -> SocketAddr {
-    let port = if args.to.iter().any(|target| target.is_redis) { 6379 } else { 8080 };
+    let port = if args.to.iter().any(|target| target.protocol == Protocol::Redis) { 6379 } else { 8080 };
     args.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
@@ -167,8 +168,13 @@ impl FromStr for KeyPlace {
 fn config_for_command_line(args: &ProxyArgs) -> Result<ProxyConfig, Failure> {
     let servers: Vec<BackendAddress> = args.to.iter().map(|target| target.address.clone()).collect();
     let (listen, admin) = (listen_address(args), args.admin_listen);
-    match args.to.iter().filter(|target| target.is_redis).count() {
-        0 => load_text(&config_text(&servers, &args.key, listen, admin)),
+    let count = |protocol| args.to.iter().filter(|target| target.protocol == protocol).count();
+    let grpc_count = count(Protocol::Grpc);
+    match count(Protocol::Redis) {
+        _ if (1..servers.len()).contains(&grpc_count) => Err(Failure::bad_input(
+            "--to names gRPC servers and others; write grpc:// before all of them, or use a file with two pools",
+        )),
+        0 => load_text(&config_text(&servers, &args.key, grpc_count > 0, listen, admin)),
         count if count < servers.len() => Err(Failure::bad_input(
             "--to names servers of Redis and of HTTP; write redis:// before all of them, or use a file with two pools",
         )),
@@ -199,17 +205,26 @@ pub(crate) fn load_text(text: &str) -> Result<ProxyConfig, Failure> {
 /// there, and any status is an answer.
 const CHECK: &str = "{ path: /, method: OPTIONS, statuses: [100-599], timeout: 2s }";
 
-fn config_text(servers: &[BackendAddress], key: &KeyPlace, listen: SocketAddr, admin: SocketAddr) -> String {
+fn config_text(
+    servers: &[BackendAddress],
+    key: &KeyPlace,
+    is_grpc: bool,
+    listen: SocketAddr,
+    admin: SocketAddr,
+) -> String {
     // Every JSON string is a valid YAML string.
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let list = servers.iter().map(|server| format!("    {}: \"{server}\"\n", name_of(server)));
     let route = match key {
+        // The path is the method, whose calls would all go to one server.
+        KeyPlace::Path if is_grpc => "key: { header: x-key }, without_key: any".to_owned(),
         KeyPlace::Path => "match: { path: \"/{path...}\" }, key: { path: path }, without_key: any".to_owned(),
         KeyPlace::Named("sticky_cookie", name) => format!("key: {{ sticky_cookie: {} }}", quoted(name)),
         KeyPlace::Named(place, name) => format!("key: {{ {place}: {} }}, without_key: any", quoted(name)),
     };
+    let (protocol, check) = if is_grpc { ("http2", "{ check: tcp }") } else { ("http1", CHECK) };
     format!(
-        "backends:\n  health: {CHECK}\n  list:\n{}routes:\n  - {{ name: all, {route} }}\nlisten: {{ data: \"{listen}\", admin: \"{admin}\" }}\n",
+        "upstream: {{ protocol: {protocol} }}\nbackends:\n  health: {check}\n  list:\n{}routes:\n  - {{ name: all, {route} }}\nlisten: {{ data: \"{listen}\", admin: \"{admin}\" }}\n",
         list.collect::<String>()
     )
 }
@@ -230,7 +245,7 @@ mod tests {
     fn parse_command_line(servers: &[&str], key: &str) -> Result<ProxyConfig, Failure> {
         let servers: Vec<BackendAddress> = servers.iter().map(|server| server.parse().unwrap()).collect();
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        load_text(&config_text(&servers, &key.parse().unwrap(), any, any))
+        load_text(&config_text(&servers, &key.parse().unwrap(), false, any, any))
     }
 
     #[test]

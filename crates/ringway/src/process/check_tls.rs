@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use ringway_backends::{CheckConnector, CheckStream};
 use ringway_proxy::ProxyReloader;
+use ringway_proxy::options::UpstreamProtocol;
 use ringway_proxy::tls::{HTTP1, UpstreamTls};
 
 /// The running data plane. Empty until it serves requests, because health checks start earlier.
@@ -14,24 +15,26 @@ pub(super) type DataPlane = Arc<OnceLock<ProxyReloader>>;
 pub(super) fn connector(
     data_plane: &DataPlane,
     pool: Option<&str>,
-    initial: Option<UpstreamTls>,
+    initial: (Option<UpstreamTls>, UpstreamProtocol),
 ) -> CheckConnector {
     let (data_plane, pool) = (Arc::clone(data_plane), pool.map(str::to_owned));
     CheckConnector::new(move |order, socket| {
         let routing = data_plane.get().map(ProxyReloader::routing);
         let known = routing.as_ref().and_then(|routing| match &pool {
-            Some(name) => routing.pools.get(name).map(|pool| &pool.tls),
-            None => Some(&routing.upstream.tls),
+            Some(name) => routing.pools.get(name).map(|pool| (&pool.tls, pool.multiplexing)),
+            None => Some((&routing.upstream.tls, routing.upstream.protocol.multiplexing())),
         });
-        let tls = known
-            .unwrap_or(&initial)
-            .as_ref()
-            .map(|tls| tls.to_node(order.id.as_str(), order.host.as_deref(), order.address.ip()));
+        let (tls, protocol) = known.unwrap_or((&initial.0, initial.1.multiplexing()));
+        let tls =
+            tls.as_ref().map(|tls| tls.to_node(order.id.as_str(), order.host.as_deref(), order.address.ip()));
         Box::pin(async move {
             let stream: Box<dyn CheckStream> = match tls {
-                Some(tls) => {
-                    Box::new(tls.speaking(HTTP1).connect(socket).await.map_err(|error| error.to_string())?)
-                }
+                Some(tls) => Box::new(
+                    tls.speaking(protocol.unwrap_or(HTTP1))
+                        .connect(socket)
+                        .await
+                        .map_err(|error| error.to_string())?,
+                ),
                 None => Box::new(socket),
             };
             Ok(stream)

@@ -314,9 +314,10 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
         settings: settings.clone(),
         context: Arc::clone(context),
         source: source.clone(),
-        connector: context
-            .redis
-            .checking(name, check_tls::connector(&context.data_plane, Some(name), settings.tls.clone())),
+        connector: context.redis.checking(
+            name,
+            check_tls::connector(&context.data_plane, Some(name), (settings.tls.clone(), settings.protocol)),
+        ),
         shown_settings: watch::Sender::new(shown_settings(settings)),
         is_asleep: Arc::clone(&is_asleep),
         snapshot: snapshot.clone(),

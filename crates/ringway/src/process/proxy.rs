@@ -87,7 +87,11 @@ pub(crate) async fn start(
 
     let me = RouterIdentity { id: id.clone(), admin: admin.addr() };
     let data_plane = DataPlane::default();
-    let checks = check_tls::connector(&data_plane, None, proxy.routing.upstream.tls.clone());
+    let checks = check_tls::connector(
+        &data_plane,
+        None,
+        (proxy.routing.upstream.tls.clone(), proxy.routing.upstream.protocol),
+    );
     let placement = settings.algorithm;
     let group = match group_settings.clone() {
         Some(GroupSettings { gossip, listen }) => {

@@ -26,7 +26,8 @@ pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
     const LIST_TIME_MAX: Duration = Duration::from_secs(10);
 
     let redis = pool.redis.clone()?;
-    let connector = check_tls::connector(&DataPlane::default(), Some(name), pool.tls.clone());
+    let connector =
+        check_tls::connector(&DataPlane::default(), Some(name), (pool.tls.clone(), pool.protocol));
     let options = BackendsOptions {
         settings: pool.cluster.clone(),
         id: "check".parse().expect("a valid name"),
@@ -53,7 +54,7 @@ impl RedisPools {
     /// Starts to watch the servers of each pool that has `redis`.
     pub(super) fn start(pools: &BTreeMap<String, PoolSettings>, data_plane: &DataPlane) -> Self {
         let start = |(name, pool): (&String, &PoolSettings)| {
-            let connector = check_tls::connector(data_plane, Some(name), pool.tls.clone());
+            let connector = check_tls::connector(data_plane, Some(name), (pool.tls.clone(), pool.protocol));
             let service = Service::start(name, pool.redis.clone()?, pool.cluster.clone(), connector);
             Some((name.clone(), (service, pool.clone())))
         };

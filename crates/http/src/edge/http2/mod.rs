@@ -68,7 +68,12 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
         let options = &worker.options;
         let head = HeadBounds { bytes_max: options.header_bytes_max, fields_max: options.headers_max };
         let websockets = worker.service.opens_websockets();
-        let limits = Http2Limits { streams_max: options.streams_max, head, websockets };
+        let limits = Http2Limits {
+            streams_max: options.streams_max,
+            head,
+            websockets,
+            isolates_streams: worker.service.isolates_streams(),
+        };
         let wire = Http2Wire::new(stream, first_bytes, limits, Rc::clone(&clock), worker.counters.clone());
         Self { wire, keep_alive: KeepAlive::new(), info, clock, worker, gate }
     }

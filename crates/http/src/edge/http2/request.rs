@@ -427,7 +427,8 @@ mod tests {
     use crate::http2::hpack;
 
     const BOUNDS: HeadBounds = HeadBounds { bytes_max: 16 << 10, fields_max: 20 };
-    const LIMITS: Http2Limits = Http2Limits { streams_max: 1, head: BOUNDS, websockets: true };
+    const LIMITS: Http2Limits =
+        Http2Limits { streams_max: 1, head: BOUNDS, websockets: true, isolates_streams: false };
     const GET: [(&str, &str); 4] =
         [(":method", "GET"), (":scheme", "http"), (":authority", "h:1"), (":path", "/kv/a?x=1")];
 

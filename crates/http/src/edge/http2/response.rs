@@ -203,6 +203,9 @@ impl BodySender {
     /// Sends the body frame by frame. The next frame is polled when the client has accepted the previous one. Ready
     /// when the body has been sent or has failed.
     fn poll_sent<T: Transport>(&mut self, stream: &ResponseStream<T>, cx: &mut Context<'_>) -> Poll<()> {
+        if stream.wire.is_finishing() {
+            self.body.inner().begin_drain();
+        }
         loop {
             if !self.piece.is_empty() || self.is_last {
                 let before = self.piece.len();
@@ -211,6 +214,7 @@ impl BodySender {
                     self.pause.end();
                 }
                 let Poll::Ready(sent) = sent else {
+                    self.body.inner().poll_while_unread(cx);
                     ready!(self.pause.poll_expired(cx));
                     stream.wire.cancel_unread(stream.id);
                     return Poll::Ready(());

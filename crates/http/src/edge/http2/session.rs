@@ -35,6 +35,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Largest receive window of a connection. Bounds the memory that one client can occupy in a worker. The kernel may hold as
 /// much for a connection of HTTP/1.1 (the default of `net.ipv4.tcp_rmem`).
 const CONNECTION_WINDOW_BYTES_MAX: u32 = 6 << 20;
+/// Maximum number of isolated streams whose windows grow. Their windows alone bound the memory of their connection.
+const GROWING_STREAMS_MAX: usize = 2;
 /// Initial window of both sides (§6.9.2).
 const WINDOW_BYTES: u32 = 65_535;
 /// Limit for output that the client has not accepted yet. Above this size no more DATA is queued, and no more input is
@@ -65,6 +67,8 @@ pub(super) struct Http2Limits {
     pub(super) head: HeadBounds,
     /// Whether a stream may become a WebSocket (RFC 8441).
     pub(super) websockets: bool,
+    /// [`WorkerService::isolates_streams`](crate::edge::WorkerService::isolates_streams).
+    pub(super) isolates_streams: bool,
 }
 
 /// A request that needs a response from the service.
@@ -360,7 +364,9 @@ impl Http2Session {
             Err(_) => Some((None, false)),
         };
         let upload = upload.map(|(length, awaits_continue)| {
-            let window = ReceiveWindow::new(STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES_MAX);
+            let may_grow = !self.limits.isolates_streams || self.streams.len() < GROWING_STREAMS_MAX;
+            let size_max = if may_grow { STREAM_WINDOW_BYTES_MAX } else { STREAM_WINDOW_BYTES };
+            let window = ReceiveWindow::new(STREAM_WINDOW_BYTES, size_max);
             Http2Upload::new(length, awaits_continue, window)
         });
         self.streams.insert(id, Http2Stream::new(self.initial_send_window, upload));
@@ -452,19 +458,26 @@ impl Http2Session {
         }
         upload.remaining = remaining.flatten();
         upload.is_complete = ends_stream;
-        let unwanted_bytes = if upload.is_abandoned { data.len() } else { 0 };
+        let returned_bytes = if upload.is_abandoned || self.limits.isolates_streams { data.len() } else { 0 };
         if !data.is_empty() && !upload.is_abandoned {
             upload.push(data);
         }
         upload.wake_reader();
         // Unwanted data is given back to the connection's window but not to the stream's. So the client must stop
         // when it has used up the stream's window.
-        self.release(None, unwanted_bytes + padding);
+        self.release(None, returned_bytes + padding);
         if padding > 0 {
             self.release(Some(id), padding);
         }
         self.end_finished_stream(id);
         Ok(())
+    }
+
+    /// Gives bytes that have left a stream's buffer back to the connection's window, unless it got them on arrival.
+    fn release_buffered(&mut self, bytes: usize) {
+        if !self.limits.isolates_streams {
+            self.release(None, bytes);
+        }
     }
 
     /// Gives bytes back to the receive window of a stream, or of the connection for `None`.

@@ -35,6 +35,7 @@ struct Side {
     connections: Rc<UpstreamPools>,
     node: Rc<Node>,
     cluster: Cluster,
+    core: Rc<RouterCore>,
 }
 
 impl Side {
@@ -53,7 +54,7 @@ impl Side {
         let (nodes, connections) =
             (Rc::clone(&core.unnamed_pool().nodes), Rc::clone(&core.dispatcher.connections));
         let node = nodes.at(NodeIndex(0)).unwrap();
-        Self { nodes, connections, node, cluster }
+        Self { nodes, connections, node, cluster, core }
     }
 
     /// Makes one attempt. Returns its response or its failure, and whether anything was sent.
@@ -70,7 +71,8 @@ impl Side {
         let attempt = AttemptState {
             request_body: &request_body,
             claimed: false,
-            is_plain_backend: false,
+            pool: self.core.unnamed_pool(),
+            deadline: None,
             sent: &sent,
             response_fault: &response_fault,
             open_write: None,
@@ -635,7 +637,8 @@ fn request_counts_as_sent_after_its_first_byte() {
         let attempt = AttemptState {
             request_body: &transfer,
             claimed: false,
-            is_plain_backend: false,
+            pool: side.core.unnamed_pool(),
+            deadline: None,
             sent: &sent,
             response_fault: &malformed,
             open_write: None,

@@ -216,7 +216,7 @@ impl Http2Session {
     pub(super) fn end(&mut self, id: StreamId) -> Option<Http2Stream> {
         let stream = self.streams.remove(id)?;
         if let Some(upload) = &stream.upload {
-            self.release(None, upload.buffered_bytes);
+            self.release_buffered(upload.buffered_bytes);
         }
         Some(stream)
     }
@@ -246,7 +246,7 @@ impl Http2Session {
         let Some(upload) = &mut stream.upload else { return Poll::Ready(None) };
         if let Some(data) = upload.pieces.pop_front() {
             upload.buffered_bytes -= data.len();
-            self.release(None, data.len());
+            self.release_buffered(data.len());
             self.release(Some(id), data.len());
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
@@ -295,7 +295,7 @@ impl Http2Session {
             upload.is_abandoned = true;
             upload.pieces.clear();
             let bytes = std::mem::take(&mut upload.buffered_bytes);
-            self.release(None, bytes);
+            self.release_buffered(bytes);
         }
     }
 }

@@ -10,8 +10,12 @@ use super::*;
 use crate::body::client::RequestEnded;
 use crate::edge::http1::request::TOO_LARGE;
 
-const LIMITS: Http2Limits =
-    Http2Limits { streams_max: 3, head: HeadBounds { bytes_max: 1 << 10, fields_max: 10 }, websockets: true };
+const LIMITS: Http2Limits = Http2Limits {
+    streams_max: 3,
+    head: HeadBounds { bytes_max: 1 << 10, fields_max: 10 },
+    websockets: true,
+    isolates_streams: false,
+};
 
 /// Encodes a frame.
 fn frame(kind: u8, flags: u8, stream: StreamId, payload: &[u8]) -> Vec<u8> {

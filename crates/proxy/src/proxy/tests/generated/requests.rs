@@ -9,7 +9,15 @@ use std::thread::JoinHandle;
 use super::super::*;
 use super::strict::{Field, Message, Reading, read, read_all};
 use super::{Random, SEED, SPOILERS, message_count};
+use crate::options::UpstreamProtocol;
 
+/// The protocol of the node, and whether the router adds `X-Forwarded-*`.
+const SETUPS: [(UpstreamProtocol, bool); 4] = [
+    (UpstreamProtocol::Http1, false),
+    (UpstreamProtocol::Http1, true),
+    (UpstreamProtocol::Http2, false),
+    (UpstreamProtocol::Http2, true),
+];
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 /// Fields that a proxy replaces or drops: those of one hop, and the framing.
 const HOP_FIELDS: [&str; 4] = ["connection", "keep-alive", "content-length", "transfer-encoding"];
@@ -41,7 +49,7 @@ struct RecordingNode {
 }
 
 impl RecordingNode {
-    fn start() -> Self {
+    fn start(protocol: UpstreamProtocol) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (addr, is_stopped) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
         let stopped = Arc::clone(&is_stopped);
@@ -49,7 +57,12 @@ impl RecordingNode {
             let streams = listener.incoming().map(Result::unwrap);
             let connections: Vec<_> = streams
                 .take_while(|_| !stopped.load(Ordering::Relaxed))
-                .map(|stream| std::thread::spawn(|| record(stream)))
+                .map(|stream| {
+                    std::thread::spawn(move || match protocol {
+                        UpstreamProtocol::Http1 => record(stream),
+                        UpstreamProtocol::Http2 => record_http2(stream),
+                    })
+                })
                 .collect();
             connections.into_iter().flat_map(|connection| connection.join().unwrap()).collect()
         });
@@ -89,9 +102,55 @@ fn record(mut stream: TcpStream) -> Vec<(Message, bool)> {
     }
 }
 
+/// [`record`] for HTTP/2. Refuses every seventh stream, which the proxy must then repeat.
+fn record_http2(stream: TcpStream) -> Vec<(Message, bool)> {
+    stream.set_nonblocking(true).unwrap();
+    stream.set_nodelay(true).unwrap();
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let Ok(mut connection) =
+            h2::server::handshake(tokio::net::TcpStream::from_std(stream).unwrap()).await
+        else {
+            return Vec::new();
+        };
+        let mut requests = tokio::task::JoinSet::new();
+        while let Some(Ok((request, mut respond))) = connection.accept().await {
+            if respond.stream_id().as_u32() % 7 == 0 {
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+                continue;
+            }
+            requests.spawn(async move {
+                let received = read_http2(request).await;
+                let _ = respond.send_response(http::Response::new(()), true);
+                received
+            });
+        }
+        drop(connection);
+        requests.join_all().await
+    })
+}
+
+async fn read_http2(request: http::Request<h2::RecvStream>) -> (Message, bool) {
+    let fields = |map: &http::HeaderMap| {
+        Vec::from_iter(map.iter().map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())))
+    };
+    let (head, mut body) = request.into_parts();
+    let first = format!("{} {}", head.method, head.uri.path_and_query().unwrap()).into_bytes();
+    let mut message = Message { first, fields: fields(&head.headers), ..Message::default() };
+    message.fields.extend(head.uri.authority().map(|host| ("host".to_owned(), host.as_str().into())));
+    while let Some(data) = body.data().await {
+        let Ok(data) = data else { return (message, false) };
+        let _ = body.flow_control().release_capacity(data.len());
+        message.body.extend(data);
+    }
+    let trailers = body.trailers().await;
+    message.trailers = trailers.iter().flatten().flat_map(fields).collect();
+    (message, trailers.is_ok())
+}
+
 /// What the node may get, by method and target. Each target occurs once.
 #[derive(Default)]
 struct Expectations {
+    protocol: UpstreamProtocol,
     requests: BTreeMap<Vec<u8>, Expected>,
 }
 
@@ -103,7 +162,10 @@ struct Expected {
 }
 
 impl Expectations {
-    fn add(&mut self, request: Message, is_complete: bool, is_due: bool) {
+    fn add(&mut self, mut request: Message, is_complete: bool, is_due: bool) {
+        if self.protocol == UpstreamProtocol::Http2 {
+            request.first = with_valid_target(&request.first);
+        }
         let expected = Expected { request, is_complete, is_due };
         assert!(self.requests.insert(expected.request.first.clone(), expected).is_none(), "a target twice");
     }
@@ -126,6 +188,22 @@ impl Expectations {
         let missing = self.requests.values().find(|expected| expected.is_due);
         assert!(missing.is_none(), "not received: {:?}", missing.map(|expected| &expected.request));
     }
+}
+
+/// Over HTTP/2, a target that is no valid URI has its invalid bytes percent-encoded.
+fn with_valid_target(first: &[u8]) -> Vec<u8> {
+    let (method, target) = first.split_at(first.iter().position(|byte| *byte == b' ').unwrap() + 1);
+    if http::Uri::try_from(target).is_ok() {
+        return first.to_vec();
+    }
+    let encode = |byte: &u8| {
+        if byte.is_ascii() && !b"\"<>\\^`{|}".contains(byte) {
+            vec![*byte]
+        } else {
+            format!("%{byte:02X}").into_bytes()
+        }
+    };
+    method.iter().copied().chain(target.iter().flat_map(encode)).collect()
 }
 
 /// The request as a node must see it, apart from the added fields.
@@ -226,12 +304,18 @@ impl Parts {
     }
 }
 
-fn proxy_and_node(adds_forwarded: bool) -> (Proxy, watch::Sender<u64>, RecordingNode) {
-    let node = RecordingNode::start();
+fn proxy_and_node(
+    protocol: UpstreamProtocol,
+    adds_forwarded: bool,
+) -> (Proxy, watch::Sender<u64>, RecordingNode) {
+    let node = RecordingNode::start(protocol);
     let (proxy, version, _) = proxy_on(node.addr, |options| {
         options.routes[0].matching = crate::options::RouteMatch::default();
         options.routes[0].key = KeySource::Target;
         options.headers.x_forwarded = adds_forwarded;
+        options.headers.plain_backends = protocol == UpstreamProtocol::Http2;
+        options.upstream.protocol = protocol;
+        options.upstream.connect_timeout = Duration::from_secs(60);
     });
     (proxy, version, node)
 }
@@ -253,9 +337,9 @@ fn stop(proxy: Proxy) {
 #[test]
 fn generated_http1_requests_reach_the_node_unchanged_or_not_at_all() {
     let mut random = Random(SEED);
-    for adds_forwarded in [false, true] {
-        let (proxy, _version, node) = proxy_and_node(adds_forwarded);
-        let mut expectations = Expectations::default();
+    for (protocol, adds_forwarded) in SETUPS {
+        let (proxy, _version, node) = proxy_and_node(protocol, adds_forwarded);
+        let mut expectations = Expectations { protocol, ..Expectations::default() };
         let mut stream = connect(&proxy);
         for _ in 0..message_count() / 4 {
             let mut request = Parts::new(&mut random).http1(&mut random);
@@ -439,9 +523,9 @@ fn status_in(block: &[u8]) -> u16 {
 #[test]
 fn generated_http2_requests_reach_the_node_unchanged_or_not_at_all() {
     let mut random = Random(SEED);
-    for adds_forwarded in [false, true] {
-        let (proxy, _version, node) = proxy_and_node(adds_forwarded);
-        let mut expectations = Expectations::default();
+    for (protocol, adds_forwarded) in SETUPS {
+        let (proxy, _version, node) = proxy_and_node(protocol, adds_forwarded);
+        let mut expectations = Expectations { protocol, ..Expectations::default() };
         let mut client = Http2Client::new(&proxy);
         for _ in 0..message_count() / 4 {
             let parts = Parts::new(&mut random);

@@ -1,0 +1,123 @@
+//! Health checks over HTTP/2: a request for a path, or a call of `grpc.health.v1`.
+
+use std::error::Error;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use http::{HeaderMap, Request, Response, header, request};
+
+use super::{CheckStream, HttpProbe};
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Largest body of a response to a health call. A usual one has 7 bytes.
+const RESPONSE_BYTES_MAX: usize = 1 << 10;
+const HEAD_BYTES_MAX: u32 = 64 << 10;
+
+pub(super) async fn check_status(
+    probe: &HttpProbe,
+    address: SocketAddr,
+    stream: Box<dyn CheckStream>,
+) -> Result<(), String> {
+    let host =
+        probe.host.as_ref().and_then(|host| host.to_str().ok()).map_or(address.to_string(), str::to_owned);
+    let request = Request::builder().method(&probe.method).uri(format!("http://{host}{}", probe.path));
+    let judge = |response: Response<RecvStream>| async move {
+        let is_expected = probe.statuses.iter().any(|range| range.contains(&response.status().as_u16()));
+        if is_expected { Ok(()) } else { Err(response.status().to_string().into()) }
+    };
+    let result = exchange(stream, request, Bytes::new(), judge).await;
+    result.map_err(|problem| format!("{} {} at {address}: {problem}", probe.method, probe.path))
+}
+
+pub(super) async fn check_service(
+    service: &str,
+    address: SocketAddr,
+    stream: Box<dyn CheckStream>,
+) -> Result<(), String> {
+    let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
+        .header(header::CONTENT_TYPE, "application/grpc")
+        .header(header::TE, "trailers");
+    let judge = |response: Response<RecvStream>| async move {
+        let ((head, mut frames), mut body) = (response.into_parts(), Vec::new());
+        while let Some(data) = frames.data().await {
+            body.extend(data?);
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err("the response is too long".into());
+            }
+        }
+        Ok(serving_status(&frames.trailers().await?.unwrap_or(head.headers), &body)?)
+    };
+    let result = exchange(stream, request, health_request(service), judge).await;
+    result.map_err(|problem| format!("grpc.health.v1 at {address}: {problem}"))
+}
+
+/// Sends one request, and drives its connection until `judge` has read the response.
+async fn exchange<F: Future<Output = Result<(), Failure>>>(
+    stream: Box<dyn CheckStream>,
+    request: request::Builder,
+    body: Bytes,
+    judge: impl FnOnce(Response<RecvStream>) -> F,
+) -> Result<(), Failure> {
+    let request = request.header(header::USER_AGENT, "ringway-health-check").body(())?;
+    let handshake =
+        h2::client::Builder::new().enable_push(false).max_header_list_size(HEAD_BYTES_MAX).handshake(stream);
+    let (mut sender, connection) = handshake.await?;
+    let (response, mut upload) = sender.send_request(request, body.is_empty())?;
+    if !body.is_empty() {
+        upload.send_data(body, true)?;
+    }
+    let no_response = |error| format!("no response over HTTP/2 ({error}); check `upstream.protocol`");
+    let mut verdict = std::pin::pin!(async { judge(response.await.map_err(no_response)?).await });
+    tokio::select! {
+        verdict = &mut verdict => verdict,
+        _ = connection => verdict.await,
+    }
+}
+
+/// A `HealthCheckRequest` with the prefix of a gRPC message. The name is its field 1.
+fn health_request(service: &str) -> Bytes {
+    let (mut message, mut length) = (vec![0x0a], service.len());
+    while length >= 0x80 {
+        message.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    message.push(length as u8);
+    message.extend(service.bytes());
+    [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into()
+}
+
+/// Reads a `HealthCheckResponse`. The status is its field 1.
+fn serving_status(trailers: &HeaderMap, body: &[u8]) -> Result<(), String> {
+    let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse::<u8>().ok());
+    Err(match (code, body) {
+        (Some(0), [0, _, _, _, _, 0x08, 1, ..]) => return Ok(()),
+        (Some(0), _) => "the backend is not SERVING".to_owned(),
+        (Some(5), _) => "the backend does not know the name in `health.service`".to_owned(),
+        (Some(12), _) => "the backend has no health service; add one, or set `check: tcp`".to_owned(),
+        (Some(code), _) => format!("the call has failed with the status {code}"),
+        (None, _) => "the response has no gRPC status".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_request_has_the_length_of_any_name() {
+        assert_eq!(health_request("a.B"), b"\0\0\0\0\x05\x0a\x03a.B"[..]);
+        assert_eq!(health_request(&"x".repeat(300))[..9], *b"\0\0\0\x01\x2f\x0a\xac\x02x");
+    }
+
+    #[test]
+    fn only_serving_with_the_status_ok_passes() {
+        for (code, message, passes) in
+            [(0, &[8, 1][..], true), (0, &[8, 2], false), (0, &[], false), (14, &[8, 1], false)]
+        {
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), code.into())]);
+            assert_eq!(serving_status(&trailers, &[&[0, 0, 0, 0, 2], message].concat()).is_ok(), passes);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Counts a call when it ends, because only then its status is known.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringway_dispatch::{Node, Nodes};
+use ringway_http::clock;
+use tokio::time::Instant;
+
+use super::status::CallEnd;
+use crate::exchange::Exchange;
+use crate::metrics::{EXAMPLE_OF_ERROR, MethodClass, RouteMetrics, StatusClass};
+use crate::router_core::RouterCore;
+
+/// The counters of a call's route and backend.
+pub(super) struct Tally {
+    route: RouteMetrics,
+    node: Rc<Node>,
+    nodes: Rc<Nodes>,
+    /// The origin of the times of outlier detection.
+    worker_began: Instant,
+    method: MethodClass,
+    path: Box<str>,
+    /// The time until the head of the response: of the call, and of its last attempt.
+    elapsed: (Duration, Duration),
+    are_errors_expected: bool,
+}
+
+impl Tally {
+    pub(super) fn new(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Self> {
+        let (now, progress) = (clock::now(), &exchange.routed.progress);
+        Some(Self {
+            route: core.matched_route_metrics(&exchange.facts)?.clone(),
+            node: progress.node.clone()?,
+            nodes: Rc::clone(&exchange.routed.pool.nodes),
+            worker_began: now - core.dispatcher.now(),
+            method: exchange.facts.method,
+            path: exchange.head().uri.path().into(),
+            elapsed: (now - progress.started, now - progress.attempt_started),
+            are_errors_expected: exchange.limits.errors_expected,
+        })
+    }
+
+    /// Tells outlier detection whether the backend works.
+    pub(super) fn report(&self, is_working: bool) {
+        self.nodes.report(&self.node, || clock::now() - self.worker_began, is_working);
+    }
+
+    pub(super) fn count(self, end: CallEnd) {
+        self.route.code(end.code().name());
+        let is_expected = self.are_errors_expected && !matches!(end, CallEnd::Broken(_));
+        end.is_backend_working().inspect(|is_working| self.report(*is_working || is_expected));
+        let Some(class) = end.class() else { return };
+        self.route.response(self.method.into(), class, self.elapsed.0);
+        self.node.count_answer(class, self.elapsed.1);
+        match (class, is_expected) {
+            (StatusClass::ServerError, true) => {
+                self.route.expected_error();
+                self.node.count_expected_error();
+            }
+            (StatusClass::ServerError, false) => {
+                self.route.cause(
+                    EXAMPLE_OF_ERROR,
+                    class,
+                    format!("{} for {}", end.code().name(), self.path).as_bytes(),
+                );
+            }
+            _ => {}
+        }
+    }
+}
