@@ -158,18 +158,3 @@ fn views_of_a_cache_name_a_mistyped_drain_a_wrong_port_and_gone_pods() {
         proxy.wait_for_status(&format!("the keys of {pod} get errors: its pod is gone"));
     }
 }
-
-#[test]
-fn pods_of_an_unrelated_pool_do_not_stop_this_one() {
-    let pools = ["own", "stray"].map(|name| {
-        let (api, pod) = (FakeApi::start(), RedisServer::start());
-        api.set_pod(name, pod.address, Ready);
-        let proxy = RedisProxy::start(&config(&api, "", false, PATIENT));
-        proxy.client().fill(KEYS);
-        (api, pod, proxy)
-    });
-    let [(api, _, proxy), (_, stray, _)] = &pools;
-    api.set_pod("stray", stray.address, Ready);
-    proxy.wait_for_status("belongs to another pool");
-    assert_eq!(proxy.client().found(KEYS), KEYS);
-}

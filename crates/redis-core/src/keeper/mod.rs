@@ -165,14 +165,11 @@ impl Keeper {
     /// founded a second pool on a first pod that had lost its data.
     fn count_foreign_pods(&mut self, watchers: &Watchers) -> bool {
         let Some(Edition { record, .. }) = &self.in_force else { return false };
-        // A pool of other names is no former pool of these pods.
-        let is_rival = |other: &Edition| {
-            other.record.pool != record.pool
-                && other.record.addresses.keys().any(|name| record.addresses.contains_key(name))
-        };
         for pod in watchers.values().filter(|it| it.listed.is_ephemeral() && it.report.is_ok()) {
             match pod.stored().and_then(|stored| stored.edition.as_ref()) {
-                Some(edition) if is_rival(edition) => self.foreign_pods.insert(pod.name().to_owned()),
+                Some(edition) if edition.record.pool != record.pool => {
+                    self.foreign_pods.insert(pod.name().to_owned())
+                }
                 _ => self.foreign_pods.remove(pod.name()),
             };
         }
