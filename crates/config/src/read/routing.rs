@@ -23,7 +23,9 @@ const UPGRADES_MAX: usize = 16;
 pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
     let mut options = RoutingOptions::default();
     upstream_rows().read(root, &mut options.upstream);
-    limit_calls(root, &mut options.upstream);
+    if root.role() == Role::Proxy {
+        limit_calls(root, &mut options.upstream);
+    }
     retry_budget_rows().read(root, &mut options.budget);
     hold_rows().read(root, &mut options.hold);
     outlier(root, &mut options);
