@@ -26,7 +26,7 @@
 //!
 //! `edge/mod.rs` lists the modules that a client's connection passes. `Http1Connection::serve` in `edge/http1/mod.rs`
 //! is the life of an HTTP/1.1 connection. `upstream/mod.rs` describes the life of a connection to a node and lists
-//! its modules. Both sides share the codecs in `http1/`. Only the edge uses `http2/`. Of all modules only [`body`]
+//! its modules. Both sides share the codecs in `http1/`. `http2/` is the codec of the edge. Of all modules only [`body`]
 //! and [`upstream`] use each other: the body of a response holds the connection that it is read from.
 
 pub mod body;

@@ -95,7 +95,8 @@ pub(crate) struct AttemptState<'a> {
 /// is [`ForwardOutcome::Answered`].
 ///
 /// If a pooled connection turns out to be closed before anything was sent on it, another connection replaces it. This
-/// does not count as a further attempt. Dropping the future cancels the request by closing its connection.
+/// does not count as a further attempt. Dropping the future cancels the request by closing its connection, or by
+/// resetting its stream.
 #[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
 pub(crate) fn forward(
     connections: &Rc<UpstreamPools>,
