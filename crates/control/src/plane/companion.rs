@@ -23,6 +23,9 @@ const COUNT_GAP_MAX: Duration = Duration::from_secs(3);
 const OPERATORS_VERSION_STEP: u64 = 1 << 32;
 /// A replacement repeats the order about its name with such a step, which outranks the automatic orders of the former machine.
 const REPLACEMENT_VERSION_STEP: u64 = 1 << 16;
+/// A record with a server's own settings gets the next multiple of this as its version, and a claim adds 1. So the borrowed
+/// settings of a claim never outrank later ones.
+const SETTINGS_VERSION_STEP: u64 = 1 << 20;
 
 /// What a companion tells its plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,7 +120,7 @@ impl Plane {
                 }
             }
             CompanionCommand::Stop => {
-                if let Some(record) = self.companion.record.clone() {
+                if let Some(record) = self.companion.record.clone().filter(|record| !record.is_stopped) {
                     self.publish_server(now, ServerRecord { is_stopped: true, ..record });
                 }
             }
@@ -153,11 +156,16 @@ impl Plane {
         self.take_address(now, Announcement { address: server.address, name_turn, ..known }, true);
     }
 
-    /// Repeats a claim with the settings of the newer record that has overridden it. Returns whether it did.
-    pub(super) fn renew_claim(&mut self, now: Duration) -> bool {
-        let is_due = self.companion.is_claim && self.own_records.due().is_some_and(|due| due <= now);
-        let claim = self.companion.record.as_ref().filter(|_| is_due).map(|record| record.server.clone());
-        claim.inspect(|server| self.claim_address(now, server)).is_some()
+    /// Publishes this companion's record again if one of its records was overridden. A claim takes the settings of the newer
+    /// record. Returns whether it published.
+    pub(super) fn renew_server(&mut self, now: Duration) -> bool {
+        let is_due = self.own_records.due().is_some_and(|due| due <= now);
+        match self.companion.record.clone().filter(|_| is_due) {
+            Some(record) if self.companion.is_claim => self.claim_address(now, &record.server),
+            Some(record) => self.publish_server(now, record),
+            None => return false,
+        }
+        true
     }
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
@@ -172,6 +180,8 @@ impl Plane {
         // No record of a replaced machine may override that of its replacement, however late it was written.
         let first_version = u64::from(record.server.name_turn) << 32;
         let known_version = self.gossip.record(&record.key()).map(|known| known.version);
+        let step = if self.companion.is_claim { 1 } else { SETTINGS_VERSION_STEP };
+        let first_version = first_version.max((known_version.unwrap_or(0) | (step - 1)).saturating_add(1));
         let update =
             self.own_records.publish_from(first_version, record.key(), record.encode(), known_version);
         // `gossip_record` reports a refusal.

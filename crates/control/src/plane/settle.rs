@@ -76,9 +76,9 @@ impl Plane {
         if self.must_not_publish() {
             return false;
         }
-        let has_claimed = self.renew_claim(now);
+        let has_renewed = self.renew_server(now);
         let updates = self.own_records.reassert(now);
-        let has_updates = has_claimed || !updates.is_empty();
+        let has_updates = has_renewed || !updates.is_empty();
         for update in updates {
             self.stats.own_records_reasserted += 1;
             self.emit(PlaneEvent::OwnRecordReasserted { key: update.key.clone(), version: update.version });

@@ -48,7 +48,18 @@ struct Member {
     /// `None` for a proxy.
     server: Option<Announcement>,
     is_announced: bool,
+    /// The server never passes its check, so its companion only claims the address.
+    fails_check: bool,
     directory: Vec<(String, u64, Vec<u8>)>,
+}
+
+/// The lasting parts of a [`Member`].
+#[cfg(test)]
+#[derive(Default)]
+pub(super) struct Machine {
+    pub(super) server: Option<Announcement>,
+    pub(super) fails_check: bool,
+    pub(super) directory: Vec<(String, u64, Vec<u8>)>,
 }
 
 #[derive(Clone)]
@@ -84,6 +95,7 @@ impl Group {
                 }
             }),
             is_announced: false,
+            fails_check: false,
             directory: Vec::new(),
         };
         let conditions =
@@ -180,6 +192,14 @@ impl Group {
     pub(super) fn replace_machine(&mut self, at: usize) {
         self.lose_directory(at);
         self.members[at].server.iter_mut().for_each(|server| server.name_turn += 1);
+    }
+
+    /// Exchanges a stopped companion's options and directory with those of another machine.
+    #[cfg(test)]
+    pub(super) fn swap_machine(&mut self, at: usize, other: &mut Machine) {
+        std::mem::swap(&mut self.members[at].server, &mut other.server);
+        std::mem::swap(&mut self.members[at].directory, &mut other.directory);
+        std::mem::swap(&mut self.members[at].fails_check, &mut other.fails_check);
     }
 
     /// Two servers crash, and one starts again at the address of the other.
@@ -324,7 +344,12 @@ impl Group {
         }
         *self.report.counts.entry("eviction seen".to_owned()).or_default() += evictions;
         if let Some(server) = admitted {
-            self.command(at, "announce", Command::Companion(CompanionCommand::Announce(server)));
+            let command = if self.members[at].fails_check {
+                CompanionCommand::Claim
+            } else {
+                CompanionCommand::Announce
+            };
+            self.command(at, "announce", Command::Companion(command(server)));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Schedules that few random seeds reach.
 
+use ringway_control::Announcement;
+
+use super::group::Machine;
 use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -75,6 +78,37 @@ fn late_records_and_orders_of_a_replaced_machine_do_not_affect_its_replacement()
         let server = &group.servers_at(COMPANIONS)[2];
         assert_eq!((server.record.server.name_turn, server.phase()), (2, OrderPhase::Active));
     });
+}
+
+#[test]
+fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
+    for failures in [1, 4, 40] {
+        play(0, |group| {
+            let former = group.servers_at(COMPANIONS)[2].record.server.clone();
+            let server = Some(Announcement { name_turn: 2, ..former.clone() });
+            let mut other = Machine { server, fails_check: true, ..Machine::default() };
+            group.stop(2);
+            // Only the seed m1 hears the claims of the replacement.
+            group.split(0b110);
+            group.swap_machine(2, &mut other);
+            for _ in 0..failures {
+                group.start(2);
+                group.run(MINUTE / 6);
+                group.stop(2);
+            }
+            assert!(group.servers_at(1)[2].record.address_turn > failures);
+            let changed = Announcement { zone: "new".parse().ok(), ..former };
+            other.server = Some(changed.clone());
+            group.swap_machine(2, &mut other);
+            group.split(0b10);
+            group.start(2);
+            group.run(MINUTE);
+            group.crash(2);
+            group.split(0);
+            group.run(3 * MINUTE);
+            assert_eq!(group.servers_at(COMPANIONS)[2].record.server, changed, "{failures} failures");
+        });
+    }
 }
 
 #[test]
