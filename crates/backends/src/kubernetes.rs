@@ -116,7 +116,7 @@ impl FollowedService {
                     listing.add(
                         format!("`{id}` in `drain`"),
                         None,
-                        Err("no pod has this name; keep it if that pod is about to start".to_owned()),
+                        Err("no pod has this name yet".to_owned()),
                     );
                 }
                 None

@@ -89,6 +89,16 @@ impl PodEndpoint {
         let state = (self.is_terminating, self.port.is_none(), Reverse(self.slice_version), !self.is_serving);
         (state, &self.id, self.ip, self.port, &self.zone)
     }
+
+    /// Whether a newer slice shows that this entry's pod terminates, or has a successor of its name.
+    fn is_outdated_by(&self, newer: &Self) -> bool {
+        let has_ended = if newer.ip == self.ip {
+            newer.is_terminating && newer.port.is_some()
+        } else {
+            !newer.is_terminating
+        };
+        has_ended && newer.slice_version > self.slice_version
+    }
 }
 
 /// The settings that turn pods into backends.
@@ -171,12 +181,16 @@ impl PodList {
         let mut backends: BTreeMap<NodeId, Backend> =
             kept.map(|it| (it.id.clone(), Backend { drain: false, ..it.stopped(POD_IS_GONE) })).collect();
         let mut owners = BTreeMap::new();
+        let portless = pods.iter().filter(|pod| pod.port.is_none() && !pod.is_terminating);
+        let portless: BTreeMap<_, _> = portless.map(|&pod| (pod.ip, pod)).collect();
         for pod in pods {
             let kept_port =
                 backends.get(&pod.id).map(|kept| kept.address.port()).or_else(|| gone.get(&pod.id).copied());
             let Some(port) = pod.port.or(kept_port) else { continue };
             let backend = self.backend(pod, SocketAddr::new(pod.ip, port));
-            let owner = *owners.entry(backend.address).or_insert(pod);
+            // Running pods can share the IP address of their node.
+            let successor = portless.get(&pod.ip).filter(|_| pod.is_terminating);
+            let owner = *owners.entry(backend.address).or_insert(successor.copied().unwrap_or(pod));
             let backend = if owner.id == pod.id {
                 backend
             } else if !pod.is_terminating {
@@ -205,6 +219,9 @@ impl PodList {
         let is_preferred = |pod: &PodEndpoint| pod.ip.is_ipv6() == self.prefers_ipv6;
         let has_preferred = endpoints.iter().any(is_preferred);
         let mut pods: Vec<_> = endpoints.iter().filter(|pod| is_preferred(pod) == has_preferred).collect();
+        pods.sort_by_key(|&pod| (pod.slice_version, pod.rank()));
+        let newest: BTreeMap<_, _> = pods.iter().map(|&pod| (&pod.id, pod)).collect();
+        pods.retain(|pod| !pod.is_outdated_by(newest[&pod.id]));
         pods.sort_by_key(|&pod| pod.rank());
         let mut names = BTreeSet::new();
         pods.retain(|&pod| names.insert(&pod.id));

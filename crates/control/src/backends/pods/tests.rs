@@ -176,6 +176,21 @@ fn newer_slice_has_the_address_of_a_name_even_before_its_pod_is_ready() {
 }
 
 #[test]
+fn outdated_entry_gets_no_requests_whatever_the_newer_entry_lacks() {
+    let ending = PodEndpoint { is_terminating: true, ..pod(0, 1) };
+    for (outdated, newer) in [
+        (pod(0, 1), PodEndpoint { is_serving: false, ..ending.clone() }),
+        (pod(0, 1), PodEndpoint { port: None, ..pod(0, 2) }),
+        (ending, PodEndpoint { port: None, ..pod(1, 1) }),
+    ] {
+        let mut list = PodList::new(PodRules::default(), false);
+        list.update(&[outdated, PodEndpoint { slice_version: 2, ..newer }, pod(9, 9)]).unwrap();
+        let in_use = list.backends().iter().filter(|it| it.stop_reason().is_none());
+        assert_eq!(Vec::from_iter(in_use.map(|it| it.id.as_str())), ["p9"]);
+    }
+}
+
+#[test]
 fn list_with_too_many_pods_keeps_its_names_and_follows_their_addresses() {
     let mut list = PodList::new(PodRules::default(), false);
     list.update(&[pod(0, 0), pod(1, 1)]).unwrap();
