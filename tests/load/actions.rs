@@ -190,6 +190,45 @@ fn misses_and_moved_keys_from_the_admin_listener_equal_the_counts_of_the_servers
 }
 
 #[test]
+fn moved_keys_from_the_admin_listener_follow_the_route_of_the_requests() {
+    let (dir, caches) = (tempfile::tempdir().unwrap(), ["a", "b"].map(cache));
+    let pool = |at: usize| format!("{{ list: {{ s: '{}' }} }}", caches[at].0.address);
+    let write = |file: &str, first_route: &str| {
+        let listen = "listen: { data: '127.0.0.1:0', admin: '127.0.0.1:0' }";
+        let pools = format!("pools: {{ old: {0}, renamed: {0}, other: {1} }}", pool(0), pool(1));
+        let routes = [
+            &format!("name: first, {first_route}"),
+            "name: a, match: { path: /a }, pool: renamed",
+            "name: b, match: { path: /b }, pool: other",
+            "name: rest, pool: old",
+        ]
+        .map(|route| format!("{{ key: {{ header: X-User }}, {route} }}"));
+        fs::write(dir.path().join(file), format!("{listen}\n{pools}\nroutes: [{}]\n", routes.join(", ")))
+            .unwrap();
+    };
+    for (route, reads, moved) in [
+        ("pool: renamed, match: { path: /kv/** }", "0.5", Some(0)),
+        ("pool: other, match: { path: /kv/** }", "0.5", Some(9)),
+        ("pool: other, match: { method: PUT }", "0", Some(9)),
+        ("pool: other, match: { method: PUT }", "1", Some(0)),
+        ("pool: other, match: { method: PUT }", "0.5", None),
+    ] {
+        write("proxy.yaml", "pool: old, match: { path: /kv/** }");
+        write("next.yaml", route);
+        let own = tempfile::tempdir().unwrap();
+        let mut proxy =
+            Process::start(own.path(), "proxy", &["proxy", super::text(&dir.path().join("proxy.yaml"))]);
+        let [url, admin] = ["url", "admin"].map(|name| proxy.ready()[name].as_str().unwrap().to_owned());
+        let target =
+            ["--target", &url, "--admin", &admin, "--header", "X-User: {key}", "--read-ratio", reads];
+        let shape = ["--rate", "20", "--duration", "2s", "--keys", "9", "--max-error-rate", "1"];
+        let reload = ["--at", "1s=cp next.yaml proxy.yaml && ringway reload"];
+        let run = LoadRun::in_dir(dir.path(), &[&target[..], &shape, &reload].concat());
+        assert_eq!(run.json["keys_moved"]["moved"].as_u64(), moved, "{route}, {reads}: {}", run.printed);
+    }
+}
+
+#[test]
 fn action_that_is_an_unset_or_empty_variable_fails() {
     let dir = tempfile::tempdir().unwrap();
     load(dir.path(), &["--at=0s=${NO_ACTION}"]).expect(FAILED, "NO_ACTION: ");

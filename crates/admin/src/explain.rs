@@ -12,7 +12,7 @@ use ringway_route::Access;
 use ringway_route::pick::{
     HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,
 };
-use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeIndex, Ownership, Partition};
+use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeEntry, NodeIndex, Ownership, Partition};
 use serde::Deserialize;
 
 use super::AdminState;
@@ -200,7 +200,8 @@ pub(super) fn at_hash(map: &Map, state: &RoutingState, key: &[u8], hashed: &[u8]
         partition: partition.0,
         epoch: map.epoch(partition).0,
         owners: owners.as_slice().iter().enumerate().filter_map(owner).collect(),
-        choice,
+        choice: choice.map(|node| node.id.to_string()),
+        substitute: substitute(map, choice, owners.as_slice()),
         why,
         moving: None,
         digest: map.digest().to_string(),
@@ -264,6 +265,7 @@ pub(super) async fn request(
         route: route.name.clone(),
         own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
+        busy: policy.is_some_and(|policy| policy.busy.is_some()),
         ..RequestExplanation::default()
     };
     if of_route.own_status.is_some() {
@@ -321,19 +323,27 @@ fn explain_session(
     let mut explanation = explain(map, state, Some(route), key.as_bytes());
     let location = map.locate(key.as_bytes());
     if let Some(owners) = session.owners(map, location.owners.as_slice()) {
-        (explanation.choice, explanation.why) = choose(map, location.partition, &owners, state, true);
+        let (choice, why) = choose(map, location.partition, &owners, state, true);
+        explanation.substitute = substitute(map, choice, location.owners.as_slice());
+        (explanation.choice, explanation.why) = (choice.map(|node| node.id.to_string()), why);
     }
     explanation
 }
 
+/// The address of a chosen node that is none of the owners.
+fn substitute(map: &Map, choice: Option<&NodeEntry>, owners: &[NodeIndex]) -> Option<String> {
+    let (choice, mut owners) = (choice?, owners.iter().filter_map(|owner| map.node(*owner)));
+    owners.all(|owner| owner.id != choice.id).then(|| choice.data.to_string())
+}
+
 /// `is_sticky`: the first of the owners is the server that a sticky cookie names.
-fn choose(
-    map: &Map,
+fn choose<'m>(
+    map: &'m Map,
     partition: Partition,
     owners: &[NodeIndex],
     state: &RoutingState,
     is_sticky: bool,
-) -> (Option<String>, String) {
+) -> (Option<&'m NodeEntry>, String) {
     let access = Access::ReadPrimary;
     let pick_context = PickContext {
         map,
@@ -359,7 +369,6 @@ fn choose(
         PickOutcome::Owner { position, node, why } => {
             let why = if is_sticky && position == 0 { PickReason::StickyCookie } else { why };
             let node = map.node(node);
-            let id = node.map(|node| node.id.to_string());
             let health = node.map_or(Health::Unknown, |node| node.health);
             let spared =
                 owners.iter().take(usize::from(position)).filter(|owner| state.spared.contains(owner));
@@ -368,7 +377,7 @@ fn choose(
                 [] => String::new(),
                 ids => format!("; all recent requests failed at {}", ids.join(" and ")),
             };
-            (id, format!("{}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
+            (node, format!("{}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
         }
         PickOutcome::NoOwner => (None, "the partition has no owner: no node is known yet".to_owned()),
         PickOutcome::NoLiveOwner => {

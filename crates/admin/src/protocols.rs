@@ -122,7 +122,7 @@ pub(super) fn explain(location: &KeyLocation, map: &Map, state: &RoutingState, k
         name.clone_into(&mut explanation.hashed_by);
     }
     if let Some(owner) = explanation.owners.first() {
-        explanation.choice = Some(owner.id.clone());
+        (explanation.choice, explanation.substitute) = (Some(owner.id.clone()), None);
         explanation.why = format!("{}, {}", location.why, owner.health);
     }
     explanation

@@ -118,7 +118,7 @@ pub(super) async fn explain_keys(
             _ => explain::explain(&map, &routing_state, Some(route), key),
         };
         if pool.is_none() {
-            (explanation.choice, explanation.why) = (None, refusal(&place));
+            (explanation.choice, explanation.substitute, explanation.why) = (None, None, refusal(&place));
         }
         explanation.place = Some(view(place, &lines));
         explained.push(explanation);

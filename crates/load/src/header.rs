@@ -220,7 +220,11 @@ impl Secrets {
     /// Hides the long parts of secrets that a command has cut or wrapped.
     fn without_fragments(&self, text: &str) -> String {
         const FRAGMENT_BYTES_MIN: usize = 16;
-        let fragments = self.texts.iter().flat_map(|secret| secret.as_bytes().windows(FRAGMENT_BYTES_MIN));
+        let secrets = self
+            .texts
+            .iter()
+            .chain(self.variables.iter().filter(|(_, name)| names_credential(name)).map(|(value, _)| value));
+        let fragments = secrets.flat_map(|secret| secret.as_bytes().windows(FRAGMENT_BYTES_MIN));
         let (fragments, mut shown, mut hidden_until) = (BTreeSet::from_iter(fragments), String::new(), 0);
         for (at, character) in text.char_indices() {
             if text.as_bytes().get(at..at + FRAGMENT_BYTES_MIN).is_some_and(|part| fragments.contains(part)) {

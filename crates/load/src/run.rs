@@ -205,7 +205,7 @@ async fn load(
         admins,
         pool: experiment.pool.clone(),
         key_sample: (needs_census && !options.admins.is_empty())
-            .then(|| KeySample::new(&options.targets[0], &keys, options.keys)),
+            .then(|| KeySample::new(&options.targets[0], &options.mix, &keys, options.keys)),
         warmup: options.warmup,
         steps,
         shell,

@@ -709,6 +709,9 @@ pub struct RequestExplanation {
     /// The pool that gets the request if no server of its own pool can be reached.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub backup: Option<String>,
+    /// The route has `busy`, so the load of the servers can lead the request to another one than the explained one.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub busy: bool,
     /// The status with which the front door answers, so that no node gets the request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub own_status: Option<u16>,
@@ -739,6 +742,9 @@ pub struct Explanation {
     pub owners: Vec<OwnerView>,
     /// The node that a request would go to; `None` if no owner can be tried.
     pub choice: Option<String>,
+    /// The address of that node, if it is none of the owners.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub substitute: Option<String>,
     /// The reason for this choice.
     pub why: String,
     /// The desired owners if they are others, and why the partition does not move to them. `ringway explain` asks the

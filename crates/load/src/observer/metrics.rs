@@ -53,6 +53,12 @@ impl Sampler {
         }
         self.samples.push(sample);
     }
+
+    /// Leaves the servers of the seconds before and after the last sample unknown.
+    pub(super) fn discard_responses(&mut self) {
+        self.counters = None;
+        self.samples.last_mut().into_iter().for_each(|sample| sample.responses.clear());
+    }
 }
 
 impl Sample {

@@ -34,6 +34,8 @@ use metrics::Sampler;
 
 /// Time before an action at which the servers of the keys are asked for.
 const CENSUS_LEAD: u64 = SECOND / 2;
+/// A later scrape counts too many responses of the next second.
+const SCRAPE_DELAY_MAX: u64 = SECOND / 4;
 /// An action starts without its census this long after its time.
 const CENSUS_DELAY_MAX: u64 = SECOND;
 /// Time that an action may still run after the end of the load.
@@ -166,6 +168,9 @@ impl Observer {
             // A slow listener makes the sampling skip seconds.
             at += self.clock.now().saturating_sub(at) / SECOND * SECOND;
             sampler.add(at, &metrics::scrape(admins).await, self.pool.as_deref());
+            if self.clock.now() > at + SCRAPE_DELAY_MAX {
+                sampler.discard_responses();
+            }
             at += SECOND;
             has_ended |= self.clock.now() >= at && self.timeline.stage.borrow().has_ended;
         }

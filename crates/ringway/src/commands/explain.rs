@@ -247,6 +247,7 @@ fn render(explanation: &Explanation) -> String {
         epoch,
         owners,
         choice,
+        substitute: _,
         why,
         moving,
         digest,
