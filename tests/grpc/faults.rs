@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use super::peers::GrpcServer;
 use super::{BY_ROOM, Front, HTTP2, list};
 use crate::support::plain::Server;
-use crate::support::{Client, eventually};
+use crate::support::{Client, addr_of, eventually};
 
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
+const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
@@ -35,6 +36,11 @@ enum Fault {
     SendsAndCloses(fn(u32) -> Vec<u8>),
     /// Nothing more comes from this connection.
     Silence,
+    /// The server responds at each head, and pings. The reply to the ping counts like a whole request.
+    RespondsFirst {
+        has_body: bool,
+        refuses_rest: bool,
+    },
 }
 
 /// Returns a proxy in front of such a server, and the number of requests that have arrived whole.
@@ -67,6 +73,16 @@ fn converse(mut socket: TcpStream, fault: Fault, count: &AtomicUsize) -> std::io
         socket.read_exact(&mut vec![0; u16::from_be_bytes([high, low]).into()])?;
         let stream = u32::from_be_bytes(stream);
         match fault {
+            Fault::RespondsFirst { has_body, refuses_rest } if kind == HEADERS => {
+                let head = frame(HEADERS, END_HEADERS | u8::from(!has_body), stream, b"\x88");
+                let body = frame(0, END_STREAM, stream, b"ok").repeat(has_body.into());
+                let last =
+                    if refuses_rest { frame(RESET, 0, stream, &[0; 4]) } else { frame(PING, 0, 0, &[0; 8]) };
+                socket.write_all(&[head, body, last].concat())?;
+            }
+            Fault::RespondsFirst { .. } => {
+                _ = count.fetch_add(usize::from(kind != SETTINGS && flags == 1), SeqCst)
+            }
             _ if kind > HEADERS || flags & END_STREAM == 0 => {}
             _ if count.fetch_add(1, SeqCst) > 0 => {
                 socket.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, stream, SUCCESS))?
@@ -157,6 +173,26 @@ fn refused_call_above_replay_bytes_fails_and_is_not_sent_in_part() {
     let (front, arrived) = faulty(REFUSAL);
     let status = front.channel.begin("Echo", "r", &[]).unwrap().end_with(&vec![0; 100_000]).status();
     assert_eq!((status.as_str(), arrived.load(SeqCst)), ("14 upstream_protocol", 1));
+}
+
+#[test]
+fn upload_arrives_whole_at_a_server_that_responds_first() {
+    for (has_body, refuses_rest) in [(false, false), (true, false), (false, true)] {
+        let (front, arrived) = faulty(Fault::RespondsFirst { has_body, refuses_rest });
+        let mut client = TcpStream::connect(addr_of(&front.proxy.url)).unwrap();
+        client
+            .write_all(b"PUT / HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 200000\r\n\r\n")
+            .unwrap();
+        client.write_all(&vec![0; 100_000]).unwrap();
+        if !refuses_rest {
+            eventually("the proxy has the response", || (arrived.load(SeqCst) == 1).then_some(()));
+            client.write_all(&vec![0; 100_000]).unwrap();
+            eventually("the server has the body", || (arrived.load(SeqCst) == 2).then_some(()));
+        }
+        let mut status = [0; 12];
+        client.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod http2;
 
+use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -100,9 +101,9 @@ type Connect = dyn Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync;
 pub type ConnectFuture = Pin<Box<dyn Future<Output = Result<Box<dyn CheckStream>, String>> + Send>>;
 
 /// A connection, encrypted or not.
-pub trait CheckStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait CheckStream: AsyncRead + AsyncWrite + Send + Unpin + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> CheckStream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Any> CheckStream for T {}
 
 impl CheckConnector {
     /// `connect` starts TLS on a new connection, or returns it unchanged.

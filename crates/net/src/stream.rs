@@ -95,10 +95,12 @@ impl<T: TlsStream> Stream<T> {
         let _ = SockRef::from(self.socket()).set_linger(None);
     }
 
-    /// Makes the connection end at the moment when the kernel would send unacknowledged bytes again.
-    pub(crate) fn stop_retransmitting(&self) {
+    /// Makes the connection end when the peer has not taken written bytes for this long. Only on Linux.
+    pub(crate) fn limit_unacknowledged_time(&self, time: std::time::Duration) {
         #[cfg(target_os = "linux")]
-        let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(std::time::Duration::from_millis(1)));
+        let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(time));
+        #[cfg(not(target_os = "linux"))]
+        let _ = time;
     }
 
     /// Makes the connection end if the peer's machine has gone.

@@ -9,7 +9,8 @@ use ringway_dispatch::Node;
 use ringway_http::body::Body;
 use ringway_http::clock;
 use ringway_http::upstream::{
-    ConnectError, Http2Call, StreamError, StreamLease, UpstreamBody, UpstreamPools, UpstreamResponseError,
+    ConnectError, Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamPools,
+    UpstreamResponseError,
 };
 use ringway_route::Reason;
 use tokio::time::{sleep, timeout_at};
@@ -59,18 +60,8 @@ async fn send_until_processed(
         )
         .await;
         let lease = lease.map_err(|error| not_connected(attempt, error))?;
-        let invalid = || ForwardOutcome::RequestBody(Reason::Internal);
-        let mut head = request.http2_head(node.pool.is_encrypted()).ok_or_else(invalid)?;
-        if let Some(deadline) = attempt.deadline {
-            let left =
-                deadline.timeout_at(clock::now()).ok_or(ForwardOutcome::RequestBody(Reason::Deadline))?;
-            head.headers_mut().insert(grpc::TIMEOUT, left);
-        }
-        if attempt.open_write.is_some() {
-            // The backend's library would end the stream while its handler still writes, and a move would go ahead.
-            head.headers_mut().remove(grpc::TIMEOUT);
-        }
-        let call = Http2Call::new(lease, head, body).ok_or_else(invalid)?;
+        let call =
+            Http2Call::new(lease, head(request, node, attempt).map_err(ForwardOutcome::RequestBody)?, body);
         let mut waiting = WaitingCall { call: Some(call), open_write: attempt.open_write };
         attempt.sent.set(true);
         match poll_fn(|cx| Http2Call::poll_response(&mut waiting.call, cx)).await {
@@ -82,6 +73,17 @@ async fn send_until_processed(
         }
     }
     Err(no_response(attempt, StreamError::Unprocessed))
+}
+
+/// The head of a request, with the time that its deadline leaves.
+fn head(request: &AttemptRequest<'_>, node: &Node, attempt: &AttemptState<'_>) -> Result<Http2Head, Reason> {
+    let left = attempt.deadline.map(|it| it.timeout_at(clock::now()).ok_or(Reason::Deadline)).transpose()?;
+    let timeout = match attempt.open_write {
+        // The backend's library would end the stream while its handler still writes, and a move would go ahead.
+        Some(_) => Some((grpc::TIMEOUT, None)),
+        None => left.map(|left| (grpc::TIMEOUT, Some(left))),
+    };
+    request.http2_head(node.pool.is_encrypted(), timeout).ok_or(Reason::Internal)
 }
 
 #[cold]

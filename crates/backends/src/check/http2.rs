@@ -1,11 +1,13 @@
 //! Health checks over HTTP/2: a request for a path, or a call of `grpc.health.v1`.
 
+use std::any::Any;
 use std::error::Error;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use h2::RecvStream;
 use http::{HeaderMap, Request, Response, header, request};
+use tokio::net::TcpStream;
 
 use super::{CheckStream, HttpProbe};
 
@@ -22,7 +24,8 @@ pub(super) async fn check_status(
 ) -> Result<(), String> {
     let host =
         probe.host.as_ref().and_then(|host| host.to_str().ok()).map_or(address.to_string(), str::to_owned);
-    let request = Request::builder().method(&probe.method).uri(format!("http://{host}{}", probe.path));
+    let request =
+        Request::builder().method(&probe.method).uri(format!("{}://{host}{}", scheme(&*stream), probe.path));
     let judge = |response: Response<RecvStream>| async move {
         let is_expected = probe.statuses.iter().any(|range| range.contains(&response.status().as_u16()));
         if is_expected { Ok(()) } else { Err(response.status().to_string().into()) }
@@ -36,7 +39,7 @@ pub(super) async fn check_service(
     address: SocketAddr,
     stream: Box<dyn CheckStream>,
 ) -> Result<(), String> {
-    let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
+    let request = Request::post(format!("{}://{address}/grpc.health.v1.Health/Check", scheme(&*stream)))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers");
     let judge = |response: Response<RecvStream>| async move {
@@ -51,6 +54,11 @@ pub(super) async fn check_service(
     };
     let result = exchange(stream, request, health_request(service), judge).await;
     result.map_err(|problem| format!("grpc.health.v1 at {address}: {problem}"))
+}
+
+/// Some servers refuse a `:scheme` that differs from their transport.
+fn scheme(stream: &dyn CheckStream) -> &'static str {
+    if (stream as &dyn Any).is::<TcpStream>() { "http" } else { "https" }
 }
 
 /// Sends one request, and drives its connection until `judge` has read the response.

@@ -4,8 +4,10 @@
 pub(crate) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Size of a frame header.
 pub(crate) const HEAD_BYTES: usize = 9;
-/// The largest payload that every peer accepts (§4.2). This server neither accepts nor sends larger ones.
+/// The largest payload that every peer accepts (§4.2). This side neither accepts nor sends larger ones.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+/// Initial window of both sides (§6.9.2).
+pub(crate) const WINDOW_BYTES: u32 = 65_535;
 /// The largest flow-control window (§6.9.1).
 pub(crate) const WINDOW_BYTES_MAX: i64 = (1 << 31) - 1;
 
@@ -34,7 +36,7 @@ pub(crate) mod flag {
     pub(crate) const PRIORITY: u8 = 0x20;
 }
 
-/// The settings that this server sends or reads (§6.5.2).
+/// The settings that this side sends or reads (§6.5.2).
 pub(crate) mod setting {
     pub(crate) const ENABLE_PUSH: u16 = 2;
     pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
@@ -58,6 +60,14 @@ pub(crate) enum Http2ErrorCode {
     Cancel = 8,
     Compression = 9,
     EnhanceYourCalm = 11,
+}
+
+/// The name of an error code that a peer has sent.
+pub(crate) fn error_name(code: u32) -> &'static str {
+    const NAMES: &str = "NO_ERROR PROTOCOL_ERROR INTERNAL_ERROR FLOW_CONTROL_ERROR SETTINGS_TIMEOUT STREAM_CLOSED \
+        FRAME_SIZE_ERROR REFUSED_STREAM CANCEL COMPRESSION_ERROR CONNECT_ERROR ENHANCE_YOUR_CALM INADEQUATE_SECURITY \
+        HTTP_1_1_REQUIRED";
+    NAMES.split(' ').nth(code as usize).unwrap_or("an unknown code")
 }
 
 /// A frame header.

@@ -2,3 +2,6 @@
 
 pub(crate) mod frame;
 pub(crate) mod hpack;
+pub(crate) mod input;
+mod output;
+pub(crate) mod window;

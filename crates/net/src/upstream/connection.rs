@@ -210,7 +210,12 @@ impl ConnectionLease {
     /// For a connection that stays open after its request was given up: the kernel does not send lost bytes again. If
     /// there are such bytes, the connection ends with [`Self::has_timed_out`].
     pub fn stop_retransmitting(&self) {
-        self.connection.stream.stop_retransmitting();
+        self.limit_unacknowledged_time(Duration::from_millis(1));
+    }
+
+    /// Makes the connection end with [`Self::has_timed_out`] when the node has not taken written bytes for this long.
+    pub fn limit_unacknowledged_time(&self, time: Duration) {
+        self.connection.stream.limit_unacknowledged_time(time);
     }
 
     /// Whether the kernel has ended the connection because the node did not acknowledge sent bytes.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use http::HeaderValue;
-use ringway_http::fields::mark_never_indexed;
 use tokio::time::Instant;
 
 use crate::limits::UNLIMITED;
@@ -43,11 +42,7 @@ impl Deadline {
     pub(crate) fn timeout_at(&self, now: Instant) -> Option<HeaderValue> {
         let left = self.at.checked_duration_since(now).filter(|left| !left.is_zero())?;
         let (letter, unit) = UNITS.into_iter().find(|(_, unit)| left <= *unit * NUMBER_MAX)?;
-        let mut value =
-            HeaderValue::try_from(format!("{}{}", left.as_nanos() / unit.as_nanos(), char::from(letter)))
-                .ok()?;
-        mark_never_indexed(&mut value);
-        Some(value)
+        HeaderValue::try_from(format!("{}{}", left.as_nanos() / unit.as_nanos(), char::from(letter))).ok()
     }
 
     /// Whether a call that the client or the backend cancels now has expired.

@@ -229,7 +229,9 @@ impl BodySender {
                 None => self.is_last = true,
                 Some(Ok(Err(frame))) => {
                     let mut block = OutputBuffer::take();
-                    put_fields(&mut block, &frame.into_trailers().unwrap_or_default());
+                    let mut trailers = frame.into_trailers().unwrap_or_default();
+                    put_fields(&mut block, &trailers);
+                    buffers::recycle_headers(&mut trailers);
                     stream.wire.send_frames_and_wake(|session| session.put_fields(stream.id, &block, true));
                     return Poll::Ready(());
                 }

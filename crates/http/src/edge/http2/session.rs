@@ -6,22 +6,21 @@
 
 mod output;
 
-use std::ops::Range;
-
 use bytes::Buf as _;
 use http::{HeaderMap, Method};
 
 use super::request::{self, HeadRejection, Http2RequestHead};
-use super::streams::{Http2Stream, Http2Upload, ReceiveWindow, StreamId, StreamTable};
+use super::streams::{Http2Stream, Http2Upload, StreamId, StreamTable};
 use crate::edge::http1::request::{HeadBounds, malformed};
 use crate::http1::buffers::{self, PooledBuffer};
 use crate::http1::output_buffer::OutputBuffer;
 use crate::http1::unparsed_head::InspectedHeaders;
 use crate::http2::frame::{
-    FrameHeader, HEAD_BYTES, Http2ErrorCode, PAYLOAD_BYTES_MAX, PREFACE, WINDOW_BYTES_MAX, flag, kind,
-    setting,
+    FrameHeader, Http2ErrorCode, PREFACE, WINDOW_BYTES, WINDOW_BYTES_MAX, flag, kind, setting,
 };
 use crate::http2::hpack;
+use crate::http2::input::{ConnectionFault, FrameReader, PeerSettings, fault, first_number, unpadded};
+use crate::http2::window::ReceiveWindow;
 
 pub(super) use output::{DataOutcome, DataPayload};
 
@@ -37,13 +36,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES_MAX: u32 = 6 << 20;
 /// Maximum number of isolated streams whose windows grow. Their windows alone bound the memory of their connection.
 const GROWING_STREAMS_MAX: usize = 2;
-/// Initial window of both sides (§6.9.2).
-const WINDOW_BYTES: u32 = 65_535;
 /// Limit for output that the client has not accepted yet. Above this size no more DATA is queued, and no more input is
 /// read.
 const OUT_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of CONTINUATION frames of a field block. The largest accepted block fits into a few frames.
-const CONTINUATIONS_MAX: u32 = 64;
 /// Maximum number of streams that a client may open and reset in one turn before their tasks were polled. One more ends
 /// the connection (rapid reset, CVE-2023-44487).
 const RAPID_RESETS_MAX: u32 = 20;
@@ -80,38 +75,6 @@ pub(super) enum RequestEvent {
     Refused(StreamId, HeadRejection),
 }
 
-/// An error that ends the connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{detail}")]
-pub(super) struct ConnectionFault {
-    pub(super) code: Http2ErrorCode,
-    pub(super) detail: &'static str,
-}
-
-const fn fault(code: Http2ErrorCode, detail: &'static str) -> ConnectionFault {
-    ConnectionFault { code, detail }
-}
-
-impl From<hpack::HpackError> for ConnectionFault {
-    fn from(error: hpack::HpackError) -> Self {
-        match error {
-            hpack::HpackError::Bomb => fault(
-                Http2ErrorCode::EnhanceYourCalm,
-                "a field block decodes to far more than a head may have",
-            ),
-            _ => fault(Http2ErrorCode::Compression, "a field block cannot be decoded"),
-        }
-    }
-}
-
-/// What the client must send next before its first request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Greeting {
-    Preface,
-    Settings,
-    Done,
-}
-
 /// The progress of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ShutdownStage {
@@ -122,25 +85,17 @@ enum ShutdownStage {
     Last(StreamId),
 }
 
-/// A field block that arrives in several frames.
-struct Block {
-    stream: StreamId,
-    ends_stream: bool,
-    bytes: Vec<u8>,
-    frames: u32,
-}
-
 /// The protocol state of one connection.
 pub(super) struct Http2Session {
     /// Output that is still to be written to the socket.
     pub(super) out: OutputBuffer,
     pub(super) streams: StreamTable,
     limits: Http2Limits,
-    handshake: Greeting,
+    has_preface: bool,
     shutdown: ShutdownStage,
     has_client_goaway: bool,
     decoder: hpack::HpackDecoder,
-    block: Option<Block>,
+    reader: FrameReader,
     /// Highest stream that the client has opened.
     last_stream: StreamId,
     /// `send_window` is that of the connection, `initial_send_window` that of a new stream.
@@ -163,11 +118,11 @@ impl Http2Session {
             out: OutputBuffer::take(),
             streams: StreamTable::new(limits.streams_max),
             limits,
-            handshake: Greeting::Preface,
+            has_preface: false,
             shutdown: ShutdownStage::No,
             has_client_goaway: false,
             decoder: hpack::HpackDecoder::new(limits.head.bytes_max.saturating_mul(DECODED_RATIO_MAX)),
-            block: None,
+            reader: FrameReader::new(limits.head.bytes_max),
             last_stream: 0,
             send_window: i64::from(WINDOW_BYTES),
             initial_send_window: i64::from(WINDOW_BYTES),
@@ -178,21 +133,13 @@ impl Http2Session {
             stream_errors: 0,
             empty_data_frames: 0,
         };
-        let mut settings = Vec::new();
-        for (setting, value) in [
+        let mut settings = vec![
             (setting::MAX_CONCURRENT_STREAMS, limits.streams_max),
             (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
             (setting::MAX_HEADER_LIST_SIZE, u32::try_from(limits.head.bytes_max).unwrap_or(u32::MAX)),
-        ] {
-            settings.extend(setting.to_be_bytes());
-            settings.extend(value.to_be_bytes());
-        }
-        if limits.websockets {
-            settings.extend(setting::ENABLE_CONNECT_PROTOCOL.to_be_bytes());
-            settings.extend(1u32.to_be_bytes());
-        }
-        session.put_frame(kind::SETTINGS, 0, 0, &settings);
-        session.put_frame(kind::WINDOW_UPDATE, 0, 0, &(CONNECTION_WINDOW_BYTES - WINDOW_BYTES).to_be_bytes());
+        ];
+        settings.extend(limits.websockets.then_some((setting::ENABLE_CONNECT_PROTOCOL, 1)));
+        session.out.put_settings(&settings, CONNECTION_WINDOW_BYTES);
         session
     }
 
@@ -225,7 +172,7 @@ impl Http2Session {
 
     /// Takes a frame's header off once the whole frame has arrived.
     fn begin_frame(&mut self, input: &mut PooledBuffer) -> Result<Option<FrameHeader>, ConnectionFault> {
-        if self.handshake == Greeting::Preface {
+        if !self.has_preface {
             let start = &input[..input.len().min(PREFACE.len())];
             if !PREFACE.starts_with(start) {
                 return Err(fault(Http2ErrorCode::Protocol, "the connection preface is not that of HTTP/2"));
@@ -234,25 +181,9 @@ impl Http2Session {
                 return Ok(None);
             }
             input.advance(PREFACE.len());
-            self.handshake = Greeting::Settings;
+            self.has_preface = true;
         }
-        let Some(head) = input.first_chunk().map(FrameHeader::read) else { return Ok(None) };
-        if head.length > PAYLOAD_BYTES_MAX {
-            return Err(fault(Http2ErrorCode::FrameSize, "a frame is larger than the maximum"));
-        }
-        if self.handshake == Greeting::Settings && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
-            return Err(fault(Http2ErrorCode::Protocol, "the client's first frame is not SETTINGS"));
-        }
-        let expected = self.block.as_ref().map(|block| (kind::CONTINUATION, block.stream));
-        if expected.is_some_and(|expected| expected != (head.kind, head.stream)) {
-            return Err(fault(Http2ErrorCode::Protocol, "a field block is incomplete"));
-        }
-        if input.len() < HEAD_BYTES + head.length {
-            return Ok(None);
-        }
-        self.handshake = Greeting::Done;
-        input.advance(HEAD_BYTES);
-        Ok(Some(head))
+        self.reader.begin_frame(input)
     }
 
     fn frame(
@@ -262,76 +193,25 @@ impl Http2Session {
         inspected: &InspectedHeaders,
     ) -> Result<Option<RequestEvent>, ConnectionFault> {
         match head.kind {
-            kind::HEADERS => return self.headers(head, payload, inspected),
-            kind::CONTINUATION => return self.continuation(head, payload, inspected),
-            kind::SETTINGS => self.settings(head, payload)?,
-            kind::WINDOW_UPDATE => self.window_update(head, payload)?,
-            kind::RST_STREAM => self.rst_stream(head, payload)?,
-            kind::PING => self.ping(head, payload)?,
-            kind::GOAWAY if head.stream != 0 => {
-                return Err(fault(Http2ErrorCode::Protocol, "a GOAWAY on a stream"));
+            kind::HEADERS | kind::CONTINUATION => {
+                if let Some(block) = self.reader.add_fragment(head, payload)? {
+                    return self.fields(block.stream, block.ends_stream, &block.bytes, inspected);
+                }
             }
-            kind::GOAWAY if payload.len() < 8 => {
-                return Err(fault(Http2ErrorCode::FrameSize, "a GOAWAY is too short"));
+            kind::SETTINGS if !head.has(flag::ACK) => {
+                if let Some(size) = PeerSettings::read(payload)?.initial_window {
+                    self.resize_windows(size)?;
+                }
+                self.out.put_frame(kind::SETTINGS, flag::ACK, 0, &[]);
             }
+            kind::WINDOW_UPDATE => self.window_update(head.stream, first_number(payload).into())?,
+            kind::RST_STREAM => self.rst_stream(head.stream)?,
+            kind::PING if !head.has(flag::ACK) => self.out.put_frame(kind::PING, flag::ACK, 0, payload),
+            kind::PING if *payload == GOAWAY_PING => _ = self.end_shutdown(),
             kind::GOAWAY => self.has_client_goaway = true,
-            // Priorities are ignored (§5.3.2).
-            kind::PRIORITY if head.stream == 0 => {
-                return Err(fault(Http2ErrorCode::Protocol, "a PRIORITY without a stream"));
-            }
-            kind::PRIORITY if payload.len() != 5 => {
-                return Err(fault(Http2ErrorCode::FrameSize, "a PRIORITY has the wrong length"));
-            }
-            kind::PUSH_PROMISE => return Err(fault(Http2ErrorCode::Protocol, "a client sent PUSH_PROMISE")),
-            // Unknown frame types are ignored (§5.5).
+            // Priorities and unknown types are ignored (§5.3.2, §5.5).
             _ => {}
         }
-        Ok(None)
-    }
-
-    fn headers(
-        &mut self,
-        head: FrameHeader,
-        payload: &[u8],
-        inspected: &InspectedHeaders,
-    ) -> Result<Option<RequestEvent>, ConnectionFault> {
-        if head.stream.is_multiple_of(2) {
-            return Err(fault(Http2ErrorCode::Protocol, "a request on a stream with an even id"));
-        }
-        let mut fragment = &payload[unpadded(head, payload)?];
-        if head.has(flag::PRIORITY) {
-            fragment = fragment.get(5..).ok_or(fault(Http2ErrorCode::FrameSize, "a HEADERS is too short"))?;
-        }
-        let ends_stream = head.has(flag::END_STREAM);
-        if head.has(flag::END_HEADERS) {
-            return self.fields(head.stream, ends_stream, fragment, inspected);
-        }
-        self.block = Some(Block { stream: head.stream, ends_stream, bytes: fragment.to_vec(), frames: 0 });
-        Ok(None)
-    }
-
-    fn continuation(
-        &mut self,
-        head: FrameHeader,
-        payload: &[u8],
-        inspected: &InspectedHeaders,
-    ) -> Result<Option<RequestEvent>, ConnectionFault> {
-        let Some(mut block) = self.block.take() else {
-            return Err(fault(Http2ErrorCode::Protocol, "a CONTINUATION without a field block"));
-        };
-        block.frames += 1;
-        block.bytes.extend_from_slice(payload);
-        // A field block cannot be skipped, because the next one could then not be decoded.
-        if block.frames > CONTINUATIONS_MAX || block.bytes.len() > self.limits.head.bytes_max {
-            return Err(fault(
-                Http2ErrorCode::EnhanceYourCalm,
-                "a field block has too many bytes or too many frames",
-            ));
-        }
-        if head.has(flag::END_HEADERS) {
-            return self.fields(block.stream, block.ends_stream, &block.bytes, inspected);
-        }
-        self.block = Some(block);
         Ok(None)
     }
 
@@ -421,7 +301,7 @@ impl Http2Session {
     /// Takes a DATA frame of a request's body.
     fn data(&mut self, head: FrameHeader, input: &mut PooledBuffer) -> Result<(), ConnectionFault> {
         let id = head.stream;
-        if id == 0 || id > self.last_stream {
+        if id > self.last_stream {
             return Err(fault(Http2ErrorCode::Protocol, "DATA on a stream that was not opened"));
         }
         let range = unpadded(head, &input[..head.length])?;
@@ -490,49 +370,8 @@ impl Http2Session {
             }
         };
         if let Some(increment) = window.and_then(|window| window.release(bytes)) {
-            self.put_frame(kind::WINDOW_UPDATE, 0, stream.unwrap_or(0), &increment.to_be_bytes());
+            self.out.put_frame(kind::WINDOW_UPDATE, 0, stream.unwrap_or(0), &increment.to_be_bytes());
         }
-    }
-
-    fn settings(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionFault> {
-        if head.stream != 0 {
-            return Err(fault(Http2ErrorCode::Protocol, "SETTINGS on a stream"));
-        }
-        let (settings, rest) = payload.as_chunks::<6>();
-        if !rest.is_empty() || (head.has(flag::ACK) && !payload.is_empty()) {
-            return Err(fault(Http2ErrorCode::FrameSize, "SETTINGS have the wrong length"));
-        }
-        if head.has(flag::ACK) {
-            return Ok(());
-        }
-        let mut window = None;
-        for [a, b, value @ ..] in settings {
-            let value = i64::from(u32::from_be_bytes(*value));
-            match u16::from_be_bytes([*a, *b]) {
-                setting::ENABLE_PUSH if value > 1 => {
-                    return Err(fault(Http2ErrorCode::Protocol, "ENABLE_PUSH is neither 0 nor 1"));
-                }
-                setting::MAX_FRAME_SIZE if !(PAYLOAD_BYTES_MAX as i64..1 << 24).contains(&value) => {
-                    return Err(fault(Http2ErrorCode::Protocol, "MAX_FRAME_SIZE is out of its range"));
-                }
-                setting::INITIAL_WINDOW_SIZE if value > WINDOW_BYTES_MAX => {
-                    return Err(fault(
-                        Http2ErrorCode::FlowControl,
-                        "INITIAL_WINDOW_SIZE is out of its range",
-                    ));
-                }
-                // Only the last value in the frame counts, so the streams' windows are changed only once.
-                setting::INITIAL_WINDOW_SIZE => window = Some(value),
-                // The other settings change nothing: this side uses no HPACK table, sends no frame above the default
-                // size, and never pushes.
-                _ => {}
-            }
-        }
-        if let Some(window) = window {
-            self.resize_windows(window)?;
-        }
-        self.put_frame(kind::SETTINGS, flag::ACK, 0, &[]);
-        Ok(())
     }
 
     fn resize_windows(&mut self, size: i64) -> Result<(), ConnectionFault> {
@@ -547,12 +386,7 @@ impl Http2Session {
         if too_large { Err(fault(Http2ErrorCode::FlowControl, "a window is too large")) } else { Ok(()) }
     }
 
-    fn window_update(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionFault> {
-        let id = head.stream;
-        let Ok(increment) = <[u8; 4]>::try_from(payload) else {
-            return Err(fault(Http2ErrorCode::FrameSize, "a WINDOW_UPDATE has the wrong length"));
-        };
-        let increment = i64::from(u32::from_be_bytes(increment) & !(1 << 31));
+    fn window_update(&mut self, id: StreamId, increment: i64) -> Result<(), ConnectionFault> {
         if id > self.last_stream {
             return Err(fault(Http2ErrorCode::Protocol, "a WINDOW_UPDATE of a stream that was not opened"));
         }
@@ -575,14 +409,11 @@ impl Http2Session {
         }
     }
 
-    fn rst_stream(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionFault> {
-        if head.stream == 0 || head.stream > self.last_stream {
+    fn rst_stream(&mut self, id: StreamId) -> Result<(), ConnectionFault> {
+        if id > self.last_stream {
             return Err(fault(Http2ErrorCode::Protocol, "a reset of a stream that was not opened"));
         }
-        if payload.len() != 4 {
-            return Err(fault(Http2ErrorCode::FrameSize, "a RST_STREAM has the wrong length"));
-        }
-        if let Some(stream) = self.end(head.stream)
+        if let Some(stream) = self.end(id)
             && stream.task.is_none()
         {
             self.rapid_resets += 1;
@@ -592,31 +423,6 @@ impl Http2Session {
         }
         Ok(())
     }
-
-    fn ping(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionFault> {
-        if head.stream != 0 {
-            return Err(fault(Http2ErrorCode::Protocol, "a PING on a stream"));
-        }
-        if payload.len() != 8 {
-            return Err(fault(Http2ErrorCode::FrameSize, "a PING has the wrong length"));
-        }
-        if !head.has(flag::ACK) {
-            self.put_frame(kind::PING, flag::ACK, 0, payload);
-        } else if *payload == GOAWAY_PING {
-            self.end_shutdown();
-        }
-        Ok(())
-    }
-}
-
-/// The range of a frame's payload without its padding (§6.1).
-fn unpadded(head: FrameHeader, payload: &[u8]) -> Result<Range<usize>, ConnectionFault> {
-    if !head.has(flag::PADDED) {
-        return Ok(0..payload.len());
-    }
-    let end = payload.first().and_then(|padding| payload.len().checked_sub(usize::from(*padding)));
-    let range = end.filter(|end| *end > 0).map(|end| 1..end);
-    range.ok_or(fault(Http2ErrorCode::Protocol, "a frame has more padding than payload"))
 }
 
 #[cfg(test)]

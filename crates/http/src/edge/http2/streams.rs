@@ -6,14 +6,13 @@ use std::task::Waker;
 use bytes::Bytes;
 use http::HeaderMap;
 
+use crate::http2::window::ReceiveWindow;
+
 /// Maximum number of stream ids that are remembered after this side has reset the streams. The client may send more
 /// frames before it learns of a reset. Twice as many ids are remembered as streams may be open, but at most this many.
 const RESET_IDS_MAX: usize = 1_024;
 /// Pieces of a body up to this size are joined, because each piece takes some 32 bytes besides its data.
 const JOINED_PIECE_BYTES_MAX: usize = 256;
-
-/// A receive window grows only if at most one part in so many is received and not yet read.
-const UNREAD_SHARE_MAX: u32 = 4;
 
 /// A stream's id: odd, and higher than all earlier ones.
 pub(super) type StreamId = u32;
@@ -64,47 +63,6 @@ pub(super) struct Http2Upload {
     pub(super) awaits_continue: bool,
     /// The reader was dropped.
     pub(super) is_abandoned: bool,
-}
-
-/// A receive window: how many bytes the client may send.
-///
-/// The window grows while its reader keeps up. Otherwise a client far away would have to wait for a WINDOW_UPDATE after
-/// each window: 256 KiB per round trip of 200 ms are 1.3 MB/s.
-pub(super) struct ReceiveWindow {
-    available: u32,
-    /// Number of bytes that were read, but not yet given back to the client by a WINDOW_UPDATE.
-    released: u32,
-    size: u32,
-    size_max: u32,
-}
-
-impl ReceiveWindow {
-    pub(super) const fn new(size: u32, size_max: u32) -> Self {
-        Self { available: size, released: 0, size, size_max }
-    }
-
-    /// Takes received bytes off the window. `false` when the client has exceeded it.
-    pub(super) fn consume(&mut self, bytes: usize) -> bool {
-        let available = u32::try_from(bytes).ok().and_then(|bytes| self.available.checked_sub(bytes));
-        self.available = available.unwrap_or(0);
-        available.is_some()
-    }
-
-    /// Gives read bytes back. Returns the increment for a WINDOW_UPDATE once enough bytes were given back to be worth a
-    /// frame. If few received bytes wait for their reader, the window doubles.
-    pub(super) fn release(&mut self, bytes: usize) -> Option<u32> {
-        self.released += bytes as u32;
-        if self.released < self.size / 2 {
-            return None;
-        }
-        let unread = self.size - self.available - self.released;
-        let growth =
-            if unread <= self.size / UNREAD_SHARE_MAX { self.size.min(self.size_max - self.size) } else { 0 };
-        let increment = std::mem::take(&mut self.released) + growth;
-        self.size += growth;
-        self.available += increment;
-        Some(increment)
-    }
 }
 
 impl Http2Upload {

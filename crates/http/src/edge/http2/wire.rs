@@ -19,7 +19,7 @@ use ringway_net::edge::tasks::register_waker;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::session::{ConnectionFault, DataOutcome, DataPayload, Http2Limits, Http2Session, RequestEvent};
+use super::session::{DataOutcome, DataPayload, Http2Limits, Http2Session, RequestEvent};
 use super::streams::StreamId;
 use crate::body::BoxError;
 use crate::body::client::{BodySource, RequestEnded};
@@ -29,6 +29,7 @@ use crate::edge::timing::ConnectionClock;
 use crate::http1::buffers::PooledBuffer;
 use crate::http1::unparsed_head::InspectedHeaders;
 use crate::http2::frame::Http2ErrorCode;
+use crate::http2::input::ConnectionFault;
 
 /// Minimum buffer space for a read.
 const READ_BYTES_MIN: usize = 4 << 10;

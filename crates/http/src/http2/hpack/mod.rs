@@ -1,6 +1,6 @@
 //! Field blocks (HPACK, RFC 7541): decoded with a dynamic table, encoded without one.
 //!
-//! A dynamic table would make encoded blocks shorter. But looking up every field and keeping the client's table in
+//! A dynamic table would make encoded blocks shorter. But looking up every field and keeping the peer's table in
 //! step costs more time than writing some hundred bytes more. These bytes matter only to the few connections that are
 //! short of bandwidth. HAProxy encodes without a dynamic table, too.
 
@@ -8,6 +8,7 @@ mod huffman;
 mod table;
 
 use bytes::Buf as _;
+use http::{Method, Uri};
 use thiserror::Error;
 
 use crate::http1::output_buffer::OutputBuffer;
@@ -143,7 +144,7 @@ fn read_string(rest: &mut &[u8], text: &mut Vec<u8>) -> Result<(), HpackError> {
     Ok(())
 }
 
-/// Sets the client's dynamic table to size 0. Must be written before the first field of a connection.
+/// Sets the peer's dynamic table to size 0. Must be written before the first field of a connection.
 pub(crate) fn put_no_table(out: &mut OutputBuffer) {
     out.put(&[0x20]);
 }
@@ -167,6 +168,30 @@ pub(crate) fn put_status(out: &mut OutputBuffer, status: u16) {
         }
     };
     out.put(&[0x80 | index]);
+}
+
+/// Writes `:method`, `:scheme` and `:path`, by their indexes in the static table.
+pub(crate) fn put_request_line(out: &mut OutputBuffer, method: &Method, is_encrypted: bool, target: &Uri) {
+    match *method {
+        Method::GET => out.put(&[0x82]),
+        Method::POST => out.put(&[0x83]),
+        _ => put_field(out, b":method", method.as_str().as_bytes()),
+    }
+    out.put(&[if is_encrypted { 0x87 } else { 0x86 }, 0x04]);
+    let (path, query) = (target.path(), target.query());
+    put_length(out, path.len() + query.map_or(0, |query| 1 + query.len()));
+    out.put(path.as_bytes());
+    if let Some(query) = query {
+        out.put(b"?");
+        out.put(query.as_bytes());
+    }
+}
+
+/// Writes `:authority`.
+pub(crate) fn put_authority(out: &mut OutputBuffer, host: &[u8]) {
+    out.put(&[0x01]);
+    put_length(out, host.len());
+    out.put(host);
 }
 
 /// Writes a field. Its name is converted to lower case.

@@ -4,27 +4,23 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use h2::client::ResponseFuture;
-use h2::{RecvStream, SendStream};
-use http::{HeaderName, Method, Request, Response, StatusCode, header};
+use http::{HeaderName, Response, Version};
 use http_body::{Body as _, Frame};
 use ringway_net::counters::NodeConnectionCounters;
 
-use super::connection::StreamGuard;
+use super::connection::StreamHandle;
+use super::head::Http2Head;
 use super::pool::StreamLease;
+use super::session::Stream;
 use crate::body::replayable::AttemptBody;
 use crate::fields::{is_ringway_field, remove_fields};
-use crate::http1::chunked::{announced_trailers, is_allowed_trailer};
-use crate::http1::head::parse_decimal;
+use crate::http1::chunked::is_allowed_trailer;
+use crate::http1::output_buffer::OutputBuffer;
+use crate::http2::frame::error_name;
+use crate::http2::hpack;
 use crate::interim;
 use crate::upstream::UpstreamBody;
 use crate::upstream::call::FrameAndEnd;
-use crate::upstream::codec::INTERIM_RESPONSES_MAX;
-
-/// This many bytes of a request are queued between two looks at the backend's window.
-const UNCHECKED_BYTES_MAX: usize = 16 << 10;
-/// The memory of a queued frame besides its data.
-const FRAME_OVERHEAD_BYTES: usize = 256;
 
 /// Why a stream has no response, or not all of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +29,7 @@ pub enum StreamError {
     #[error("the backend refused the stream")]
     Unprocessed,
     /// The backend has reset the stream with this code, or has broken the protocol on it. Other streams go on.
-    #[error("the stream was reset with {:?}", h2::Reason::from(*.0))]
+    #[error("the stream was reset with {}", error_name(*.0))]
     Reset(u32),
     /// The connection has ended.
     #[error("the connection to the backend has ended")]
@@ -51,40 +47,33 @@ pub enum StreamError {
 /// A request that waits for its response. Dropping it resets the stream with `CANCEL`.
 #[derive(Debug)]
 pub struct Http2Call {
-    stream: RequestStream,
-    response: ResponseFuture,
-    is_head_request: bool,
-    interim_count: u32,
-}
-
-/// The sending half of a stream.
-#[derive(Debug)]
-struct RequestStream {
+    stream: StreamHandle,
     /// `None` when nothing more is sent.
     upload: Option<Upload>,
-    guard: StreamGuard,
+    is_grpc: bool,
 }
 
 #[derive(Debug)]
 struct Upload {
     body: AttemptBody,
-    stream: SendStream<Bytes>,
-    unchecked_bytes: usize,
+    /// The part of the current frame that the backend has not taken yet.
+    piece: Bytes,
+    /// `piece` is the end of the body.
+    is_last: bool,
     /// The fields that are allowed in the trailers.
     announced: Vec<HeaderName>,
 }
 
 impl Http2Call {
-    /// Opens a stream. `None` if HTTP/2 cannot carry the head.
+    /// Opens a stream.
     #[must_use]
-    pub fn new(mut lease: StreamLease, head: Request<()>, body: AttemptBody) -> Option<Self> {
-        let (is_head_request, announced) =
-            (head.method() == Method::HEAD, announced_trailers(head.headers()));
-        let (response, stream) = lease.sender.send_request(head, body.is_end_stream()).ok()?;
+    pub fn new(lease: StreamLease, head: Http2Head, body: AttemptBody) -> Self {
+        let Http2Head { block, is_head_request, is_grpc, announced } = head;
         let upload =
-            (!body.is_end_stream()).then_some(Upload { body, stream, unchecked_bytes: 0, announced });
-        let stream = RequestStream { upload, guard: StreamGuard::new(lease.connection) };
-        Some(Self { stream, response, is_head_request, interim_count: 0 })
+            (!body.is_end_stream()).then(|| Upload { body, piece: Bytes::new(), is_last: false, announced });
+        let stream =
+            StreamHandle::new(lease.0, |session| session.open(&block, upload.is_none(), is_head_request));
+        Self { stream, upload, is_grpc }
     }
 
     /// Sends the request, and waits for the head of the response. Takes the call out of `call` when it ends.
@@ -95,118 +84,106 @@ impl Http2Call {
         call: &mut Option<Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Response<UpstreamBody>, StreamError>> {
-        let head = ready!(call.as_mut().map_or(Poll::Pending, |call| call.poll_head(cx)));
-        call.take().map_or(Poll::Pending, |call| Poll::Ready(head.map(|head| call.into_response(head))))
+        let mut response = Response::new(UpstreamBody::of_http2(None));
+        let body = ready!(call.as_mut().map_or(Poll::Pending, |call| call.poll_head(cx, &mut response)));
+        let body = call.take().zip(body?).map(|(call, length)| Http2Body { call, length });
+        (*response.version_mut(), *response.body_mut()) = (Version::HTTP_2, UpstreamBody::of_http2(body));
+        Poll::Ready(Ok(response))
     }
 
     /// Whether all of the request is on its way.
     #[must_use]
     pub fn is_request_sent(&self) -> bool {
-        self.stream.upload.is_none()
+        self.upload.is_none()
     }
 
-    fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<RecvStream>, StreamError>> {
-        self.stream.send(cx)?;
-        while let Some(Ok(response)) = ready!(self.response.poll_informational(cx)) {
-            self.interim_count += 1;
-            if self.interim_count > INTERIM_RESPONSES_MAX
-                || response.status() == StatusCode::SWITCHING_PROTOCOLS
-            {
-                return Poll::Ready(Err(StreamError::Reset(h2::Reason::PROTOCOL_ERROR.into())));
+    /// Fills in the head. Returns [`Http2Body::length`] if a body follows.
+    fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: &mut Response<UpstreamBody>,
+    ) -> Poll<Result<Option<Option<u64>>, StreamError>> {
+        self.send(cx)?;
+        self.stream.with(|session, id| {
+            let stream = session.watch(id, cx);
+            for (status, headers) in stream.response.interim.drain(..) {
+                interim::forward_parsed(status, headers);
             }
-            if response.status() != StatusCode::CONTINUE {
-                interim::forward_parsed(response.status(), response.into_parts().0.headers);
-            }
-        }
-        Pin::new(&mut self.response).poll(cx).map_err(|error| {
-            // Only the streams above its last id get a GOAWAY as their error.
-            let is_refused = error.is_remote()
-                && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM));
-            if is_refused || !self.stream.guard.may_be_sent() {
-                StreamError::Unprocessed
-            } else {
-                self.stream.classify(&error)
-            }
+            let Some(status) = stream.response.status.filter(|_| !self.waits_for_upload(stream)) else {
+                return stream
+                    .error
+                    .map_or(Poll::Pending, |error| Poll::Ready(Err(self.stream.report(error))));
+            };
+            let response = &mut stream.response;
+            (*head.status_mut(), *head.headers_mut()) = (status, std::mem::take(&mut response.headers));
+            Poll::Ready(Ok(response.has_body.then(|| response.length())))
         })
     }
 
-    fn into_response(self, head: Response<RecvStream>) -> Response<UpstreamBody> {
-        let is_bodiless = self.is_head_request
-            || matches!(head.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let length =
-            head.headers().get(header::CONTENT_LENGTH).and_then(|value| parse_decimal(value.as_bytes()));
-        head.map(|frames| {
-            let has_body = !is_bodiless && !frames.is_end_stream();
-            UpstreamBody::of_http2(has_body.then_some(Http2Body { stream: self.stream, frames, length }))
-        })
+    /// The end of a response ends the client's upload. So a success waits while the backend still wants the request's body. A
+    /// backend says by a reset that it does not (RFC 9113 §8.1). A gRPC call ends with its status.
+    fn waits_for_upload(&self, stream: &Stream) -> bool {
+        let is_uploading = self.upload.is_some() && !self.is_grpc && stream.error.is_none();
+        is_uploading
+            && stream.response.has_all_data()
+            && stream.response.status.is_some_and(|it| it.is_success())
     }
-}
 
-impl RequestStream {
     /// Sends as much of the request as the client has sent and the backend takes.
     fn send(&mut self, cx: &mut Context<'_>) -> Result<(), StreamError> {
         if let Some(upload) = &mut self.upload
-            && upload.poll_end(cx)?.is_ready()
+            && upload.poll_end(&self.stream, cx)?.is_ready()
         {
             self.upload = None;
         }
         Ok(())
     }
-
-    #[cold]
-    fn classify(&self, error: &h2::Error) -> StreamError {
-        match error.reason().filter(|_| error.is_reset()) {
-            Some(code) => StreamError::Reset(code.into()),
-            None => self.guard.report_loss(),
-        }
-    }
 }
 
 impl Upload {
     /// Errors of the stream only end the upload. The receiving half reports them, unless the response is complete.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
+    fn poll_end(&mut self, stream: &StreamHandle, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         loop {
-            if self.unchecked_bytes >= UNCHECKED_BYTES_MAX {
-                // There is room for one more byte when the window covers all queued bytes.
-                self.stream.reserve_capacity(1);
-                while self.stream.capacity() == 0 {
-                    let Some(Ok(_)) = ready!(self.stream.poll_capacity(cx)) else {
-                        return Poll::Ready(Ok(()));
-                    };
+            if !self.piece.is_empty() || self.is_last {
+                if !stream.with(|session, id| session.put_data(id, &mut self.piece, self.is_last)) {
+                    let has_failed = stream.with(|session, id| session.watch(id, cx).error.is_some());
+                    return if has_failed { Poll::Ready(Ok(())) } else { Poll::Pending };
                 }
-                self.unchecked_bytes = 0;
-            }
-            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx))
-                .transpose()
-                .map_err(|_| StreamError::RequestBody)?;
-            let mut trailers = match frame.map(Frame::into_data) {
-                Some(Ok(data)) => {
-                    self.unchecked_bytes += data.len() + FRAME_OVERHEAD_BYTES;
-                    let is_last = self.body.is_end_stream();
-                    if self.stream.send_data(data, is_last).is_err() || is_last {
-                        return Poll::Ready(Ok(()));
-                    }
-                    continue;
+                if self.is_last {
+                    return Poll::Ready(Ok(()));
                 }
-                Some(Err(frame)) => frame.into_trailers().unwrap_or_default(),
-                None => http::HeaderMap::new(),
-            };
-            remove_fields(&mut trailers, |name| {
-                !self.announced.iter().any(|it| it == name && is_allowed_trailer(it))
-            });
-            if trailers.is_empty() || self.stream.send_trailers(trailers).is_err() {
-                let _ = self.stream.send_data(Bytes::new(), true);
+                // An empty slice would keep its buffer alive.
+                self.piece = Bytes::new();
             }
-            return Poll::Ready(Ok(()));
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose();
+            match frame.map_err(|_| StreamError::RequestBody)?.map(Frame::into_data) {
+                Some(Ok(data)) => (self.piece, self.is_last) = (data, self.body.is_end_stream()),
+                Some(Err(trailers)) if self.put_trailers(stream, &trailers) => return Poll::Ready(Ok(())),
+                Some(Err(_)) | None => self.is_last = true,
+            }
         }
+    }
+
+    /// Returns whether there was a field to send.
+    #[cold]
+    fn put_trailers(&self, stream: &StreamHandle, trailers: &Frame<Bytes>) -> bool {
+        let mut block = OutputBuffer::take();
+        for (name, value) in trailers.trailers_ref().into_iter().flatten() {
+            if self.announced.contains(name) && is_allowed_trailer(name) {
+                hpack::put_field(&mut block, name.as_ref(), value.as_bytes());
+            }
+        }
+        if !block.is_empty() {
+            stream.with(|session, id| session.put_trailers(id, &block));
+        }
+        !block.is_empty()
     }
 }
 
 /// The body of a response. Dropping it before its end resets the stream with `CANCEL`.
 #[derive(Debug)]
 pub(in crate::upstream) struct Http2Body {
-    stream: RequestStream,
-    frames: RecvStream,
+    call: Http2Call,
     /// Number of bytes that are left, if the head has said so.
     pub(in crate::upstream) length: Option<u64>,
 }
@@ -216,36 +193,31 @@ impl Http2Body {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<FrameAndEnd, StreamError>> {
-        self.stream.send(cx)?;
-        while let Some(data) = ready!(self.frames.poll_data(cx)) {
-            let data = data.map_err(|error| self.stream.classify(&error))?;
-            if !data.is_empty() {
-                let _ = self.frames.flow_control().release_capacity(data.len());
-                self.length = self.length.map(|left| left.saturating_sub(data.len() as u64));
-                return Poll::Ready(Ok((
-                    Some(Frame::data(data)),
-                    self.length == Some(0) && self.frames.is_end_stream(),
-                )));
-            }
+        let call = &mut self.call;
+        call.send(cx)?;
+        let piece = ready!(call.stream.with(|session, id| {
+            let must_wait = !call.is_grpc && call.waits_for_upload(session.watch(id, cx));
+            if must_wait { Poll::Pending } else { session.poll_body(id, cx) }
+        }));
+        let (mut frame, is_last) = piece.map_err(|error| call.stream.report(error))?;
+        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+            self.length = self.length.map(|left| left.saturating_sub(data.len() as u64));
+        } else if let Some(trailers) = frame.as_mut().and_then(Frame::trailers_mut) {
+            remove_fields(trailers, |name| is_ringway_field(name.as_bytes()));
         }
-        let mut trailers =
-            ready!(self.frames.poll_trailers(cx)).map_err(|error| self.stream.classify(&error))?;
-        trailers
-            .iter_mut()
-            .for_each(|trailers| remove_fields(trailers, |name| is_ringway_field(name.as_bytes())));
-        Poll::Ready(Ok((trailers.map(Frame::trailers), true)))
+        Poll::Ready(Ok((frame, is_last)))
     }
 
     /// The next [`Self::poll_piece`] meets an error again, and reports it.
     pub(in crate::upstream) fn send_request(&mut self, cx: &mut Context<'_>) {
-        let _ = self.stream.send(cx);
+        let _ = self.call.send(cx);
     }
 
     pub(in crate::upstream) fn is_request_sent(&self) -> bool {
-        self.stream.upload.is_none()
+        self.call.is_request_sent()
     }
 
     pub(in crate::upstream) fn counters(&self) -> &NodeConnectionCounters {
-        self.stream.guard.counters()
+        self.call.stream.counters()
     }
 }

@@ -1,61 +1,74 @@
-//! Translates a request's head to HTTP/2 (RFC 9113 §8.2 and §8.3.1).
+//! Encodes a request's head for HTTP/2 (RFC 9113 §8.2 and §8.3.1).
 
-use http::uri::{Authority, Parts, Scheme};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
-use memchr::memchr;
+use http::{HeaderName, HeaderValue, Method, header};
+use memchr::{memchr, memchr_iter};
 
-use crate::http1::buffers;
+use crate::http1::chunked::announced_trailers;
 use crate::http1::output_buffer::OutputBuffer;
+use crate::http2::hpack;
+use crate::upstream::codec::count_control_characters;
 use crate::upstream::{AddedFields, UpstreamRequest};
 
+/// The body is sent without waiting, so the edge meets `Expect` itself.
+const OMITTED_FIELDS: [&str; 6] =
+    ["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "expect"];
+
+/// An encoded head.
+#[derive(Debug)]
+pub struct Http2Head {
+    pub(super) block: OutputBuffer,
+    pub(super) is_head_request: bool,
+    pub(super) is_grpc: bool,
+    /// The fields that are allowed in the trailers.
+    pub(super) announced: Vec<HeaderName>,
+}
+
 impl<F: AddedFields> UpstreamRequest<'_, F> {
-    /// The head for a backend of HTTP/2. `None` if a field is invalid.
+    /// The head for a backend of HTTP/2. `changed` names a field that gets another value, or is left out. Returns `None` if
+    /// a field is invalid.
     #[must_use]
-    pub fn http2_head(&self, is_encrypted: bool) -> Option<Request<()>> {
-        let mut text = OutputBuffer::take();
+    pub fn http2_head(
+        &self,
+        is_encrypted: bool,
+        changed: Option<(HeaderName, Option<HeaderValue>)>,
+    ) -> Option<Http2Head> {
+        let (parts, mut text) = (self.parts, OutputBuffer::take());
         self.lines.inspect(|lines| text.put(lines.text()));
         let line_count = self.lines.map_or(0, |lines| lines.count()) + self.added_fields.put(&mut text);
-        let mut headers = HeaderMap::try_with_capacity(self.parts.headers.len() + line_count).ok()?;
-        let mut host = None;
-        let mut add = |name: HeaderName, mut value: HeaderValue| {
-            match name.as_str() {
-                "host" => host = Some(value),
-                // The body is sent without waiting, so the edge meets the expectation itself.
-                "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade"
-                | "expect" => {}
-                other => {
-                    // Clients share the compression table, so its effects must not reveal their secrets (RFC 7541 §7.1).
-                    value.set_sensitive(matches!(other, "authorization" | "cookie" | "x-request-id"));
-                    headers.try_append(name, value).ok()?;
-                }
-            }
-            Some(())
-        };
-        self.parts.headers.iter().try_for_each(|(name, value)| add(name.clone(), value.clone()))?;
-        let text = buffers::copy(&text);
-        let mut rest = &text[..];
-        for _ in 0..line_count {
-            let line;
-            (line, rest) = rest.split_at(memchr(b'\n', rest)? + 1);
-            let (name, value) = line.split_at(memchr(b':', line)?);
-            let value = HeaderValue::from_maybe_shared(text.slice_ref(value[1..].trim_ascii()));
-            add(HeaderName::from_bytes(name).ok()?, value.ok()?)?;
-        }
-        if !rest.is_empty() {
-            // A value has held a line end.
+        // The only control characters are the CR and the LF that end each line.
+        if count_control_characters(&text) != 2 * line_count {
             return None;
         }
-        let mut target = Parts::default();
-        target.path_and_query = self.parts.uri.path_and_query().cloned();
-        target.authority = host.as_ref().and_then(|host| Authority::try_from(host.as_bytes()).ok());
-        match target.authority {
-            Some(_) => target.scheme = Some(if is_encrypted { Scheme::HTTPS } else { Scheme::HTTP }),
-            None => headers.extend(host.map(|host| (header::HOST, host))),
+        let (mut block, mut fields) = (OutputBuffer::take(), OutputBuffer::take());
+        hpack::put_request_line(&mut block, &parts.method, is_encrypted, &parts.uri);
+        let mut add = |name: &[u8], value: &[u8]| {
+            let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+            let is_omitted = OMITTED_FIELDS.into_iter().any(is)
+                || (is("te") && value != b"trailers")
+                || changed.as_ref().is_some_and(|(name, _)| is(name.as_str()));
+            if is("host") && !value.is_empty() {
+                hpack::put_authority(&mut block, value);
+            } else if !is_omitted {
+                hpack::put_field(&mut fields, name, value);
+            }
+        };
+        parts.headers.iter().for_each(|(name, value)| add(name.as_ref(), value.as_bytes().trim_ascii()));
+        let mut start = 0;
+        for end in memchr_iter(b'\n', &text) {
+            let line = &text[std::mem::replace(&mut start, end + 1)..end];
+            let (name, value) = line.split_at(memchr(b':', line)?);
+            add(name, value[1..].trim_ascii());
         }
-        let mut request = Request::new(());
-        *request.method_mut() = self.parts.method.clone();
-        *request.uri_mut() = Uri::from_parts(target).ok()?;
-        *request.headers_mut() = headers;
-        Some(request)
+        block.put(&fields);
+        if let Some((name, Some(value))) = changed {
+            hpack::put_field(&mut block, name.as_ref(), value.as_bytes());
+        }
+        let media_type = parts.headers.get(header::CONTENT_TYPE);
+        Some(Http2Head {
+            block,
+            is_head_request: parts.method == Method::HEAD,
+            is_grpc: media_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")),
+            announced: announced_trailers(&parts.headers),
+        })
     }
 }

@@ -5,9 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{Either, select};
-use h2::client::SendRequest;
 use ringway_reason::Reason;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -29,10 +27,7 @@ pub enum ConnectError {
 
 /// Room for one stream. Use it without waiting, because its connection may end.
 #[derive(Debug)]
-pub struct StreamLease {
-    pub(super) sender: SendRequest<Bytes>,
-    pub(super) connection: Rc<Connection>,
-}
+pub struct StreamLease(pub(super) Rc<Connection>);
 
 #[derive(Default)]
 struct SharedConnections {
@@ -43,7 +38,7 @@ struct SharedConnections {
     opening_ended: Notify,
     /// The result of the last opening, if it has failed, and its time.
     failure: Cell<Option<(ConnectError, Instant)>>,
-    /// Notified when a stream of a full connection ends.
+    /// Notified when a connection has room again.
     room_freed: Rc<Notify>,
 }
 
@@ -74,7 +69,7 @@ impl SharedConnections {
     fn lease(&self) -> Option<StreamLease> {
         let mut open = self.open.borrow_mut();
         open.retain(|connection| !connection.is_retired());
-        open.iter().find_map(|it| Some(StreamLease { sender: it.sender()?, connection: Rc::clone(it) }))
+        open.iter().find(|connection| connection.has_room()).cloned().map(StreamLease)
     }
 
     #[cold]
@@ -124,8 +119,6 @@ impl SharedConnections {
         };
         let connection =
             connection::open(lease.map_err(ConnectError::Other)?, node, Rc::clone(&self.room_freed)).await?;
-        // A backend that stops may greet with GOAWAY.
-        connection.sender().ok_or(ConnectError::Other(Reason::UpstreamRefused))?;
         self.open.borrow_mut().push(connection);
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::body::client::RequestEnded;
 use crate::edge::http2::streams::{Http2Stream, StreamId};
 use crate::http1::output_buffer::OutputBuffer;
-use crate::http2::frame::{FrameHeader, Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind};
+use crate::http2::frame::{Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind};
 use crate::http2::hpack;
 
 /// Maximum number of streams that this side resets because of a client's errors. One more ends the connection
@@ -42,15 +42,15 @@ pub(in crate::edge::http2) enum DataOutcome {
 impl Http2Session {
     /// Sends a PING to check whether the client is alive.
     pub(in crate::edge::http2) fn put_ping(&mut self) {
-        self.put_frame(kind::PING, 0, 0, &KEEP_ALIVE_PING);
+        self.out.put_frame(kind::PING, 0, 0, &KEEP_ALIVE_PING);
     }
 
     /// Begins a graceful shutdown. Requests that the client sends before it sees the GOAWAY are still answered (§6.8).
     pub(in crate::edge::http2) fn begin_shutdown(&mut self) {
         if self.shutdown == ShutdownStage::No {
             self.shutdown = ShutdownStage::Told;
-            self.put_goaway(StreamId::MAX >> 1, Http2ErrorCode::NoError, "");
-            self.put_frame(kind::PING, 0, 0, &GOAWAY_PING);
+            self.out.put_goaway(StreamId::MAX >> 1, Http2ErrorCode::NoError, "");
+            self.out.put_frame(kind::PING, 0, 0, &GOAWAY_PING);
             // Tunnels end only when their tasks notice the shutdown.
             self.streams.wake_all();
         }
@@ -62,7 +62,7 @@ impl Http2Session {
         let is_due = self.shutdown == ShutdownStage::Told;
         if is_due {
             self.shutdown = ShutdownStage::Last(self.last_stream);
-            self.put_goaway(self.last_stream, Http2ErrorCode::NoError, "");
+            self.out.put_goaway(self.last_stream, Http2ErrorCode::NoError, "");
         }
         is_due
     }
@@ -82,7 +82,7 @@ impl Http2Session {
         self.streams.clear();
         // The last stream id of a later GOAWAY must not be higher (§6.8).
         let last = if let ShutdownStage::Last(last) = self.shutdown { last } else { self.last_stream };
-        self.put_goaway(last, fault.code, fault.detail);
+        self.out.put_goaway(last, fault.code, fault.detail);
     }
 
     /// Whether more input may be read. A client that does not read its responses gets no further requests processed.
@@ -117,27 +117,7 @@ impl Http2Session {
     }
 
     pub(super) fn put_block(&mut self, id: StreamId, block: &[u8], ends_stream: bool) {
-        let mut table_update = OutputBuffer::none();
-        if std::mem::take(&mut self.is_first_field_block) {
-            hpack::put_no_table(&mut table_update);
-        }
-        let mut flags = if ends_stream { flag::END_STREAM } else { 0 };
-        let (mut kind, mut rest) = (kind::HEADERS, block);
-        loop {
-            let (piece, after) = rest.split_at(rest.len().min(PAYLOAD_BYTES_MAX - table_update.len()));
-            if after.is_empty() {
-                flags |= flag::END_HEADERS;
-            }
-            let head = FrameHeader { length: table_update.len() + piece.len(), kind, flags, stream: id };
-            self.out.put(&head.bytes());
-            self.out.put(&table_update);
-            self.out.put(piece);
-            if after.is_empty() {
-                return;
-            }
-            table_update = OutputBuffer::none();
-            (kind, flags, rest) = (kind::CONTINUATION, 0, after);
-        }
+        self.out.put_block(id, block, ends_stream, std::mem::take(&mut self.is_first_field_block));
     }
 
     /// Sends one DATA frame off the front of `data`. `is_last`: `data` is the end of the body.
@@ -158,7 +138,7 @@ impl Http2Session {
         stream.send_window -= length as i64;
         self.send_window -= length as i64;
         let flags = if stream.is_response_sent { flag::END_STREAM } else { 0 };
-        self.put_frame(kind::DATA, flags, id, &data[..length]);
+        self.out.put_frame(kind::DATA, flags, id, &data[..length]);
         data.advance(length);
         if is_whole { DataOutcome::Whole } else { DataOutcome::Part }
     }
@@ -209,7 +189,7 @@ impl Http2Session {
     pub(in crate::edge::http2) fn put_reset(&mut self, id: StreamId, code: Http2ErrorCode) {
         self.end(id);
         self.streams.note_reset(id);
-        self.put_frame(kind::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+        self.out.put_frame(kind::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
     }
 
     /// Ends a stream. The unread part of its body is given back to the connection's window.
@@ -219,18 +199,6 @@ impl Http2Session {
             self.release_buffered(upload.buffered_bytes);
         }
         Some(stream)
-    }
-
-    fn put_goaway(&mut self, last_stream: StreamId, code: Http2ErrorCode, detail: &str) {
-        let payload =
-            [&last_stream.to_be_bytes(), &(code as u32).to_be_bytes()[..], detail.as_bytes()].concat();
-        self.put_frame(kind::GOAWAY, 0, 0, &payload);
-    }
-
-    pub(super) fn put_frame(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
-        self.out.ensure();
-        self.out.put(&FrameHeader { length: payload.len(), kind, flags, stream }.bytes());
-        self.out.put(payload);
     }
 }
 

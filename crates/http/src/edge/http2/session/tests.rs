@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::body::client::RequestEnded;
 use crate::edge::http1::request::TOO_LARGE;
+use crate::http2::frame::{HEAD_BYTES, PAYLOAD_BYTES_MAX};
 
 const LIMITS: Http2Limits = Http2Limits {
     streams_max: 3,

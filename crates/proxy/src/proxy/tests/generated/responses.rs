@@ -64,6 +64,33 @@ fn start_node() -> (SocketAddr, NextResponse) {
     (addr, next)
 }
 
+/// [`start_node`] for HTTP/2. It translates a valid response, and resets its stream where the other node closes its connection.
+fn start_http2_node(runtime: &Runtime) -> (SocketAddr, NextResponse) {
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let (addr, next) = (listener.local_addr().unwrap(), NextResponse::default());
+    let serve = |stream: tokio::net::TcpStream, next: NextResponse| async move {
+        stream.set_nodelay(true).unwrap();
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let (text, is_cut) = next.lock().unwrap().clone();
+            let Message { first, fields, body, .. } = read_all(&text).pop().unwrap().0;
+            let fields = fields.into_iter().filter(|(name, _)| name != "transfer-encoding");
+            let head = fields.fold(http::Response::builder(), |head, (name, value)| head.header(name, value));
+            let mut out = respond.send_response(head.status(&first[..]).body(()).unwrap(), false).unwrap();
+            out.send_data(body[..body.len() >> u8::from(is_cut)].to_vec().into(), !is_cut).unwrap();
+            // The reset follows the data.
+            tokio::spawn(async move { drop((respond, out)) });
+        }
+    };
+    let shared = Arc::clone(&next);
+    runtime.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, Arc::clone(&shared)));
+        }
+    });
+    (addr, next)
+}
+
 /// A valid response.
 fn response(random: &mut Random) -> Vec<u8> {
     let status = random.pick(&["200 OK", "200 ", "404 Not Found", "204 No Content", "503 Busy", "299 Other"]);
@@ -183,16 +210,31 @@ fn send_responses(mut get: impl FnMut(&Proxy) -> Received) {
     }
 }
 
-#[test]
-fn http1_client_gets_only_well_formed_responses_of_the_node() {
-    send_responses(get_over_http1);
+/// A quarter of the responses break off. No client may take a part of a body for the whole.
+fn send_http2_responses(mut get: impl FnMut(&Proxy) -> Received) {
+    let runtime = Runtime::new().unwrap();
+    let (node, next) = start_http2_node(&runtime);
+    let (proxy, _version, _) = proxy_on(node, |options| {
+        (options.budget.percent, options.budget.per_second) = (0, 0);
+        options.headers.plain_backends = true;
+        options.upstream.protocol = crate::options::UpstreamProtocol::Http2;
+        options.upstream.connect_timeout = Duration::from_secs(60);
+    });
+    let mut random = Random(SEED);
+    for _ in 0..message_count() / 4 {
+        let (text, is_cut) = (response(&mut random), random.is_one_in(4));
+        *next.lock().unwrap() = (text.clone(), is_cut);
+        let received = get(&proxy);
+        let looks_whole = matches!(&received, Some((it, true)) if it.values("proxy-status").next().is_none());
+        check(received, &text, !is_cut || looks_whole);
+    }
 }
 
-#[test]
-fn http2_client_gets_only_well_formed_responses_of_the_node() {
+/// [`get_over_http2`] on one connection.
+fn http2_client() -> impl FnMut(&Proxy) -> Received {
     let runtime = Runtime::new().unwrap();
     let mut client = None;
-    send_responses(|proxy| {
+    move |proxy| {
         let client = client.get_or_insert_with(|| {
             runtime.block_on(async {
                 let stream = tokio::net::TcpStream::connect(proxy.addr()).await.unwrap();
@@ -202,5 +244,17 @@ fn http2_client_gets_only_well_formed_responses_of_the_node() {
             })
         });
         runtime.block_on(get_over_http2(client))
-    });
+    }
+}
+
+#[test]
+fn http1_client_gets_only_well_formed_responses_of_the_node() {
+    send_responses(get_over_http1);
+    send_http2_responses(get_over_http1);
+}
+
+#[test]
+fn http2_client_gets_only_well_formed_responses_of_the_node() {
+    send_responses(http2_client());
+    send_http2_responses(http2_client());
 }

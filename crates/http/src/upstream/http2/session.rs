@@ -1,0 +1,451 @@
+//! The client's side of the HTTP/2 protocol (RFC 9113) on one connection, without a socket or a clock.
+//!
+//! *Invariant.* A stream fails as [`StreamError::Unprocessed`] only if the backend has said so, or if the socket was offered
+//! none of its bytes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use http_body::Frame;
+use ringway_net::edge::tasks::register_waker;
+
+use super::call::StreamError;
+use super::response::{Fields, IncomingResponse};
+use crate::http1::buffers;
+use crate::http1::head::HEAD_BYTES_MAX;
+use crate::http1::output_buffer::OutputBuffer;
+use crate::http2::frame::Http2ErrorCode::{self, FlowControl, Protocol};
+use crate::http2::frame::{
+    FrameHeader, PAYLOAD_BYTES_MAX, PREFACE, WINDOW_BYTES, WINDOW_BYTES_MAX, flag, kind, setting,
+};
+use crate::http2::hpack::HpackDecoder;
+use crate::http2::input::{
+    ConnectionFault, FieldBlock, FrameReader, PeerSettings, fault, first_number, unpadded,
+};
+use crate::http2::window::ReceiveWindow;
+use crate::upstream::call::FrameAndEnd;
+
+/// Maximum number of streams on one connection. The backend may allow fewer.
+const STREAMS_MAX: usize = 1_000;
+const STREAM_ID_MAX: u32 = u32::MAX >> 1;
+/// Maximum number of bytes of a response that its client has not read.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The connection's window gets its bytes back on arrival, so unread streams stall no other.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// Oversized fields fail only their stream up to this size.
+const BLOCK_BYTES_MAX: usize = 16 * HEAD_BYTES_MAX;
+/// Sizes of unsent output: from the first one DATA waits, from the second one no stream opens, and from the third one a frame
+/// that needs a reply ends the connection.
+const OUT_BYTES_FOR_DATA: usize = 64 << 10;
+const OUT_BYTES_FOR_STREAMS: usize = 1 << 20;
+const OUT_BYTES_MAX: usize = 4 << 20;
+
+/// The protocol state of one connection.
+#[derive(Debug)]
+pub(super) struct ClientSession {
+    out: OutputBuffer,
+    reader: FrameReader,
+    decoder: HpackDecoder,
+    scratch: Vec<u8>,
+    /// A stream stays until its owner [closes](Self::close) it.
+    streams: BTreeMap<u32, Box<Stream>>,
+    streams_max: usize,
+    next_id: u32,
+    /// The socket has not seen the streams from this one on.
+    first_unsent_id: u32,
+    /// The streams whose DATA waits for the connection, in the order of their turns.
+    waiting: VecDeque<u32>,
+    /// `send_window` is that of the connection, `initial_send_window` that of a new stream.
+    send_window: i64,
+    initial_send_window: i64,
+    receive_window: ReceiveWindow,
+    /// The connection takes no new streams.
+    pub(super) is_retired: bool,
+    /// Number of pings since the last frame of a response.
+    pub(super) pings: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Stream {
+    pub(super) response: IncomingResponse,
+    /// The stream has ended by a reset, or with its connection. A complete response stays valid.
+    pub(super) error: Option<StreamError>,
+    send_window: i64,
+    receive_window: ReceiveWindow,
+    is_request_complete: bool,
+    /// The stream is in [`ClientSession::waiting`].
+    is_waiting: bool,
+    /// The stream has sent DATA since its last wait.
+    has_had_turn: bool,
+    task: Option<Waker>,
+}
+
+impl Stream {
+    fn wake(&self) {
+        self.task.iter().for_each(Waker::wake_by_ref);
+    }
+
+    fn is_open(&self) -> bool {
+        self.error.is_none() && !(self.is_request_complete && self.response.is_complete)
+    }
+
+    fn fail(&mut self, error: StreamError) {
+        self.error.get_or_insert(error);
+        self.wake();
+    }
+
+    fn reset(&mut self, id: u32, code: Http2ErrorCode, out: &mut OutputBuffer) {
+        if self.is_open() {
+            out.put_frame(kind::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+            self.error = Some(StreamError::Reset(code as u32));
+        }
+    }
+
+    /// Gives bytes back to the stream's window.
+    fn release(&mut self, id: u32, bytes: usize, out: &mut OutputBuffer) {
+        if let Some(increment) = self.receive_window.release(bytes).filter(|_| self.is_open()) {
+            out.put_frame(kind::WINDOW_UPDATE, 0, id, &increment.to_be_bytes());
+        }
+    }
+}
+
+/// For the owners of streams.
+impl ClientSession {
+    /// Whether another stream may be opened.
+    pub(super) fn has_room(&self) -> bool {
+        !self.is_retired
+            && self.reader.has_settings()
+            && self.streams.len() < self.streams_max
+            && self.out.len() < OUT_BYTES_FOR_STREAMS
+    }
+
+    /// Sends the head of a request, and returns its stream. The session must [have room](Self::has_room).
+    pub(super) fn open(&mut self, block: &[u8], ends_stream: bool, is_head_request: bool) -> u32 {
+        let id = self.next_id;
+        self.next_id += 2;
+        self.is_retired |= self.next_id > STREAM_ID_MAX;
+        self.out.put_block(id, block, ends_stream, id == 1);
+        let stream = Stream {
+            response: IncomingResponse::new(is_head_request),
+            error: None,
+            send_window: self.initial_send_window,
+            receive_window: ReceiveWindow::new(STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES),
+            is_request_complete: ends_stream,
+            is_waiting: false,
+            has_had_turn: false,
+            task: None,
+        };
+        self.streams.insert(id, Box::new(stream));
+        id
+    }
+
+    /// A stream that is not closed. The task is woken when the stream changes, or may send again.
+    pub(super) fn watch(&mut self, id: u32, cx: &Context<'_>) -> &mut Stream {
+        let stream = owned(&mut self.streams, id);
+        register_waker(&mut stream.task, cx);
+        stream
+    }
+
+    /// Sends DATA off the front of `data`. Returns whether all of it was sent. A failed stream takes nothing.
+    pub(super) fn put_data(&mut self, id: u32, data: &mut Bytes, is_last: bool) -> bool {
+        let stream = owned(&mut self.streams, id);
+        while stream.error.is_none() {
+            let window = stream.send_window.min(self.send_window).clamp(0, PAYLOAD_BYTES_MAX as i64);
+            let length = data.len().min(window as usize);
+            if !data.is_empty() && (length == 0 || self.out.len() >= OUT_BYTES_FOR_DATA) {
+                if stream.send_window > 0 && !std::mem::replace(&mut stream.is_waiting, true) {
+                    self.waiting.push_back(id);
+                }
+                break;
+            }
+            (stream.is_request_complete, stream.has_had_turn) = (is_last && length == data.len(), true);
+            stream.send_window -= length as i64;
+            self.send_window -= length as i64;
+            let flags = if stream.is_request_complete { flag::END_STREAM } else { 0 };
+            self.out.put_frame(kind::DATA, flags, id, &data[..length]);
+            data.advance(length);
+            if data.is_empty() {
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(super) fn put_trailers(&mut self, id: u32, block: &[u8]) {
+        let stream = owned(&mut self.streams, id);
+        if stream.error.is_none() {
+            stream.is_request_complete = true;
+            self.out.put_block(id, block, true, false);
+        }
+    }
+
+    /// The next frame of a response's body.
+    pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Result<FrameAndEnd, StreamError>> {
+        let stream = owned(&mut self.streams, id);
+        let response = &mut stream.response;
+        let data = response.take_data();
+        if !data.is_empty() {
+            let is_last = response.is_complete && response.trailers.is_none() && response.length() == Some(0);
+            stream.release(id, data.len(), &mut self.out);
+            return Poll::Ready(Ok((Some(Frame::data(data)), is_last)));
+        }
+        if response.is_complete {
+            return Poll::Ready(Ok((response.trailers.take().map(Frame::trailers), true)));
+        }
+        register_waker(&mut stream.task, cx);
+        stream.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+    }
+
+    /// Forgets a stream, and cancels it if it is still open.
+    pub(super) fn close(&mut self, id: u32) {
+        let Some(mut stream) = self.streams.remove(&id) else { return };
+        stream.reset(id, Http2ErrorCode::Cancel, &mut self.out);
+        if stream.is_waiting {
+            self.waiting.retain(|other| *other != id);
+        }
+    }
+}
+
+fn owned(streams: &mut BTreeMap<u32, Box<Stream>>, id: u32) -> &mut Stream {
+    streams.get_mut(&id).expect("only its owner closes a stream")
+}
+
+/// For the connection's task.
+impl ClientSession {
+    /// The state before the backend's first byte. The client's preface is already in the output.
+    pub(super) fn new() -> Self {
+        let mut out = OutputBuffer::take();
+        out.put(PREFACE);
+        let settings = [
+            (setting::ENABLE_PUSH, 0),
+            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
+            (setting::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
+        ];
+        out.put_settings(&settings, CONNECTION_WINDOW_BYTES);
+        Self {
+            out,
+            reader: FrameReader::new(BLOCK_BYTES_MAX),
+            decoder: HpackDecoder::new(BLOCK_BYTES_MAX),
+            scratch: Vec::new(),
+            streams: BTreeMap::new(),
+            streams_max: STREAMS_MAX,
+            next_id: 1,
+            first_unsent_id: 1,
+            waiting: VecDeque::new(),
+            send_window: WINDOW_BYTES.into(),
+            initial_send_window: WINDOW_BYTES.into(),
+            receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
+            is_retired: false,
+            pings: 0,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    /// Whether the connection has no stream, and gets none.
+    pub(super) fn is_over(&self) -> bool {
+        self.is_retired && self.is_idle()
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.out.is_empty()
+    }
+
+    /// The bytes for the socket. From now on, their streams may have reached the backend.
+    pub(super) fn offer_output(&mut self) -> &[u8] {
+        self.first_unsent_id = self.next_id;
+        &self.out
+    }
+
+    /// Removes the bytes that the socket has taken.
+    pub(super) fn advance_output(&mut self, bytes: usize) {
+        self.out.advance(bytes);
+        self.out.release_if_empty();
+        self.wake_waiting();
+    }
+
+    pub(super) fn put_ping(&mut self) {
+        self.pings += 1;
+        self.out.put_frame(kind::PING, 0, 0, b"there???");
+    }
+
+    /// Fails all streams, because the connection has ended. Nothing more may be written.
+    pub(super) fn lose(&mut self, has_timed_out: bool) {
+        (self.is_retired, self.out) = (true, OutputBuffer::none());
+        for (id, stream) in &mut self.streams {
+            let lost = StreamError::ConnectionLost { is_first: false, has_timed_out };
+            stream.fail(if *id < self.first_unsent_id { lost } else { StreamError::Unprocessed });
+        }
+    }
+
+    /// Tells the backend why this side ends the connection, unless requests would have to be written first.
+    pub(super) fn put_goaway(&mut self, code: Http2ErrorCode, detail: &str) {
+        if self.has_output() && !self.is_idle() {
+            return self.lose(false);
+        }
+        self.out.put_goaway(0, code, detail);
+    }
+
+    /// Takes all whole frames off the front of `input`.
+    pub(super) fn receive(&mut self, input: &mut BytesMut) -> Result<(), ConnectionFault> {
+        while let Some(head) = self.reader.begin_frame(input)? {
+            let needs_stream =
+                matches!(head.kind, kind::DATA | kind::HEADERS | kind::RST_STREAM | kind::WINDOW_UPDATE);
+            if needs_stream
+                && head.stream != 0
+                && (head.stream >= self.first_unsent_id || head.stream.is_multiple_of(2))
+            {
+                return Err(fault(Protocol, "a frame on a stream that was not opened"));
+            }
+            if head.kind == kind::DATA {
+                self.data(head, input)?;
+            } else {
+                self.frame(head, &input[..head.length])?;
+                input.advance(head.length);
+            }
+        }
+        self.wake_waiting();
+        Ok(())
+    }
+
+    fn frame(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionFault> {
+        match head.kind {
+            kind::HEADERS | kind::CONTINUATION => {
+                if let Some(block) = self.reader.add_fragment(head, payload)? {
+                    self.fields(&block)?;
+                }
+            }
+            kind::SETTINGS | kind::PING if head.has(flag::ACK) => {}
+            kind::SETTINGS | kind::PING if self.out.len() >= OUT_BYTES_MAX => {
+                return Err(fault(Http2ErrorCode::EnhanceYourCalm, "the backend does not read its replies"));
+            }
+            kind::SETTINGS => self.settings(&PeerSettings::read(payload)?)?,
+            kind::PING => self.out.put_frame(kind::PING, flag::ACK, 0, payload),
+            kind::WINDOW_UPDATE => self.window_update(head.stream, first_number(payload).into())?,
+            kind::RST_STREAM => {
+                let (code, Some(stream)) = (first_number(payload), self.streams.get_mut(&head.stream)) else {
+                    return Ok(());
+                };
+                let is_refused = code == Http2ErrorCode::RefusedStream as u32 && !stream.response.has_begun();
+                stream.fail(if is_refused { StreamError::Unprocessed } else { StreamError::Reset(code) });
+            }
+            kind::GOAWAY => {
+                self.is_retired = true;
+                let excluded = self.streams.range_mut(first_number(payload) + 1..).map(|(_, stream)| stream);
+                excluded
+                    .filter(|it| !it.response.has_begun())
+                    .for_each(|it| it.fail(StreamError::Unprocessed));
+            }
+            // Priorities and unknown types are ignored (§5.3.2, §5.5).
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn fields(&mut self, block: &FieldBlock<'_>) -> Result<(), ConnectionFault> {
+        // The late fields of a cancelled stream change the decoder's table, too.
+        let fields = Fields::decode(&mut self.decoder, &block.bytes, &mut self.scratch)?;
+        self.scratch.clear();
+        self.scratch.shrink_to(PAYLOAD_BYTES_MAX);
+        self.deliver(block.stream, |stream, _| stream.response.add_fields(fields, block.ends_stream));
+        Ok(())
+    }
+
+    fn data(&mut self, head: FrameHeader, input: &mut BytesMut) -> Result<(), ConnectionFault> {
+        let range = unpadded(head, &input[..head.length])?;
+        // At least half of this window is always open.
+        self.receive_window.consume(head.length);
+        if let Some(increment) = self.receive_window.release(head.length) {
+            self.out.put_frame(kind::WINDOW_UPDATE, 0, 0, &increment.to_be_bytes());
+        }
+        input.advance(range.start);
+        let data = buffers::take_front(input, range.len());
+        input.advance(head.length - range.end);
+        self.deliver(head.stream, |stream, out| {
+            if !stream.receive_window.consume(head.length) {
+                return Err(FlowControl);
+            }
+            stream.release(head.stream, head.length - range.len(), out);
+            stream.response.add_data(data, head.has(flag::END_STREAM))
+        });
+        Ok(())
+    }
+
+    /// Adds a frame to its response, unless that has ended. An error of `add` resets the stream.
+    fn deliver(
+        &mut self,
+        id: u32,
+        add: impl FnOnce(&mut Stream, &mut OutputBuffer) -> Result<(), Http2ErrorCode>,
+    ) {
+        self.pings = 0;
+        if let Some(stream) =
+            self.streams.get_mut(&id).filter(|it| it.error.is_none() && !it.response.is_complete)
+        {
+            if let Err(code) = add(stream, &mut self.out) {
+                stream.reset(id, code, &mut self.out);
+            }
+            stream.wake();
+        }
+    }
+
+    fn settings(&mut self, settings: &PeerSettings) -> Result<(), ConnectionFault> {
+        self.streams_max = settings.streams_max.unwrap_or(self.streams_max).min(STREAMS_MAX);
+        if let Some(size) = settings.initial_window {
+            let change = size - std::mem::replace(&mut self.initial_send_window, size);
+            for stream in self.streams.values_mut().filter(|it| it.is_open() && !it.is_request_complete) {
+                stream.send_window += change;
+                stream.wake();
+                if stream.send_window > WINDOW_BYTES_MAX {
+                    return Err(fault(FlowControl, "a window is too large"));
+                }
+            }
+        }
+        self.out.put_frame(kind::SETTINGS, flag::ACK, 0, &[]);
+        Ok(())
+    }
+
+    fn window_update(&mut self, id: u32, increment: i64) -> Result<(), ConnectionFault> {
+        let widen = |window: &mut i64| {
+            *window += increment;
+            if increment == 0 {
+                Err(Protocol)
+            } else {
+                (*window <= WINDOW_BYTES_MAX).then_some(()).ok_or(FlowControl)
+            }
+        };
+        if id == 0 {
+            return widen(&mut self.send_window)
+                .map_err(|code| fault(code, "a WINDOW_UPDATE is 0 or exceeds the largest window"));
+        }
+        if let Some(stream) = self.streams.get_mut(&id).filter(|it| it.is_open() && !it.is_request_complete) {
+            if let Err(code) = widen(&mut stream.send_window) {
+                stream.reset(id, code, &mut self.out);
+            }
+            stream.wake();
+        }
+        Ok(())
+    }
+
+    /// Wakes the waiting streams if the connection takes DATA. Those that have just sent some come last. Otherwise one upload
+    /// would use up every turn.
+    fn wake_waiting(&mut self) {
+        while self.send_window > 0
+            && self.out.len() < OUT_BYTES_FOR_DATA
+            && let Some(id) = self.waiting.pop_front()
+        {
+            let stream = owned(&mut self.streams, id);
+            if std::mem::take(&mut stream.has_had_turn) {
+                self.waiting.push_back(id);
+            } else {
+                stream.is_waiting = false;
+                stream.wake();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
