@@ -95,6 +95,7 @@ fn read(
     let may_lack_header = layout.header.is_none() && layout.trial.hits > 0;
     let first_line = first_lines.iter().find(|line| !line.is_rule()).map(|line| line.number);
     let mut parser = Parser::new(&layout, pools);
+    let mut has_pool_doubt = false;
     let mut take = |line: &Line<'_>| {
         let may_be_header = may_lack_header && Some(line.number) == first_line;
         let Some(row) = parser.push(line).map_err(|problem| with_hint(problem, line, may_be_header))? else {
@@ -108,6 +109,10 @@ fn read(
             parser.check_end(&row.target).map_err(at_line)?;
         }
         if let Some(on_doubt) = &mut on_doubt {
+            if !has_pool_doubt && let Some(doubt) = doubts::of_pool_column(&row, &layout, pools) {
+                has_pool_doubt = true;
+                on_doubt(doubt);
+            }
             doubts::of_row(&row, line, &layout, pools).into_iter().for_each(on_doubt);
         }
         on_row(row.line, &row.key, &row.target).map_err(|problem| {

@@ -181,6 +181,10 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("id,name,pool\n5,a,north\n6,b,north\n", "serial numbers"),
         ("id,shop,pool\n4,a,north\n1,b,north\n", "not from `shop`"),
         ("id,tenant_name,pool\n1,a,north\n4,b,north\n", "not from `tenant_name`"),
+        (",name,pool\n0,System,north\n1001,Acme,south\n", "skipped as row numbers"),
+        ("1:acme,north\n3:globex,south\n", "line numbers"),
+        ("b'acme',north\n", "quotes"),
+        (&format!("tenant,cluster,old\n{}z,north,south\n", "a,north,north\n".repeat(200)), "not from `old`"),
         ("pool,tenant\nnorth,acme #big\n", "has a comment"),
         ("name,tenant,pool\nAcme,a,north\n", "not from `tenant`"),
         ("tenant,shard,new_shard\na,north,south\n", "not from `new_shard`"),
@@ -209,6 +213,26 @@ fn line_that_is_probably_misread_gives_a_doubt() {
     ] {
         let found = doubts(text);
         assert!(found.len() == 1 && found[0].contains(cause), "{text:?}: {found:?}");
+    }
+}
+
+proptest! {
+    /// The doubt must hold for shards and ranges, too.
+    #[test]
+    fn row_numbers_of_any_name_and_order_never_become_keys_silently(
+        name in "|index|idx?|rowid|row_number|No\\.?|Column1|[qxzX]{1,4}",
+        keys in "tenant|hotel|Hotel Name|bucket",
+        numbers in prop::collection::vec("[0-9]{1,3}\\.?", 2),
+        (has_index, is_pool_last) in any::<(bool, bool)>(),
+    ) {
+        let lines = [["", &name, &keys, "pool"], ["0", &numbers[0], "a", "north"], ["1", &numbers[1], "b", "south"]];
+        let text = String::from_iter(lines.map(|mut cells| {
+            cells.swap(2, if is_pool_last { 2 } else { 3 });
+            cells[usize::from(!has_index)..].join(",") + "\n"
+        }));
+        let mut is_doubted = false;
+        let _ = read_rows_with_doubts(text.as_bytes(), &pools(), |_, _, _| Ok(()), |it| is_doubted |= !it.is_about_numbers);
+        prop_assert!(is_doubted || !load(&text).is_ok_and(|rows| rows[0].0 != "a"), "{text}");
     }
 }
 

@@ -9,6 +9,8 @@ use super::lines::Line;
 use super::parser::Row;
 use crate::shown;
 
+/// First words of the names of columns with shards, or with the bounds of ranges.
+const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range", "shard", "slot", "start"];
 const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
@@ -55,7 +57,7 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
     let is_wrapped = |mark: &str| key.starts_with(mark) && key.ends_with(mark);
     let is_quoted = ["'", "\"", "`", "**"].into_iter().any(is_wrapped)
         || key.starts_with(['“', '„', '‘', '«', '\''])
-        || key.starts_with("=\"");
+        || ["=\"", "b'", "('", "['", "[\""].iter().any(|start| key.starts_with(start));
     Some(match key {
         "default" => {
             ("is an ordinary key, and no default as in nginx", "for all other keys, write `unlisted: POOL`")
@@ -178,9 +180,11 @@ fn fault_of_fields(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<String>) -> 
     }
 }
 
-/// The doubts about titles and about the choice of columns.
+/// The doubts about titles and about the column of keys.
 pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
-    let Some(header) = &layout.header else { return of_first_row(layout, sample).into_iter().collect() };
+    let Some(header) = &layout.header else {
+        return of_first_row(layout, sample).into_iter().chain(of_line_numbers(layout, sample)).collect();
+    };
     let may_be_row = |line: &&Line<'_>| {
         let cells = layout.cells(line.text.trim()).unwrap_or_default();
         let count = cells.iter().filter(|cell| !cell.is_empty()).count();
@@ -198,7 +202,7 @@ pub(super) fn of_layout(layout: &Layout, sample: Sample<'_>) -> Vec<Doubt> {
         .chain(of_short_header(header, sample))
         .chain(of_spaced_names(layout, header, sample))
         .chain(of_key_column(layout, header, sample))
-        .chain(of_pool_column(layout, header, sample))
+        .chain(of_line_numbers(layout, sample))
         .collect()
 }
 
@@ -250,14 +254,16 @@ fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Opti
 fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let name = |at: usize| shown(header.names[at].as_bytes());
     if let Some(first) = layout.first_row_number {
-        // Ids also begin with 1, and a column of shards may be named `index`.
+        // Ids also begin with 0 or 1, and a column of shards may be named `index`.
         let line = sample.lines.iter().find(|line| line.number == header.line)?;
         let is_named = line.text.trim_start_matches(|c: char| !c.is_alphanumeric()).starts_with("index");
         let cause = format!(
             "the first column is skipped as row numbers, and the keys are read from `{}`",
             name(header.key)
         );
-        return (first == 1 || is_named).then(|| Doubt::new(header.line, cause, NAME_THE_KEYS));
+        if first == 1 || is_named || !names_keys(&header.names[header.key]) {
+            return Some(Doubt::new(header.line, cause, NAME_THE_KEYS));
+        }
     }
     let is_named =
         |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
@@ -272,16 +278,18 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     };
     let other = likely.or_else(|| header.further_columns().next()).or_else(further_index)?;
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
-    let is_serial = numbers.as_ref().is_some_and(|numbers| {
-        (numbers.len() > 1 && are_consecutive(numbers))
-            || ((likely.is_some() || names_subject(&header.names[other])) && is_named(&header.key, &["id"]))
-    });
+    // Sorted or filtered row numbers look like any ids, so only the name of their column can tell.
+    let is_number =
+        |key: &String| key.trim_matches(['.', ':', '#', '(', ')', '[', ']']).parse::<f64>().is_ok();
+    let has_only_notes = header.ends_with_notes() && other + 1 == header.names.len();
+    let is_serial = numbers.as_ref().is_some_and(|numbers| numbers.len() > 1 && are_consecutive(numbers))
+        || (keys.iter().any(is_number) && !names_keys(&header.names[header.key]) && !has_only_notes);
     let column = match header.key {
         _ if keys.is_empty() || is_named(&header.key, &["key"]) => return None,
         key if is_index_name(&header.names[key]) || is_named(&key, &["index"]) => {
             "a column without a name of its own".to_owned()
         }
-        key if is_serial => format!("`{}`, which has serial numbers", name(key)),
+        key if is_serial => format!("`{}`, which may have serial numbers", name(key)),
         key if keys.iter().all(|key| sample.pools.contains(key)) => {
             format!("`{}`, which has pools", name(key))
         }
@@ -295,26 +303,48 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         _ => return None,
     };
     let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
-    let is_about_numbers = numbers.is_some() && !is_named(&header.key, &["id"]);
+    let is_about_numbers =
+        numbers.is_some() && (has_only_notes || SHARD_NAMES.contains(&&*subject(&header.names[header.key])));
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
-/// Whether a column's name is like `shop` or `tenant_name`. A mere `name` usually describes the row of an id.
-fn names_subject(column: &str) -> bool {
-    let subject = column.split(['_', ' ']).next().unwrap_or(column).to_ascii_lowercase();
+/// The first word of a column's name in lower case, without a final `id`.
+fn subject(column: &str) -> String {
+    let word = column.split(['_', '-', ' ']).next().unwrap_or(column).to_ascii_lowercase();
+    word.strip_suffix("id").unwrap_or(&word).to_owned()
+}
+
+/// Whether a column's name is like `shop`, `UserId` or `tenant_name`. A mere `name` usually describes the row of an id.
+fn names_keys(column: &str) -> bool {
+    let subject = subject(column);
     subject != "name" && (is_key_name(&subject) || SUBJECT_NAMES.contains(&&*subject))
 }
 
-fn of_pool_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
+/// `grep -n` and `awk` put the number of each line before its key.
+fn of_line_numbers(layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
+    let number =
+        |key: &String| key.split_once([':', ' ', '\t'])?.0.trim_end_matches(['.', ')']).parse::<u64>().ok();
+    let numbers: Vec<u64> = layout.trial.keys.iter().map(number).collect::<Option<_>>()?;
+    let cause = format!(
+        "`{}` and the next keys seem to begin with line numbers",
+        shown(layout.trial.keys.first()?.as_bytes())
+    );
+    let doubt = Doubt::new(sample.lines.first()?.number, cause, "write the file without line numbers");
+    (numbers.len() > 1 && numbers.is_sorted_by(|a, b| a < b)).then_some(doubt)
+}
+
+/// The doubt about the choice of the column of pools, if this row gives cause for one.
+pub(super) fn of_pool_column(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<String>) -> Option<Doubt> {
+    let header = layout.header.as_ref()?;
     let is_pool = |at: usize| header.names[at].eq_ignore_ascii_case("pool");
-    let rows = sample.lines.iter().filter(|line| line.number > header.line);
-    let rival = rows.filter_map(|line| layout.cells(&line.text)).find_map(|cells| {
+    let rivals = || header.further_columns().filter(|at| !is_pool(header.target) || is_pool(*at));
+    let rival = rivals().next().and_then(|_| layout.cells(&row.text)).and_then(|cells| {
         let has_other_pool = |at: &usize| {
             cells
                 .get(*at)
-                .is_some_and(|cell| sample.pools.contains(&**cell) && Some(cell) != cells.get(header.target))
+                .is_some_and(|cell| pools.contains(&**cell) && Some(cell) != cells.get(header.target))
         };
-        header.further_columns().filter(|at| !is_pool(header.target) || is_pool(*at)).find(has_other_pool)
+        rivals().find(has_other_pool)
     });
     let other = rival.map(|at| &header.names[at]).or(layout.passed_over.as_ref())?;
     let [chosen, other] = [&header.names[header.target], other].map(|name| shown(name.as_bytes()));
