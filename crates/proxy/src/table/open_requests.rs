@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 
+use super::source::SourceState;
+
 /// Number of requests that a hold looks at before it lets the worker go on.
 const SEARCH_STEP: usize = 256;
 /// A free slot keeps the memory of a key up to this length.
@@ -32,12 +34,15 @@ impl HeldRow {
     }
 }
 
-/// The lists of all workers that use a table, each with the number of tables that its routes ask before this one.
+/// The tables that a route asks before another one.
+pub(super) type TablesBefore = Vec<Weak<SourceState>>;
+
+/// The lists of all workers that use a table.
 #[derive(Default)]
-pub(super) struct WorkerLists(Mutex<Vec<(Weak<OpenRequests>, usize)>>);
+pub(super) struct WorkerLists(Mutex<Vec<(Weak<OpenRequests>, TablesBefore)>>);
 
 impl WorkerLists {
-    pub(super) fn add(&self, list: &Arc<OpenRequests>, tables_before: usize) {
+    pub(super) fn add(&self, list: &Arc<OpenRequests>, tables_before: TablesBefore) {
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         lists.retain(|(list, _)| list.strong_count() > 0);
         lists.push((Arc::downgrade(list), tables_before));
@@ -46,14 +51,13 @@ impl WorkerLists {
     pub(super) fn hold(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
         let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let row = HeldRow::default();
-        for (list, tables_before) in
-            lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, *before)))
+        for (list, tables_before) in lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, before)))
         {
             let count = list.slots().all.len();
             for first in (0..count).step_by(SEARCH_STEP) {
                 let mut slots = list.slots();
                 let step = slots.all[first..].iter_mut().take(SEARCH_STEP);
-                for slot in step.filter(|slot| slot.is_open && slot.tables_passed >= tables_before) {
+                for slot in step.filter(|slot| slot.is_open && !slot.is_overridden(tables_before)) {
                     let main_name = slot.details.as_ref().and_then(|details| details.main_name.as_deref());
                     if is_chosen(&slot.key) || main_name.is_some_and(&is_chosen) {
                         slot.details().hold(&row);
@@ -111,6 +115,12 @@ impl Slots {
 }
 
 impl Slot {
+    /// Whether an earlier table has named the request's pool, and still has a row for its key.
+    fn is_overridden(&self, tables_before: &TablesBefore) -> bool {
+        let table = tables_before.get(self.tables_passed).and_then(Weak::upgrade);
+        table.is_some_and(|table| table.cell.load().find(&self.key).is_some())
+    }
+
     fn details(&mut self) -> &mut SlotDetails {
         self.details.get_or_insert_default()
     }
@@ -229,12 +239,15 @@ impl Drop for OpenRequest {
 
 #[cfg(test)]
 mod tests {
+    use ringway_table::{Load, Lookup, Table, Version};
+
     use super::*;
+    use crate::table::TableSource;
 
     #[test]
     fn hold_counts_only_requests_of_its_row_that_were_open_when_it_began() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list, 0);
+        lists.add(&list, Vec::new());
         let others: Vec<_> = (0..SEARCH_STEP).map(|_| list.enter(b"other")).collect();
         let (ended, open) = (list.enter(b"baker"), list.enter(b"baker"));
         drop(ended);
@@ -262,25 +275,31 @@ mod tests {
     #[test]
     fn hold_finds_a_request_that_came_under_another_name_of_its_row() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list, 0);
+        lists.add(&list, Vec::new());
         let request = list.enter(b"baker.example");
         request.set_main_name(b"baker");
         assert_eq!(lists.hold(|key| key == b"baker").open_requests(), (1, 0));
     }
 
     #[test]
-    fn hold_ignores_a_request_whose_pool_an_earlier_table_has_named() {
+    fn hold_ignores_a_request_only_while_an_earlier_table_has_its_row() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list, 1);
+        let (earlier, pools) = (TableSource::new(Lookup::Key), ["north".to_owned()].into());
+        let load =
+            Load { previous: &Table::new(Lookup::Key), pools: &pools, version: Version(1, 0), bytes: 0 };
+        drop(earlier.publish(load.read(&b"4,north\n"[..]).unwrap().0));
+        lists.add(&list, vec![Arc::downgrade(&earlier.0)]);
         let (_exception, of_shard) = (list.enter(b"4"), list.enter(b"8"));
         of_shard.pass_table();
         assert_eq!(lists.hold(|_| true).open_requests(), (1, 0));
+        drop(earlier.publish(Table::new(Lookup::Key)));
+        assert_eq!(lists.hold(|_| true).open_requests(), (2, 0));
     }
 
     #[test]
     fn abandoned_write_counts_for_earlier_and_later_holds_until_it_is_answered() {
         let (lists, list) = (WorkerLists::default(), Arc::default());
-        lists.add(&list, 0);
+        lists.add(&list, Vec::new());
         let request = list.enter(b"baker");
         let earlier = lists.hold(|_| true);
         let abandoned = request.abandon();

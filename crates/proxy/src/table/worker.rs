@@ -57,11 +57,12 @@ impl WorkerTable {
             |name: &String| options.pools.keys().position(|other| other == name).map_or(0, |at| at + 1);
         let table = |name: &String| options.tables.keys().position(|other| other == name).unwrap_or(0);
         let open_requests = |name: &str| {
-            let mut list = None;
-            for (tables_before, (_, table)) in options.tables_from(name).enumerate() {
+            let (mut list, mut tables_before) = (None, Vec::new());
+            for (_, table) in options.tables_from(name) {
                 if let Some(lists) = &table.source.0.open_requests {
-                    lists.add(list.get_or_insert_with(Arc::default), tables_before);
+                    lists.add(list.get_or_insert_with(Arc::default), tables_before.clone());
                 }
+                tables_before.push(Arc::downgrade(&table.source.0));
             }
             list
         };
