@@ -239,12 +239,22 @@ fn failed_replacement_that_starts_first_after_an_outage_brings_no_old_settings_b
     seed.stop();
 
     fs::remove_file(group.path("s4.log")).unwrap();
-    failed.spawn(&group).log_with("the address or --dir is new");
+    failed.spawn(&group).log_with("not in the group yet");
     seed.start(&group);
     let (proxy, address) = (group.proxy("p2", PROXY), format!("127.0.0.1:{}", failed.port));
     let claimed = || Some(proxy.map()["nodes"][1].clone()).filter(|node| node["data"] == address);
     assert_eq!(eventually("the claim has arrived", claimed).0["weight"], 4);
     failed.stop();
+}
+
+#[test]
+fn explain_names_no_other_server_for_the_only_copy_of_a_value() {
+    let group = Group::new();
+    let [_seed, mut stopped] = [1, 2].map(|number| group.cache(number, "web", ""));
+    let proxy = group.proxy("p1", "cluster: { replicas: 1 }\nbackends: { gossip: GROUP, misses: { ask_former_owner: 1h } }\nroutes: [{ key: { target: true } }]");
+    stopped.stop();
+    proxy.wait_for_list("s1 s2:left");
+    assert!((0..20).any(|key| proxy.operate(&format!("explain k{key}")).contains("requests get 503")));
 }
 
 #[test]

@@ -137,8 +137,8 @@ fn check_length(key: &[u8]) -> Result<(), String> {
 pub(super) struct RoutingState {
     /// Whether dead nodes are left out.
     pub(super) health: HealthView,
-    /// Whether the nodes are ordinary servers.
-    pub(super) are_plain: bool,
+    /// Whether another server gets a read while all owners are down.
+    pub(super) has_stand_ins: bool,
     /// Ordinary servers that only fail, so that the next owners get their requests.
     pub(super) spared: BTreeSet<NodeIndex>,
 }
@@ -265,7 +265,10 @@ pub(super) async fn request(
         route: route.name.clone(),
         own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
-        busy: policy.is_some_and(|policy| policy.busy.is_some()),
+        diverted_by: policy.and_then(|policy| match policy.busy {
+            Some(_) => Some("busy".to_owned()),
+            None => (!policy.retry_statuses.is_empty()).then(|| "retry_on".to_owned()),
+        }),
         ..RequestExplanation::default()
     };
     if of_route.own_status.is_some() {
@@ -290,7 +293,7 @@ pub(super) async fn request(
     let pool = policy.and_then(|policy| policy.pool.clone());
     let state = pools::of_route(state, &options, Some(route)).await?;
     let map = &state.sources.snapshot.load();
-    let state = &state.routing_state(map);
+    let state = &state.routing_state(map, pool.as_deref());
     if found.key.is_empty() {
         if let Some(cookie) = route.key.sticky_cookie()
             && let Some(session) = StickySession::in_pool(&headers, &cookie.name, pool.as_deref())
@@ -362,7 +365,7 @@ fn choose<'m>(
         }
     };
     let mut outcome = pick(&pick_context, state);
-    if state.are_plain && outcome == PickOutcome::NoLiveOwner {
+    if state.has_stand_ins && outcome == PickOutcome::NoLiveOwner {
         outcome = pick_stand_in(&pick_context, partition, state);
     }
     match outcome {
@@ -427,7 +430,8 @@ mod tests {
         };
         let map = Map::empty(settings.into());
         let route = routes.first();
-        let state = RoutingState { health: HealthView::of(&map), are_plain: false, spared: BTreeSet::new() };
+        let state =
+            RoutingState { health: HealthView::of(&map), has_stand_ins: false, spared: BTreeSet::new() };
         let explain = |key: &[u8]| explain(&map, &state, route, key);
         let (whole, part) = (explain(b"user7"), explain(b"user7:cart"));
         assert_eq!((whole.hashed, part.hashed.as_deref()), (None, Some("user7")));

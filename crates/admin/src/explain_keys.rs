@@ -104,7 +104,8 @@ async fn on_route(
 
 fn in_pool(state: &AdminState, route: Option<&RouteOptions>, keys: &[Vec<u8>]) -> Vec<Explanation> {
     let map = state.sources.snapshot.load();
-    let routing_state = state.routing_state(&map);
+    let pool = route.and_then(|route| (state.sources.routing)().policies.get(&route.name)?.pool.clone());
+    let routing_state = state.routing_state(&map, pool.as_deref());
     let explain_key = |key: &Vec<u8>| match state.sources.protocol.locate(&map, key) {
         Some(location) => protocols::explain(&location, &map, &routing_state, key),
         None => explain::explain(&map, &routing_state, route, key),

@@ -254,12 +254,17 @@ impl AdminState {
         Self { sources, overview, draining: Arc::default(), metrics: None, process: OnceLock::new() }
     }
 
-    /// What decides about a node besides the map.
-    fn routing_state(&self, map: &Map) -> RoutingState {
+    /// What decides about a node besides the map. `pool` is the name of this state's pool.
+    fn routing_state(&self, map: &Map, pool: Option<&str>) -> RoutingState {
         let are_plain = self.sources.view().backends.is_some();
-        let failures_min = (self.sources.routing)().outlier.failures;
+        let routing = (self.sources.routing)();
+        let failures_min = routing.outlier.failures;
+        let misses = pool
+            .and_then(|name| routing.pools.get(name))
+            .map_or(routing.ask_former_owner, |it| it.ask_former_owner);
+        let has_stand_ins = are_plain && (misses.is_none() || map.settings().replicas > 1);
         let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
-        RoutingState { health: self.sources.health_view(map), are_plain, spared }
+        RoutingState { health: self.sources.health_view(map), has_stand_ins, spared }
     }
 }
 

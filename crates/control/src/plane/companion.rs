@@ -23,7 +23,7 @@ const COUNT_GAP_MAX: Duration = Duration::from_secs(3);
 const OPERATORS_VERSION_STEP: u64 = 1 << 32;
 /// A replacement repeats the order about its name with such a step, which outranks the automatic orders of the former machine.
 const REPLACEMENT_VERSION_STEP: u64 = 1 << 16;
-/// A record with a server's own settings gets the next multiple of this as its version, and a claim adds 1. So the borrowed
+/// An announcement gets the next multiple of this as its version, and a claim or a stop adds 1. So the borrowed
 /// settings of a claim never outrank later ones.
 const SETTINGS_VERSION_STEP: u64 = 1 << 20;
 
@@ -169,18 +169,29 @@ impl Plane {
     }
 
     fn take_address(&mut self, now: Duration, server: Announcement, is_stopped: bool) {
-        if self.readiness.is_ready() {
-            let turns = self.directory.servers().filter(|other| other.server.address == server.address);
-            let address_turn = turns.map(|other| other.address_turn).max().unwrap_or(0).saturating_add(1);
-            self.publish_server(now, ServerRecord { server, address_turn, is_stopped });
+        let Some(all) = self.announced_servers().filter(|_| self.readiness.is_ready()) else { return };
+        let mut address_turn = if is_stopped { 1 } else { 2 };
+        for AnnouncedServer { record, displaced_by, .. } in all {
+            let (is_other, is_there) =
+                (record.server.id != server.id, record.server.address == server.address);
+            if is_there {
+                // Repeated claims do not add up, and an announcement outranks the claims that it has not heard of.
+                let step = if is_stopped { is_other.into() } else { 2 };
+                address_turn = record.address_turn.saturating_add(step).max(address_turn);
+            }
+            // A displaced server must not get the address back when this one moves on.
+            if !record.is_stopped && !is_there && displaced_by.as_ref() == Some(&server.id) {
+                self.spread_order(now, record.key(), ServerRecord { is_stopped: true, ..record }.encode());
+            }
         }
+        self.publish_server(now, ServerRecord { server, address_turn, is_stopped });
     }
 
     fn publish_server(&mut self, now: Duration, record: ServerRecord) {
         // No record of a replaced machine may override that of its replacement, however late it was written.
         let first_version = u64::from(record.server.name_turn) << 32;
         let known_version = self.gossip.record(&record.key()).map(|known| known.version);
-        let step = if self.companion.is_claim { 1 } else { SETTINGS_VERSION_STEP };
+        let step = if record.is_stopped { 1 } else { SETTINGS_VERSION_STEP };
         let first_version = first_version.max((known_version.unwrap_or(0) | (step - 1)).saturating_add(1));
         let update =
             self.own_records.publish_from(first_version, record.key(), record.encode(), known_version);
@@ -232,9 +243,11 @@ impl Plane {
         }
         self.companion.due = None;
         let expected = || all.iter().filter(|server| server.is_listed());
-        if 2 * expected().filter(|server| server.companion == Some(State::Alive)).count()
-            <= expected().count()
-        {
+        // A companion that only claims a name may have a namesake on the other side.
+        let is_present = |it: &&AnnouncedServer| {
+            it.companion == Some(State::Alive) && !it.record.is_stopped && !it.has_moved
+        };
+        if 2 * expected().filter(is_present).count() <= expected().count() {
             return;
         }
         let round_time = PROBE_TIME * expected().count() as u32;

@@ -85,7 +85,8 @@ fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
     for failures in [1, 4, 40] {
         play(0, |group| {
             let former = group.servers_at(COMPANIONS)[2].record.server.clone();
-            let server = Some(Announcement { name_turn: 2, ..former.clone() });
+            let address = ([10, 0, 2, 0], 80).into();
+            let server = Some(Announcement { name_turn: 2, address, ..former.clone() });
             let mut other = Machine { server, fails_check: true, ..Machine::default() };
             group.stop(2);
             // Only the seed m1 hears the claims of the replacement.
@@ -96,7 +97,8 @@ fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
                 group.run(MINUTE / 6);
                 group.stop(2);
             }
-            assert!(group.servers_at(1)[2].record.address_turn > failures);
+            let claim = &group.servers_at(1)[2].record;
+            assert_eq!((claim.server.address, claim.address_turn), (address, 1));
             let changed = Announcement { zone: "new".parse().ok(), ..former };
             other.server = Some(changed.clone());
             group.swap_machine(2, &mut other);
@@ -109,6 +111,34 @@ fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
             assert_eq!(group.servers_at(COMPANIONS)[2].record.server, changed, "{failures} failures");
         });
     }
+}
+
+#[test]
+fn replacement_that_only_claims_makes_no_majority() {
+    play(1, |group| {
+        let server =
+            Some(Announcement { name_turn: 2, ..group.servers_at(COMPANIONS)[3].record.server.clone() });
+        let mut other = Machine { server, fails_check: true, ..Machine::default() };
+        group.crash(3);
+        group.swap_machine(3, &mut other);
+        group.split(0b1111);
+        group.start(3);
+        group.run(5 * MINUTE);
+        assert!(group.servers_at(0).iter().all(|server| server.is_listed()));
+        group.crash(3);
+        group.swap_machine(3, &mut other);
+    });
+}
+
+#[test]
+fn displaced_server_stays_stopped_when_the_other_one_moves_on() {
+    play(0, |group| {
+        for _ in 0..2 {
+            group.exchange_addresses([2, 4]);
+            group.run(MINUTE);
+            assert!(group.servers_at(COMPANIONS)[4].backend().stop_reason().is_some());
+        }
+    });
 }
 
 #[test]

@@ -127,8 +127,9 @@ impl Judge<'_> {
         }
         periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
         let why = if last_failure.is_empty() { String::new() } else { format!(" ({last_failure})") };
-        let fault =
-            format!("{id} is bypassed, because its requests keep failing{why}; other servers have its keys");
+        let fault = format!(
+            "{id} is bypassed, because its requests keep failing{why}; its keys go to other servers where the pool allows that"
+        );
         let remedy = "see its log, and that the proxy can reach it as the settings say";
         Some(Finding::warning(Code::BackendFails, server, fault, remedy))
     }

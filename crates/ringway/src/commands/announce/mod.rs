@@ -147,9 +147,12 @@ impl Companion<'_> {
     /// Joins the group, starts the server and announces it. Returns only when the server has ended.
     async fn serve(&mut self, dir: &StateDir, ready_file: Option<&ReadyFile>) -> Result<ExitStatus, Failure> {
         self.member.handle().companion(CompanionCommand::Rank(self.server.name_turn)).await;
-        self.join().await;
+        self.join(!dir.is_guest() || self.args.join.is_empty()).await;
         if dir.is_new() {
             let known = self.member.view().servers.clone().unwrap_or_default();
+            if !known.is_empty() {
+                dir.note_group()?;
+            }
             let unix_seconds = u32::try_from(wall_generation() / 1_000).unwrap_or(u32::MAX);
             self.server.name_turn = servers::next_name_turn(&known, &self.server.id, unix_seconds);
         }
@@ -201,9 +204,9 @@ impl Companion<'_> {
     }
 
     /// Waits until this member knows the whole group, or has founded it.
-    async fn join(&self) {
+    async fn join(&self, may_found: bool) {
         let found = async {
-            if setup::is_first_seed(&self.args.join, &self.member).await {
+            if may_found && setup::is_first_seed(&self.args.join, &self.member).await {
                 self.member.handle().companion(CompanionCommand::Found).await;
             }
             let mut warnings = Warnings::new();

@@ -24,6 +24,7 @@ use crate::process::VERSION;
 const GOSSIP_PORT: u16 = 7946;
 const DEFAULT_POOL: &str = "default";
 const DEFAULT_KEYRING: &str = "group.key";
+const GUEST_FILE: &str = "announced-group-seen";
 /// Largest file with a name or with keys, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 16;
 /// Longest wait for the addresses of all seeds at the start, and the pause before the first seed is looked up again.
@@ -85,6 +86,16 @@ impl StateDir {
 
     pub(super) fn is_new(&self) -> bool {
         self.name_turn.is_none()
+    }
+
+    /// Whether this directory has seen servers of a group, and has announced none itself. It then neither founds a group nor
+    /// trusts its records, in which the server that it was to replace may still be down.
+    pub(super) fn is_guest(&self) -> bool {
+        self.is_new() && self.path.join(GUEST_FILE).exists()
+    }
+
+    pub(super) fn note_group(&self) -> anyhow::Result<()> {
+        fs::write(self.path.join(GUEST_FILE), "").with_context(|| format!("--dir {}", self.path.display()))
     }
 
     /// A new directory remembers that its name is taken. Otherwise a service manager would restart the companion until it
@@ -185,7 +196,10 @@ pub(super) async fn member_options(
     }
     options.seeds.clone_from(&args.join);
     (options.gossip_listen, options.advertise) = (listen, Some(own_ip.to_string()));
-    options.record_file = Some(dir.path.join("announced-records"));
+    let record_file = options.record_file.insert(dir.path.join("announced-records"));
+    if dir.is_guest() && !args.join.is_empty() && record_file.exists() {
+        fs::remove_file(record_file).with_context(|| format!("--dir {}", dir.path.display()))?;
+    }
     VERSION.clone_into(&mut options.version);
     Ok((options, server))
 }
