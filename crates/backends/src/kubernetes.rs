@@ -12,6 +12,8 @@ mod api;
 mod informer;
 mod slices;
 
+use std::time::Duration;
+
 use ringway_control::backends::{BACKENDS_MAX, PodList, PodRules, PodsProblem};
 use tokio::sync::{mpsc, watch};
 
@@ -23,6 +25,9 @@ use self::slices::Slices;
 use crate::list::ListedBackend;
 use crate::listing::{Listing, Reading};
 use crate::resolve::ListAdditions;
+
+/// Longest wait for the pods that a change of ports has taken out of their slices.
+const REWRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A Service in Kubernetes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,7 +88,7 @@ impl FollowedService {
         let mut last_listing = None;
         loop {
             let ServiceState { slices, problem } = states.borrow_and_update().clone();
-            let (listing, list_problem) = slices.map(|slices| self.read(&slices)).unzip();
+            let (listing, list_problem) = slices.as_ref().map(|slices| self.read(slices)).unzip();
             let problem = problem.or(list_problem.flatten());
             // A list ends a problem, so during a problem only a changed list is sent.
             let is_due = problem.is_none() || listing != last_listing;
@@ -99,6 +104,10 @@ impl FollowedService {
             if states.changed().await.is_err() {
                 return;
             }
+            let is_whole = |state: &ServiceState| {
+                !state.slices.iter().zip(&slices).any(|(now, before)| now.is_half_rewritten(before))
+            };
+            let _ = tokio::time::timeout(REWRITE_TIME_MAX, states.wait_for(is_whole)).await;
         }
     }
 

@@ -40,6 +40,7 @@ pub(super) struct Metadata {
     #[serde(deserialize_with = "or_default")]
     labels: BTreeMap<String, String>,
     pub(super) resource_version: String,
+    deletion_timestamp: Option<String>,
     #[serde(rename = "continue")]
     pub(super) next_page: String,
 }
@@ -68,7 +69,7 @@ struct ObjectReference {
     name: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, PartialEq, Deserialize)]
 struct SlicePort {
     name: Option<String>,
     /// The API does not check the range.
@@ -86,6 +87,10 @@ pub(super) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defaul
 impl Slice {
     pub(super) fn service(&self) -> Option<&str> {
         self.metadata.labels.get(SERVICE_LABEL).map(String::as_str)
+    }
+
+    fn version(&self) -> u64 {
+        self.metadata.resource_version.parse().unwrap_or(0)
     }
 
     /// Whether the Service may have no ports. Otherwise a slice without ports has the pods that lack its `targetPort`.
@@ -147,6 +152,22 @@ impl Slices {
         self.0.remove(&slice.metadata.name).is_some()
     }
 
+    /// After a change of a Service's ports, the controller rewrites its slices in turn, and shuffles the pods. Some are in no
+    /// slice meanwhile.
+    pub(super) fn is_half_rewritten(&self, before: &Self) -> bool {
+        let has_new_ports =
+            self.0.iter().any(|(name, slice)| before.0.get(name).is_some_and(|it| it.ports != slice.ports));
+        self.0.len() > 1 && has_new_ports && !before.addresses().is_subset(&self.addresses())
+    }
+
+    fn addresses(&self) -> BTreeSet<&String> {
+        self.0
+            .values()
+            .flat_map(|slice| &slice.endpoints)
+            .filter_map(|entry| entry.addresses.first())
+            .collect()
+    }
+
     /// The valid endpoints. The others are added to `listing`.
     pub(super) fn endpoints(&self, wanted: Option<&ServicePort>, listing: &mut Listing) -> Vec<PodEndpoint> {
         let names: BTreeSet<&str> = self.tcp_ports().map(|(name, _)| name).collect();
@@ -161,15 +182,14 @@ impl Slices {
             _ => None,
         };
         let mut endpoints = Vec::new();
-        for (name, slice) in &self.0 {
+        for (name, slice) in self.current() {
             let port = slice
                 .tcp_ports()
                 .find(is_wanted)
                 .map(|(_, number)| number)
                 .or(undeclared.filter(|_| slice.may_lack_ports()));
-            let version = slice.metadata.resource_version.parse().unwrap_or(0);
             for entry in &slice.endpoints {
-                match entry.endpoint(port, version) {
+                match entry.endpoint(port, slice.version()) {
                     Ok(endpoint) => endpoints.push(endpoint),
                     Err(problem) => listing.add(format!("the EndpointSlice `{name}`"), None, Err(problem)),
                 }
@@ -197,6 +217,47 @@ impl Slices {
     }
 
     fn tcp_ports(&self) -> impl Iterator<Item = (&str, u16)> {
-        self.0.values().filter(|slice| !slice.endpoints.is_empty()).flat_map(|slice| slice.tcp_ports())
+        self.current()
+            .filter(|(_, slice)| !slice.endpoints.is_empty())
+            .flat_map(|(_, slice)| slice.tcp_ports())
+    }
+
+    /// A finalizer can keep a deleted slice. The controller no longer updates it, and lists its pods elsewhere at its next
+    /// write.
+    fn current(&self) -> impl Iterator<Item = (&String, &Arc<Slice>)> {
+        let is_live = |slice: &Slice| slice.metadata.deletion_timestamp.is_none();
+        let last_write = self.0.values().filter(|slice| is_live(slice)).map(|slice| slice.version()).max();
+        self.0.iter().filter(move |(_, slice)| is_live(slice) || Some(slice.version()) > last_write)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_slice_counts_only_until_another_one_is_written() {
+        for (version, count) in [("4", 1), ("6", 0)] {
+            let deleted = serde_json::json!({
+                "metadata": { "name": "a", "resourceVersion": "5", "deletionTimestamp": "2026-01-01T00:00:00Z" },
+                "endpoints": [{ "addresses": ["10.0.0.1"] }],
+            });
+            let live = serde_json::json!({ "metadata": { "name": "b", "resourceVersion": version } });
+            let mut slices = Slices::default();
+            [deleted, live].iter().for_each(|it| slices.insert(Arc::new(Slice::deserialize(it).unwrap())));
+            assert_eq!(slices.endpoints(None, &mut Listing::default()).len(), count);
+        }
+    }
+
+    #[test]
+    fn missing_pod_is_awaited_only_after_a_change_of_ports() {
+        let slices = |parts: [(u16, &str); 2]| {
+            let slice = |(port, ip)| serde_json::json!({ "metadata": {}, "ports": [{ "port": port }], "endpoints": [{ "addresses": [ip] }] });
+            let slices = parts.map(|part| Arc::new(Slice::deserialize(slice(part)).unwrap()));
+            Slices(["a", "b"].map(String::from).into_iter().zip(slices).collect())
+        };
+        let before = slices([(80, "x"), (80, "y")]);
+        let later = [[(81, "y"), (80, "y")], [(81, "y"), (81, "x")], [(80, "z"), (80, "y")]];
+        assert_eq!(later.map(|it| slices(it).is_half_rewritten(&before)), [true, false, false]);
     }
 }

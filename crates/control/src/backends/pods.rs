@@ -90,12 +90,12 @@ impl PodEndpoint {
         (state, &self.id, self.ip, self.port, &self.zone)
     }
 
-    /// Whether a newer slice shows that this entry's pod terminates, or has a successor of its name.
+    /// Whether a newer slice shows that this entry's pod ends, or has a successor of its name.
     fn is_outdated_by(&self, newer: &Self) -> bool {
-        let has_ended = if newer.ip == self.ip {
-            newer.is_terminating && newer.port.is_some()
-        } else {
-            !newer.is_terminating
+        let has_ended = match (newer.ip == self.ip, newer.port) {
+            (true, Some(_)) => newer.is_terminating,
+            (true, None) => !newer.is_serving,
+            (false, _) => !newer.is_terminating,
         };
         has_ended && newer.slice_version > self.slice_version
     }
@@ -219,9 +219,9 @@ impl PodList {
         let is_preferred = |pod: &PodEndpoint| pod.ip.is_ipv6() == self.prefers_ipv6;
         let has_preferred = endpoints.iter().any(is_preferred);
         let mut pods: Vec<_> = endpoints.iter().filter(|pod| is_preferred(pod) == has_preferred).collect();
-        pods.sort_by_key(|&pod| (pod.slice_version, pod.rank()));
-        let newest: BTreeMap<_, _> = pods.iter().map(|&pod| (&pod.id, pod)).collect();
-        pods.retain(|pod| !pod.is_outdated_by(newest[&pod.id]));
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        pods.iter().for_each(|&pod| by_name.entry(&pod.id).or_default().push(pod));
+        pods.retain(|pod| !by_name[&pod.id].iter().any(|other| pod.is_outdated_by(other)));
         pods.sort_by_key(|&pod| pod.rank());
         let mut names = BTreeSet::new();
         pods.retain(|&pod| names.insert(&pod.id));

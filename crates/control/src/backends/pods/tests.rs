@@ -181,10 +181,18 @@ fn outdated_entry_gets_no_requests_whatever_the_newer_entry_lacks() {
     for (outdated, newer) in [
         (pod(0, 1), PodEndpoint { is_serving: false, ..ending.clone() }),
         (pod(0, 1), PodEndpoint { port: None, ..pod(0, 2) }),
+        (pod(0, 1), PodEndpoint { port: None, is_serving: false, ..pod(0, 1) }),
         (ending, PodEndpoint { port: None, ..pod(1, 1) }),
     ] {
         let mut list = PodList::new(PodRules::default(), false);
-        list.update(&[outdated, PodEndpoint { slice_version: 2, ..newer }, pod(9, 9)]).unwrap();
+        let newest = PodEndpoint {
+            is_terminating: true,
+            is_serving: false,
+            slice_version: 3,
+            ip: pod(0, 3).ip,
+            ..newer.clone()
+        };
+        list.update(&[outdated, PodEndpoint { slice_version: 2, ..newer }, newest, pod(9, 9)]).unwrap();
         let in_use = list.backends().iter().filter(|it| it.stop_reason().is_none());
         assert_eq!(Vec::from_iter(in_use.map(|it| it.id.as_str())), ["p9"]);
     }
