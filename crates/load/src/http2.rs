@@ -31,7 +31,7 @@ pub(crate) struct Http2Connections {
     scheme: &'static str,
     /// Each request in flight has a reference to its connection.
     connections: RefCell<Vec<Rc<SharedConnection>>>,
-    /// The streams that the server allowed on the connection of the last response.
+    /// The streams that the server allowed on the connection that was used last.
     streams_max: Cell<usize>,
 }
 
@@ -59,6 +59,10 @@ impl Http2Connections {
         for _ in 0..ATTEMPTS_MAX {
             let connection = self.with_room();
             let mut sender = connection.sender(dialer, self.streams_max.get()).await?;
+            self.streams_max.set(sender.current_max_send_streams().clamp(1, STREAMS_MAX));
+            if Rc::strong_count(&connection) > self.streams_max.get() + 1 {
+                continue;
+            }
             sent.set(true);
             match send(&mut sender, (head.clone(), body.clone()), wanted, response_body).await {
                 Ok(reply) => {

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::io::Write;
 use std::time::Duration;
 
+use super::metrics::FailingServers;
 use crate::target::Target;
 use crate::transport::Dialer;
 use crate::wire::{Connection, ExchangeError, WantedFields};
@@ -21,11 +22,19 @@ pub(crate) struct AdminConnection {
     idle: RefCell<Vec<Connection>>,
     /// Whether the last request that has ended got a response.
     pub(super) responds: Cell<bool>,
+    pub(super) failing: RefCell<FailingServers>,
 }
 
 impl AdminConnection {
     pub(super) fn new(target: Target, dialer: Dialer, pool: Option<String>) -> Self {
-        Self { target, dialer, pool, idle: RefCell::default(), responds: Cell::new(true) }
+        Self {
+            target,
+            dialer,
+            pool,
+            idle: RefCell::default(),
+            responds: Cell::new(true),
+            failing: RefCell::default(),
+        }
     }
 
     pub(super) fn authority(&self) -> &str {

@@ -59,7 +59,7 @@ struct Route {
     name: Option<String>,
     pool: Option<String>,
     backup: Option<String>,
-    busy: bool,
+    diverted_by: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -91,15 +91,17 @@ struct Place {
 }
 
 impl Census {
-    /// A server is known by its address. If no key is at that address any more, it may have restarted at another one, and
+    /// A server is known by its address. If no key is at that address any more, it may have restarted at a new one, and
     /// is known by its name.
     pub(crate) fn moves_until(&self, later: &Self) -> Option<KeyMoves> {
         let (before, after) = (self.0.as_ref().ok()?, later.0.as_ref().ok()?);
         let by_name = BTreeMap::from_iter(after.iter().flatten().map(|it| (&it.name, &it.address)));
         let in_use = BTreeSet::from_iter(by_name.values().copied());
+        let former = BTreeSet::from_iter(before.iter().flatten().map(|it| &it.address));
         KeyMoves::of(before.iter().zip(after).filter_map(|(before, after)| {
             let Server { name, address } = before.as_ref()?;
-            let restarted = by_name.get(name).copied().filter(|_| !in_use.contains(address));
+            let restarted =
+                by_name.get(name).copied().filter(|new| !in_use.contains(address) && !former.contains(new));
             Some((restarted.unwrap_or(address), &after.as_ref()?.address))
         }))
     }
@@ -126,6 +128,11 @@ impl KeySample {
         if self.target.is_redis() {
             return self.question_for_redis(admin).await?.servers(admin).await;
         }
+        if self.target.keeps_cookies {
+            return Err("cookies may choose a key's server, so only --server-header shows it".to_owned());
+        }
+        // The proxy leaves a server at its first failure, before any verdict on it.
+        super::metrics::scrape(std::slice::from_ref(admin)).await;
         let (mut questions, mut servers) = (Vec::new(), Vec::new());
         for method in &self.methods {
             let question = self.question_for_route(admin, method).await?;
@@ -189,7 +196,7 @@ impl Question {
             let _ = writeln!(lines, "{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
         }
         let explanations: Vec<Explanation> = ask(admin, &self.path, "text/plain", &lines).await?;
-        match explanations.iter().find_map(|it| it.doubt(&self.route)) {
+        match explanations.iter().find_map(|it| it.doubt(&self.route, &admin.failing.borrow().names)) {
             Some(doubt) => Err(format!("{doubt}, so only --server-header shows a key's server")),
             None => Ok(explanations.iter().map(|it| it.server(&self.route)).collect()),
         }
@@ -233,15 +240,18 @@ fn infer_key(examples: &[(&str, String)]) -> Option<impl Fn(&str) -> String + us
 
 impl Explanation {
     /// Why the key's requests may reach another server than [`Self::server`].
-    fn doubt(&self, route: &Route) -> Option<&'static str> {
+    fn doubt(&self, route: &Route, failing: &BTreeSet<String>) -> Option<&'static str> {
         let primary = self.owners.first().filter(|_| route.name.is_some())?;
         let chosen = self.owners.iter().find(|owner| Some(&owner.id) == self.choice.as_ref());
         let has_live_owner = self.owners.iter().any(|owner| owner.health == "alive");
-        if route.busy {
-            Some("the route has `busy`")
+        let is_failing =
+            self.choice.is_some() && self.server(route).is_some_and(|it| failing.contains(&it.name));
+        let is_spared = primary.health == "alive" && self.choice.as_ref().is_some_and(|id| *id != primary.id);
+        if route.diverted_by.is_some() {
+            Some("the route has `busy` or `retry_on`")
         } else if route.backup.is_some() && !has_live_owner {
             Some("requests may go to the `backup` pool")
-        } else if primary.health == "alive" && self.choice.as_ref().is_some_and(|id| *id != primary.id) {
+        } else if is_failing || is_spared {
             Some("a server fails its requests and counts as alive")
         } else if has_live_owner && chosen.is_some_and(|owner| owner.health == "dead") {
             Some("the proxy tries servers that count as dead")
@@ -327,8 +337,13 @@ mod tests {
                 |(name, address): (&str, &str)| Server { name: name.into(), address: address.into() };
             Census(Ok(text.split(' ').map(|word| word.split_once('@').map(server)).collect()))
         };
-        for (after, moved) in [("b/x@1 b/y@2", 0), ("b/x@3 b/y@4", 2), ("a/x@3 a/y@2", 0), ("a/x@2 a/y@1", 2)]
-        {
+        for (after, moved) in [
+            ("b/x@1 b/y@2", 0),
+            ("b/x@3 b/y@4", 2),
+            ("a/x@3 a/y@2", 0),
+            ("a/x@2 a/y@1", 2),
+            ("a/x@2 a/y@3", 2),
+        ] {
             assert_eq!(census("a/x@1 a/y@2").moves_until(&census(after)).unwrap().moved, moved, "{after}");
         }
     }
@@ -339,14 +354,16 @@ mod tests {
             (json!({ "route": "r", "backup": "b" }), ["dead", "alive"], Some("1"), None),
             (json!({ "route": "r" }), ["dead", "dead"], None, None),
             (json!({ "route": "r", "backup": "b" }), ["dead", "dead"], None, Some("backup")),
-            (json!({ "route": "r", "busy": true }), ["alive", "alive"], Some("0"), Some("busy")),
+            (json!({ "route": "r", "diverted_by": "busy" }), ["alive", "alive"], Some("0"), Some("busy")),
             (json!({ "route": "r" }), ["alive", "alive"], Some("1"), Some("as alive")),
+            (json!({ "route": "r", "pool": "p" }), ["alive", "alive"], Some("0"), Some("as alive")),
             (json!({ "route": "r" }), ["dead", "alive"], Some("0"), Some("as dead")),
         ] {
             let owners = [0, 1].map(|at| json!({ "id": at.to_string(), "data": "", "health": healths[at] }));
             let explanation =
                 Explanation::deserialize(json!({ "key": "k", "owners": owners, "choice": choice }));
-            let found = explanation.unwrap().doubt(&Route::deserialize(route).unwrap());
+            let found =
+                explanation.unwrap().doubt(&Route::deserialize(route).unwrap(), &["p/0".to_owned()].into());
             assert_eq!(
                 found.map(|it| it.contains(doubt.unwrap_or_default())),
                 doubt.map(|_| true),

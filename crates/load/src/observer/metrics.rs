@@ -1,6 +1,7 @@
 //! Samples the metrics of the admin listeners at the end of each second of the load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::admin::AdminConnection;
 use crate::clock::SECOND;
@@ -17,6 +18,9 @@ pub(crate) struct Sample {
     pub(crate) handoffs: Option<f64>,
     /// The sum of all partitions' epochs, as the largest value of any admin listener. It grows by one with every claim.
     pub(crate) epochs: Option<f64>,
+    /// A number that grows when keys of a list, a table or a Redis pool move, and whether such a move is under way. Both are
+    /// from the first listener.
+    pub(crate) key_moves: Option<(f64, bool)>,
     /// The responses that the first listener's process got from each server in the second before `at`.
     pub(crate) responses: BTreeMap<String, u64>,
 }
@@ -36,7 +40,41 @@ pub(super) async fn scrape(admins: &[AdminConnection]) -> Vec<Option<String>> {
         let response = admin.get("/metrics").await.ok().filter(|(status, _)| *status == 200);
         texts.push(response.map(|(_, body)| String::from_utf8_lossy(&body).into_owned()));
     }
+    if let (Some(admin), Some(Some(text))) = (admins.first(), texts.first()) {
+        admin.failing.borrow_mut().update(text);
+    }
     texts
+}
+
+/// The servers that have failed a request, and have not had a scrape interval with only responses since.
+#[derive(Debug, Default)]
+pub(super) struct FailingServers {
+    /// `POOL/SERVER`; the pool's name may be empty.
+    pub(super) names: BTreeSet<String>,
+    /// The responses and the failures of each server at the last scrape.
+    counts: Option<BTreeMap<String, [u64; 2]>>,
+}
+
+impl FailingServers {
+    fn update(&mut self, text: &str) {
+        let mut counts = BTreeMap::<String, [u64; 2]>::new();
+        for (name, labels, value) in series(text) {
+            let counters = ["ringway_upstream_answers_total", "ringway_upstream_failures_total"];
+            if let Some(at) = counters.iter().position(|counter| *counter == name) {
+                counts.entry(format!("{}/{}", label(labels, "pool"), label(labels, "node"))).or_default()
+                    [at] += value as u64;
+            }
+        }
+        for (name, [responses, failures]) in &counts {
+            let before = self.counts.as_ref().unwrap_or(&counts).get(name).unwrap_or(&[0; 2]);
+            if *failures > before[1] {
+                self.names.insert(name.clone());
+            } else if *responses > before[0] {
+                self.names.remove(name);
+            }
+        }
+        self.counts = Some(counts);
+    }
 }
 
 impl Sampler {
@@ -45,6 +83,7 @@ impl Sampler {
         let mut sample = Sample { at, ..Sample::default() };
         texts.iter().flatten().for_each(|text| sample.add(text));
         if let Some(Some(text)) = texts.first() {
+            sample.key_moves = sample.epochs.is_none().then(|| key_moves(text, pool));
             let counters = response_counters(text, pool);
             if let Some((_, before)) = self.counters.take().filter(|(last, _)| last + SECOND == at) {
                 sample.responses = increases(&before, &counters);
@@ -79,6 +118,30 @@ impl Sample {
         // Only `claimed` ownership has epochs. Elsewhere the sum stays 0, even if keys move.
         self.epochs = self.epochs.into_iter().chain((epochs > 0.0).then_some(epochs)).reduce(f64::max);
     }
+}
+
+/// [`Sample::key_moves`].
+fn key_moves(text: &str, only_pool: Option<&str>) -> (f64, bool) {
+    let (mut count, mut is_under_way) = (0.0, false);
+    for (name, labels, value) in series(text) {
+        match name {
+            _ if only_pool.is_some_and(|only| !["", only].contains(&label(labels, "pool"))) => {}
+            "ringway_partitions_moved_total" | "ringway_table_rows_changed_total" => count += value,
+            "ringway_redis_move_percent" | "ringway_redis_move_copied_keys" | "ringway_table_holds" => {
+                is_under_way |= value > 0.0
+            }
+            _ => {}
+        }
+    }
+    (count, is_under_way)
+}
+
+/// The times between two samples in which keys of a list, a table or a Redis pool have moved.
+pub(crate) fn key_moving_spans(samples: &[Sample]) -> Vec<Range<u64>> {
+    let known = samples.iter().filter_map(|sample| Some((sample.at, sample.key_moves?)));
+    let pairs = known.clone().zip(known.skip(1));
+    let moving = pairs.filter(|((_, before), (_, after))| after.0 > before.0 || before.1 || after.1);
+    moving.map(|((start, _), (end, _))| start..end).collect()
 }
 
 /// The final responses from each server since the process started. A server of a pool is named `POOL/SERVER`.
@@ -164,5 +227,30 @@ mod tests {
         assert_eq!(Vec::from_iter(found), ["{}", r#"{"a": 10, "p/b": 2}"#, r#"{"a": 6}"#, "{}"]);
         let of_cluster = line("a", "", "2xx", 3) + &line("a", "", "4xx", 95) + "ringway_map_epochs 70\n";
         assert_eq!(response_counters(&of_cluster, None), [("a".to_owned(), 3)].into());
+    }
+
+    #[test]
+    fn server_counts_as_failing_until_it_has_only_responded() {
+        let mut servers = FailingServers::default();
+        for (responses, failures, is_failing) in [(5, 5, false), (6, 6, true), (6, 6, true), (7, 6, false)] {
+            servers.update(&format!(
+                "ringway_upstream_answers_total{{node=\"a\"}} {responses}\n\
+                 ringway_upstream_failures_total{{node=\"a\"}} {failures}\n"
+            ));
+            assert_eq!(servers.names.contains("/a"), is_failing);
+        }
+    }
+
+    #[test]
+    fn keys_move_while_a_map_changes_or_a_redis_move_of_the_pool_runs() {
+        let mut sampler = Sampler::default();
+        for (at, (moved, percent)) in (0..).zip([(5, 0), (5, 0), (9, 0), (9, 0), (9, 50), (9, 0), (9, 0)]) {
+            let text = format!(
+                "ringway_partitions_moved_total{{pool=\"p\"}} {moved}\nringway_redis_move_percent{{pool=\"p\"}} {percent}\n\
+                 ringway_redis_move_percent{{pool=\"other\"}} 1\n"
+            );
+            sampler.add(at, &[Some(text)], Some("p"));
+        }
+        assert_eq!(key_moving_spans(&sampler.samples), [1..2, 3..4, 4..5]);
     }
 }

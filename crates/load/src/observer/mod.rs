@@ -29,8 +29,8 @@ use admin::AdminConnection;
 pub(crate) use census::{Census, KeySample};
 pub(crate) use events::ClusterEvents;
 pub use events::Event;
-pub(crate) use metrics::Sample;
 use metrics::Sampler;
+pub(crate) use metrics::{Sample, key_moving_spans};
 
 /// Time before an action at which the servers of the keys are asked for.
 const CENSUS_LEAD: u64 = SECOND / 2;

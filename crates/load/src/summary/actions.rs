@@ -9,7 +9,7 @@ use crate::clock::SECOND;
 use crate::cost::{Cost, seconds};
 use crate::engine::nanos;
 use crate::experiment::{Experiment, Step};
-use crate::observer::Observations;
+use crate::observer::{Observations, key_moving_spans};
 use crate::options::Options;
 use crate::stats::Stats;
 
@@ -45,7 +45,11 @@ pub(super) fn results(
 ) -> Vec<ActionResult> {
     let Some(periods) = &stats.periods else { return Vec::new() };
     let load_end = stats.begin + nanos(options.warmup) + stats.measured_ns.min(nanos(options.duration));
-    let moving = moving_spans(&observations.samples);
+    let mut moving = moving_spans(&observations.samples);
+    // A header tells the time of each move more exactly.
+    if experiment.server_header.is_none() {
+        moving.extend(key_moving_spans(&observations.samples));
+    }
     let result = |(index, step): (usize, Step)| {
         let (command, planned_seconds, period) =
             (step.commands.join(" && "), step.at.as_secs_f64(), index + 1);
