@@ -83,7 +83,7 @@ fn head(request: &AttemptRequest<'_>, node: &Node, attempt: &AttemptState<'_>) -
         Some(_) => Some((grpc::TIMEOUT, None)),
         None => left.map(|left| (grpc::TIMEOUT, Some(left))),
     };
-    request.http2_head(node.pool.is_encrypted(), timeout).ok_or(Reason::Internal)
+    request.http2_head(&node.pool, timeout).ok_or(Reason::Internal)
 }
 
 #[cold]

@@ -205,6 +205,8 @@ impl Reason {
         const INTERNAL: u8 = 13;
         const UNAVAILABLE: u8 = 14;
         match self.status() {
+            // Nothing was sent, so clients may try again.
+            _ if matches!(self, Self::UpstreamConnectTimeout) => UNAVAILABLE,
             400 => INVALID_ARGUMENT,
             404 | 501 | 505 => UNIMPLEMENTED,
             403 => PERMISSION_DENIED,
@@ -270,6 +272,7 @@ mod tests {
     fn error_reasons_map_to_grpc_unavailable_or_deadline_exceeded() {
         assert_eq!(Reason::NoLiveOwner.grpc_status(), 14);
         assert_eq!(Reason::UpstreamReset.grpc_status(), 14);
+        assert_eq!(Reason::UpstreamConnectTimeout.grpc_status(), 14);
         assert_eq!(Reason::Deadline.grpc_status(), 4);
         assert_eq!(Reason::OutcomeUnknown.grpc_status(), 4, "it may have completed");
     }

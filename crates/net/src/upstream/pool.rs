@@ -352,6 +352,12 @@ impl NodePool {
         self.tls.is_some()
     }
 
+    /// The node's address.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
     /// Whether no further connection may be opened.
     #[must_use]
     pub fn is_full(&self) -> bool {

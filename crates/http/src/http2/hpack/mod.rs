@@ -7,8 +7,11 @@
 mod huffman;
 mod table;
 
+use std::borrow::Cow;
+
 use bytes::Buf as _;
 use http::{Method, Uri};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use thiserror::Error;
 
 use crate::http1::output_buffer::OutputBuffer;
@@ -178,8 +181,10 @@ pub(crate) fn put_request_line(out: &mut OutputBuffer, method: &Method, is_encry
         _ => put_field(out, b":method", method.as_str().as_bytes()),
     }
     out.put(&[if is_encrypted { 0x87 } else { 0x86 }, 0x04]);
-    let (path, query) = (target.path(), target.query());
-    put_length(out, path.len() + query.map_or(0, |query| 1 + query.len()));
+    // A `Uri` may hold UTF-8, over which some servers fail all streams of the connection.
+    let as_ascii = |text| Cow::from(utf8_percent_encode(text, CONTROLS));
+    let (path, query) = (as_ascii(target.path()), target.query().map(as_ascii));
+    put_length(out, path.len() + query.as_ref().map_or(0, |query| 1 + query.len()));
     out.put(path.as_bytes());
     if let Some(query) = query {
         out.put(b"?");

@@ -16,6 +16,7 @@ use ringway_net::counters::NodeConnectionCounters;
 use ringway_reason::Reason;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
+use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::StreamError;
@@ -51,6 +52,8 @@ pub(super) struct Connection {
     has_unanswered: Notify,
     /// Nothing has arrived since a ping, so new streams take another connection.
     is_in_doubt: Cell<bool>,
+    /// The socket has not taken all output, so new streams take another connection.
+    is_congested: Cell<bool>,
     is_loss_reported: Cell<bool>,
     room_freed: Rc<Notify>,
     counters: Arc<NodeConnectionCounters>,
@@ -81,6 +84,7 @@ pub(super) async fn open(
         unanswered_since: Cell::default(),
         has_unanswered: Notify::new(),
         is_in_doubt: Cell::default(),
+        is_congested: Cell::default(),
         is_loss_reported: Cell::default(),
         room_freed,
         counters: Arc::clone(node.counters()),
@@ -151,7 +155,12 @@ impl Driver {
         if let Err(end) = self.read(cx) {
             return Poll::Ready(end);
         }
-        if let Poll::Ready(Err(error)) = self.poll_write(cx) {
+        let written = self.poll_write(cx);
+        // A task that has used up its budget is polled again at once.
+        if written.is_ready() || has_budget_remaining() {
+            self.connection.is_congested.set(written.is_pending());
+        }
+        if let Poll::Ready(Err(error)) = written {
             // A GOAWAY or responses may have arrived before the error.
             let _ = self.read(cx);
             return Poll::Ready(End::Socket(error));
@@ -252,7 +261,7 @@ impl Connection {
 
     /// Whether another stream may be opened.
     pub(super) fn has_room(&self) -> bool {
-        !self.is_in_doubt.get() && self.session.borrow().has_room()
+        !self.is_in_doubt.get() && !self.is_congested.get() && self.session.borrow().has_room()
     }
 
     /// Takes no new streams from now on. The connection ends with its last one.

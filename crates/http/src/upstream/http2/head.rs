@@ -7,7 +7,7 @@ use crate::http1::chunked::announced_trailers;
 use crate::http1::output_buffer::OutputBuffer;
 use crate::http2::hpack;
 use crate::upstream::codec::count_control_characters;
-use crate::upstream::{AddedFields, UpstreamRequest};
+use crate::upstream::{AddedFields, NodePool, UpstreamRequest};
 
 /// The body is sent without waiting, so the edge meets `Expect` itself.
 const OMITTED_FIELDS: [&str; 6] =
@@ -29,7 +29,7 @@ impl<F: AddedFields> UpstreamRequest<'_, F> {
     #[must_use]
     pub fn http2_head(
         &self,
-        is_encrypted: bool,
+        node: &NodePool,
         changed: Option<(HeaderName, Option<HeaderValue>)>,
     ) -> Option<Http2Head> {
         let (parts, mut text) = (self.parts, OutputBuffer::take());
@@ -40,13 +40,16 @@ impl<F: AddedFields> UpstreamRequest<'_, F> {
             return None;
         }
         let (mut block, mut fields) = (OutputBuffer::take(), OutputBuffer::take());
-        hpack::put_request_line(&mut block, &parts.method, is_encrypted, &parts.uri);
+        hpack::put_request_line(&mut block, &parts.method, node.is_encrypted(), &parts.uri);
         let mut add = |name: &[u8], value: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             let is_omitted = OMITTED_FIELDS.into_iter().any(is)
                 || (is("te") && value != b"trailers")
                 || changed.as_ref().is_some_and(|(name, _)| is(name.as_str()));
-            if is("host") && !value.is_empty() {
+            if is("host") && value.is_empty() {
+                // nginx closes the whole connection over a request without a host.
+                hpack::put_authority(&mut block, node.addr().to_string().as_bytes());
+            } else if is("host") {
                 hpack::put_authority(&mut block, value);
             } else if !is_omitted {
                 hpack::put_field(&mut fields, name, value);

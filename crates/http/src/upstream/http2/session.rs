@@ -112,12 +112,13 @@ impl Stream {
 
 /// For the owners of streams.
 impl ClientSession {
-    /// Whether another stream may be opened.
+    /// Whether another stream may be opened. Some backends let one unread upload close the window of the whole connection.
     pub(super) fn has_room(&self) -> bool {
         !self.is_retired
             && self.reader.has_settings()
             && self.streams.len() < self.streams_max
             && self.out.len() < OUT_BYTES_FOR_STREAMS
+            && self.send_window > 0
     }
 
     /// Sends the head of a request, and returns its stream. The session must [have room](Self::has_room).
@@ -329,6 +330,8 @@ impl ClientSession {
                 let (code, Some(stream)) = (first_number(payload), self.streams.get_mut(&head.stream)) else {
                     return Ok(());
                 };
+                // Node.js resets all further streams of a connection that has used up its memory.
+                self.is_retired |= code == Http2ErrorCode::EnhanceYourCalm as u32;
                 let is_refused = code == Http2ErrorCode::RefusedStream as u32 && !stream.response.has_begun();
                 stream.fail(if is_refused { StreamError::Unprocessed } else { StreamError::Reset(code) });
             }

@@ -246,6 +246,15 @@ fn streams_are_limited_by_the_backend_and_by_their_ids() {
 }
 
 #[test]
+fn only_a_reset_for_too_much_load_retires_the_connection() {
+    for code in 0..14 {
+        let mut session = session(true);
+        session.feed(&with_number(kind::RST_STREAM, 1, code));
+        assert_eq!(session.is_retired, code == 11);
+    }
+}
+
+#[test]
 fn uploads_take_turns_at_a_narrow_connection() {
     struct Task(u32, Arc<Mutex<Vec<u32>>>);
     impl Wake for Task {
@@ -262,6 +271,7 @@ fn uploads_take_turns_at_a_narrow_connection() {
             session.put_data(id, &mut vec![0; 100].into(), false);
         }
         turns.extend(session.sent().into_iter().map(|(head, _)| head.stream));
+        assert!(!session.has_room());
         session.feed(&with_number(kind::WINDOW_UPDATE, 0, 10));
     }
     assert_eq!(turns, [1, 3, 5, 1, 3, 5]);

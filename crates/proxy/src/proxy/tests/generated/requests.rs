@@ -136,7 +136,9 @@ async fn read_http2(request: http::Request<h2::RecvStream>) -> (Message, bool) {
     let (head, mut body) = request.into_parts();
     let first = format!("{} {}", head.method, head.uri.path_and_query().unwrap()).into_bytes();
     let mut message = Message { first, fields: fields(&head.headers), ..Message::default() };
-    message.fields.extend(head.uri.authority().map(|host| ("host".to_owned(), host.as_str().into())));
+    // The node's address takes the place of an empty host.
+    let host = Some(head.uri.authority().unwrap().as_str()).filter(|host| !host.starts_with("127.0.0.1:"));
+    message.fields.push(("host".to_owned(), host.unwrap_or_default().into()));
     while let Some(data) = body.data().await {
         let Ok(data) = data else { return (message, false) };
         let _ = body.flow_control().release_capacity(data.len());
@@ -190,14 +192,12 @@ impl Expectations {
     }
 }
 
-/// Over HTTP/2, a target that is no valid URI has its invalid bytes percent-encoded.
+/// Over HTTP/2, bytes beyond ASCII are percent-encoded, and so are the invalid bytes of a target that is no valid URI.
 fn with_valid_target(first: &[u8]) -> Vec<u8> {
     let (method, target) = first.split_at(first.iter().position(|byte| *byte == b' ').unwrap() + 1);
-    if http::Uri::try_from(target).is_ok() {
-        return first.to_vec();
-    }
+    let is_uri = http::Uri::try_from(target).is_ok();
     let encode = |byte: &u8| {
-        if byte.is_ascii() && !b"\"<>\\^`{|}".contains(byte) {
+        if byte.is_ascii() && (is_uri || !b"\"<>\\^`{|}".contains(byte)) {
             vec![*byte]
         } else {
             format!("%{byte:02X}").into_bytes()
