@@ -46,6 +46,32 @@ fn unread_requests_and_responses_stall_no_other_call() {
 }
 
 #[test]
+fn unread_response_has_the_idle_limit_of_its_call_and_not_that_of_the_listener() {
+    let servers = [GrpcServer::start("a")];
+    let patient =
+        "[{ match: { path: /test.Rooms/slow/Flood }, key: { header: x-room }, timeouts: { idle: 1h } }, ";
+    let front = Front::with_file(&format!(
+        "backends: {{ {} }}\n{HTTP2}\n{}\nedge: {{ body_idle_timeout: 2s }}\n",
+        list(&servers),
+        BY_ROOM.replace('[', patient)
+    ));
+    let mut slow = front.channel.send("slow/Flood", "r", &[]);
+    assert_eq!(slow.field("x-server"), "a");
+    let _other = front.channel.send("Flood", "r", &[]);
+    eventually("the other call has ended", || (front.metric(&["grpc_calls_total"]) > 0).then_some(()));
+    assert_eq!(slow.status(), "0");
+}
+
+#[test]
+fn expired_call_is_no_failure_of_a_server_that_waits_for_its_request() {
+    let servers = [GrpcServer::start("a")];
+    let front = Front::of(&servers);
+    assert_eq!(front.channel.send("Echo", "r", &[]).status(), "0");
+    assert_eq!(front.channel.begin("Wait", "r", &[("grpc-timeout", "200m")]).unwrap().status(), "4 deadline");
+    assert_eq!(front.metric(&["upstream_failures_total"]), 0);
+}
+
+#[test]
 fn request_arrives_whole_while_its_response_is_unread() {
     let servers = [GrpcServer::start("a")];
     let front = Front::with_file(&format!(

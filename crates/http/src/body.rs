@@ -62,6 +62,10 @@ pub trait BodyFollower {
     fn size_hint(&self) -> SizeHint;
     /// [`Body::idle_max`] of the body that is passed on.
     fn idle_max(&self) -> Option<Duration>;
+    /// [`Body::unread_max`].
+    fn unread_max(&self) -> Option<Duration> {
+        None
+    }
     /// [`Body::begin_drain`].
     fn begin_drain(&mut self) {}
     /// [`Body::poll_while_unread`].
@@ -111,6 +115,12 @@ impl Body {
             BodyKind::Followed(follower) => follower.idle_max(),
             BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => None,
         }
+    }
+
+    /// How long a client of HTTP/2 may take nothing of a response. `None`: the listener's limit holds.
+    #[must_use]
+    pub fn unread_max(&self) -> Option<Duration> {
+        if let BodyKind::Followed(follower) = &self.inner { follower.unread_max() } else { None }
     }
 
     /// Tells a response without an end of its own that its connection is about to close. May be called repeatedly.

@@ -44,6 +44,10 @@ impl<F: FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame> BodyFollower for F
         self.body.idle_max()
     }
 
+    fn unread_max(&self) -> Option<Duration> {
+        self.body.unread_max()
+    }
+
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
         self.body.poll_while_unread(cx);
     }

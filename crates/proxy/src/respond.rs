@@ -421,7 +421,10 @@ impl RouterCore {
             StatusClass::ServerError,
             exchange.head().uri.path().as_bytes(),
         );
-        progress.node.iter().for_each(|node| node.count_failure(now - progress.attempt_started));
+        // Otherwise the backend may have waited for the client.
+        if exchange.request_body.has_ended() {
+            progress.node.iter().for_each(|node| node.count_failure(now - progress.attempt_started));
+        }
     }
 
     fn log_error(&self, problem: &Problem<'_>, attempts: u32, request_id: Option<&TraceId>) {

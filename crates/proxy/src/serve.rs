@@ -295,7 +295,9 @@ fn record_end(
         }
         (Ok(ForwardOutcome::NotSent(reason)), _) => AttemptFailure::NotSent(reason),
         (Ok(ForwardOutcome::Lost(reason) | ForwardOutcome::Stale(reason)), _) => AttemptFailure::Lost(reason),
-        (Ok(ForwardOutcome::Blameless(Reason::Deadline)), _) if exchange.limits.errors_expected => {
+        (Ok(ForwardOutcome::Blameless(Reason::Deadline)), _)
+            if exchange.limits.errors_expected || (was_sent && !exchange.request_body.has_ended()) =>
+        {
             AttemptFailure::RequestFailed(Reason::Deadline)
         }
         (Ok(ForwardOutcome::Blameless(reason)), _) => AttemptFailure::Blameless(reason),

@@ -137,7 +137,7 @@ impl Reason {
                 "during a move or failover, wait; if it lasts, see the other findings, and that the servers reach each other",
             ),
             Self::Overloaded => (
-                "as many requests are in progress as edge.concurrency_max allows",
+                "as many requests are in progress as edge.concurrency_max allows, or upstream.connections_per_node_max",
                 "add servers, find out why they are slow, or raise the limit",
             ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
@@ -156,7 +156,11 @@ impl Reason {
                 "check the ports in the list, `upstream.protocol` and `upstream.tls`",
             ),
             Self::UpstreamStatus => ("their servers respond with errors", "see the logs of the servers"),
-            Self::UpstreamTimeout | Self::Deadline | Self::OutcomeUnknown => (
+            Self::Deadline => (
+                "their time has run out before a response",
+                "see whether they wait for their servers, a hold or their clients, or raise `upstream.total_timeout` or the clients' deadlines",
+            ),
+            Self::UpstreamTimeout | Self::OutcomeUnknown => (
                 "their servers do not respond in time",
                 "find out what the servers wait for, or raise the timeouts in `upstream`",
             ),

@@ -53,7 +53,7 @@ impl ResponseBody {
 
     /// A timer for pauses of the client.
     pub(super) fn client_pause(&self) -> BodyIdleTimer {
-        BodyIdleTimer::new(self.client_pause_max)
+        BodyIdleTimer::new(self.body.unread_max().unwrap_or(self.client_pause_max))
     }
 }
 

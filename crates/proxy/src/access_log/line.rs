@@ -266,6 +266,10 @@ impl BodyFollower for AccessLogLine {
         self.body.as_ref().and_then(Body::idle_max)
     }
 
+    fn unread_max(&self) -> Option<Duration> {
+        self.body.as_ref().and_then(Body::unread_max)
+    }
+
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
         self.body.iter_mut().for_each(|body| body.poll_while_unread(cx));
     }

@@ -24,6 +24,9 @@ use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 use crate::table::{OpenRequest, keep_open_until_end};
 
+/// gRPC's clients buffer megabytes, so one that reads slowly takes nothing for minutes.
+const UNREAD_MAX_DEFAULT: Duration = Duration::from_secs(3_600);
+
 /// Follows the response to a call until its status, and counts the call then.
 #[inline(never)]
 pub(crate) fn follow(
@@ -42,6 +45,7 @@ pub(crate) fn follow(
     response.headers_mut().remove(http::header::CONTENT_LENGTH);
     exchange.request_body.stop_buffering();
     let only_reads = exchange.routed.is_safe();
+    let idle_max = exchange.limits.calls.as_ref().and_then(|limits| limits.idle);
     response.map(|body| {
         let call = CallResponse {
             body: Body::upstream(body),
@@ -49,7 +53,8 @@ pub(crate) fn follow(
             tally,
             deadline: exchange.deadline().copied(),
             deadline_timer: None,
-            pause: exchange.limits.calls.as_ref().and_then(|limits| limits.idle).map(BodyIdleTimer::new),
+            pause: idle_max.map(BodyIdleTimer::new),
+            unread_max: idle_max.unwrap_or(UNREAD_MAX_DEFAULT),
             stream: (only_reads || !exchange.request_body.has_ended()).then(|| Stream::new(core, exchange)),
             open: exchange.facts.open_request.take(),
             only_reads,
@@ -69,6 +74,7 @@ struct CallResponse {
     /// `None` until the call has to wait.
     deadline_timer: Option<Pin<Box<Sleep>>>,
     pause: Option<BodyIdleTimer>,
+    unread_max: Duration,
     stream: Option<Box<Stream>>,
     /// Makes a move of the key's row wait for the call.
     open: Option<OpenRequest>,
@@ -175,6 +181,10 @@ impl BodyFollower for CallResponse {
     /// The edge would end a pause by a reset, and not by a status.
     fn idle_max(&self) -> Option<Duration> {
         Some(UNLIMITED)
+    }
+
+    fn unread_max(&self) -> Option<Duration> {
+        Some(self.unread_max)
     }
 
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
