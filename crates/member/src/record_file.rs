@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A write goes to a temporary file in the same directory, which is synced and then renamed. A crash therefore leaves
-//! either the old or the new file.
+//! either the old or the new file. The next temporary file is made at once, so that a disk that fills up still takes a join
+//! or a drain.
 //!
 //! A missing file counts as empty. A file of another format or cluster is refused at the start and left unchanged: a
 //! start without the file could move partitions, and only the operator knows whether that is intended. The bytes of the
@@ -37,6 +38,9 @@ pub(crate) type Record = (String, u64, Vec<u8>);
 const MAGIC: &[u8] = b"ringway records 1\n";
 /// Largest file that is read, in bytes: all records that gossip can hold, and the framing.
 const FILE_BYTES_MAX: u64 = 2 * RECORDS_BYTES_MAX as u64;
+
+/// The space that is reserved for further records.
+const GROWTH_BYTES: usize = 16 << 10;
 
 /// Why the record file could not be used. In all these cases, the file was left unchanged.
 #[derive(Debug, Error)]
@@ -89,11 +93,16 @@ pub(crate) fn write(path: &Path, cluster: &str, records: &[Record]) -> io::Resul
     // Append `.tmp` instead of replacing an extension, so that no two record files share a temporary file.
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".tmp");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(&encode(cluster, records))?;
+    let mut file = File::options().write(true).create(true).truncate(false).open(&temp_path)?;
+    let bytes = encode(cluster, records);
+    file.write_all(&bytes)?;
+    file.set_len(bytes.len() as u64)?;
     file.sync_all()?;
     drop(file);
-    rename_durably(Path::new(&temp_path), path)
+    rename_durably(Path::new(&temp_path), path)?;
+    // The records are stored, whether or not there is space for the next ones.
+    let _ = std::fs::write(&temp_path, vec![0; bytes.len() + GROWTH_BYTES]);
+    Ok(())
 }
 
 /// Renames a file within its directory. The rename is durable only after a sync of the directory.
@@ -264,7 +273,7 @@ mod tests {
         }
         let names: Vec<_> =
             std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(names, ["records"], "no temporary file stays behind");
+        assert_eq!(names.len(), 2, "only the file and its reserve: {names:?}");
     }
 
     /// Later versions read the file, so its bytes must not change.
@@ -324,5 +333,17 @@ mod tests {
         let error = read(&path, "shop").unwrap_err().to_string();
         assert!(error.contains(path.to_str().unwrap()) && error.contains("corrupt"), "{error}");
         assert_eq!(std::fs::read(&path).unwrap(), b"garbage");
+    }
+
+    #[test]
+    fn next_write_uses_the_space_that_the_last_one_has_reserved() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        let (path, records) = (dir.path().join("r"), [("k".to_owned(), 1, vec![7; 9_000])]);
+        write(&path, "c", &[]).unwrap();
+        let reserve = dir.path().join("r.tmp").metadata().unwrap();
+        write(&path, "c", &records).unwrap();
+        assert!(reserve.len() > 9_000 && reserve.ino() == path.metadata().unwrap().ino());
+        assert_eq!(read(&path, "c").unwrap(), records);
     }
 }
