@@ -113,7 +113,10 @@ fn read(
                 has_pool_doubt = true;
                 on_doubt(doubt);
             }
-            doubts::of_row(&row, line, &layout, pools).into_iter().for_each(on_doubt);
+            doubts::of_row(&row, line, &layout, pools)
+                .or_else(|| doubts::of_alignment(line, &layout, sample))
+                .into_iter()
+                .for_each(on_doubt);
         }
         on_row(row.line, &row.key, &row.target).map_err(|problem| {
             let problem = match problem {

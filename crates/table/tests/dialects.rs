@@ -183,6 +183,10 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("id,tenant_name,pool\n1,a,north\n4,b,north\n", "not from `tenant_name`"),
         (",name,pool\n0,System,north\n1001,Acme,south\n", "skipped as row numbers"),
         ("1:acme,north\n3:globex,south\n", "line numbers"),
+        ("tenant  pool   previous\nglobex         south\n", "do not stand under"),
+        ("pool   tenant  owner\nsouth          bob\n", "do not stand under"),
+        ("tenant  plan  pool\nBig Co        south\n", "do not stand under"),
+        ("tenant  plan  pool\nacme    pro   south\n#news   pro   north\n", "read as a comment"),
         ("b'acme',north\n", "quotes"),
         (&format!("tenant,cluster,old\n{}z,north,south\n", "a,north,north\n".repeat(200)), "not from `old`"),
         ("pool,tenant\nnorth,acme #big\n", "has a comment"),
@@ -220,7 +224,7 @@ proptest! {
     /// The doubt must hold for shards and ranges, too.
     #[test]
     fn row_numbers_of_any_name_and_order_never_become_keys_silently(
-        name in "|index|idx?|rowid|row_number|No\\.?|Column1|[qxzX]{1,4}",
+        name in "|index|idx?|rowid|row_number|No\\.?|Column1|user_count|[qxzX]{1,4}",
         keys in "tenant|hotel|Hotel Name|bucket",
         numbers in prop::collection::vec("[0-9]{1,3}\\.?", 2),
         (has_index, is_pool_last) in any::<(bool, bool)>(),

@@ -1,6 +1,7 @@
 //! What is read without an error, but probably not as its writer meant it. `ringway check` and the log warn of it.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use super::drawn::Drawing;
 use super::header::{Header, SUBJECT_NAMES, is_column_name, is_index_name, is_key_name, is_target};
@@ -9,7 +10,7 @@ use super::lines::Line;
 use super::parser::Row;
 use crate::shown;
 
-/// First words of the names of columns with shards, or with the bounds of ranges.
+/// Names of columns with shards, or with the bounds of ranges.
 const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range", "shard", "slot", "start"];
 const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
@@ -120,6 +121,7 @@ pub(super) fn of_comment(line: &Line<'_>, pools: &BTreeSet<String>) -> Option<Do
         .split(['\t', ',', ';', '|'])
         .skip(1)
         .any(|field| is_pool(field.split(" #").next().unwrap_or(field)))
+        || rest.split("  ").skip(1).any(is_pool)
         || rest
             .split_once(' ')
             .is_some_and(|(key, target)| key.contains(|c| c != '#') && begins_with_pool(target));
@@ -153,6 +155,28 @@ pub(super) fn of_row(
         let cause =
             format!("the last line has no end, so its key `{}` may be cut off", shown(row.key.as_bytes()));
         Doubt::new(row.line, cause, "end the file with a line break")
+    })
+}
+
+/// In columns that spaces align, an empty cell or a cell with a space shifts the later fields.
+pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
+    fn spans(text: &str) -> Vec<Range<usize>> {
+        let words = text
+            .split(' ')
+            .scan(0, |at, word| Some(std::mem::replace(at, *at + word.chars().count() + 1)..*at - 1));
+        words.filter(|span| !span.is_empty()).collect()
+    }
+    let has_words = matches!(layout.syntax, Syntax::Columns(_)) && layout.separator() == Some(' ');
+    let header = layout.header.as_ref().filter(|_| has_words && !line.text.contains(['"', '\'', '\t']))?;
+    let (names, words) =
+        (spans(&sample.lines.iter().find(|it| it.number == header.line)?.text), spans(&line.text));
+    let is_aligned = words.windows(2).any(|it| {
+        it[1].start > it[0].end + 1 && names.binary_search_by_key(&it[1].start, |name| name.start).is_ok()
+    });
+    let mut used = words.iter().zip(&names).take(header.key.max(header.target) + 1);
+    (is_aligned && used.any(|(word, name)| word.end <= name.start || name.end <= word.start)).then(|| {
+        let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
+        Doubt::new(line.number, cause, "separate the columns by commas or tabs")
     })
 }
 
@@ -303,21 +327,23 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         _ => return None,
     };
     let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
-    let is_about_numbers =
-        numbers.is_some() && (has_only_notes || SHARD_NAMES.contains(&&*subject(&header.names[header.key])));
+    let names_shards = |at: usize| SHARD_NAMES.contains(&&*subject(&header.names[at]));
+    let has_shards = names_shards(header.key) && !header.further_columns().any(names_shards);
+    let is_about_numbers = numbers.is_some() && (has_only_notes || has_shards);
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
-/// The first word of a column's name in lower case, without a final `id`.
+/// A column's name in lower case, without separators and without an end like `id`.
 fn subject(column: &str) -> String {
-    let word = column.split(['_', '-', ' ']).next().unwrap_or(column).to_ascii_lowercase();
-    word.strip_suffix("id").unwrap_or(&word).to_owned()
+    let name = column.to_ascii_lowercase().replace(['_', '-', ' '], "");
+    let stems = ["code", "id", "key", "name", "no", "nr", "number"].map(|end| name.strip_suffix(end));
+    stems.into_iter().flatten().next().unwrap_or(&name).to_owned()
 }
 
 /// Whether a column's name is like `shop`, `UserId` or `tenant_name`. A mere `name` usually describes the row of an id.
 fn names_keys(column: &str) -> bool {
     let subject = subject(column);
-    subject != "name" && (is_key_name(&subject) || SUBJECT_NAMES.contains(&&*subject))
+    is_key_name(column) || is_key_name(&subject) || SUBJECT_NAMES.contains(&&*subject)
 }
 
 /// `grep -n` and `awk` put the number of each line before its key.
