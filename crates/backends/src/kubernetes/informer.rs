@@ -103,7 +103,13 @@ impl Informer {
                 listed[at].insert(Arc::new(slice));
             }
         };
-        let version = self.api.list(&names, take).await?;
+        let version = self.api.list(&names, take).await.map_err(|error| match error {
+            ApiError::Expired => ApiError::Problem(
+                "the list of EndpointSlices has expired before its last page; check the API server"
+                    .to_owned(),
+            ),
+            problem => problem,
+        })?;
         for (states, slices) in services.values().zip(listed) {
             states.send_modify(|state| state.slices = Some(slices));
         }

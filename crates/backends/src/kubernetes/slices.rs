@@ -85,8 +85,13 @@ pub(super) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defaul
 }
 
 impl Slice {
+    /// `None` for a deleted slice that a finalizer keeps: the controller no longer removes its gone pods.
     pub(super) fn service(&self) -> Option<&str> {
-        self.metadata.labels.get(SERVICE_LABEL).map(String::as_str)
+        self.metadata
+            .labels
+            .get(SERVICE_LABEL)
+            .filter(|_| self.metadata.deletion_timestamp.is_none())
+            .map(String::as_str)
     }
 
     fn version(&self) -> u64 {
@@ -155,9 +160,18 @@ impl Slices {
     /// After a change of a Service's ports, the controller rewrites its slices in turn, and shuffles the pods. Some are in no
     /// slice meanwhile.
     pub(super) fn is_half_rewritten(&self, before: &Self) -> bool {
-        let has_new_ports =
-            self.0.iter().any(|(name, slice)| before.0.get(name).is_some_and(|it| it.ports != slice.ports));
-        self.0.len() > 1 && has_new_ports && !before.addresses().is_subset(&self.addresses())
+        let has_new_ports = self.0.iter().any(|(name, slice)| {
+            before.0.get(name).is_some_and(|it| it.ports != slice.ports && !slice.endpoints.is_empty())
+        });
+        let is_uneven = || self.kinds_of_ports() > before.kinds_of_ports();
+        self.0.len() > 1 && has_new_ports && (is_uneven() || !before.addresses().is_subset(&self.addresses()))
+    }
+
+    /// Number of different lists of port names.
+    fn kinds_of_ports(&self) -> usize {
+        let slices = self.0.values().filter(|slice| !slice.endpoints.is_empty());
+        BTreeSet::from_iter(slices.map(|slice| BTreeSet::from_iter(slice.tcp_ports().map(|(name, _)| name))))
+            .len()
     }
 
     fn addresses(&self) -> BTreeSet<&String> {
@@ -182,7 +196,7 @@ impl Slices {
             _ => None,
         };
         let mut endpoints = Vec::new();
-        for (name, slice) in self.current() {
+        for (name, slice) in &self.0 {
             let port = slice
                 .tcp_ports()
                 .find(is_wanted)
@@ -217,17 +231,7 @@ impl Slices {
     }
 
     fn tcp_ports(&self) -> impl Iterator<Item = (&str, u16)> {
-        self.current()
-            .filter(|(_, slice)| !slice.endpoints.is_empty())
-            .flat_map(|(_, slice)| slice.tcp_ports())
-    }
-
-    /// A finalizer can keep a deleted slice. The controller no longer updates it, and lists its pods elsewhere at its next
-    /// write.
-    fn current(&self) -> impl Iterator<Item = (&String, &Arc<Slice>)> {
-        let is_live = |slice: &Slice| slice.metadata.deletion_timestamp.is_none();
-        let last_write = self.0.values().filter(|slice| is_live(slice)).map(|slice| slice.version()).max();
-        self.0.iter().filter(move |(_, slice)| is_live(slice) || Some(slice.version()) > last_write)
+        self.0.values().filter(|slice| !slice.endpoints.is_empty()).flat_map(|slice| slice.tcp_ports())
     }
 }
 
@@ -236,28 +240,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleted_slice_counts_only_until_another_one_is_written() {
-        for (version, count) in [("4", 1), ("6", 0)] {
-            let deleted = serde_json::json!({
-                "metadata": { "name": "a", "resourceVersion": "5", "deletionTimestamp": "2026-01-01T00:00:00Z" },
-                "endpoints": [{ "addresses": ["10.0.0.1"] }],
-            });
-            let live = serde_json::json!({ "metadata": { "name": "b", "resourceVersion": version } });
-            let mut slices = Slices::default();
-            [deleted, live].iter().for_each(|it| slices.insert(Arc::new(Slice::deserialize(it).unwrap())));
-            assert_eq!(slices.endpoints(None, &mut Listing::default()).len(), count);
+    fn deleted_slice_belongs_to_no_service() {
+        for time in [None, Some("2026-01-01T00:00:00Z")] {
+            let slice = serde_json::json!({ "metadata": { "labels": { SERVICE_LABEL: "a" }, "deletionTimestamp": time } });
+            assert_eq!(Slice::deserialize(slice).unwrap().service().is_some(), time.is_none());
         }
     }
 
     #[test]
     fn missing_pod_is_awaited_only_after_a_change_of_ports() {
         let slices = |parts: [(u16, &str); 2]| {
-            let slice = |(port, ip)| serde_json::json!({ "metadata": {}, "ports": [{ "port": port }], "endpoints": [{ "addresses": [ip] }] });
+            let slice = |(port, ip): (u16, &str)| serde_json::json!({ "metadata": {}, "ports": [{ "port": port, "name": (port / 10).to_string() }], "endpoints": [{ "addresses": [ip] }] });
             let slices = parts.map(|part| Arc::new(Slice::deserialize(slice(part)).unwrap()));
             Slices(["a", "b"].map(String::from).into_iter().zip(slices).collect())
         };
         let before = slices([(80, "x"), (80, "y")]);
-        let later = [[(81, "y"), (80, "y")], [(81, "y"), (81, "x")], [(80, "z"), (80, "y")]];
-        assert_eq!(later.map(|it| slices(it).is_half_rewritten(&before)), [true, false, false]);
+        let later =
+            [[(81, "y"), (80, "y")], [(81, "y"), (81, "x")], [(80, "z"), (80, "y")], [(90, "x"), (80, "y")]];
+        assert_eq!(later.map(|it| slices(it).is_half_rewritten(&before)), [true, false, false, true]);
     }
 }
