@@ -127,9 +127,7 @@ fn key_moves(text: &str, only_pool: Option<&str>) -> (f64, bool) {
         match name {
             _ if only_pool.is_some_and(|only| !["", only].contains(&label(labels, "pool"))) => {}
             "ringway_partitions_moved_total" | "ringway_table_rows_changed_total" => count += value,
-            "ringway_redis_move_percent" | "ringway_redis_move_copied_keys" | "ringway_table_holds" => {
-                is_under_way |= value > 0.0
-            }
+            "ringway_redis_moving" => is_under_way |= value > 0.0,
             _ => {}
         }
     }
@@ -244,10 +242,10 @@ mod tests {
     #[test]
     fn keys_move_while_a_map_changes_or_a_redis_move_of_the_pool_runs() {
         let mut sampler = Sampler::default();
-        for (at, (moved, percent)) in (0..).zip([(5, 0), (5, 0), (9, 0), (9, 0), (9, 50), (9, 0), (9, 0)]) {
+        for (at, (moved, moving)) in (0..).zip([(5, 0), (5, 0), (9, 0), (9, 0), (9, 1), (9, 0), (9, 0)]) {
             let text = format!(
-                "ringway_partitions_moved_total{{pool=\"p\"}} {moved}\nringway_redis_move_percent{{pool=\"p\"}} {percent}\n\
-                 ringway_redis_move_percent{{pool=\"other\"}} 1\n"
+                "ringway_partitions_moved_total{{pool=\"p\"}} {moved}\nringway_redis_moving{{pool=\"p\"}} {moving}\n\
+                 ringway_redis_moving{{pool=\"other\"}} 1\n"
             );
             sampler.add(at, &[Some(text)], Some("p"));
         }

@@ -63,12 +63,13 @@ pub(super) fn results(
         let end = periods.start(period + 1).unwrap_or(load_end);
         // A span that contains the next action's start belongs to that action.
         let is_own = |span: &&Range<u64>| span.end > start && (span.end <= end || end == load_end);
-        let partitions_end = moving.iter().filter(is_own).map(|span| span.end).max().unwrap_or(0);
-        let mut cost = periods.cost(period, end, partitions_end.max(stats.sightings.unsettled_until(period)));
-        cost.keys_moved = match observations.censuses.get(index..=period) {
-            Some([before, after]) => before.moves_until(after),
-            _ => stats.sightings.moves(period, |period| periods.errors_end(period)),
-        };
+        let by_census = observations.censuses.get(index..=period).map(|it| it[0].moves_until(&it[1]));
+        // No metric shows a change of the routes.
+        let command_end = by_census.flatten().filter(|it| it.moved > 0).map(|_| start + took);
+        let moves_end = moving.iter().filter(is_own).map(|span| span.end).max().or(command_end).unwrap_or(0);
+        let mut cost = periods.cost(period, end, moves_end.max(stats.sightings.unsettled_until(period)));
+        cost.keys_moved =
+            by_census.unwrap_or_else(|| stats.sightings.moves(period, |period| periods.errors_end(period)));
         // The load has not seen all that such a command does.
         if start + took > load_end {
             cost.steady_after_seconds = None;
@@ -112,5 +113,6 @@ pub(super) fn notes(
         }
         None => "too few keys were requested both before an action and after its errors and moves had ended",
     };
-    Some(format!("the share of moved keys is unknown: {reason}"))
+    let steady = if actions.is_empty() { "" } else { "; keys may also have moved after the steady time" };
+    Some(format!("the share of moved keys is unknown: {reason}{steady}"))
 }
