@@ -6,9 +6,12 @@ admin listener of a proxy, with /pools/POOL if the proxy has several pools.
 
 import json
 import os
+import socket
+import struct
 import sys
 import threading
 import time
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -54,10 +57,13 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def ask(address: str, method: str, path: str, body: bytes, headers: dict[str, str]) -> tuple[int, bytes]:
-    connection = HTTPConnection(address, timeout=10)
-    connection.request(method, path, body, headers)
-    response = connection.getresponse()
-    return response.status, response.read()
+    with closing(HTTPConnection(address, timeout=10)) as connection:
+        connection.connect()
+        # A reset ends the connection, so that a copy that has timed out does not arrive after a later DELETE.
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        connection.request(method, path, body, {"Connection": "close", **headers})
+        response = connection.getresponse()
+        return response.status, response.read()
 
 
 def ask_proxies(method: str, path: str, body: str = "") -> Iterator[Any]:
@@ -71,9 +77,10 @@ def ask_proxies(method: str, path: str, body: str = "") -> Iterator[Any]:
 def hand_over(keys: list[str]) -> None:
     """Sends the keys that all proxies give to another store there. A value that is there already is newer."""
     for pool in ask_proxies("GET", "/v1/map"):
-        address = f"{ip.removeprefix('0.0.0.0')}:{port}"
-        if not any(node["id"] == name and node["data"].endswith(address) for node in pool["nodes"]):
-            raise HTTPException(f"{name} is not listed at {address}, so its values may be outdated")
+        listed = urlsplit("//" + "".join(node["data"] for node in pool["nodes"] if node["id"] == name))
+        if listed.port != int(port) or ip not in ("", "0.0.0.0", listed.hostname):
+            raise HTTPException(f"{name} is not listed at {ip}:{port}, so its values may be outdated")
+        socket.create_server((listed.hostname, 0)).close()  # This fails if the listed address is another machine's.
     for key, *places in zip(keys, *ask_proxies("POST", "/v1/explain", "\n".join(keys))):
         owners, file = [place["owners"][0] for place in places if place["owners"]], values / f"k{key}"
         if len(owners) == len(proxies) and all(owner["id"] == owners[0]["id"] != name for owner in owners):

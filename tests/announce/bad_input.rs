@@ -258,6 +258,24 @@ fn explain_names_no_other_server_for_the_only_copy_of_a_value() {
 }
 
 #[test]
+fn list_follows_its_servers_beside_a_mistyped_pool_and_stops_one_that_changes_its_pool() {
+    let group = Group::new();
+    let mut only = group.cache(1, "web", "");
+    let proxy = group.proxy("p1", PROXY);
+    proxy.wait_for_list("s1");
+    let _mistyped = group.cache(2, "wbe", "");
+    proxy.wait_for_status("the group has the pools");
+    only.stop();
+    proxy.wait_for_list("s1:left");
+    only.start(&group);
+    proxy.wait_for_list("s1");
+    only.kill();
+    let mut moved = only.with("--pool third");
+    moved.start(&group);
+    proxy.wait_for_status("in another pool now");
+}
+
+#[test]
 fn leave_that_no_member_has_heard_moves_no_key_at_the_next_start() {
     let group = Group::new();
     let (mut seed, mut leaving) = (group.cache(1, "web", ""), group.cache(2, "web", "--leave"));

@@ -41,15 +41,14 @@ impl GossipOptions {
         view.tree_links = group.tree_links;
     }
 
-    fn read(&self, view: &ClusterView) -> Reading {
+    fn read(&self, view: &ClusterView) -> Result<Vec<AnnouncedServer>, String> {
         if let Readiness::NotReady { reason } = &view.readiness {
             return Err(format!(
                 "this proxy is not in the group ({reason}); check that the seeds are the `--listen` addresses of running \
                  companions, that UDP and TCP pass, and that all have the same keyring; after a refusal, restart this proxy"
             ));
         }
-        let own = servers::of_pool(view.servers.as_deref().unwrap_or_default(), self.pool.as_ref())?;
-        Ok(Listing::from(servers::list(&own).into_iter().map(ListedBackend::from).collect::<Vec<_>>()))
+        servers::of_pool(view.servers.as_deref().unwrap_or_default(), self.pool.as_ref())
     }
 }
 
@@ -64,16 +63,27 @@ pub(crate) async fn follow_group(
         return std::future::pending().await;
     };
     let _ = timeout(JOIN_TIME, views.wait_for(|view| view.readiness.is_ready())).await;
-    let mut last_list = None;
+    let (mut in_use, mut last_list) = (Vec::new(), Vec::new());
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let reading = options.read(&view);
-        // The last records still make a list, but nothing confirms it.
-        let is_alone = reading.is_ok() && !view.servers.iter().flatten().any(AnnouncedServer::has_companion);
-        let doubt =
-            is_alone.then(|| Err("no companion responds; start them, or check the network".to_owned()));
-        let is_new = last_list.replace(reading.clone()).as_ref() != Some(&reading);
-        for reading in (is_new || !is_alone).then_some(reading).into_iter().chain(doubt) {
+        let all = view.servers.as_deref().unwrap_or_default();
+        let (list, problem) = match options.read(&view) {
+            Ok(own) => {
+                in_use = own;
+                // The last records still make a list, but nothing confirms it.
+                let is_alone = !all.iter().any(AnnouncedServer::has_companion);
+                (
+                    servers::list(&in_use),
+                    is_alone.then(|| "no companion responds; start them, or check the network".to_owned()),
+                )
+            }
+            Err(problem) => (servers::kept_list(all, &in_use), Some(problem)),
+        };
+        // A list ends a problem, so during a problem only a changed list is sent.
+        let is_due = std::mem::replace(&mut last_list, list.clone()) != list || problem.is_none();
+        let listing =
+            is_due.then(|| Listing::from(Vec::from_iter(list.into_iter().map(ListedBackend::from))));
+        for reading in listing.map(Ok).into_iter().chain(problem.map(Err)) {
             if readings.send(reading).await.is_err() {
                 return;
             }

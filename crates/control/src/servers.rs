@@ -183,6 +183,23 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
     servers.iter().filter(|server| server.is_listed()).map(AnnouncedServer::backend).collect()
 }
 
+/// The list of a proxy that has used the servers `former`, while [`of_pool`] fails. It goes on with their pool. If that has
+/// no listed server, they keep their keys, but their addresses and states still follow the records.
+#[must_use]
+pub fn kept_list(all: &[AnnouncedServer], former: &[AnnouncedServer]) -> Vec<Backend> {
+    let Some(pool) = former.first().map(|it| &it.record.server.pool) else { return Vec::new() };
+    let follow = |old: &AnnouncedServer| match all
+        .iter()
+        .find(|it| it.id() == old.id() && it.record.server.pool == *pool)
+    {
+        Some(now) => AnnouncedServer { order: old.order.clone(), ..now.clone() }.backend(),
+        None => Backend { address: address_of_none(old.id()), ..old.backend() }
+            .stopped("it is in another pool now"),
+    };
+    of_pool(all, Some(pool))
+        .map_or_else(|_| former.iter().filter(|it| it.is_listed()).map(follow).collect(), |own| list(&own))
+}
+
 /// The [`Announcement::name_turn`] of a new directory. It follows the clock, because a founder knows no earlier turn.
 #[must_use]
 pub fn next_name_turn(all: &[AnnouncedServer], id: &NodeId, unix_seconds: u32) -> u32 {

@@ -140,6 +140,9 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         return problem(format!("{fault}; {check}{reason}"), &remedy);
     }
     match (node.health.as_str(), failed_check) {
+        ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
+            problem(format!("{fault}; {reason}"), "announce another server in this pool")
+        }
         ("left", Some(reason)) => problem(
             format!("{fault}; {reason}"),
             &format!("if it does not return soon, `kubectl describe pod {}` says why", node.id),

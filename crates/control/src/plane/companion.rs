@@ -232,6 +232,14 @@ impl Plane {
         {
             self.order_server(now, order.node.clone(), OrderPhase::Active, BY_RETURN);
         }
+        // The directory may have lacked the record of a server that had this address in between.
+        let own = self.companion.record.as_ref().filter(|it| !it.is_stopped).map(|it| it.server.clone());
+        let find = |id: &NodeId| all.iter().find(|it| it.id() == id);
+        let is_left_over =
+            |own: &Announcement| Some(!find(find(&own.id)?.displaced_by.as_ref()?)?.has_companion());
+        if let Some(own) = own.filter(|own| is_left_over(own) == Some(true)) {
+            return self.take_address(now, own, false);
+        }
         self.evict_absent_servers(now, &all);
     }
 

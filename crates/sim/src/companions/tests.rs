@@ -131,6 +131,21 @@ fn replacement_that_only_claims_makes_no_majority() {
 }
 
 #[test]
+fn running_server_takes_its_address_back_from_one_that_is_gone() {
+    play(0, |group| {
+        group.exchange_addresses([4, 2]);
+        group.run(MINUTE);
+        // m2 returns to its address, and has not heard that m4 was there.
+        group.split(0b100);
+        group.exchange_addresses([2, 4]);
+        group.run(MINUTE);
+        group.split(0);
+        group.run(3 * MINUTE);
+        assert_eq!(group.servers_at(COMPANIONS)[4].displaced_by, Some(group::name(2)));
+    });
+}
+
+#[test]
 fn displaced_server_stays_stopped_when_the_other_one_moves_on() {
     play(0, |group| {
         for _ in 0..2 {
