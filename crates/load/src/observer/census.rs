@@ -95,6 +95,10 @@ impl Census {
     /// is known by its name.
     pub(crate) fn moves_until(&self, later: &Self) -> Option<KeyMoves> {
         let (before, after) = (self.0.as_ref().ok()?, later.0.as_ref().ok()?);
+        // The move of a key that is on hold at one of the moments would be missing.
+        if before.iter().zip(after).any(|(before, after)| before.is_some() != after.is_some()) {
+            return None;
+        }
         let by_name = BTreeMap::from_iter(after.iter().flatten().map(|it| (&it.name, &it.address)));
         let in_use = BTreeSet::from_iter(by_name.values().copied());
         let former = BTreeSet::from_iter(before.iter().flatten().map(|it| &it.address));
@@ -337,6 +341,7 @@ mod tests {
                 |(name, address): (&str, &str)| Server { name: name.into(), address: address.into() };
             Census(Ok(text.split(' ').map(|word| word.split_once('@').map(server)).collect()))
         };
+        assert_eq!(census("a/x@1 a/y@2").moves_until(&census("a/x@1 held")), None);
         for (after, moved) in [
             ("b/x@1 b/y@2", 0),
             ("b/x@3 b/y@4", 2),

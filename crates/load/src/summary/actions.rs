@@ -106,7 +106,7 @@ pub(super) fn notes(
         _ if !is_missing => return None,
         Some(reason) => reason,
         None if actions.is_empty() => return None,
-        None if !observations.censuses.is_empty() => "no key had a server before and after an action",
+        None if !observations.censuses.is_empty() => "keys had no server before or after an action",
         None if stats.servers.is_empty() => "this needs --server-header, or --admin and a target with {key}",
         None if !stats.sightings.has_affinity() => {
             "repeated requests for a key do not show that it stays at one server; with many keys, add --preload"
