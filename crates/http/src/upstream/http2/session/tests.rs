@@ -177,6 +177,15 @@ fn request_is_unprocessed_if_it_is_unsent_or_above_a_goaway_without_a_response()
 }
 
 #[test]
+fn refusal_counts_only_before_any_response() {
+    let mut session = session(true);
+    session.feed(&fields(3, &[(":status", "103")], false));
+    session.feed(&[1, 3].map(|id| with_number(kind::RST_STREAM, id, 7)).concat());
+    let errors = [StreamError::Unprocessed, StreamError::Reset(7)];
+    assert_eq!([1, 3].map(|id| session.end_of(id)), errors.map(|error| Poll::Ready(Err(error))));
+}
+
+#[test]
 fn malformed_response_resets_only_its_stream() {
     let (head, large) = (|more| fields(1, &[OK, more], false), "x".repeat(2 * HEAD_BYTES_MAX));
     for (what, frames) in [
