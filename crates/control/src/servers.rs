@@ -188,16 +188,16 @@ pub fn list(servers: &[AnnouncedServer]) -> Vec<Backend> {
 #[must_use]
 pub fn kept_list(all: &[AnnouncedServer], former: &[AnnouncedServer]) -> Vec<Backend> {
     let Some(pool) = former.first().map(|it| &it.record.server.pool) else { return Vec::new() };
-    let follow = |old: &AnnouncedServer| match all
-        .iter()
-        .find(|it| it.id() == old.id() && it.record.server.pool == *pool)
-    {
+    if let Ok(own) = of_pool(all, Some(pool)) {
+        return list(&own);
+    }
+    let current = |id: &NodeId| all.iter().find(|it| it.id() == id && it.record.server.pool == *pool);
+    let follow = |old: &AnnouncedServer| match current(old.id()) {
         Some(now) => AnnouncedServer { order: old.order.clone(), ..now.clone() }.backend(),
         None => Backend { address: address_of_none(old.id()), ..old.backend() }
             .stopped("it is in another pool now"),
     };
-    of_pool(all, Some(pool))
-        .map_or_else(|_| former.iter().filter(|it| it.is_listed()).map(follow).collect(), |own| list(&own))
+    former.iter().filter(|it| it.is_listed()).map(follow).collect()
 }
 
 /// The [`Announcement::name_turn`] of a new directory. It follows the clock, because a founder knows no earlier turn.

@@ -237,12 +237,15 @@ impl Slices {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn deleted_slice_belongs_to_no_service() {
         for time in [None, Some("2026-01-01T00:00:00Z")] {
-            let slice = serde_json::json!({ "metadata": { "labels": { SERVICE_LABEL: "a" }, "deletionTimestamp": time } });
+            let slice =
+                json!({ "metadata": { "labels": { SERVICE_LABEL: "a" }, "deletionTimestamp": time } });
             assert_eq!(Slice::deserialize(slice).unwrap().service().is_some(), time.is_none());
         }
     }
@@ -250,7 +253,10 @@ mod tests {
     #[test]
     fn missing_pod_is_awaited_only_after_a_change_of_ports() {
         let slices = |parts: [(u16, &str); 2]| {
-            let slice = |(port, ip): (u16, &str)| serde_json::json!({ "metadata": {}, "ports": [{ "port": port, "name": (port / 10).to_string() }], "endpoints": [{ "addresses": [ip] }] });
+            let slice = |(port, ip): (u16, &str)| {
+                let port = json!({ "port": port, "name": (port / 10).to_string() });
+                json!({ "metadata": {}, "ports": [port], "endpoints": [{ "addresses": [ip] }] })
+            };
             let slices = parts.map(|part| Arc::new(Slice::deserialize(slice(part)).unwrap()));
             Slices(["a", "b"].map(String::from).into_iter().zip(slices).collect())
         };

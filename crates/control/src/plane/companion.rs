@@ -235,9 +235,8 @@ impl Plane {
         // The directory may have lacked the record of a server that had this address in between.
         let own = self.companion.record.as_ref().filter(|it| !it.is_stopped).map(|it| it.server.clone());
         let find = |id: &NodeId| all.iter().find(|it| it.id() == id);
-        let is_left_over =
-            |own: &Announcement| Some(!find(find(&own.id)?.displaced_by.as_ref()?)?.has_companion());
-        if let Some(own) = own.filter(|own| is_left_over(own) == Some(true)) {
+        let holder = own.as_ref().and_then(|own| find(find(&own.id)?.displaced_by.as_ref()?));
+        if let Some(own) = own.filter(|_| holder.is_some_and(|it| !it.has_companion() || it.has_moved)) {
             return self.take_address(now, own, false);
         }
         self.evict_absent_servers(now, &all);
