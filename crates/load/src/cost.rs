@@ -155,7 +155,11 @@ impl Periods {
         let steady_after_seconds = match last {
             None => Some(0.0),
             Some((until, cause)) => {
-                let calm = STEADY_TIME_MIN.max(if cause == "errors" { calm_after_errors(ticks) } else { 0 });
+                let calm = STEADY_TIME_MIN.max(match cause {
+                    "errors" => calm_after(ticks, |it| (it.errors, it.error_end)),
+                    "misses" => calm_after(ticks, |it| (it.misses, it.miss_end)),
+                    _ => 0,
+                });
                 (until + calm <= end).then(|| seconds(until - start))
             }
         };
@@ -277,11 +281,14 @@ impl Tick {
     }
 }
 
-/// The time without an error after which rare errors have ended, and do not only pause.
-fn calm_after_errors(ticks: &[Tick]) -> u64 {
-    let (all, first) = (sum(ticks), ticks.iter().find(|tick| tick.errors > 0));
-    let first = first.filter(|_| all.errors >= ERRORS_OF_PATTERN_MIN);
-    first.map_or(0, |first| CALM_GAPS * (all.error_end - first.error_end) / all.errors)
+/// The time without an error or a miss after which rare ones have ended, and do not only pause. `of_tick` gives their number
+/// and the time of the last one.
+fn calm_after(ticks: &[Tick], of_tick: fn(&Tick) -> (u64, u64)) -> u64 {
+    let ((count, last), first) =
+        (of_tick(&sum(ticks)), ticks.iter().map(of_tick).find(|(count, _)| *count > 0));
+    first
+        .filter(|_| count >= ERRORS_OF_PATTERN_MIN)
+        .map_or(0, |(_, first)| CALM_GAPS * (last - first) / count)
 }
 
 /// Nanoseconds as seconds, to the millisecond.
@@ -463,5 +470,21 @@ mod tests {
         let is_slow = |due: u64| due / 100 == 20 || (due >= 5_000 && due.is_multiple_of(400));
         let (_, costs) = costs(&[5_000], |due| (if is_slow(due) { 500 } else { 1 }, Outcome::Done));
         assert_eq!((costs[0].steady_after_seconds, costs[0].disturbed_by.as_deref()), (None, Some("waits")));
+    }
+
+    #[test]
+    fn rare_misses_of_a_slow_load_have_ended_only_after_several_of_their_gaps() {
+        let mut periods = Periods::new(0);
+        for due in (0..20_000).step_by(200) {
+            if due == 5_000 {
+                periods.begin(due * MS);
+            }
+            let outcome = if due > 5_000 && due % 2_000 == 0 { Outcome::Absent } else { Outcome::Done };
+            periods.count(due * MS, (due + 1) * MS, Method::Read, &outcome);
+        }
+        assert_eq!(
+            [20, 30].map(|end| periods.cost(1, end * SECOND, 0).steady_after_seconds),
+            [None, Some(13.001)]
+        );
     }
 }

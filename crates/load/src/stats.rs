@@ -147,7 +147,9 @@ impl Stats {
         {
             self.unknown += 1;
         }
-        let server = request.server.filter(|_| is_ok).map(|name| self.server_number(name));
+        // Otherwise the keys that move to a server without the header would be left out.
+        let unnamed = (!self.servers.is_empty()).then_some("(no header)");
+        let server = request.server.or(unnamed).filter(|_| is_ok).map(|name| self.server_number(name));
         if let Some(server) = server.filter(|_| phase != Phase::FinalReads) {
             let period = self.periods.as_ref().map_or(0, |periods| periods.of_request(due, answered));
             self.sightings.see(period, request.key, server, due);
@@ -278,5 +280,23 @@ mod tests {
             (0..failures).for_each(|_| stats.count(&finished(0, seconds * SECOND, &failed)));
             assert_eq!(stats.slow_beyond_p99(SECOND), slow, "{failures} of {kind}");
         }
+    }
+
+    #[test]
+    fn response_without_the_header_is_from_a_server_of_its_own_once_others_have_one() {
+        let (mut stats, outcome) = (Stats::default(), &Outcome::Done);
+        let counts = [None, Some("a"), None].map(|server| {
+            stats.count(&Finished {
+                phase: Phase::Load,
+                due: 0,
+                answered: 1,
+                method: Method::Read,
+                key: 0,
+                outcome,
+                server,
+            });
+            stats.servers.len()
+        });
+        assert_eq!(counts, [0, 1, 2]);
     }
 }
