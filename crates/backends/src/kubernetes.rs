@@ -26,7 +26,7 @@ use crate::list::ListedBackend;
 use crate::listing::{Listing, Reading};
 use crate::resolve::ListAdditions;
 
-/// Longest wait for the pods that a change of ports has taken out of their slices.
+/// Longest wait for the other slices after an edit of ports.
 const REWRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A Service in Kubernetes.

@@ -69,7 +69,7 @@ struct ObjectReference {
     name: Option<String>,
 }
 
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 struct SlicePort {
     name: Option<String>,
     /// The API does not check the range.
@@ -157,29 +157,29 @@ impl Slices {
         self.0.remove(&slice.metadata.name).is_some()
     }
 
-    /// After a change of a Service's ports, the controller rewrites its slices in turn, and shuffles the pods. Some are in no
-    /// slice meanwhile.
+    /// Whether a pod has other ports than before, while a slice is still untouched. After an edit of a Service's ports, the
+    /// controller rewrites its slices in turn, and shuffles the pods. Some are in no slice meanwhile, or lack their port.
     pub(super) fn is_half_rewritten(&self, before: &Self) -> bool {
-        let has_new_ports = self.0.iter().any(|(name, slice)| {
-            before.0.get(name).is_some_and(|it| it.ports != slice.ports && !slice.endpoints.is_empty())
-        });
-        let is_uneven = || self.kinds_of_ports() > before.kinds_of_ports();
-        self.0.len() > 1 && has_new_ports && (is_uneven() || !before.addresses().is_subset(&self.addresses()))
+        let is_untouched = |(name, slice): (&String, &Arc<Slice>)| {
+            !slice.endpoints.is_empty()
+                && before.0.get(name).is_some_and(|it| it.version() == slice.version())
+        };
+        let former = before.ports_by_pod();
+        self.0.iter().any(is_untouched)
+            && self.ports_by_pod().iter().any(|(pod, ports)| former.get(pod).is_some_and(|it| it != ports))
     }
 
-    /// Number of different lists of port names.
-    fn kinds_of_ports(&self) -> usize {
-        let slices = self.0.values().filter(|slice| !slice.endpoints.is_empty());
-        BTreeSet::from_iter(slices.map(|slice| BTreeSet::from_iter(slice.tcp_ports().map(|(name, _)| name))))
-            .len()
-    }
-
-    fn addresses(&self) -> BTreeSet<&String> {
-        self.0
-            .values()
-            .flat_map(|slice| &slice.endpoints)
-            .filter_map(|entry| entry.addresses.first())
-            .collect()
+    /// By the name and the address of each pod.
+    fn ports_by_pod(&self) -> BTreeMap<(&String, &String), BTreeSet<&SlicePort>> {
+        let mut pods = BTreeMap::<_, BTreeSet<_>>::new();
+        for slice in self.0.values() {
+            let named = slice
+                .endpoints
+                .iter()
+                .filter_map(|it| it.target_ref.as_ref()?.name.as_ref().zip(it.addresses.first()));
+            named.for_each(|pod| pods.entry(pod).or_default().extend(&slice.ports));
+        }
+        pods
     }
 
     /// The valid endpoints. The others are added to `listing`.
@@ -251,18 +251,26 @@ mod tests {
     }
 
     #[test]
-    fn missing_pod_is_awaited_only_after_a_change_of_ports() {
+    fn other_slices_are_awaited_only_after_a_change_of_the_ports_of_a_pod() {
         let slices = |parts: [(u16, &str); 2]| {
-            let slice = |(port, ip): (u16, &str)| {
-                let port = json!({ "port": port, "name": (port / 10).to_string() });
-                json!({ "metadata": {}, "ports": [port], "endpoints": [{ "addresses": [ip] }] })
+            let slice = |(port, pod): (u16, &str)| {
+                json!({
+                    "metadata": { "resourceVersion": port.to_string() },
+                    "ports": [{ "port": port }],
+                    "endpoints": [{ "addresses": [pod], "targetRef": { "name": pod } }],
+                })
             };
             let slices = parts.map(|part| Arc::new(Slice::deserialize(slice(part)).unwrap()));
             Slices(["a", "b"].map(String::from).into_iter().zip(slices).collect())
         };
         let before = slices([(80, "x"), (80, "y")]);
-        let later =
-            [[(81, "y"), (80, "y")], [(81, "y"), (81, "x")], [(80, "z"), (80, "y")], [(90, "x"), (80, "y")]];
-        assert_eq!(later.map(|it| slices(it).is_half_rewritten(&before)), [true, false, false, true]);
+        for (later, is_awaited) in [
+            ([(81, "y"), (80, "y")], true),
+            ([(81, "x"), (80, "y")], true),
+            ([(81, "y"), (81, "x")], false),
+            ([(81, "new"), (80, "y")], false),
+        ] {
+            assert_eq!(slices(later).is_half_rewritten(&before), is_awaited, "{later:?}");
+        }
     }
 }
