@@ -77,7 +77,8 @@ def ask_proxies(method: str, path: str, body: str = "") -> Iterator[Any]:
 def hand_over(keys: list[str]) -> None:
     """Sends the keys that all proxies give to another store there. A value that is there already is newer."""
     for pool in ask_proxies("GET", "/v1/map"):
-        listed = urlsplit("//" + "".join(node["data"] for node in pool["nodes"] if node["id"] == name))
+        running = {node["id"]: node["data"] for node in pool["nodes"] if node["health"] != "left"}
+        listed = urlsplit("//" + running.get(name, ""))
         if listed.port != int(port) or ip not in ("", "0.0.0.0", listed.hostname):
             raise HTTPException(f"{name} is not listed at {ip}:{port}, so its values may be outdated")
         socket.create_server((listed.hostname, 0)).close()  # This fails if the listed address is another machine's.
