@@ -152,17 +152,18 @@ impl Periods {
         ];
         let last = disturbances.into_iter().max_by_key(|(until, _)| *until);
         let last = last.and_then(|(until, cause)| Some((until.filter(|until| until > start)?, cause)));
-        let steady_after_seconds = match last {
-            None => Some(0.0),
-            Some((until, cause)) => {
-                let calm = STEADY_TIME_MIN.max(match cause {
-                    "errors" => calm_after(ticks, |it| (it.errors, it.error_end)),
-                    "misses" => calm_after(ticks, |it| (it.misses, it.miss_end)),
-                    _ => 0,
-                });
-                (until + calm <= end).then(|| seconds(until - start))
-            }
+        let has_ended = |(until, cause): (Option<u64>, &str)| {
+            let calm = match cause {
+                "errors" => calm_after(ticks, |it| (it.errors, it.error_end)),
+                "misses" => calm_after(ticks, |it| (it.misses, it.miss_end)),
+                _ => 0,
+            };
+            until.is_none_or(|until| until <= *start || until + calm.max(STEADY_TIME_MIN) <= end)
         };
+        let steady_after_seconds = disturbances
+            .into_iter()
+            .all(has_ended)
+            .then(|| last.map_or(0.0, |(until, _)| seconds(until - start)));
         Cost {
             steady_after_seconds,
             disturbed_by: last.map(|(_, cause)| cause.to_owned()),
@@ -485,6 +486,11 @@ mod tests {
         assert_eq!(
             [20, 30].map(|end| periods.cost(1, end * SECOND, 0).steady_after_seconds),
             [None, Some(13.001)]
+        );
+        assert_eq!(
+            periods.cost(1, 20 * SECOND, 18_500 * MS).steady_after_seconds,
+            None,
+            "a later move ends no misses"
         );
     }
 }
