@@ -59,8 +59,10 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
     let existing = (1..=u16::MAX).take_while(|number| dir.join(format!("r{number}")).exists()).count();
     // The record of the servers has their number.
     let count = if existing > 0 { existing } else { usize::from(args.nodes) };
-    let servers = (1..=count).map(|number| Server::new(program, dir, format!("r{number}")));
-    let mut servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
+    let mut servers = Vec::new();
+    for number in 1..=count {
+        servers.push(Server::new(program, dir, format!("r{number}"), &servers)?);
+    }
     write_list(dir, &servers)?;
     let listen = free_address(args.listen, SocketAddr::from(([127, 0, 0, 1], 6379)));
     let config = load_text(&format!(
@@ -118,7 +120,7 @@ async fn carry_out(
     let started = async {
         match servers.get_mut(index) {
             Some(server) => server.start(program)?,
-            None => servers.push(Server::new(program, dir, next_name)?),
+            None => servers.push(Server::new(program, dir, next_name, servers)?),
         }
         servers[index].wait_until_listening().await?;
         write_list(dir, servers)
@@ -142,10 +144,10 @@ fn write_list(dir: &Path, servers: &[Server]) -> anyhow::Result<()> {
 
 impl Server {
     /// Starts a server on a free port, with its data below `dir`.
-    fn new(program: &str, dir: &Path, name: String) -> anyhow::Result<Self> {
+    fn new(program: &str, dir: &Path, name: String, others: &[Self]) -> anyhow::Result<Self> {
         let dir = dir.join(&name);
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = unused_address(|address| others.iter().any(|other| other.address == address))?;
         let mut server = Self { name, address, dir, process: None };
         server.start(program).map(|()| server)
     }
@@ -193,6 +195,16 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.terminate();
         let _ = self.process.as_mut().map(Child::wait);
+    }
+}
+
+/// A free address. The system also offers that of a server that is stopped, or does not listen yet.
+fn unused_address(is_taken: impl Fn(SocketAddr) -> bool) -> std::io::Result<SocketAddr> {
+    loop {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        if !is_taken(address) {
+            return Ok(address);
+        }
     }
 }
 
