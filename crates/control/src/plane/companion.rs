@@ -9,7 +9,8 @@ use ringway_topology::NodeId;
 
 use super::Plane;
 use crate::records::{
-    Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, ServerRecord, WEIGHT_KEY_PREFIX,
+    Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, SERVER_KEY_PREFIX, ServerRecord,
+    WEIGHT_KEY_PREFIX,
 };
 use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE};
 
@@ -53,6 +54,8 @@ pub(super) struct Companion {
     /// The record only claims an address. Its settings are borrowed from an earlier record.
     is_claim: bool,
     is_leaving: bool,
+    /// The version that the directory had of this companion's record.
+    stored_version: u64,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
     absent_since: BTreeMap<NodeId, Duration>,
     counted_at: Duration,
@@ -188,9 +191,9 @@ impl Plane {
     }
 
     fn publish_server(&mut self, now: Duration, record: ServerRecord) {
-        // No record of a replaced machine may override that of its replacement, however late it was written.
-        let first_version = u64::from(record.server.name_turn) << 32;
+        let first_version = first_version(&record.server) + 1;
         let known_version = self.gossip.record(&record.key()).map(|known| known.version);
+        let known_version = known_version.max((!record.is_stopped).then_some(self.companion.stored_version));
         let step = if record.is_stopped { 1 } else { SETTINGS_VERSION_STEP };
         let first_version = first_version.max((known_version.unwrap_or(0) | (step - 1)).saturating_add(1));
         let update =
@@ -207,6 +210,15 @@ impl Plane {
         let is_own = key.strip_prefix(ORDER_KEY_PREFIX) == Some(&*self.identity.id);
         let leave = is_own.then(|| Order::decode(value))?.ok().filter(|order| order.by == BY_LEAVE)?;
         Some(phase_order(leave.node, OrderPhase::Active, BY_RETURN).encode())
+    }
+
+    /// The version under which a stored record is restored. This companion's own one yields to the group's: the weight
+    /// and the address of a start that nobody has heard of must not come into force at the next one.
+    pub(super) fn restored_version(&mut self, key: &str, version: u64, value: &[u8]) -> u64 {
+        let is_own = key.strip_prefix(SERVER_KEY_PREFIX) == Some(&*self.identity.id);
+        let Some(Ok(own)) = is_own.then(|| ServerRecord::decode(value)) else { return version };
+        self.companion.stored_version = version;
+        first_version(&own.server).max(1).min(version)
     }
 
     /// Stops this companion if its server was replaced while it was cut off. This must happen before it reasserts its
@@ -291,6 +303,11 @@ impl Plane {
         let order = phase_order(node, phase, by);
         self.spread_order(now, order.key(), order.encode());
     }
+}
+
+/// No record of a replaced machine may override that of its replacement, however late it was written.
+fn first_version(server: &Announcement) -> u64 {
+    u64::from(server.name_turn) << 32
 }
 
 fn phase_order(node: NodeId, phase: OrderPhase, by: &str) -> Order {

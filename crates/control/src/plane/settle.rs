@@ -193,7 +193,7 @@ impl Plane {
             let (version, value) = match self.order_before_own_leave(&key, &value) {
                 Some(_) if version <= 1 => continue,
                 Some(order) => (version - 1, order),
-                None => (version, value),
+                None => (self.restored_version(&key, version, &value), value),
             };
             self.own_records.observe(&key, version, &value);
             match self.gossip.set_record(now, &key, version, value.clone()) {

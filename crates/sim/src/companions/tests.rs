@@ -114,6 +114,28 @@ fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
 }
 
 #[test]
+fn start_spreads_neither_the_weight_nor_the_address_of_an_unheard_start() {
+    play(0, |group| {
+        let known = group.servers_at(COMPANIONS)[2].record.server.clone();
+        let restart = |group: &mut Group, server: &Announcement, fails_check, side| {
+            let mut machine = Machine::default();
+            group.crash(2);
+            group.swap_machine(2, &mut machine);
+            group.swap_machine(2, &mut Machine { server: Some(server.clone()), fails_check, ..machine });
+            group.split(side);
+            group.start(2);
+            group.run(2 * MINUTE);
+        };
+        let (address, weight) =
+            (([10, 0, 2, 0], 80).into(), ringway_topology::Weight::new(5).expect("a weight"));
+        restart(group, &Announcement { address, weight, ..known.clone() }, false, 0b100);
+        restart(group, &known, true, 0);
+        assert_eq!(group.servers_at(COMPANIONS)[2].record.server, known);
+        restart(group, &known, false, 0);
+    });
+}
+
+#[test]
 fn replacement_that_only_claims_makes_no_majority() {
     play(1, |group| {
         let server =
