@@ -307,8 +307,9 @@ enum Holders {
     Likely,
 }
 
-/// These servers without `owner`, which gets the request itself. Servers that are down or keep failing are left out,
-/// because requests for keys of other servers must not wait for them.
+/// These servers without `owner`, which gets the request itself. Servers that are down are left out, and so are those
+/// that keep failing, because requests for keys of other servers must not wait for them. Only a write whose result
+/// depends on them still asks these: a value that a `DELETE` has skipped would come back.
 fn servers(
     core: &RouterCore,
     exchange: &Exchange<'_>,
@@ -335,10 +336,12 @@ fn servers(
             }
         }
         let epoch = map.epoch(partition);
+        let needs_all = holders == Holders::Likely && !exchange.routed.is_safe();
         let target = |id: &NodeId| {
             let (index, _) = map.node_by_id(id).filter(|(_, node)| is_up(node))?;
-            let node =
-                pool.nodes.admits(index, core.dispatcher.now()).then(|| pool.nodes.at(index)).flatten()?;
+            let node = (needs_all || pool.nodes.admits(index, core.dispatcher.now()))
+                .then(|| pool.nodes.at(index))
+                .flatten()?;
             Some(AttemptTarget {
                 node,
                 position: 0,

@@ -145,6 +145,18 @@ fn delete_reaches_the_old_and_new_owner_if_ownership_changes_meanwhile() {
 }
 
 #[test]
+fn delete_does_not_skip_a_former_owner_that_keeps_failing() {
+    run(async {
+        let failure = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
+        let (owner, _former, _cluster, router) = pair(&[], &[failure; 30]).await;
+        for _ in 0..30 {
+            assert_eq!(call(&router, delete()).await.0, 503);
+        }
+        assert!(owner.requests().is_empty());
+    });
+}
+
+#[test]
 fn post_and_patch_are_not_sent_to_the_earlier_owner() {
     run(async {
         let (earlier, owner, cluster, router) = pair(&[OK], &[]).await;
