@@ -114,6 +114,7 @@ fn proxy_without_a_group_or_a_server_of_its_pool_names_the_cause() {
     let group = Group::new();
     let proxy = group.proxy("p1", "pools: { blobs: { gossip: GROUP } }\nroutes: [{ pool: blobs }]");
     proxy.wait_for_status("check that the seeds are the `--listen` addresses");
+    assert_eq!(crate::support::Client::new().get(&format!("{}/readyz", proxy.admin)).status, 503);
     let mut first = group.cache(1, "blbos", "");
     proxy.wait_for_status("no server is announced with `--pool blobs`; the group has `blbos`");
     let mut second = group.cache(2, "blobs", "");

@@ -13,8 +13,8 @@ use crate::{AdminSources, CommitView, PauseView};
 /// Why no pool of a process with nothing but pools serves a key. A rolling update must not go on then.
 pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
     let pools = sources.pools.as_ref().filter(|_| sources.has_pools_only)?;
-    let reasons = pools.names().into_iter().map(|pool| match pools.awaits_pods(&pool) {
-        true => Some(format!("the pool `{pool}` has seen no pod yet; `ringway status` says why")),
+    let reasons = pools.names().into_iter().map(|pool| match pools.awaits_servers(&pool) {
+        true => Some(format!("the pool `{pool}` has seen no server yet; `ringway status` says why")),
         false => pools.protocol(&pool)?.why_not_ready(),
     });
     reasons.collect::<Option<Vec<_>>>()?.into_iter().next()

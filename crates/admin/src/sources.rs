@@ -223,8 +223,8 @@ pub trait PoolSet: Send + Sync {
     /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
     fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>>;
 
-    /// Whether a pool follows a Kubernetes Service, and has not seen a pod yet.
-    fn awaits_pods(&self, name: &str) -> bool;
+    /// Whether a pool follows a Kubernetes Service or gossip, and has not seen a server yet.
+    fn awaits_servers(&self, name: &str) -> bool;
 
     /// The pools that are awake, by name.
     fn awake(&self) -> Vec<(String, Arc<PoolState>)>;

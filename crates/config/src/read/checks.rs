@@ -84,7 +84,9 @@ fn exposure(root: &Section<'_>, network: &Network, admin: &AdminSettings) {
         false => "`gossip.accept_plain` accepts members without a key",
     };
     let is_off_loopback = |address: SocketAddr| !address.ip().is_loopback();
-    if is_off_loopback(listen.gossip) && !is_encrypted {
+    // The address is then that of a group of companions, whose keyring has its own check.
+    let has_lists_only = root.has("", "backends") || super::pools::are_all(root);
+    if is_off_loopback(listen.gossip) && !is_encrypted && !has_lists_only {
         root.warn_in("listen", "gossip", format!("`{}` is not loopback, and {unencrypted_reason}", listen.gossip))
             .accepted("a keyring, or a loopback address")
             .because("any host that can send packets there can join the cluster and see its members")

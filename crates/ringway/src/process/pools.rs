@@ -233,10 +233,11 @@ impl PoolSet for Pools {
         Box::pin(async move { Some(Arc::clone(&self.wake(name).await?.state)) })
     }
 
-    fn awaits_pods(&self, name: &str) -> bool {
+    fn awaits_servers(&self, name: &str) -> bool {
         self.running().get(name).is_some_and(|pool| {
             let has_list = pool.awake.borrow().iter().any(|it| it.backends.readiness().borrow().is_ready());
-            pool.has_pods() && !has_list
+            let is_announced = pool.settings.iter().any(|it| matches!(it.backends.source, Source::Gossip(_)));
+            (pool.has_pods() || is_announced) && !has_list
         })
     }
 
