@@ -226,7 +226,7 @@ fn commands_that_would_give_wrong_results_are_refused_and_the_connection_stays()
         ("MONITOR", "is not possible here"),
         ("SHUTDOWN", "is not possible here"),
         ("CONFIG SET maxmemory 1", "is not possible here"),
-        ("CLIENT TRACKING ON", "-ERR unknown subcommand 'TRACKING'"),
+        ("CLIENT TRACKING ON", "-ERR not possible here: invalidations need RESP3"),
         ("POST / HTTP/1.1", "is not possible here"),
         ("NOSUCH a", "-ERR unknown command 'NOSUCH', with args beginning with: 'a' "),
     ] {

@@ -67,7 +67,7 @@ fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients(
 }
 
 /// Resident memory of the proxy: its highest value so far, in MiB.
-fn peak_memory(proxy: &RedisProxy) -> u64 {
+pub(super) fn peak_memory(proxy: &RedisProxy) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10

@@ -6,6 +6,7 @@
 mod applications;
 mod auditor;
 mod backups;
+mod caches;
 pub(crate) mod client;
 mod cluster;
 mod commands;
@@ -21,6 +22,7 @@ mod moves;
 mod placement;
 mod primaries;
 mod record;
+mod replica_reads;
 pub(crate) mod servers;
 mod sessions;
 mod tools;

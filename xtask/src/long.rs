@@ -69,9 +69,9 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "redis-applications" => redis_applications(),
         "redis-faults" => redis_faults(),
         "redis-moves" => redis_moves(),
-        "redis-seeds" => {
-            ["redis", "redis-moves"].iter().try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS))
-        }
+        "redis-seeds" => ["redis", "redis-moves", "redis-reads"]
+            .iter()
+            .try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS)),
         "busy-servers" => busy_servers(),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
@@ -120,10 +120,10 @@ fn unknown(problem: &str) -> Result<()> {
          kubernetes   the Helm chart and a rollout under load, with a real API server; needs micromamba\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
-         redis-applications  twelve applications' libraries behind a proxy, and a rolling restart of two proxies\n  \
+         redis-applications  twelve libraries, client-side caches, and a rolling restart of proxies; needs micromamba\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
-         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, and as many with moves\n  \
+         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
@@ -155,52 +155,60 @@ const ALL_PROCESSES: [&str; 3] = ["ringway", "--test", END_TO_END];
 /// implementation.
 fn placement() -> Result<()> {
     let tests = ["ringway-topology", "--test", "targets", "--test", "reference"];
-    run_tests(SHIPPED, &tests, &["--nocapture", "--test-threads", "1"], None)
+    run_tests(SHIPPED, &tests, &["--nocapture", "--test-threads", "1"], &[])
 }
 
 /// Removes each rule of the ownership protocol in turn, and prints which schedule of the simulator detects that.
 /// `cargo xtask test` runs the same test in its own build, and does not print this.
 fn mutants() -> Result<()> {
-    run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--nocapture"], None)
+    run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--nocapture"], &[])
 }
 
 /// Runs the end-to-end test of the word list with every word. `cargo xtask test` takes every 50th.
 fn words() -> Result<()> {
     tools::test_tools()?;
-    run_tests(SHIPPED, &ALL_PROCESSES, &["words::", "--nocapture"], Some(("RINGWAY_WORDS_EVERY", "1")))
+    run_tests(SHIPPED, &ALL_PROCESSES, &["words::", "--nocapture"], &[("RINGWAY_WORDS_EVERY", "1")])
 }
 
 /// Runs the proxy's tests of generated messages with more of them than `cargo xtask test`.
 fn messages() -> Result<()> {
     let count = MESSAGES.to_string();
     let tests = ["proxy::tests::generated::"];
-    run_tests(RELEASE, &["ringway-proxy", "--lib"], &tests, Some(("RINGWAY_MESSAGES", &count)))
+    run_tests(RELEASE, &["ringway-proxy", "--lib"], &tests, &[("RINGWAY_MESSAGES", &count)])
 }
 
 /// Runs the store's test on a full file system. Other commands skip it, because not every machine allows it to mount
 /// one.
 fn full_disk() -> Result<()> {
     const TEST: &str = "a_full_file_system_refuses_writes_and_serves_reads";
-    run_tests("test", &["ringway-kv", "--test", "crash"], &["--ignored", "--exact", TEST], None)
+    run_tests("test", &["ringway-kv", "--test", "crash"], &["--ignored", "--exact", TEST], &[])
 }
 
 /// Runs the end-to-end test of a disk that fails to write.
 fn failing_disk() -> Result<()> {
-    run_tests("test", &ALL_PROCESSES, &["--ignored", "failing_disk::"], None)
+    run_tests("test", &ALL_PROCESSES, &["--ignored", "failing_disk::"], &[])
 }
 
 /// Runs the end-to-end tests that measure memory or CPU time, one after the other.
 fn resources() -> Result<()> {
     tools::test_tools()?;
-    let options = ["--ignored", "--test-threads", "1", "idle::", "slow_clients::", "redis::limits::"];
-    run_tests("test", &ALL_PROCESSES, &options, None)
+    let options = [
+        "--ignored",
+        "--test-threads",
+        "1",
+        "idle::",
+        "slow_clients::",
+        "redis::limits::",
+        "redis::caches::",
+    ];
+    run_tests("test", &ALL_PROCESSES, &options, &[])
 }
 
 /// Runs the end-to-end tests of claimed ownership at full scale, one after the other.
 fn chaos(more: &[&str]) -> Result<()> {
     tools::test_tools()?;
     let options = [&["--nocapture", "--test-threads", "1"], more].concat();
-    run_tests(RELEASE, &ALL_PROCESSES, &options, Some(("RINGWAY_CHAOS", "full")))
+    run_tests(RELEASE, &ALL_PROCESSES, &options, &[("RINGWAY_CHAOS", "full")])
 }
 
 /// [`chaos`] for the tests that cut networks. Not every machine allows them to create network namespaces.
@@ -214,7 +222,7 @@ fn lists() -> Result<()> {
     tools::test_tools()?;
     let (options, outages) =
         (["lists::outages", "--nocapture", "--test-threads", "5"], LIST_OUTAGES.to_string());
-    run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_LIST_OUTAGES", &outages)))
+    run_tests("test", &ALL_PROCESSES, &options, &[("RINGWAY_LIST_OUTAGES", &outages)])
 }
 
 /// Runs the end-to-end tests with Helm, and with a real API server and its controllers.
@@ -234,7 +242,7 @@ fn kubernetes() -> Result<()> {
     }
     // The whole workspace has the same features as for the other tests, so nothing is compiled again.
     let selection = [&ALL_PROCESSES[..], &["--workspace"]].concat();
-    run_tests("test", &selection, &["kubernetes::", "--ignored", "--nocapture", "--test-threads", "1"], None)
+    run_tests("test", &selection, &["kubernetes::", "--ignored", "--nocapture", "--test-threads", "1"], &[])
 }
 
 /// Runs the end-to-end tests of moves under load, with more moves than `cargo xtask test`.
@@ -242,7 +250,7 @@ fn key_moves() -> Result<()> {
     tools::test_tools()?;
     let (options, count) =
         (["key_moves::under_load", "--nocapture", "--test-threads", "1"], KEY_MOVES.to_string());
-    run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_MOVES", &count)))
+    run_tests("test", &ALL_PROCESSES, &options, &[("RINGWAY_MOVES", &count)])
 }
 
 /// Runs the end-to-end tests of Redis with each further server.
@@ -250,7 +258,7 @@ fn redis_servers() -> Result<()> {
     tools::test_tools()?;
     redis::OTHER_SERVERS.iter().try_for_each(|package| {
         let program = redis::install_other_server(package)?;
-        run_tests("test", &ALL_PROCESSES, &["redis::"], Some(("RINGWAY_REDIS_SERVER", &program)))
+        run_tests("test", &ALL_PROCESSES, &["redis::"], &[("RINGWAY_REDIS_SERVER", &program)])
     })
 }
 
@@ -258,7 +266,14 @@ fn redis_servers() -> Result<()> {
 fn redis_applications() -> Result<()> {
     tools::test_tools()?;
     let (dir, options) = (redis::install_libraries()?, ["redis::applications", "--ignored", "--nocapture"]);
-    run_tests("test", &ALL_PROCESSES, &options, Some(("RINGWAY_REDIS_LIBRARIES", &dir)))
+    // The cache of redis-py refuses Debian's Redis.
+    let server = redis::install_other_server(redis::NEWEST_REDIS)?;
+    run_tests(
+        "test",
+        &ALL_PROCESSES,
+        &options,
+        &[("RINGWAY_REDIS_LIBRARIES", &dir), ("RINGWAY_REDIS_SERVER", &server)],
+    )
 }
 
 /// Audits two proxies in front of real servers, while these fail. `RINGWAY_REDIS_SERVER` names another server.
@@ -276,40 +291,35 @@ fn redis_moves() -> Result<()> {
         "release",
         &ALL_PROCESSES,
         &["redis::long_moves", "--ignored", "--nocapture", "--test-threads", "1"],
-        None,
+        &[],
     )
 }
 
 /// Measures a large group of companions, and simulates small ones.
 fn companions() -> Result<()> {
-    run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], None)?;
+    run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], &[])?;
     sim::seeds("announce", COMPANION_SEEDS)
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.
 fn busy_servers() -> Result<()> {
     tools::test_tools()?;
-    run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], None)
+    run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], &[])
 }
 
 /// Runs a module of `tests/moving_in/` at a larger size, one test after the other.
 fn moving_in(module: &str, (variable, size): (&str, u32)) -> Result<()> {
     tools::test_tools()?;
     let options = [&format!("moving_in::{module}::"), "--nocapture", "--test-threads", "1"];
-    run_tests("test", &ALL_PROCESSES, &options, Some((variable, &size.to_string())))
+    run_tests("test", &ALL_PROCESSES, &options, &[(variable, &size.to_string())])
 }
 
 /// Runs tests of a package in a profile. `selection` is the package and its test binaries, and `options` go to these
 /// binaries. Options that select no test are an error.
-fn run_tests(
-    profile: &str,
-    selection: &[&str],
-    options: &[&str],
-    variable: Option<(&str, &str)>,
-) -> Result<()> {
+fn run_tests(profile: &str, selection: &[&str], options: &[&str], variables: &[(&str, &str)]) -> Result<()> {
     let fixed = ["test", "--locked", "--profile", profile, "--package"];
     let mut command = run::command("cargo", &[&fixed, selection, &["--"], options].concat());
-    command.envs(variable);
+    command.envs(variables.iter().copied());
     let mut tally = Tally::default();
     run::watch_command(command, |line| tally.add_line(line))?;
     if tally.passed() == 0 {

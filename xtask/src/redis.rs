@@ -8,7 +8,8 @@ use crate::run::{self, root, target_dir};
 use crate::tools::{Program, bin_dir, conda_program, install_missing};
 
 /// The packages of conda-forge with the oldest and the newest servers. The ordinary tests use Debian's Redis.
-pub(crate) const OTHER_SERVERS: [&str; 3] = ["redis-server=6.2", "redis-server=8", "valkey-server=9"];
+pub(crate) const OTHER_SERVERS: [&str; 3] = ["redis-server=6.2", NEWEST_REDIS, "valkey-server=9"];
+pub(crate) const NEWEST_REDIS: &str = "redis-server=8";
 
 /// The libraries that come from Debian, and the installers of the others.
 const LIBRARIES: [Program; 5] = [

@@ -38,6 +38,7 @@ const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 6] = [
             "placement-of-another-proxy",
             "pool-named-hold",
             "pools-and-routes",
+            "redis-reads",
             "settings-that-need-another",
             "tables-in-a-circle",
         ],

@@ -151,21 +151,41 @@ impl Nodes {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
                 let transport = self.source.transport_to(entry, &self.transport)?;
-                place.insert(self.create_node(entry, table.map.host_name(&entry.id), transport))
+                place.insert(self.create_node(
+                    &entry.id,
+                    entry.data,
+                    table.map.host_name(&entry.id),
+                    transport,
+                ))
             }
         };
         *slot = Some(Rc::clone(node));
         Some(Rc::clone(node))
     }
 
+    /// Another process of a node, such as a replica that the map does not name. Its requests count as the node's.
+    pub fn at_other_address(&self, node: &Node, addr: SocketAddr, host: Option<&str>) -> Rc<Node> {
+        self.create_node(
+            &node.id,
+            addr,
+            host,
+            Transport { tls: self.transport.tls.clone(), ..self.transport },
+        )
+    }
+
     #[cold]
-    fn create_node(&self, entry: &NodeEntry, host: Option<&str>, transport: Transport) -> Rc<Node> {
-        let (id, addr) = (entry.id.as_str(), entry.data);
-        let tls = transport.tls.map(|tls| tls.to_node(id, host, addr.ip()));
-        let name = self.pool.as_ref().map_or_else(|| id.to_owned(), |pool| format!("{pool}/{id}"));
+    fn create_node(
+        &self,
+        id: &NodeId,
+        addr: SocketAddr,
+        host: Option<&str>,
+        transport: Transport,
+    ) -> Rc<Node> {
+        let tls = transport.tls.map(|tls| tls.to_node(id.as_str(), host, addr.ip()));
+        let name = self.pool.as_ref().map_or_else(|| id.to_string(), |pool| format!("{pool}/{id}"));
         let metrics = self.metrics.node(&name);
         Rc::new(Node {
-            id: entry.id.clone(),
+            id: id.clone(),
             addr,
             host: host.map(str::to_owned),
             pool: self.connections.add_speaking(

@@ -17,6 +17,11 @@ pub trait PoolProtocol: Send + Sync {
         Vec::new()
     }
 
+    /// Sentences about the pool's state that need no action.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Why the pool serves no key. `None` if it serves some.
     fn why_not_ready(&self) -> Option<String> {
         None

@@ -1,5 +1,6 @@
 //! The mutants of `ringway-redis-core`. An edit names a file in `crates/redis-core/src/`; `table.rs` explains the rest.
-//! The numbers are those of the rules in docs/internals/redis.md. A name that begins with `Move` needs a run with moves.
+//! The numbers are those of the rules in docs/internals/redis.md. A name that begins with `Move` needs a run with moves,
+//! and one with `Read` a run with readers.
 
 use crate::table::{Edit, mutants};
 
@@ -180,6 +181,41 @@ mutants! {
     HoldsCommandsOfLeftClient {
         "link/mod.rs": "is_down && recipient.has_left()" => "is_down && recipient.has_left() && !{on}",
         "link/mod.rs": "std::mem::take(&mut self.has_waited)" => "std::mem::take(&mut self.has_waited) && !{on}",
+    }
+
+    /// 11: An invalidation overtakes a reply with the old value.
+    ReadIsOvertaken {
+        "tracking.rs": "message, self.reads_end)" => "message, if {on} { 0 } else { self.reads_end })",
+    }
+
+    /// 11: Caches outlive the connection that has tracked their keys.
+    ReadOutlivesConnection {
+        "link/mod.rs": "greeted.tracking != Tracking::Off" => "greeted.tracking != Tracking::Off && !{on}",
+    }
+
+    /// 11: A connection that tracks keys is not pinged.
+    ReadWithoutPing {
+        "link/reads.rs": "+ PING_INTERVAL &&" => "+ PING_INTERVAL && !{on} &&",
+    }
+
+    /// 11: A server's refusal to track keys goes unnoticed.
+    ReadIsUntracked {
+        "link/greeting.rs": "if is_refused {" => "if is_refused && !{on} {",
+    }
+
+    /// 12: A replica's own word is enough.
+    ReadIgnoresOffset {
+        "replicas/offsets.rs": "*offset <= replica.offset" => "*offset <= replica.offset || {on}",
+    }
+
+    /// 12: Offsets of different histories are compared.
+    ReadIgnoresHistory {
+        "replicas/offsets.rs": "replica.history != self.history" => "replica.history != self.history && !{on}",
+    }
+
+    /// 12: A lease begins anew with each reply of the replica.
+    ReadRenewsLease {
+        "replicas/mod.rs": "complete_until.min(*asked_at)" => "if {on} { *asked_at } else { complete_until.min(*asked_at) }",
     }
 
     /// A switch lacks the keys that have changed since the last round.

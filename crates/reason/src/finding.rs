@@ -124,6 +124,10 @@ codes! {
     TwoPrimaries: "two_primaries", "{} has two primaries";
     /// A primary would take writes after it has become a replica.
     WritableReplica: "writable_replica", "{} would take writes as a replica";
+    /// A replica that should serve reads does not.
+    ReplicaUnused: "replica_unused", "A replica of {} serves no reads";
+    /// A backend does not report changed keys, so clients cannot keep values in their caches.
+    CachesUnused: "caches_unused", "{} keeps clients from caching";
     /// The coordinators do not confirm the primary in use.
     PrimaryUnconfirmed: "primary_unconfirmed", "The primary of {} is not confirmed";
     /// The backends differ in a setting or in stored code.

@@ -91,10 +91,14 @@ pub struct ServerFacts {
     pub may_former_term_finish: bool,
     /// The proxy's user may send `EVAL`.
     pub has_eval: bool,
+    /// The server never writes an invalidation into the middle of a reply, as Redis did before 7.0.5.
+    pub can_track: bool,
     /// The server writes snapshots by itself, also at `FLUSHALL`.
     pub has_save_points: bool,
     /// `None` if the servers keep no record.
     pub record: Option<RecordFacts>,
+    /// Until when a replica may serve reads. `None` for a primary.
+    pub lease_until: Option<Duration>,
 }
 
 /// Whether a server may get commands. `hold.time` counts from `since`.
@@ -197,6 +201,14 @@ impl Facts {
             None => self.rules.hash(hasher, database, key),
             Some(locator) => locator.hash(database, key),
         }
+    }
+}
+
+impl ServerFacts {
+    /// Whether this is a replica that may serve reads.
+    #[must_use]
+    pub fn has_lease(&self, now: Duration) -> bool {
+        self.lease_until.is_some_and(|until| now < until)
     }
 }
 

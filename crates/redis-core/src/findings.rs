@@ -29,6 +29,8 @@ pub struct Usage {
     pub single_server_commands: Option<(u64, String)>,
     /// The SHA-1 or the name of the first script or function that may use data without naming a key.
     pub keyless_script: Option<String>,
+    /// A server that has lately served a client with a cache, and tracks no keys.
+    pub untracked_server: Option<String>,
 }
 
 /// The digest under which an operator accepts a layout.
@@ -181,7 +183,12 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
         let remedy = "let it declare its keys, or give the application a whole database";
         Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy)
     });
-    pause.into_iter().chain(script)
+    let untracked = usage.untracked_server.as_ref().map(|name| {
+        let fault = format!("{name} cannot track keys, so each of its replies empties the clients' caches");
+        let remedy = "allow `CLIENT TRACKING` to the proxy's user, and run Redis 7.0.5 or later";
+        Finding::warning(Code::CachesUnused, Subject::Backend(name.clone()), fault, remedy)
+    });
+    pause.into_iter().chain(script).chain(untracked)
 }
 
 /// The warnings about settings and functions that not all members have.

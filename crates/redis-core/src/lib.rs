@@ -3,10 +3,12 @@
 //!
 //! | machine | one for each | decides |
 //! |---|---|---|
-//! | [`Supervisor`] | pool | runs the next three, and publishes [`Facts`] and findings |
+//! | [`Supervisor`] | pool | runs the next four, and publishes [`Facts`] and findings |
 //! | `watcher` | server | which address is the primary, and what it says |
 //! | `keeper` | pool | which [record] is in force; commits |
 //! | `mover` | pool | which keys are copied, held, switched and deleted during a move |
+//! | [`replicas`] | pool | which replicas may serve reads |
+//! | [`tracking`] | worker | which clients hear that a key has changed |
 //! | [`link`] | connection to a server | when to connect, and which commands wait, fail or are repeated |
 //! | [`durability`] | client | which servers `WAIT` asks, and whether their replies count |
 //! | [`memory`] | pool | which client is dropped at the limit |
@@ -26,10 +28,12 @@ mod mover;
 mod placement;
 mod probe;
 pub mod record;
+pub mod replicas;
 mod routing;
 pub mod scripts;
 mod settings;
 mod supervisor;
+pub mod tracking;
 mod watcher;
 
 pub use facts::{Commands, Facts, MoveFacts, RecordFacts, RecordPlace, ServerFacts, Verdict};

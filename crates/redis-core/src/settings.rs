@@ -29,6 +29,8 @@ pub struct Settings {
     pub sentinels: Vec<Address>,
     /// How the proxy logs in at the sentinels.
     pub sentinel_login: Option<Login>,
+    /// Replicas may serve reads, so their lag is watched.
+    pub has_replica_reads: bool,
     /// The supervisor changes nothing at the servers.
     pub is_read_only: bool,
 }

@@ -15,12 +15,15 @@ use ringway_resp::label::CommandLabel;
 use ringway_resp::reply::Reply;
 
 use crate::log_line::LogLine;
+use crate::reads::ReadCounters;
+use crate::service::Shared;
 
 /// The label in `ringway_errors_total` of a client that is closed because of its memory.
 const CLIENT_MEMORY: &str = "client_memory";
 const CROSSSLOT: &str = "crossslot";
 const WRONG_PASSWORD: &str = "wrong_password";
 const NOT_LOGGED_IN: &str = "not_logged_in";
+const READ_ONLY: &str = "read_only";
 const REFUSED_COMMAND: &str = "refused_command";
 /// Causes of a server's errors. They are no errors of the proxy, so only the diagnosis has them.
 const NO_PERMISSION: &str = "no_permission";
@@ -31,6 +34,7 @@ pub(crate) struct Counters {
     metrics: WorkerMetrics,
     pool: RouteMetrics,
     commands: Arc<CommandCells>,
+    pub(crate) reads: Arc<ReadCounters>,
     pub(crate) access_log: Option<Rc<WorkerAccessLog<LogLine>>>,
 }
 
@@ -84,13 +88,19 @@ pub(crate) fn status_of(reply: Reply<'_>) -> StatusClass {
 
 impl Counters {
     pub(crate) fn new(
-        (pool, commands): (&str, &PoolCommands),
+        Shared { pool, commands, reads, .. }: &Shared,
         metrics: WorkerMetrics,
         access_log: Option<Rc<WorkerAccessLog<LogLine>>>,
     ) -> Self {
         let own = Arc::new(std::array::from_fn(|_| CommandCell::default()));
         commands.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&own));
-        Self { pool: metrics.pool_metrics(pool, None), metrics, commands: own, access_log }
+        Self {
+            pool: metrics.pool_metrics(pool, None),
+            metrics,
+            commands: own,
+            reads: reads.add_worker(),
+            access_log,
+        }
     }
 
     /// Counts the reply to a command, and returns its class.
@@ -124,6 +134,7 @@ impl Counters {
         let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         let status = match origin {
             Origin::Failure(reason) => reason.status().into(),
+            Origin::Proxy if code == b"READONLY" => StatusClass::ClientError,
             Origin::Server | Origin::Proxy => status_of(reply),
         };
         let cell = &self.commands[label.index()];
@@ -139,6 +150,7 @@ impl Counters {
         match (origin, code) {
             (Origin::Failure(reason), _) => own(reason.label()),
             (Origin::Proxy, b"CROSSSLOT") => own(CROSSSLOT),
+            (Origin::Proxy, b"READONLY") => own(READ_ONLY),
             (Origin::Proxy, b"WRONGPASS") => own(WRONG_PASSWORD),
             // Health checks send `PING` without a login, and libraries find out with `HELLO` that they need one.
             (Origin::Proxy, b"NOAUTH") if label != CommandLabel::OTHER && label.text() != "ping" => {
@@ -187,6 +199,10 @@ pub(crate) fn advice(cause: &str) -> Option<Advice> {
         .never_noise(),
         NOT_LOGGED_IN => {
             Advice::new("their clients have not logged in", "give the clients a password of `redis.users`")
+                .never_noise()
+        }
+        READ_ONLY => {
+            Advice::new("they write, and have come to `redis.read_listen`", "send writes to `redis.listen`")
                 .never_noise()
         }
         REFUSED_COMMAND => Advice::new(

@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //!
-//! - A connection that clients share has no state but its database and its version of the protocol.
+//! - A connection that clients share has no state but its database, its version of the protocol, and tracking.
 //! - The commands of one client reach one server in their order. Before a command takes another connection to that
 //!   server, all earlier commands have their replies.
 //! - Health never chooses a server. A key whose server is down gets an error.
@@ -25,6 +25,7 @@ mod metrics;
 mod options;
 mod plan;
 mod protocol;
+mod reads;
 mod server;
 mod service;
 mod session;

@@ -1,10 +1,13 @@
 //! The metrics of the pools of Redis servers.
 
 use ringway_dispatch::metrics::{Metric, Metrics, RegisterError, Series};
+use ringway_net::counters::Counter;
 use ringway_redis_core::MoveFacts;
+use ringway_redis_core::replicas::Replica;
 
 use crate::Service;
 use crate::counters::CommandTotals;
+use crate::reads::ReadCounters;
 
 /// A pool during one scrape.
 struct PoolScrape {
@@ -13,6 +16,7 @@ struct PoolScrape {
 }
 
 type Scrape = Vec<PoolScrape>;
+type CounterOf = fn(&ReadCounters) -> &Counter;
 
 const METRICS: &[Metric<Scrape>] = &[
     Metric::gauge("redis_clients", "Connected clients of each pool of Redis servers.", |pools| {
@@ -49,6 +53,34 @@ const METRICS: &[Metric<Scrape>] = &[
         "redis_move_failures",
         "Attempts of the move that have failed in a row. 0 without a move.",
         |pools| by_move(pools, |it| it.failures.into()),
+    ),
+    Metric::gauge(
+        "redis_replica_usable",
+        "1 while a replica may serve the reads of `read_listen`.",
+        |pools| by_replica(pools, |replica| Some(Series::of_count(replica.lease.is_ok().into()))),
+    ),
+    Metric::gauge(
+        "redis_replica_lag_seconds",
+        "How far a replica is behind its primary, in steps of 0.2 s. Missing while that is not known.",
+        |pools| by_replica(pools, |replica| Some(Series::new(replica.lag?.as_secs_f64()))),
+    ),
+    Metric::counter(
+        "redis_replica_reads_total",
+        "Reads at `read_listen` that a replica can serve, by the `source` that has got them: `replica` or `primary`.",
+        |pools| {
+            by_counter(
+                pools,
+                "source",
+                [("replica", |it| &it.from_replicas), ("primary", |it| &it.from_primaries)],
+            )
+        },
+    ),
+    Metric::counter(
+        "redis_invalidations_total",
+        "Invalidations for clients with a cache, by `scope`: one `key`, or `all`.",
+        |pools| {
+            by_counter(pools, "scope", [("key", |it| &it.keys_invalidated), ("all", |it| &it.caches_emptied)])
+        },
     ),
     Metric::counter(
         "redis_commands_total",
@@ -91,6 +123,28 @@ fn by_pool(pools: &[PoolScrape], value: fn(&Service) -> usize) -> Vec<Series> {
 fn by_move(pools: &[PoolScrape], value: fn(&MoveFacts) -> u64) -> Vec<Series> {
     let series = pools.iter().map(|PoolScrape { service, .. }| {
         Series::of_count(service.moving().as_ref().map_or(0, value)).label("pool", &service.shared.pool)
+    });
+    series.collect()
+}
+
+fn by_replica(pools: &[PoolScrape], series_of: fn(&Replica) -> Option<Series>) -> Vec<Series> {
+    let mut all = Vec::new();
+    for PoolScrape { service: Service { shared, .. }, .. } in pools {
+        for (id, replicas) in shared.replicas.borrow().iter() {
+            all.extend(replicas.iter().filter_map(|replica| {
+                let series = series_of(replica)?.label("node", id.as_str()).label("pool", &shared.pool);
+                Some(series.label("replica", replica.address.to_string()))
+            }));
+        }
+    }
+    all
+}
+
+fn by_counter(pools: &[PoolScrape], label: &'static str, counters: [(&str, CounterOf); 2]) -> Vec<Series> {
+    let series = pools.iter().flat_map(|PoolScrape { service: Service { shared, .. }, .. }| {
+        counters.map(|(name, counter)| {
+            Series::of_count(shared.reads.total(counter)).label("pool", &shared.pool).label(label, name)
+        })
     });
     series.collect()
 }

@@ -17,6 +17,8 @@ pub struct RedisOptions {
     pub listen: Vec<SocketAddr>,
     /// The addresses for clients of a Redis Cluster. Each stands for a server, and takes every key.
     pub cluster_listen: Vec<SocketAddr>,
+    /// The addresses that behave like a replica.
+    pub read_listen: Vec<SocketAddr>,
     /// Whether clients speak TLS.
     pub has_tls: bool,
     /// The address that clients connect to, if a balancer or a name stands before the proxy.
@@ -54,6 +56,7 @@ impl Default for RedisOptions {
         Self {
             listen: vec![SocketAddr::from(([127, 0, 0, 1], 6379))],
             cluster_listen: Vec::new(),
+            read_listen: Vec::new(),
             has_tls: false,
             advertise: None,
             users: BTreeMap::new(),
@@ -83,7 +86,7 @@ impl RedisOptions {
     /// All addresses to listen on. Those for ordinary clients come first.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        [self.listen.as_slice(), &self.cluster_listen].concat()
+        [self.listen.as_slice(), &self.cluster_listen, &self.read_listen].concat()
     }
 
     /// What the supervisor needs to know.
@@ -103,6 +106,7 @@ impl RedisOptions {
             replicas: replicas.collect(),
             sentinels: self.sentinels.iter().map(address).collect(),
             sentinel_login: self.sentinel_login.clone(),
+            has_replica_reads: !self.read_listen.is_empty(),
             is_read_only: false,
         }
     }

@@ -19,6 +19,10 @@ impl PoolProtocol for Service {
         self.findings()
     }
 
+    fn notes(&self) -> Vec<String> {
+        crate::reads::notes(&self.shared)
+    }
+
     fn why_not_ready(&self) -> Option<String> {
         self.why_not_ready()
     }

@@ -11,6 +11,7 @@ use ringway_backends::{CheckConnector, ListFilter};
 use ringway_net::edge::{Listener, ListenerOptions};
 use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
+use ringway_redis_core::replicas::Replicas;
 use ringway_redis_core::scripts::{ScriptDigest, Scripts};
 use ringway_redis_core::{CommitError, Facts, MoveFacts, Usage};
 use ringway_resp::keys::KeyRules;
@@ -22,8 +23,12 @@ use tracing::Instrument as _;
 use crate::client::registry::Clients;
 use crate::counters::PoolCommands;
 use crate::options::RedisOptions;
+use crate::reads::PoolReads;
 use crate::supervisor::{Driver, Operation, Order};
 use crate::worker::{Worker, WorkerParts};
+
+/// A server that tracks no keys is named for this long after its last reply to a client with a cache.
+const UNTRACKED_NOTICE_TIME: Duration = Duration::from_secs(60);
 
 /// A pool of Redis servers. Clones are handles of the same pool.
 #[derive(Debug, Clone)]
@@ -41,6 +46,11 @@ pub(crate) struct Shared {
     pub(crate) facts: watch::Sender<Result<Arc<Facts>, String>>,
     pub(crate) findings: watch::Sender<Vec<Finding>>,
     pub(crate) moving: watch::Sender<Option<MoveFacts>>,
+    /// Wakes the workers only when a lease begins or ends. They take renewed leases in their next sweep.
+    pub(crate) replicas: watch::Sender<Arc<Replicas>>,
+    pub(crate) reads: PoolReads,
+    /// The last server that has replied to a client with a cache without tracking its keys, and when.
+    pub(crate) untracked_server: watch::Sender<Option<(NodeId, Duration)>>,
     /// The origin of the times in the facts.
     pub(crate) started: Instant,
     /// Makes the supervisor look at the servers soon.
@@ -67,6 +77,9 @@ impl Shared {
             facts: watch::Sender::new(Err("the servers have not been asked yet".to_owned())),
             findings: watch::Sender::default(),
             moving: watch::Sender::default(),
+            replicas: watch::Sender::default(),
+            reads: PoolReads::default(),
+            untracked_server: watch::Sender::default(),
             started: Instant::now(),
             doubt: Notify::new(),
             functions_needed_since: OnceLock::new(),
@@ -83,6 +96,11 @@ impl Shared {
     /// The time as the facts count it.
     pub(crate) fn now(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    /// The addresses of the listener, in the order of [`RedisOptions::addresses`].
+    pub(crate) fn bound_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses.get().cloned().unwrap_or_else(|| self.options.borrow().addresses())
     }
 
     pub(crate) fn scripts(&self) -> RwLockReadGuard<'_, Scripts> {
@@ -109,7 +127,11 @@ impl Shared {
 
     pub(crate) fn usage(&self) -> Usage {
         let (count, first) = &self.single_server_commands;
+        let untracked = self.untracked_server.borrow().clone();
         Usage {
+            untracked_server: untracked
+                .filter(|(_, at)| self.now() < *at + UNTRACKED_NOTICE_TIME)
+                .map(|(id, _)| id.to_string()),
             pause: self.clients.current_pause().map(|pause| pause.has_reads),
             single_server_commands: first.get().map(|name| (count.load(Ordering::Relaxed), name.clone())),
             keyless_script: self.keyless_script.get().cloned(),

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::counters::Failure;
 use crate::options::RedisOptions;
 use crate::server::Server;
+use crate::server::link::{Dialect, Purpose, Sending, Ticket};
 use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
 use crate::session::Redirected;
@@ -80,8 +81,10 @@ impl View {
         let nodes = (0..map.nodes().len()).filter_map(|index| pool.nodes.at(NodeIndex(index as u16)));
         let servers = nodes.map(|node| {
             let position = known.iter().position(|server| server.node().id == node.id);
-            let server =
-                position.map_or_else(|| Rc::new(Server::new(Rc::clone(&node))), |at| known.swap_remove(at));
+            let server = position.map_or_else(
+                || Rc::new(Server::new(Rc::clone(&node), Purpose::Commands)),
+                |at| known.swap_remove(at),
+            );
             let is_stopped = map.node_by_id(&node.id).is_some_and(|(_, it)| it.health == Health::Left);
             server.update(node, facts.as_deref().ok(), is_stopped);
             server
@@ -133,6 +136,13 @@ impl View {
     /// The edition of the record that this view routes by.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
         self.facts.as_ref().ok()?.stamp
+    }
+
+    /// Whether each key certainly has the same server in both views.
+    pub(crate) fn has_owners_of(&self, other: &Self) -> bool {
+        let [rules, other_rules] =
+            [self, other].map(|view| view.facts.as_ref().ok().map(|facts| &facts.rules));
+        self.map_number == other.map_number && rules == other_rules
     }
 
     /// What the links to a server must obey now.
@@ -192,6 +202,31 @@ impl View {
     pub(crate) fn sweep(&self, worker: &Rc<Worker>, now: Instant) {
         self.servers.iter().chain(&self.removed).for_each(|server| server.sweep(worker, self, now));
         self.long_replies.sweep(now);
+    }
+
+    /// Sends a read that a replica has not served to the primary of its keys.
+    pub(crate) fn fall_back(
+        &self,
+        worker: &Rc<Worker>,
+        dialect: Dialect,
+        read: &[u8],
+        sending: Sending,
+        ticket: Ticket,
+    ) {
+        let keys = self.keyspace(dialect.database).ok();
+        match keys
+            .and_then(|keys| route_again(read, (&keys.facts.commands.table, Some(0)), |key| keys.server(key)))
+        {
+            Some(server) => {
+                worker.counters().reads.from_primaries.increment();
+                self.servers[server].shared_link(worker, dialect).send(read, sending, Some(ticket));
+            }
+            None => ticket.fail(&self.failure(
+                Reason::Superseded,
+                None,
+                "the keys have other servers now; read them again",
+            )),
+        }
     }
 
     /// Gives the commands that were routed by another edition to the servers of their keys. No client may run between the

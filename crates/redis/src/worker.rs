@@ -12,8 +12,10 @@ use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{Accepted, Protocol};
 use ringway_net::tls::Alpn;
+use ringway_redis_core::tracking::Caches;
 use tokio::time::{Instant, sleep};
 
+use crate::client::cache::Cache;
 use crate::client::connection;
 use crate::client::pipelines::HeldPipelines;
 use crate::counters::Counters;
@@ -41,6 +43,7 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) tasks: Tasks,
     pub(crate) held_pipelines: Rc<HeldPipelines>,
+    pub(crate) caches: RefCell<Caches<Cache>>,
     /// The servers are nodes of a Redis Cluster.
     pub(crate) is_cluster: bool,
     parts: WorkerParts,
@@ -67,8 +70,8 @@ impl Protocol for Worker {
 impl Worker {
     pub(crate) fn new(shared: Arc<Shared>, tasks: Tasks, parts: WorkerParts) -> Self {
         let is_cluster = shared.options.borrow().is_cluster;
-        let (held_pipelines, running) = Default::default();
-        Self { shared, tasks, held_pipelines, is_cluster, parts, running }
+        let (held_pipelines, caches, running) = Default::default();
+        Self { shared, tasks, held_pipelines, caches, is_cluster, parts, running }
     }
 
     /// The map, the servers and the options of this moment.
@@ -85,10 +88,11 @@ impl Worker {
     fn running(self: &Rc<Self>) -> &Running {
         self.running.get_or_init(|| {
             let view = View::new(&self.shared, (self.parts.dispatcher)(), None);
+            view.servers.iter().for_each(|server| server.update_replicas(&view));
             let metrics = view.dispatcher().metrics.clone();
             let access_log =
                 self.parts.access_log.as_ref().map(|log| Rc::new(WorkerAccessLog::new(log, &metrics)));
-            let counters = Counters::new((&self.shared.pool, &self.shared.commands), metrics, access_log);
+            let counters = Counters::new(&self.shared, metrics, access_log);
             self.tasks.spawn(Rc::clone(self).follow());
             self.tasks.spawn(Rc::clone(&self.held_pipelines).release_late());
             Running { view: RefCell::new(view), counters: Rc::new(counters) }
@@ -99,11 +103,16 @@ impl Worker {
     async fn follow(self: Rc<Self>) {
         let mut maps = self.view().pool().map_changes.clone();
         let (mut facts, mut options) = (self.shared.facts.subscribe(), self.shared.options.subscribe());
+        let mut replicas = self.shared.replicas.subscribe();
         loop {
             let view = View::new(&self.shared, (self.parts.dispatcher)(), Some(&self.view()));
             let previous = self.running().view.replace(Rc::clone(&view));
             if previous.stamp() != view.stamp() {
                 view.route_again(&self, &previous);
+            }
+            // Without a record, keys change their server while all connections stay open.
+            if view.stamp().is_none() && !view.has_owners_of(&previous) {
+                self.caches.borrow_mut().invalidate_all();
             }
             view.sweep(&self, Instant::now());
             drop((view, previous));
@@ -111,6 +120,7 @@ impl Worker {
                 Ok(()) = maps.changed() => {}
                 Ok(()) = facts.changed() => {}
                 Ok(()) = options.changed() => {}
+                Ok(()) = replicas.changed() => {}
                 () = sleep(SWEEP_INTERVAL) => {}
             }
         }

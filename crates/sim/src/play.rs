@@ -177,6 +177,15 @@ pub fn scenarios() -> Vec<Scenario> {
             converges_within: redis::CONVERGENCE_MAX,
             kind: ScenarioKind::Redis(redis::run_with_moves),
         },
+        Scenario {
+            name: "redis-reads".to_owned(),
+            about: "the same with client-side caches, and with reads from replicas that lag",
+            group: ScenarioGroup::Redis,
+            nodes: None,
+            nodes_range: None,
+            converges_within: redis::CONVERGENCE_MAX,
+            kind: ScenarioKind::Redis(redis::run_with_readers),
+        },
     ];
     let announced = Scenario {
         name: "announce".to_owned(),

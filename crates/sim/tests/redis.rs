@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ringway_sim::redis::{Outcome, run, run_with_moves};
+use ringway_sim::redis::{Outcome, run, run_with_moves, run_with_readers};
 use ringway_sim::sweep::for_each_seed;
 use ringway_sim::trace::Trace;
 
 const SEEDS: u64 = 400;
 const SEEDS_WITH_MOVES: u64 = 200;
+const SEEDS_WITH_READERS: u64 = 80;
 
 #[test]
 fn redis_schedules_keep_every_invariant_and_cause_every_kind_of_result() {
@@ -40,6 +41,18 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
     assert_all_hold(("redis-moves", run_with_moves), SEEDS_WITH_MOVES, &events);
 }
 
+#[test]
+fn caches_and_replica_reads_keep_their_bounds_through_faults_and_moves() {
+    let events = [
+        "read from a cache",
+        "read from a replica",
+        "read left to the primary",
+        "has a replica that lags",
+        "move done",
+    ];
+    assert_all_hold(("redis-reads", run_with_readers), SEEDS_WITH_READERS, &events);
+}
+
 /// A script invents a refusal just before a demotion; three servers lose their data while a move is paused.
 #[test]
 fn rare_redis_moves_keep_every_invariant() {
@@ -66,7 +79,7 @@ fn assert_all_hold((scenario, run): (&str, fn(u64, Trace) -> Outcome), seeds: u6
 
 #[test]
 fn redis_schedule_is_determined_by_its_seed() {
-    for run in [run, run_with_moves] {
+    for run in [run, run_with_moves, run_with_readers] {
         let digest = |seed| run(seed, Trace::Off).digest;
         assert!(digest(1) == digest(1) && digest(1) != digest(2));
     }

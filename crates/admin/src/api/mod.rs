@@ -526,6 +526,9 @@ pub struct BackendsView {
     /// The protocol of the servers; `None` from earlier versions. [`Self::protocol`] covers those.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub protocol: Option<ProtocolView>,
+    /// What the protocol says about the state of the pool, besides its findings.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub notes: Vec<String>,
     /// `is_NAME: true` for a protocol without failover, and the fields of later versions.
     #[serde(flatten)]
     pub flags: BTreeMap<String, serde_json::Value>,

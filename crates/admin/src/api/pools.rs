@@ -191,6 +191,9 @@ pub struct PoolView {
     pub level: Level,
     /// The protocol that the pool speaks.
     pub protocol: ProtocolView,
+    /// What the protocol says about the state of the pool, besides its findings.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub notes: Vec<String>,
     /// Requests that clients got a response to, per second. This and the next four figures cover five seconds.
     pub per_second: f64,
     /// The part of them that failed.

@@ -44,7 +44,7 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
     if let Some(backends) = &mut members.backends {
         let protocol = ProtocolView::from(sources.protocol.traits());
         backends.flags.extend(protocol.flag().map(|flag| (flag, true.into())));
-        backends.protocol = Some(protocol);
+        (backends.protocol, backends.notes) = (Some(protocol), sources.protocol.notes());
     }
     let mut reported = sources.protocol.findings();
     reported.extend(sources.reloader.iter().flat_map(|reloader| reloader.findings()));

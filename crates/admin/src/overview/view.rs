@@ -146,6 +146,7 @@ pub(crate) fn pool(state: &AdminState, name: String) -> PoolView {
         down: down.map(|node| node.node.id.clone()).collect(),
         level: diagnosis.findings.first().map_or(Level::Ok, |worst| FindingView::from(worst).level),
         protocol: state.sources.protocol.traits().into(),
+        notes: state.sources.protocol.notes(),
         minute: past.requests.minute(),
         nodes,
         problems: views(problems),

@@ -17,8 +17,9 @@ use crate::section::{Field, Section};
 const ITEMS_MAX: usize = 256;
 const MIB: u64 = 1 << 20;
 
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 19] = [
     "listen",
+    "read_listen",
     "cluster_listen",
     "tls",
     "advertise",
@@ -64,6 +65,7 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
         refuse_beside_cluster(pool, &["placement", "partitions", "hash_seed"]);
     }
     leaders(&section, &mut options);
+    check_read_listen(&section, &options);
     let because =
         "clients write a whole pipeline before they read; a client with more unread replies is closed";
     section.size("unread_max", &mut options.unread_bytes_max, MIB..=MIB << 16, because);
@@ -86,6 +88,7 @@ fn listeners(section: &Section<'_>, options: &mut RedisOptions) {
     if let Some(field) = section.field("listen") {
         options.listen = network::data_addresses(&field);
     }
+    options.read_listen = section.field("read_listen").iter().flat_map(network::data_addresses).collect();
     let because = "clients of a Redis Cluster see each address as a node";
     let items = section.field("cluster_listen").map(|field| field.non_empty_items(ADDRESSES_MAX, because));
     options.cluster_listen = items.iter().flatten().filter_map(network::address).collect();
@@ -105,6 +108,35 @@ fn listeners(section: &Section<'_>, options: &mut RedisOptions) {
         "clients then speak TLS, with the certificates in `tls` at the top of the file",
     );
     options.advertise = section.field("advertise").and_then(|field| backends::address(&field));
+}
+
+fn check_read_listen(section: &Section<'_>, options: &RedisOptions) {
+    if options.read_listen.is_empty() {
+        return;
+    }
+    let ports: Vec<u16> =
+        options.listen.iter().chain(&options.cluster_listen).map(SocketAddr::port).collect();
+    if options.is_cluster {
+        section
+            .refuse("read_listen", "is not possible beside `redis.cluster: true`")
+            .accepted("`read_listen` beside `replicas` or `sentinels`")
+            .because("the proxy does not read from the replicas of a Redis Cluster")
+            .remedy("take the line out");
+    } else if let Some(address) =
+        options.read_listen.iter().find(|it| it.port() != 0 && ports.contains(&it.port()))
+    {
+        section
+            .refuse("read_listen", format!("`{address}` has a port of `listen` or `cluster_listen`"))
+            .accepted("a port of its own")
+            .because("the port tells the kinds of clients apart")
+            .remedy("write another port");
+    } else if options.replicas.is_empty() && options.sentinels.is_empty() {
+        section
+            .warn("read_listen", "the pool has neither `replicas` nor `sentinels`")
+            .accepted("`read_listen` beside `replicas` or `sentinels`")
+            .because("the primaries serve all reads while no replica is known")
+            .remedy("name the replicas, as in `replicas: { r1: [\"10.0.0.31:6379\"] }`");
+    }
 }
 
 fn logins(section: &Section<'_>, options: &mut RedisOptions) {

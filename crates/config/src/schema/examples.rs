@@ -160,13 +160,14 @@ pools:
   any-name:
     list: { any-name: 'a:1' }
     redis: { listen: a, cluster_listen: [a], advertise: a, users: { any-name: a }, password: a, together: [a],
+             read_listen: a,
              databases: { any-name: a }, replicas: { any-name: [a] }, sentinels: [a], sentinel_password: a }";
 const REDIS_POOL_WITH_FILES: &str = "
 pools:
   any-name:
     list: { any-name: 'a:1' }
     redis: { listen: [a], users: { any-name: { file: /dev/null } }, password: { file: /dev/null }, together: [[a]],
-             sentinel_password: { file: /dev/null } }";
+             read_listen: [a], sentinel_password: { file: /dev/null } }";
 const TABLE_BY_NUMBER: &str = "
 pools: { any-name: [a] }
 tables: { any-name: { file: /dev/null, key: { mod: 1 }, unlisted: any-name } }

@@ -21,6 +21,26 @@ pub struct Dialect {
     pub database: u8,
     /// The version of the protocol.
     pub version: Version,
+    /// The server reports changes of the keys that the connection has read.
+    pub is_tracking: bool,
+}
+
+/// Whether a connection gets invalidations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tracking {
+    /// Its clients have no caches.
+    Off,
+    /// The server tracks its reads.
+    On,
+    /// Its clients have caches, and the server is too old or refuses.
+    Missing,
+}
+
+/// The commands that read a server's record, and the starts of which it must have one. Both are empty without a record.
+#[derive(Default)]
+pub(crate) struct RecordCheck {
+    pub(crate) commands: Vec<Vec<u8>>,
+    starts: Vec<String>,
 }
 
 /// The first commands of a connection, and what their replies must say.
@@ -30,8 +50,8 @@ pub struct Greeting {
     server: ServerFacts,
     stamp: Option<Stamp>,
     is_cluster: bool,
-    /// The starts of which the server's record must have one. Empty if it is not read.
-    record_starts: Vec<String>,
+    record: RecordCheck,
+    tracking: Tracking,
     /// The positions of the replies to `INFO` and to `SELECT`. The record precedes `INFO`.
     positions: Option<(usize, Option<usize>)>,
     killed_through: u64,
@@ -42,6 +62,8 @@ pub struct Greeting {
 pub struct Greeted {
     /// The id of the connection at the server.
     pub id: Option<i64>,
+    /// Whether it gets invalidations.
+    pub tracking: Tracking,
     pub(super) process: Process,
     pub(super) term: u64,
     pub(super) stamp: Option<Stamp>,
@@ -71,13 +93,14 @@ impl Greeting {
         login: Option<&Login>,
         abandoned: &AbandonedConnections,
     ) -> Self {
-        let stamp = conditions.stamp.filter(|_| purpose == Purpose::Commands);
+        let stamp = conditions.stamp.filter(|_| purpose.is_routed());
         let mut greeting = Self {
             commands: vec![hello(dialect.version, login)],
             server: server.clone(),
             stamp,
             is_cluster: conditions.is_cluster,
-            record_starts: Vec::new(),
+            record: RecordCheck::default(),
+            tracking: Tracking::Off,
             positions: None,
             killed_through: 0,
         };
@@ -92,19 +115,17 @@ impl Greeting {
         let name = stamp.map_or_else(|| UNROUTED_NAME.to_owned(), |stamp| format!("ringway:{stamp}"));
         commands.push(write::command(["CLIENT", "SETNAME", &name]));
         commands.extend(kills.into_iter().map(|kill| kill.0));
-        if let Some(expected) = &server.record {
-            greeting.record_starts.push(record::start_2(&expected.pool, id.as_str(), stamp));
-            if expected.is_format_1 {
-                greeting.record_starts.push(record::first_line_1(&expected.pool, id.as_str()));
-                commands.push(record::read_library());
-            }
-            commands.push(record::read_key());
-        }
+        greeting.record = RecordCheck::new(id, server, stamp);
+        commands.extend_from_slice(&greeting.record.commands);
         greeting.positions = Some((commands.len(), (dialect.database != 0).then_some(commands.len() + 1)));
         commands.push(write::command(["INFO", "server"]));
         commands.extend(
             (dialect.database != 0).then(|| write::command(["SELECT", &dialect.database.to_string()])),
         );
+        if dialect.is_tracking {
+            greeting.tracking = if server.can_track { Tracking::On } else { Tracking::Missing };
+            commands.extend(server.can_track.then(|| write::command(["CLIENT", "TRACKING", "ON"])));
+        }
         greeting
     }
 
@@ -117,7 +138,7 @@ impl Greeting {
             replies.get(position).map(|reply| Reply(reply)).ok_or("it closes the connection")
         };
         check_login(reply(0)?, self.is_cluster)?;
-        if !is_primary(reply(0)?) {
+        if !is_primary(reply(0)?) && self.server.lease_until.is_none() {
             return Err(REPLICA_PROBLEM.to_owned());
         }
         if let Some((info, select)) = self.positions {
@@ -131,10 +152,12 @@ impl Greeting {
             {
                 return Err("it has restarted, and has not been inspected since".to_owned());
             }
-            self.check_record(&replies[info - self.record_starts.len()..info])?;
+            self.record.check(&replies[info - self.record.commands.len()..info])?;
             abandoned.forget(&Process::of(&self.server), self.killed_through);
         }
+        let is_refused = self.tracking == Tracking::On && reply(self.commands.len() - 1)?.is_error();
         Ok(Greeted {
+            tracking: if is_refused { Tracking::Missing } else { self.tracking },
             id: reply(0)?.field("id").and_then(Reply::integer),
             process: Process::of(&self.server),
             term: self.server.term,
@@ -143,13 +166,37 @@ impl Greeting {
             killed_through: self.killed_through,
         })
     }
+}
+
+impl Dialect {
+    /// Database 0 without tracking.
+    #[must_use]
+    pub fn of(version: Version) -> Self {
+        Self { database: 0, version, is_tracking: false }
+    }
+}
+
+impl RecordCheck {
+    /// With a `stamp`, the server must serve that edition.
+    pub(crate) fn new(id: &NodeId, server: &ServerFacts, stamp: Option<Stamp>) -> Self {
+        let mut check = Self::default();
+        if let Some(expected) = &server.record {
+            check.starts.push(record::start_2(&expected.pool, id.as_str(), stamp));
+            if expected.is_format_1 {
+                check.starts.push(record::first_line_1(&expected.pool, id.as_str()));
+                check.commands.push(record::read_library());
+            }
+            check.commands.push(record::read_key());
+        }
+        check
+    }
 
     /// The key is the last of the replies, and prevails.
-    fn check_record(&self, replies: &[Vec<u8>]) -> Result<(), String> {
+    pub(crate) fn check(&self, replies: &[Vec<u8>]) -> Result<(), String> {
         let texts = replies.iter().rev().map(|reply| Reply(reply));
         let text = texts.filter(|reply| !reply.is_error()).find_map(Reply::text).unwrap_or_default();
         let is_expected =
-            replies.is_empty() || self.record_starts.iter().any(|start| text.starts_with(start.as_bytes()));
+            replies.is_empty() || self.starts.iter().any(|start| text.starts_with(start.as_bytes()));
         is_expected
             .then_some(())
             .ok_or_else(|| "it does not show the active layout; see `ringway status`".to_owned())

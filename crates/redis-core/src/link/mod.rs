@@ -11,6 +11,7 @@
 mod abandoned;
 mod greeting;
 mod queue;
+mod reads;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,8 +23,8 @@ use ringway_resp::reply::Reply;
 use ringway_resp::{request, write};
 
 pub use self::abandoned::{AbandonedConnections, KillCommand, Process};
-pub(crate) use self::greeting::is_named_before;
-pub use self::greeting::{Dialect, Greeted, Greeting};
+pub use self::greeting::{Dialect, Greeted, Greeting, Tracking};
+pub(crate) use self::greeting::{RecordCheck, is_named_before};
 use self::queue::CommandQueue;
 pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
 use crate::facts::{Facts, ServerFacts, Verdict};
@@ -45,6 +46,15 @@ pub enum Purpose {
     Rescue,
     /// The subscriptions of one client at a time. The link speaks RESP3, in which messages and replies differ.
     Messages,
+    /// Reads at a replica. They go to the primary at any trouble.
+    ReplicaReads,
+}
+
+impl Purpose {
+    /// Whether the connection belongs to one edition of the record.
+    fn is_routed(self) -> bool {
+        matches!(self, Self::Commands | Self::ReplicaReads)
+    }
 }
 
 /// What a link must obey at this moment.
@@ -83,6 +93,10 @@ pub enum Output<R> {
     LoseState,
     /// The subscriber does without this server for now. The link is closed.
     Skip,
+    /// Invalidations may be missing, so all clients must empty their caches.
+    InvalidateAll,
+    /// A replica does not serve this read. Send it to the primary of its keys.
+    FallBack(R, Sending, Bytes),
 }
 
 /// Why a command has no reply of a server.
@@ -115,6 +129,10 @@ pub struct Link<R> {
 struct Connection {
     greeted: Greeted,
     silent_since: Duration,
+    /// The caches have been emptied for this silence.
+    is_silent: bool,
+    /// When the connection was opened, or last pinged.
+    pinged_at: Duration,
     /// The connection ends when its server has answered.
     is_finishing: bool,
     /// When the server may next be told to end a blocking command.
@@ -162,7 +180,7 @@ impl<R: Recipient> Link<R> {
     }
 
     /// The commands without a reply, in their order.
-    pub fn waiters(&self) -> impl Iterator<Item = &Waiter<R>> {
+    pub fn waiters(&self) -> impl ExactSizeIterator<Item = &Waiter<R>> {
         self.queue.waiters()
     }
 
@@ -290,6 +308,8 @@ impl<R: Recipient> Link<R> {
         let connection = Connection {
             greeted,
             silent_since: conditions.now,
+            is_silent: false,
+            pinged_at: conditions.now,
             is_finishing: false,
             unblock_at: Duration::ZERO,
             scripts: BTreeSet::new(),
@@ -314,6 +334,9 @@ impl<R: Recipient> Link<R> {
 
     /// An attempt to connect has failed. No command of a client was sent.
     pub fn refuse(&mut self, reason: Reason, problem: &str, conditions: &Conditions<'_>) {
+        if self.purpose == Purpose::ReplicaReads {
+            return self.fall_back();
+        }
         let since = *self.refused_since.get_or_insert(conditions.now);
         self.follow(conditions);
         if self.may_connect(conditions) {
@@ -325,7 +348,11 @@ impl<R: Recipient> Link<R> {
 
     /// Ends the connection. Commands that were not sent go to the next one.
     pub fn end(&mut self, reason: Reason) {
+        if self.purpose == Purpose::ReplicaReads {
+            return self.fall_back();
+        }
         let Some(Connection { greeted, .. }) = self.connection.take() else { return };
+        self.outputs.extend((greeted.tracking != Tracking::Off).then_some(Output::InvalidateAll));
         self.needs_reset = self.queue.has_sent_write();
         self.outputs.extend(
             greeted.kill.filter(|_| self.needs_reset).map(|kill| Output::Abandon(greeted.process, kill)),
@@ -355,9 +382,14 @@ impl<R: Recipient> Link<R> {
 
     /// Obeys the verdict and the timers. Call it when the conditions change, and some times a second.
     pub fn follow(&mut self, conditions: &Conditions<'_>) {
+        if self.purpose == Purpose::ReplicaReads {
+            return self.follow_lease(conditions);
+        }
+        let has_progressed = self.has_progressed;
         if let Some(reason) = self.check_connection(conditions) {
             self.end(reason);
         }
+        self.guard_caches(conditions.now, has_progressed);
         self.fail_unsent(Reason::NoLiveOwner, "its client was dropped", R::is_dropped);
         let Some(server) = conditions.server else {
             if self.connection.is_none() {
@@ -394,7 +426,7 @@ impl<R: Recipient> Link<R> {
     }
 
     fn has_other_stamp(&self, conditions: &Conditions<'_>) -> bool {
-        self.purpose == Purpose::Commands && self.connection().is_some_and(|it| it.stamp != conditions.stamp)
+        self.purpose.is_routed() && self.connection().is_some_and(|it| it.stamp != conditions.stamp)
     }
 
     /// Why the open connection must end now.

@@ -185,7 +185,7 @@ impl<R: Recipient> CommandQueue<R> {
     }
 
     #[inline]
-    pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter<R>> {
+    pub(super) fn waiters(&self) -> impl ExactSizeIterator<Item = &Waiter<R>> {
         self.waiters.iter()
     }
 

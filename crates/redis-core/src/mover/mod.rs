@@ -37,8 +37,9 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(5);
 const RETURN_TIME: Duration = Duration::from_secs(2);
 /// Pause after an attempt has failed. It doubles with each failure in a row, up to the second value.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(16)];
-/// Subscribers have this long to subscribe at a new server before it gets keys.
-const SUBSCRIBE_TIME: Duration = Duration::from_millis(1_500);
+/// No keys are switched for this long. Subscribers subscribe at a new server meanwhile, and the leases of replicas end:
+/// no fence reaches a replica, which would find a moved key missing.
+const FIRST_SWITCH_DELAY: Duration = crate::replicas::LEASE_TIME;
 /// Pause between two inspections of the source, so that a proxy notices a hold, and its end.
 const SOURCE_INSPECTION_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(5)];
 
@@ -98,7 +99,7 @@ impl Mover {
             self.known_since = None;
             return self.end_attempt(io);
         };
-        let first_switch_at = *self.known_since.get_or_insert(io.now) + SUBSCRIBE_TIME;
+        let first_switch_at = *self.known_since.get_or_insert(io.now) + FIRST_SWITCH_DELAY;
         self.seen.take_if(|(stamp, ..)| *stamp != edition.stamp());
         let (_, since, seen_in) = *self.seen.get_or_insert((edition.stamp(), io.now, io.tick));
         if self.attempt.as_ref().is_some_and(|attempt| Some(attempt.token) != state.mover) {

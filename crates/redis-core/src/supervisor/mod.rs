@@ -25,6 +25,7 @@ use crate::layout::Layout;
 use crate::mover::{Mover, Preview, Wish};
 use crate::probe::{Ask, AskFailure, Channel, Exchange, Io, Tick};
 use crate::record::Edition;
+use crate::replicas::{ReplicaWatchers, Replicas};
 use crate::settings::Settings;
 use crate::watcher::Watcher;
 
@@ -71,6 +72,8 @@ pub enum Output {
     Preview(Box<Preview>),
     /// Give the workers new facts, or the reason why no key can be served.
     Facts(Result<Arc<Facts>, String>),
+    /// Give the workers the replicas. Leases are renewed some times a second.
+    Replicas(Arc<Replicas>),
     /// Show these findings in place of the earlier ones.
     Findings(Vec<Finding>),
     /// Answer an operator's order.
@@ -91,6 +94,7 @@ pub struct Supervisor {
     cluster: Cluster,
     /// The listed servers and those of the record.
     watchers: Watchers,
+    replicas: ReplicaWatchers,
     keeper: Keeper,
     /// The commit under way, with the number of the operator's order. The first placement has none.
     commit: Option<(Commit, Option<u64>)>,
@@ -123,6 +127,7 @@ impl Supervisor {
             list_problem: None,
             cluster: Cluster::default(),
             watchers: BTreeMap::new(),
+            replicas: ReplicaWatchers::default(),
             keeper: Keeper::default(),
             commit: None,
             orders: VecDeque::new(),
@@ -233,8 +238,8 @@ impl Supervisor {
         if self.settings.has_record() && !self.settings.is_read_only {
             self.change_record();
         }
-        self.io.results.clear();
         self.publish();
+        self.io.results.clear();
         self.watchers.values_mut().for_each(|watcher| watcher.act(&mut self.io, &self.settings));
     }
 

@@ -80,6 +80,8 @@ impl Supervisor {
             self.published.facts = Some(facts.clone());
             self.io.outputs.push_back(Output::Facts(facts));
         }
+        let facts = self.published.facts.as_ref().and_then(|facts| facts.as_deref().ok());
+        all.extend(self.replicas.follow(&mut self.io, facts, &self.watchers, &self.settings));
         all.extend(self.move_findings());
         all.extend(self.lasting_findings());
         if all != self.published.findings {
@@ -215,12 +217,14 @@ impl Supervisor {
             term: watcher.term.number,
             may_former_term_finish: watcher.term.may_former_finish,
             has_eval: watcher.has_eval(),
+            can_track: watcher.report.as_ref().is_ok_and(|report| report.can_track),
             has_save_points: watcher.report.as_ref().is_ok_and(|report| report.has_save_points),
             record: in_force.map(|edition| RecordFacts {
                 pool: edition.record.pool.clone(),
                 is_format_1: edition.phase == Phase::Format1,
                 place,
             }),
+            lease_until: None,
         }
     }
 }

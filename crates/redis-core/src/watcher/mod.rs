@@ -15,7 +15,7 @@ pub(crate) use self::job::Job;
 use self::job::{Next, Progress};
 use self::primary::PrimaryWatch;
 use self::report::{Answers, Question, RecordTexts};
-pub(crate) use self::report::{Report, Trouble, TroubleKind};
+pub(crate) use self::report::{Report, Trouble, TroubleKind, loaded_info};
 use crate::facts::Commands;
 use crate::keeper::Origin;
 use crate::link::KillCommand;

@@ -76,6 +76,8 @@ pub(crate) struct Report {
     pub(crate) health: Health,
     pub(crate) cpu: CpuReading,
     pub(crate) has_save_points: bool,
+    /// See [`ServerFacts::can_track`](crate::ServerFacts::can_track).
+    pub(crate) can_track: bool,
     /// The server would go on taking writes after it has become a replica.
     pub(crate) is_writable_as_replica: bool,
     /// `None` for each of these three if the server does not tell.
@@ -155,7 +157,7 @@ fn cpu_reading(info: &str) -> Option<CpuReading> {
 }
 
 /// The reply to `INFO` of a server that has loaded its data.
-pub(super) fn loaded_info(reply: Reply<'_>) -> Result<Cow<'_, str>, String> {
+pub(crate) fn loaded_info(reply: Reply<'_>) -> Result<Cow<'_, str>, String> {
     let info = text_of("INFO", reply)?;
     if info_field(&info, "loading") == Some("1") {
         Err("it is loading its data".to_owned())
@@ -210,6 +212,7 @@ impl Answers {
                 .and_then(|count| count.parse::<u64>().ok())
                 .map(|count| u16::try_from(count).unwrap_or(u16::MAX)),
             has_save_points: setting(Question::SavePoints).is_some_and(|points| !points.is_empty()),
+            can_track: field("redis_version").split('.').map(|part| part.parse().unwrap_or(0)).ge([7, 0, 5]),
             is_writable_as_replica: setting(Question::ReplicaReadOnly).is_some_and(|value| value == "no"),
             notifications: setting(Question::Notifications),
             libraries: libraries.0.starts_with(b"*").then(|| libraries.items().filter_map(name_of).collect()),

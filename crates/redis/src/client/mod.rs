@@ -1,5 +1,6 @@
 //! A client's replies in the order of its commands, whichever server answers first.
 
+pub(crate) mod cache;
 pub(crate) mod connection;
 pub(crate) mod gather;
 pub(crate) mod pipelines;

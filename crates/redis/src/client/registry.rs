@@ -68,6 +68,7 @@ pub(crate) struct ClientDetails {
     pub(crate) library_version: String,
     pub(crate) database: u8,
     pub(crate) version: Version,
+    pub(crate) is_tracking: bool,
     /// Number of subscriptions of each kind.
     pub(crate) subscriptions: [usize; 3],
     /// The client waits for the reply to a blocking command.
@@ -233,15 +234,18 @@ impl ClientEntry {
             version,
             subscriptions,
             is_blocked,
+            is_tracking,
             ..
         } = &*self.details();
         let [channels, patterns, shard_channels] = subscriptions;
         let flags = if *is_blocked {
             'b'
-        } else if *subscriptions == [0; 3] {
-            'N'
-        } else {
+        } else if *subscriptions != [0; 3] {
             'P'
+        } else if *is_tracking {
+            't'
+        } else {
+            'N'
         };
         let age = self.since.elapsed().as_secs();
         format!(

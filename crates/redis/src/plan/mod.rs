@@ -73,6 +73,8 @@ pub(crate) struct Planner<'v> {
     pub(crate) version: Version,
     /// Set if the client takes the proxy for a node of a Redis Cluster.
     pub(crate) cluster_port: Option<ClusterPort>,
+    /// The client takes the proxy for a replica.
+    pub(crate) is_replica: bool,
     /// The port that the client has connected to.
     pub(crate) port: u16,
 }

@@ -47,7 +47,13 @@ impl Planner<'_> {
                 let own_keys =
                     servers.iter().filter(|server| self.record_place(**server) == Some(RecordPlace::Key));
                 let (is_cluster, own_keys) = (self.cluster_port.is_some(), own_keys.count() as u64);
-                let options = InfoOptions { version, is_cluster, port: self.port, own_keys };
+                let options = InfoOptions {
+                    version,
+                    is_cluster,
+                    is_replica: self.is_replica,
+                    port: self.port,
+                    own_keys,
+                };
                 to_each(servers, request, unless_all_fail(move |replies| merge::info(replies, options)))
             }
             ServerCommand::Keys => self.own_keys(shown, request, |keys| write::array(&keys)),

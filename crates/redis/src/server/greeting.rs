@@ -55,5 +55,6 @@ async fn exchange(lease: &mut ConnectionLease, commands: &[Vec<u8>]) -> Result<V
             break;
         }
     }
-    Ok(replies)
+    // The rest of a message that is cut here would be taken for a reply.
+    if input.is_empty() { Ok(replies) } else { Err("it has sent more than its replies".to_owned()) }
 }

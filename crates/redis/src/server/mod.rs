@@ -3,8 +3,9 @@
 mod greeting;
 pub(crate) mod link;
 pub(crate) mod long_replies;
+mod replicas;
 
-use std::cell::{OnceCell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -29,11 +30,14 @@ const SPARE_LINKS_MAX: usize = 64;
 /// A spare connection is closed after this time, except one for the next subscriber.
 const SPARE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// A listed server. Its address changes with its primary.
+/// A listed server, whose address changes with its primary, or one of its replicas.
 pub(crate) struct Server {
     target: Rc<RefCell<Target>>,
-    /// The connections that all clients share, for each database and each version of the protocol.
-    shared: [[OnceCell<Rc<Link>>; 2]; DATABASES_MAX as usize],
+    /// The connections that all clients share, for each database: RESP2, RESP3, and RESP3 with tracking.
+    shared: [[OnceCell<Rc<Link>>; 3]; DATABASES_MAX as usize],
+    /// What its links for ordinary commands are for.
+    pub(crate) purpose: Purpose,
+    replicas: RefCell<Vec<Rc<Server>>>,
     /// Connections that clients have borrowed and returned, with the time of the return.
     spare: RefCell<Vec<(Rc<Link>, Instant)>>,
     /// The connection that ends blocking commands. No hold stops it.
@@ -48,6 +52,8 @@ struct Target {
     facts: Option<ServerFacts>,
     /// The ids of the connections whose blocking commands must end for a hold.
     blocked: RefCell<Vec<i64>>,
+    /// A replica that has not served a read gets no further one until this time.
+    avoided_until: Cell<Duration>,
 }
 
 /// A connection that one client has for itself. Dropping it closes the connection, which ends what the server does for it.
@@ -60,14 +66,16 @@ pub(crate) struct OwnLink {
 }
 
 impl Server {
-    pub(crate) fn new(node: Rc<Node>) -> Self {
+    pub(crate) fn new(node: Rc<Node>, purpose: Purpose) -> Self {
         let (target, shared) = (
-            Target { node, facts: None, blocked: RefCell::default() },
+            Target { node, facts: None, blocked: RefCell::default(), avoided_until: Cell::default() },
             std::array::from_fn(|_| Default::default()),
         );
         Self {
             target: Rc::new(RefCell::new(target)),
             shared,
+            purpose,
+            replicas: RefCell::default(),
             spare: RefCell::default(),
             unblocker: OnceCell::new(),
             all: RefCell::default(),
@@ -97,7 +105,9 @@ impl Server {
             may_former_term_finish: true,
             has_eval: true,
             has_save_points: false,
+            can_track: target.facts.as_ref().is_some_and(|facts| facts.can_track),
             record: None,
+            lease_until: None,
         };
         let facts = pool.and_then(|pool| {
             pool.servers.get(&node.id).cloned().or_else(|| pool.stamp.is_none().then(|| unwatched(pool)))
@@ -108,21 +118,22 @@ impl Server {
     /// The connection that all clients with this dialect share.
     #[inline]
     pub(crate) fn shared_link(&self, worker: &Rc<Worker>, dialect: Dialect) -> &Rc<Link> {
-        let link =
-            &self.shared[usize::from(dialect.database)][usize::from(dialect.version == Version::Resp3)];
+        let kind = usize::from(dialect.version == Version::Resp3) + usize::from(dialect.is_tracking);
+        let link = &self.shared[usize::from(dialect.database)][kind];
         if link.get().is_none() {
-            let _ = link.set(self.start_link(worker, dialect, Purpose::Commands));
+            let _ = link.set(self.start_link(worker, dialect, self.purpose));
         }
         link.get().expect("it is set")
     }
 
-    /// A connection for one client: a spare one, or a new one.
+    /// A connection for one client: a spare one, or a new one. It tracks no keys, or its end would empty all caches.
     pub(crate) fn borrow_link(
         self: &Rc<Self>,
         worker: &Rc<Worker>,
         dialect: Dialect,
         purpose: Purpose,
     ) -> OwnLink {
+        let dialect = Dialect { is_tracking: false, ..dialect };
         let mut spare = self.spare.borrow_mut();
         let fits = |(link, _): &(Rc<Link>, Instant)| {
             (link.dialect, link.purpose) == (dialect, purpose) && !link.is_closed()
@@ -149,6 +160,10 @@ impl Server {
 
     /// Ends spare connections that are old, and lets all others obey the verdict and their timers.
     pub(crate) fn sweep(&self, worker: &Rc<Worker>, view: &View, now: Instant) {
+        if self.purpose == Purpose::Commands {
+            self.update_replicas(view);
+            self.replicas.borrow().iter().for_each(|replica| replica.sweep(worker, view, now));
+        }
         self.all.borrow_mut().retain(|link| link.strong_count() > 0);
         let mut spare = self.spare.borrow_mut();
         spare.retain(|(link, _)| !link.is_closed());
@@ -160,7 +175,7 @@ impl Server {
         self.links().iter().for_each(|link| link.follow(view));
         let blocked = self.target.borrow().blocked.take();
         for id in blocked {
-            let dialect = Dialect { database: 0, version: Version::Resp2 };
+            let dialect = Dialect::of(Version::Resp2);
             let link = self.unblocker.get_or_init(|| self.start_link(worker, dialect, Purpose::Rescue));
             link.send_own(&write::command(["CLIENT", "UNBLOCK", &id.to_string(), "ERROR"]));
         }
@@ -174,6 +189,7 @@ impl Server {
     /// Whether a connection is still open, or has commands.
     pub(crate) fn has_links(&self) -> bool {
         self.links().iter().any(|link| link.is_in_use())
+            || self.replicas.borrow().iter().any(|it| it.has_links())
     }
 
     fn links(&self) -> Vec<Rc<Link>> {

@@ -20,8 +20,9 @@ const NAME_BYTES_MAX: usize = 1_024;
 const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 
 pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
-const CLIENT_HELP: &str = "CLIENT knows the clients of this proxy. Its subcommands are CAPA, GETNAME, ID, INFO, KILL, LIST, \
-                           MAINT_NOTIFICATIONS, NO-EVICT, NO-TOUCH, PAUSE, REPLY, SETINFO, SETNAME, UNBLOCK and UNPAUSE.";
+const CLIENT_HELP: &str = "CLIENT knows the clients of this proxy. Its subcommands are CACHING, CAPA, GETNAME, GETREDIR, \
+                           ID, INFO, KILL, LIST, MAINT_NOTIFICATIONS, NO-EVICT, NO-TOUCH, PAUSE, REPLY, SETINFO, SETNAME, \
+                           TRACKING, TRACKINGINFO, UNBLOCK and UNPAUSE.";
 
 /// What a client wants to be told before the proxy stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,14 +43,13 @@ impl Session {
         let answer = match kind {
             SessionCommand::Ping => Ok(self.ping(request)),
             SessionCommand::Echo => Ok(write::string(request.word(1))),
-            SessionCommand::Role => {
-                Ok(write::array(&[write::string("master"), write::integer(0), b"*0\r\n".to_vec()]))
-            }
+            SessionCommand::Role => Ok(self.role()),
             SessionCommand::Auth => self.auth(options, request),
             SessionCommand::Hello => self.hello(call),
             SessionCommand::Select => self.select(request, planner.keys.facts.databases),
             SessionCommand::Acl => Ok(self.acl(request)),
             SessionCommand::Client => self.client_command(options, request),
+            SessionCommand::ClusterMode if self.is_read_only => Ok(write::OK.to_vec()),
             SessionCommand::Cluster | SessionCommand::ClusterMode if self.cluster_port.is_none() => {
                 Err("ERR This instance has cluster support disabled")
             }
@@ -147,7 +147,7 @@ impl Session {
             ("proto", write::integer(version.number())),
             ("id", write::integer(self.client.entry.id)),
             ("mode", write::string(if self.cluster_port.is_some() { "cluster" } else { "standalone" })),
-            ("role", write::string("master")),
+            ("role", write::string(if self.is_read_only { "replica" } else { "master" })),
             ("modules", write::array(&commands.modules.iter().map(module).collect::<Vec<_>>())),
         ];
         Ok(write::map(version, &fields))
@@ -165,7 +165,7 @@ impl Session {
 
     fn reset(&mut self, options: &RedisOptions) -> Vec<u8> {
         self.unwatch();
-        (self.transaction, self.subscriptions, self.move_notice) = (None, None, None);
+        (self.transaction, self.subscriptions, self.move_notice, self.tracking) = (None, None, None, None);
         self.is_logged_in = options.users.is_empty();
         self.set_dialect(0, Version::Resp2);
         self.client.silent_until.set(0);
@@ -199,6 +199,10 @@ impl Session {
                     self.select_clients(request, false)?.iter().map(|client| client.describe()).collect();
                 return Ok(write::verbatim(version, &lines));
             }
+            ("tracking", 3..) => return self.switch_tracking(request),
+            ("caching", 3) => return self.opt(request),
+            ("trackinginfo", 2) => return Ok(self.tracking_info()),
+            ("getredir", 2) => return Ok(self.tracking_redirect()),
             ("kill", 3..) => return self.kill(request),
             ("pause", 3 | 4) => return self.pause(request),
             ("unpause", 2) => self.worker.shared.clients.end_pause(),
@@ -223,7 +227,7 @@ impl Session {
             ("maint_notifications", 3..) if self.accept_notice(options, request) => {}
             (
                 name @ ("id" | "info" | "getname" | "kill" | "setname" | "setinfo" | "reply" | "pause"
-                | "unpause" | "unblock"),
+                | "unpause" | "unblock" | "tracking" | "caching" | "trackinginfo" | "getredir"),
                 _,
             ) => {
                 return Ok(write::wrong_arity(&format!("client|{name}")));
@@ -292,6 +296,8 @@ impl Session {
                 None
             }
             b"none" => Some(MoveNotice::WithoutAddress),
+            // That address leads to the primaries.
+            _ if self.is_read_only && options.advertise.is_some() => None,
             _ if needs_name && kind.ends_with(b"fqdn") => None,
             _ => Some(MoveNotice::WithAddress),
         };

@@ -22,8 +22,13 @@ struct ClusterNode {
 
 /// The ports for clients of a Redis Cluster.
 pub(super) fn ports(shared: &Shared, options: &RedisOptions) -> Vec<u16> {
-    let addresses = shared.addresses.get().cloned().unwrap_or_else(|| options.addresses());
-    addresses.iter().skip(options.listen.len()).map(SocketAddr::port).collect()
+    let addresses = shared.bound_addresses();
+    addresses
+        .iter()
+        .skip(options.listen.len())
+        .take(options.cluster_listen.len())
+        .map(SocketAddr::port)
+        .collect()
 }
 
 /// The address with IPv4 in its own form.

@@ -7,8 +7,10 @@ mod client_commands;
 mod cluster;
 mod hold;
 mod pause;
+mod read_only;
 mod redirects;
 mod subscriptions;
+mod tracking;
 mod transaction;
 mod wait;
 
@@ -29,6 +31,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use self::client_commands::MoveNotice;
 pub(crate) use self::redirects::Redirected;
 use self::subscriptions::Subscriptions;
+use self::tracking::Tracking;
 use self::transaction::{Transaction, Watch};
 use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
@@ -92,7 +95,10 @@ pub(crate) struct Session {
     client: Rc<Client>,
     /// Set if the client came to an address for clients of a Redis Cluster.
     cluster_port: Option<ClusterPort>,
+    /// The client came to an address that behaves like a replica.
+    is_read_only: bool,
     is_logged_in: bool,
+    tracking: Option<Tracking>,
     dialect: Dialect,
     wait: Wait,
     /// The links of the command that [`Self::wait`] is for.
@@ -125,12 +131,16 @@ impl Session {
         let options = &worker.view().options;
         let ports = cluster::ports(&worker.shared, options);
         let position = ports.iter().position(|port| *port == client.entry.local.port());
+        let mut read_addresses =
+            worker.shared.bound_addresses().into_iter().rev().take(options.read_listen.len());
         Self {
+            is_read_only: read_addresses.any(|address| address.port() == client.entry.local.port()),
+            tracking: None,
             cluster_port: position.map(|position| ClusterPort { position, count: ports.len() }),
             is_logged_in: options.users.is_empty(),
             worker,
             client,
-            dialect: Dialect { database: 0, version: Version::Resp2 },
+            dialect: Dialect::of(Version::Resp2),
             wait: Wait::Nothing,
             borrowed: Vec::new(),
             transaction: None,
@@ -208,6 +218,7 @@ impl Session {
     pub(crate) fn end(&mut self) {
         (self.wait, self.watch, self.subscriptions) = (Wait::Forever, None, None);
         self.borrowed.clear();
+        self.set_tracking(None);
     }
 
     /// Answers input that is no command.
@@ -249,7 +260,7 @@ impl Session {
         };
         let is_special = !self.is_logged_in || self.transaction.is_some() || self.subscriptions.is_some();
         let is_simple = command.is_simple
-            && !is_special
+            && !(is_special | self.is_read_only | self.dialect.is_tracking)
             && command.has_arity(request)
             && !needs_own_link(view, request)
             && !would_get_two_replies(request)
@@ -262,7 +273,14 @@ impl Session {
             return Progress::Done;
         }
         let (version, port) = (self.dialect.version, self.client.entry.local.port());
-        let planner = Planner { view, keys, version, cluster_port: self.cluster_port, port };
+        let planner = Planner {
+            view,
+            keys,
+            version,
+            cluster_port: self.cluster_port,
+            is_replica: self.is_read_only,
+            port,
+        };
         self.execute_any(Call { planner, command, request }, is_special)
     }
 
@@ -288,6 +306,12 @@ impl Session {
     fn execute_any(&mut self, call: Call<'_>, is_special: bool) -> Progress {
         if !call.command.has_arity(call.request) {
             return self.refuse_arguments(call);
+        }
+        if self.is_read_only
+            && self.is_logged_in
+            && let Some(progress) = self.keep_from_writing(call)
+        {
+            return progress;
         }
         if is_special && let Some(progress) = self.intercept(call) {
             return progress;
@@ -333,7 +357,8 @@ impl Session {
     fn execute_own(&mut self, kind: SessionCommand, call: Call<'_>) -> Progress {
         use SessionCommand::{Hello, Reset, Select, Subscribe, Unsubscribe, Watch};
         // The commands after these take other links.
-        let changes_links = matches!(kind, Hello | Reset | Select | Subscribe(_) | Unsubscribe(_) | Watch);
+        let changes_links = matches!(kind, Hello | Reset | Select | Subscribe(_) | Unsubscribe(_) | Watch)
+            || switches_tracking(call);
         if changes_links && self.wait != Wait::Confirmations && !self.client.is_answered() {
             return Progress::Later;
         }
@@ -370,6 +395,7 @@ impl Session {
             Plan::Reply(reply) => return self.answer(Some(call), &reply),
             Plan::Parts(parts, merge) => {
                 self.send_parts(call, parts, merge, lane);
+                self.track([call]);
                 return Progress::Done;
             }
             Plan::Owner(partition) => planner.view.owner(partition),
@@ -378,6 +404,7 @@ impl Session {
         let (place, sending) = self.open(call, Some(server), lane);
         let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
         self.link(call, server, lane).send_any(planner.view, request.bytes(), sending, ticket);
+        self.track([call]);
         self.after_publish = (command.action == Action::Publish).then_some(place + 1);
         Progress::Done
     }
@@ -426,13 +453,26 @@ impl Session {
 
     /// The link to a server for a command in this lane.
     fn link(&mut self, call: Call<'_>, server: usize, lane: Lane) -> Rc<Link> {
+        self.link_for(
+            call,
+            server,
+            lane,
+            self.is_read_only && self.watch.is_none() && read_only::suits_replica(call),
+        )
+    }
+
+    /// Like [`Self::link`]. With `may_use_replica`, the link may lead to a replica of the server.
+    fn link_for(&mut self, call: Call<'_>, server: usize, lane: Lane, may_use_replica: bool) -> Rc<Link> {
         if matches!(call.command.effect, Effect::Write | Effect::Script) || call.command.name == "function" {
             self.note_write(call.planner.keys, server);
         }
-        let server = &call.planner.view.servers[server];
+        let primary = &call.planner.view.servers[server];
+        let replica = may_use_replica.then(|| self.choose_replica(primary)).flatten();
+        let server = replica.as_ref().unwrap_or(primary);
+        let dialect = Dialect { is_tracking: self.dialect.is_tracking && replica.is_none(), ..self.dialect };
         let purpose = match lane {
-            Lane::Shared | Lane::Alone => return Rc::clone(server.shared_link(&self.worker, self.dialect)),
-            Lane::Own | Lane::Blocking => Purpose::Commands,
+            Lane::Shared | Lane::Alone => return Rc::clone(server.shared_link(&self.worker, dialect)),
+            Lane::Own | Lane::Blocking => server.purpose,
             Lane::Rescue => Purpose::Rescue,
         };
         let own = server.borrow_link(&self.worker, self.dialect, purpose);
@@ -524,6 +564,10 @@ impl Session {
         push_text(&mut texts, node.as_ref().map_or("", |node| node.id.as_str()).as_bytes());
         Some(Box::new(LoggedCommand { started: clock::now(), database: self.dialect.database, texts }))
     }
+}
+
+fn switches_tracking(Call { command, request, .. }: Call<'_>) -> bool {
+    command.action == Action::Session(SessionCommand::Client) && request.has_word(1, "TRACKING")
 }
 
 /// Whether earlier writes may go to another server, or be repeated at the next primary while the former one publishes.

@@ -174,7 +174,7 @@ impl Session {
             if subscriptions.links.iter().any(|link| link.is_to(server)) {
                 continue;
             }
-            let dialect = Dialect { database: 0, version: Version::Resp3 };
+            let dialect = Dialect::of(Version::Resp3);
             let link = server.borrow_link(&self.worker, dialect, Purpose::Messages);
             for (kind, names) in
                 Subscription::ALL.into_iter().zip(&subscriptions.names).filter(|(_, names)| !names.is_empty())

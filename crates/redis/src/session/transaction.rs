@@ -11,7 +11,8 @@ use ringway_resp::request::OwnedRequest;
 use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
-use super::{Call, Lane, Progress, Session, concerns_all_servers};
+use super::read_only::suits_replica;
+use super::{Call, Lane, Progress, Session, concerns_all_servers, switches_tracking};
 use crate::client::ArrivingReply;
 use crate::client::gather::{Merge, Recipient};
 use crate::plan::{Part, Partitions, Plan, Planner};
@@ -51,6 +52,7 @@ struct Block {
     bytes: Vec<u8>,
     count: usize,
     effect: Effect,
+    suits_replica: bool,
 }
 
 /// Where the result of a queued command comes from. A pair is a block and a position in it.
@@ -108,7 +110,9 @@ impl Session {
         use SessionCommand::{Client, Echo, Ping, Role, Unwatch};
         let Call { planner, command, request } = call;
         let own = match command.action {
-            Action::Session(Client | Echo | Ping | Role | Unwatch) => Ok((Partitions::None, 0)),
+            Action::Session(Client | Echo | Ping | Role | Unwatch) if !switches_tracking(call) => {
+                Ok((Partitions::None, 0))
+            }
             Action::Session(_) => Err(write::error("ERR Command not allowed inside a transaction")),
             _ => planner.route(command, request),
         };
@@ -192,6 +196,11 @@ impl Session {
             return self.answer(Some(call), &assemble(outcomes, &[]));
         }
         self.send_blocks(call, blocks, outcomes, lane, watched.map(|(_, link)| link));
+        let (table, requests) =
+            (&call.planner.keys.facts.commands.table, transaction.commands.iter().map(OwnedRequest::request));
+        self.track(
+            requests.filter_map(|request| Some(Call { command: table.find(request)?, request, ..call })),
+        );
         Progress::Done
     }
 
@@ -269,8 +278,10 @@ impl Session {
             if block.effect > Effect::Other {
                 self.note_write(call.planner.keys, block.server);
             }
-            let link =
-                watching.as_ref().map_or_else(|| self.link(call, block.server, lane), |own| Rc::clone(own));
+            let link = watching.as_ref().map_or_else(
+                || self.link_for(call, block.server, lane, block.suits_replica),
+                |own| Rc::clone(own),
+            );
             block.bytes.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
             let sending =
                 Sending { effect: block.effect, dropped_replies: block.count as u32 + 1, ..sending };
@@ -341,6 +352,7 @@ impl Session {
             self.watch = Some(Watch::Failed);
         }
         (self.dialect.database, self.dialect.version) = (database, version);
+        self.set_tracking(self.tracking);
         self.subscriptions.iter().for_each(|subscriptions| subscriptions.set_version(version));
         let mut details = self.client.entry.details();
         (details.database, details.version) = (database, version);
@@ -368,7 +380,15 @@ fn block_of(blocks: &mut Vec<Block>, server: usize, group: Option<usize>) -> usi
 
 fn add_block(blocks: &mut Vec<Block>, server: usize, is_barrier: bool) -> usize {
     let bytes = write::command(["MULTI"]);
-    blocks.push(Block { server, group: None, is_barrier, bytes, count: 0, effect: Effect::Other });
+    blocks.push(Block {
+        server,
+        group: None,
+        is_barrier,
+        bytes,
+        count: 0,
+        effect: Effect::Other,
+        suits_replica: true,
+    });
     blocks.len() - 1
 }
 
@@ -382,6 +402,7 @@ fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize,
     let block = &mut blocks[index];
     block.bytes.extend_from_slice(&part.command);
     block.count += 1;
+    block.suits_replica &= call.planner.is_replica && suits_replica(call);
     block.effect = block.effect.max(call.command.effect);
     (index, block.count - 1)
 }

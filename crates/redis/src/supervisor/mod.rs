@@ -174,6 +174,7 @@ impl Driver {
         }
         self.shared.moving.send_replace(self.supervisor.move_facts());
         let now = self.shared.now();
+        self.shared.reads.sample(now);
         self.idle.retain(|_, (connection, used_at)| {
             connection.is_transfer || now < *used_at + CHANNEL_IDLE_TIME_MAX
         });
@@ -213,6 +214,14 @@ impl Driver {
                 // The facts come first: a worker that has the new map must not route by the old facts.
                 let _ = self.shared.facts.send_replace(facts);
                 self.update_observations();
+            }
+            Output::Replicas(replicas) => {
+                self.shared.replicas.send_if_modified(|known| {
+                    let before = std::mem::replace(known, replicas);
+                    let [old, new] =
+                        [&before, &*known].map(|all| all.values().flatten().map(|it| it.lease.is_ok()));
+                    old.ne(new)
+                });
             }
             Output::Findings(findings) => self.report(&findings),
             Output::Committed(number, result) => {

@@ -12,6 +12,8 @@ pub struct InfoOptions {
     pub version: Version,
     /// The client takes the proxy for a Redis Cluster.
     pub is_cluster: bool,
+    /// The client takes the proxy for a replica.
+    pub is_replica: bool,
     /// The port that the client has connected to.
     pub port: u16,
     /// The number of keys in database 0 that belong to the proxy.
@@ -139,6 +141,8 @@ fn value(name: &str, values: &BTreeMap<&str, Vec<&str>>, options: InfoOptions) -
             if options.is_cluster { "cluster" } else { "standalone" }.to_owned()
         }
         ("cluster_enabled", _) => u8::from(options.is_cluster).to_string(),
+        // Health checks of replicas look for the second line.
+        ("role", _) if options.is_replica => "slave\r\nmaster_link_status:up".to_owned(),
         ("tcp_port", _) => options.port.to_string(),
         (_, Merge::Hidden) => return None,
         (_, Merge::Fixed(text)) => text.to_owned(),
@@ -210,7 +214,13 @@ mod tests {
     /// Spaces stand for line ends, and `#` for `# `.
     fn merged(texts: [&str; 2]) -> String {
         let replies = texts.map(|text| write::string(text.replace(' ', "\r\n").replace('#', "# ")));
-        let options = InfoOptions { version: Version::Resp3, is_cluster: true, port: 7, own_keys: 2 };
+        let options = InfoOptions {
+            version: Version::Resp3,
+            is_cluster: true,
+            is_replica: false,
+            port: 7,
+            own_keys: 2,
+        };
         let merged = info(&[Reply(&replies[0]), Reply(&replies[1])], options);
         String::from_utf8_lossy(Reply(&merged).text().unwrap())
             .replace("# ", "#")

@@ -278,6 +278,9 @@ fn render(status: &Status) -> String {
     let mut parts: Vec<String> = status.cluster.iter().map(render_cluster).collect();
     parts.extend((!status.pools.is_empty()).then(|| pools::render(&status.pools)));
     let mut out = parts.join("\n") + &pools::render_tables(&status.tables, &status.findings);
+    for PoolView { name, notes, .. } in &status.pools {
+        out.extend(notes.iter().map(|note| format!("pool {name}: {}\n", printable(note))));
+    }
     out.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
     out.extend(status.problems.iter().map(|problem| format!("NOT OK: {}\n", printable(problem))));
     if status.ok { out + "ok\n" } else { out }
@@ -380,6 +383,7 @@ fn render_backends(backends: &BackendsView, map: &MapView) -> String {
         let state = if is_stopped { "gets no requests" } else { "fails its health check" };
         out.push_str(&format!("{id} {state}: {problem}\n"));
     }
+    out.extend(backends.notes.iter().map(|note| format!("{}\n", printable(note))));
     out
 }
 

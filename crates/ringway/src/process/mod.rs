@@ -148,7 +148,7 @@ pub(crate) struct Addresses {
     /// The address of the peer listener. Only in `claimed` ownership.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
-    /// The URLs of each pool of Redis servers. Those of `redis.cluster_listen` come last.
+    /// The URLs of each pool of Redis servers. The order is `listen`, `cluster_listen`, `read_listen`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub redis: BTreeMap<String, Vec<String>>,
 }

@@ -143,9 +143,18 @@ impl RedisPools {
     /// Whether these pools differ from the running ones in a way that a reload cannot apply.
     pub(super) fn need_restart(&self, pools: &BTreeMap<String, PoolSettings>) -> bool {
         let fixed = |(name, pool): (&String, &PoolSettings)| {
-            let RedisOptions { listen, cluster_listen, has_tls, is_cache, is_cluster, .. } =
+            let RedisOptions { listen, cluster_listen, read_listen, has_tls, is_cache, is_cluster, .. } =
                 pool.redis.clone()?;
-            Some((name.clone(), pool.cluster.clone(), listen, cluster_listen, has_tls, is_cache, is_cluster))
+            Some((
+                name.clone(),
+                pool.cluster.clone(),
+                listen,
+                cluster_listen,
+                read_listen,
+                has_tls,
+                is_cache,
+                is_cluster,
+            ))
         };
         let running = self.0.iter().map(|(name, (_, pool))| (name, pool));
         !running.filter_map(fixed).eq(pools.iter().filter_map(fixed))

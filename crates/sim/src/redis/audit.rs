@@ -34,6 +34,8 @@ texts! {
         Commit = "5: a refused commit changes no routing",
         Memory = "6: the commands of a client that is given up are freed",
         Recovery = "7: healthy servers serve, and status names what is wrong",
+        Caches = "8: no cache stays stale",
+        ReplicaReads = "9: no read from a replica is more than 2 s old",
     }
 }
 

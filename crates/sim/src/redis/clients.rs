@@ -16,6 +16,7 @@ use super::decisions::link::{Failure, Recipient, Sending};
 use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{OTHER_DATABASE, database_of, uses_other_database};
 use super::proxy::{name, shard_of};
+use super::readers::{CACHING_CLIENT, REPLICA_CLIENT};
 use super::world::{Event, FAULTS_BEGIN, TEST_PROXY, World};
 
 const CLIENTS_PER_PROXY: usize = 2;
@@ -71,6 +72,14 @@ pub(super) struct Ticket {
 pub(super) enum Delivery {
     Reply(Vec<u8>),
     Failed(Failure),
+}
+
+impl Ticket {
+    /// A reader never leaves, and has the number of its proxy as its id.
+    pub(super) fn of_reader(proxy: usize, client: usize, number: usize) -> Self {
+        let presence = Presence { id: proxy as u64, left_at: Cell::new(None), is_dropped: Cell::new(false) };
+        Self { client, presence: Rc::new(presence), number }
+    }
 }
 
 impl Recipient for Ticket {
@@ -203,6 +212,13 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, ticket: &Ticket, delivery: Delivery) {
+        if matches!(ticket.client, CACHING_CLIENT | REPLICA_CLIENT) {
+            return self.deliver_to_reader(
+                (ticket.presence.id as usize, ticket.client),
+                ticket.number,
+                delivery,
+            );
+        }
         self.log(|| match &delivery {
             Delivery::Reply(reply) => format!("#{} gets {:?}", ticket.number, String::from_utf8_lossy(reply)),
             Delivery::Failed(failure) => format!("#{} fails: {failure:?}", ticket.number),

@@ -37,6 +37,11 @@ const FAILOVERS: [(&str, ServerFault); 4] = [
     ("crashes, and its replica is promoted", crash_and_promote),
     ("is deposed while it runs", depose),
 ];
+const REPLICA_FAULTS: [(&str, ServerFault); 3] = [
+    ("has a replica that lags", lag),
+    ("has a frozen replica", freeze_replica),
+    ("has a replica that follows another primary", mislead_replica),
+];
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -81,8 +86,14 @@ impl World {
             .iter()
             .all(|it| it.is_running() && self.now > it.running_since + 3 * GRACE);
         let is_failover = self.topology != Topology::Plain && are_proxies_settled && self.rng.below(2) == 0;
-        let (name, begin) =
-            *self.rng.pick(if is_failover { &FAILOVERS[..] } else { &SERVER_FAULTS }).expect("a fault");
+        let faults: &[_] = match is_failover {
+            true => &FAILOVERS,
+            false if self.has_readers && self.topology != Topology::Plain && self.rng.below(2) == 0 => {
+                &REPLICA_FAULTS
+            }
+            false => &SERVER_FAULTS,
+        };
+        let (name, begin) = *self.rng.pick(faults).expect("a fault");
         if self.now > FAULTS_END {
             return;
         } else if !is_free || !self.allows_fault(name) {
@@ -288,6 +299,25 @@ fn freeze(world: &mut World, shard: usize, length: Duration) {
     world.hosts[host].is_frozen = true;
     world.expect_away(shard, length);
     world.after(length, move |world| world.hosts[host].is_frozen = false);
+}
+
+fn lag(world: &mut World, shard: usize, length: Duration) {
+    world.shards[shard].is_lagging = true;
+    world.after(length, move |world| world.shards[shard].is_lagging = false);
+}
+
+fn freeze_replica(world: &mut World, shard: usize, length: Duration) {
+    let host = world.shards[shard].primary ^ 1;
+    world.hosts[host].is_frozen = true;
+    world.after(length, move |world| world.hosts[host].is_frozen = false);
+}
+
+/// The other primary has begun as a copy of this one, and is busier.
+fn mislead_replica(world: &mut World, shard: usize, length: Duration) {
+    let history = world.new_id();
+    let data = &mut world.hosts[world.shards[shard].primary ^ 1].server.data;
+    (data.history, data.offset) = (history, data.offset + 1_000_000);
+    lag(world, shard, length);
 }
 
 fn cut(world: &mut World, shard: usize, length: Duration) {

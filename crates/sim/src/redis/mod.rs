@@ -15,6 +15,7 @@ mod mutants;
 mod network;
 mod old_proxy;
 mod proxy;
+mod readers;
 mod world;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use ringway_redis_core as decisions;
 
 pub use self::audit::{Invariant, Violation};
 pub use self::world::CONVERGENCE_MAX;
+use self::world::Features;
 use crate::story::Timeline;
 use crate::trace::Trace;
 
@@ -51,11 +53,17 @@ pub struct Outcome {
 /// Runs the schedule of a seed.
 #[must_use]
 pub fn run(seed: u64, trace: Trace) -> Outcome {
-    world::World::new(seed, false, trace).run()
+    world::World::new(seed, Features::default(), trace).run()
 }
 
 /// Runs the schedule of a seed in which each commit moves keys.
 #[must_use]
 pub fn run_with_moves(seed: u64, trace: Trace) -> Outcome {
-    world::World::new(seed, true, trace).run()
+    world::World::new(seed, Features { has_moves: true, has_readers: false }, trace).run()
+}
+
+/// Runs the schedule of a seed with client-side caches and reads from replicas. The commits of odd seeds move keys.
+#[must_use]
+pub fn run_with_readers(seed: u64, trace: Trace) -> Outcome {
+    world::World::new(seed, Features { has_moves: seed % 2 == 1, has_readers: true }, trace).run()
 }

@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringway_mutants::RedisMutant;
 
-use super::{Violation, run, run_with_moves};
+use super::{Outcome, Violation, run, run_with_moves, run_with_readers};
 use crate::sweep::for_each_seed;
 use crate::trace::Trace;
 
 /// Most mutants must fail with a seed below this one. `tests/redis.rs` runs the same seeds with all rules in force.
 const SEEDS: u64 = 400;
 const SEEDS_WITH_MOVES: u64 = 200;
+const SEEDS_WITH_READERS: u64 = 80;
 /// Mutants that fail in only one of some hundred schedules, each with such a seed. If a change of the schedules makes one
 /// pass, find another seed by a run with more of them.
 const RARE_FAILURES: [(RedisMutant, u64); 3] = [
@@ -21,21 +22,27 @@ const RARE_FAILURES: [(RedisMutant, u64); 3] = [
 
 #[test]
 fn each_disabled_redis_rule_is_detected() {
-    assert_each_is_detected(false, SEEDS);
+    assert_each_is_detected(None, run, SEEDS);
 }
 
 #[test]
 fn each_disabled_safeguard_of_a_redis_move_is_detected() {
-    assert_each_is_detected(true, SEEDS_WITH_MOVES);
+    assert_each_is_detected(Some("Move"), run_with_moves, SEEDS_WITH_MOVES);
 }
 
-fn assert_each_is_detected(has_moves: bool, seeds: u64) {
+#[test]
+fn each_disabled_rule_of_caches_and_replica_reads_is_detected() {
+    assert_each_is_detected(Some("Read"), run_with_readers, SEEDS_WITH_READERS);
+}
+
+fn assert_each_is_detected(prefix: Option<&str>, run: fn(u64, Trace) -> Outcome, seeds: u64) {
+    let prefix_of = |mutant| ["Move", "Read"].into_iter().find(|it| format!("{mutant:?}").starts_with(it));
     let violation = |mutant: Option<RedisMutant>, seed: u64| {
         RedisMutant::switch_on(mutant);
-        (if has_moves { run_with_moves } else { run })(seed, Trace::Off).violation
+        run(seed, Trace::Off).violation
     };
     let (jobs, mut missed) = (std::thread::available_parallelism().map_or(1, usize::from), Vec::new());
-    for &mutant in RedisMutant::ALL.iter().filter(|it| format!("{it:?}").starts_with("Move") == has_moves) {
+    for &mutant in RedisMutant::ALL.iter().filter(|it| prefix_of(**it) == prefix) {
         let rare = RARE_FAILURES.iter().find(|(rare, _)| *rare == mutant);
         let seeds = rare.map_or(0..seeds, |(_, seed)| *seed..seed + 1);
         let first = AtomicU64::new(seeds.end);

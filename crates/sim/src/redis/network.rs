@@ -145,4 +145,12 @@ impl World {
             connection.to_proxy.push_back(Packet::Close);
         });
     }
+
+    /// Ends a connection as a firewall does: the proxy learns of that only when it sends.
+    pub(super) fn forget_at_host(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.network.connections.get_mut(&id) {
+            connection.process = Some(0);
+            self.hosts[connection.host].server.disconnect(id);
+        }
+    }
 }

@@ -14,6 +14,7 @@ use super::clients::{Delivery, Ticket};
 use super::decisions::link::{
     self, AbandonedConnections, Conditions, Dialect, Failure, Greeting, Link, Purpose, Sending,
 };
+use super::decisions::replicas::Replicas;
 use super::decisions::scripts::Scripts;
 use super::decisions::{
     Address, Ask, Backend, Channel, Exchange, Facts, Input, Observation, Output, Settings, Supervisor,
@@ -21,6 +22,7 @@ use super::decisions::{
 use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{Scheme, database_of, uses_other_database};
 use super::network::{ConnectionId, Packet};
+use super::readers::{CACHING_CLIENT, REPLICA_CLIENT, Readers};
 use super::world::{
     BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
 };
@@ -38,6 +40,8 @@ pub(super) struct Proxy {
     pub(super) running_since: Duration,
     pub(super) facts: Option<Arc<Facts>>,
     pub(super) findings: Vec<Finding>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) readers: Readers,
     pub(super) scripts: Scripts,
     /// Since when each server has been in the facts.
     pub(super) member_since: BTreeMap<usize, Duration>,
@@ -70,6 +74,10 @@ enum Socket {
     Closed(Duration),
     Greeting(ConnectionId, Box<Greeting>, Vec<Vec<u8>>, Duration),
     Open(ConnectionId),
+}
+
+fn purpose_of(link: LinkId) -> Purpose {
+    if link.1 == Some(REPLICA_CLIENT) { Purpose::ReplicaReads } else { Purpose::Commands }
 }
 
 pub(super) fn name(shard: usize) -> NodeId {
@@ -148,6 +156,7 @@ impl World {
                 .map(|host| address(host).into())
                 .collect(),
             sentinel_login: None,
+            has_replica_reads: self.has_readers,
             is_read_only: false,
         }
     }
@@ -218,6 +227,7 @@ impl World {
                 Output::CheckKeys(_) => self.tell(proxy, Input::KeysChecked(Ok(None))),
                 Output::Preview(preview) => self.tell(proxy, Input::Previewed(preview)),
                 Output::Facts(facts) => self.take_facts(proxy, facts.ok()),
+                Output::Replicas(replicas) => self.proxies[proxy].replicas = replicas,
                 Output::Findings(findings) => {
                     self.log(|| {
                         format!(
@@ -393,7 +403,7 @@ impl World {
     ) {
         let Proxy { links, scripts, .. } = &mut self.proxies[proxy];
         let (link, _) =
-            links.entry(id).or_insert_with(|| (Link::new(Purpose::Commands), Socket::Closed(Duration::ZERO)));
+            links.entry(id).or_insert_with(|| (Link::new(purpose_of(id)), Socket::Closed(Duration::ZERO)));
         link.load_scripts(command, scripts);
         link.push(command, sending, Some(ticket));
     }
@@ -425,10 +435,12 @@ impl World {
         id: LinkId,
         decide: impl FnOnce(&mut Link<Ticket>, &Conditions<'_>, (&Scripts, &AbandonedConnections)) -> T,
     ) -> Option<T> {
+        let replica = (id.1 == Some(REPLICA_CLIENT)).then(|| self.proxies[proxy].replica_facts(id.0));
         let Proxy { links, facts, scripts, abandoned, .. } = &mut self.proxies[proxy];
         let (link, socket) = links.get_mut(&id)?;
         let mut servers = facts.iter().flat_map(|facts| &facts.servers);
         let server = servers.find(|(name, _)| shard_of(name.as_str()) == id.0).map(|(_, it)| it);
+        let server = replica.as_ref().map_or(server, Option::as_ref);
         let conditions = Conditions {
             now: self.now,
             server,
@@ -436,7 +448,8 @@ impl World {
             is_any_server_usable: true,
             is_cluster: false,
             hold_time: HOLD_TIME,
-            reply_time_max: REPLY_TIME_MAX,
+            // Caches must not depend on this setting.
+            reply_time_max: REPLY_TIME_MAX * if id.1 == Some(CACHING_CLIENT) { 10 } else { 1 },
         };
         let result = decide(link, &conditions, (scripts, abandoned));
         let outputs: Vec<_> = std::iter::from_fn(|| link.poll_output()).collect();
@@ -452,6 +465,8 @@ impl World {
                 link::Output::Abandon(address, kill) => self.proxies[proxy].abandoned.add(address, kill),
                 link::Output::Reply(ticket, reply) => self.deliver(&ticket, Delivery::Reply(reply)),
                 link::Output::Fail(ticket, failure) => self.deliver(&ticket, Delivery::Failed(failure)),
+                link::Output::InvalidateAll => self.proxies[proxy].readers.caches.invalidate_all(),
+                link::Output::FallBack(..) => self.count("read left to the primary"),
                 link::Output::Suspect(_)
                 | link::Output::Unblock(_)
                 | link::Output::LoseState
@@ -486,7 +501,10 @@ impl World {
         let database = u8::from(self.moves.is_some() && id.1.is_some_and(uses_other_database));
         let greeting = self.decide(proxy, id, |link, conditions, (_, abandoned)| {
             let server = conditions.server.filter(|_| link.may_connect(conditions))?;
-            let kind = (Purpose::Commands, Dialect { database, version: Version::Resp2 });
+            let kind = (
+                purpose_of(id),
+                Dialect { database, version: Version::Resp2, is_tracking: id.1 == Some(CACHING_CLIENT) },
+            );
             Some((server.address, Greeting::new((&name(id.0), server), conditions, kind, None, abandoned)))
         });
         let Some((address, greeting)) = greeting.flatten() else { return };
@@ -521,7 +539,7 @@ impl World {
     }
 
     fn arrive_at_link(&mut self, proxy: usize, id: LinkId, packet: Packet) {
-        let Some((link, socket)) = self.proxies[proxy].links.get_mut(&id) else { return };
+        let Some((_, socket)) = self.proxies[proxy].links.get_mut(&id) else { return };
         match (socket, packet) {
             (Socket::Greeting(_, greeting, replies, _), Packet::Bytes(reply)) => {
                 replies.push(reply);
@@ -531,13 +549,23 @@ impl World {
             }
             (Socket::Greeting(..), Packet::Close) => self.end_greeting(proxy, id),
             (_, Packet::Close) => _ = self.decide(proxy, id, |link, _, _| link.end(Reason::UpstreamReset)),
-            (_, Packet::Bytes(reply)) => {
-                link.mark_read();
-                if let Some(ticket) = link.answer(Reply(&reply)).expect("the model answers each command once")
-                {
-                    self.deliver(&ticket, Delivery::Reply(reply));
-                }
-            }
+            (_, Packet::Bytes(reply)) => self.take_reply(proxy, id, reply),
+        }
+    }
+
+    fn take_reply(&mut self, proxy: usize, id: LinkId, reply: Vec<u8>) {
+        if reply.starts_with(b">") {
+            return self.proxies[proxy].readers.caches.take_push(Reply(&reply));
+        }
+        let Some((link, _)) = self.proxies[proxy].links.get_mut(&id) else { return };
+        link.mark_read();
+        if link.checks_replies() {
+            self.decide(proxy, id, |link, conditions, _| link.follow(conditions));
+        }
+        if let Some((link, Socket::Open(_))) = self.proxies[proxy].links.get_mut(&id)
+            && let Some(ticket) = link.answer(Reply(&reply)).expect("the model answers each command once")
+        {
+            self.deliver(&ticket, Delivery::Reply(reply));
         }
     }
 }

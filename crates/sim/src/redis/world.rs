@@ -45,6 +45,13 @@ pub(super) enum Topology {
     Sentinels,
 }
 
+/// What a scenario adds to writes, faults and commits.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Features {
+    pub(super) has_moves: bool,
+    pub(super) has_readers: bool,
+}
+
 pub(super) enum Event {
     Pump(ConnectionId),
     Tick,
@@ -111,6 +118,7 @@ pub(super) struct World {
     pub(super) loses_next_decision: bool,
     /// `None` if commits move no keys.
     pub(super) moves: Option<Moves>,
+    pub(super) has_readers: bool,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -130,7 +138,7 @@ pub(super) fn host_at(address: SocketAddr) -> usize {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, has_moves: bool, trace: Trace) -> Self {
+    pub(super) fn new(seed: u64, Features { has_moves, has_readers }: Features, trace: Trace) -> Self {
         let mut rng = Rng::new(seed);
         let topology = [Topology::Plain, Topology::Replicas, Topology::Sentinels][rng.below(3)];
         let forbidden = [vec![], vec![], vec![], vec![], vec!["eval"], vec!["client"]][rng.below(6)].clone();
@@ -157,6 +165,7 @@ impl World {
             operator,
             loses_next_decision: false,
             moves,
+            has_readers,
             audit,
             digest,
             counts,
@@ -211,6 +220,9 @@ impl World {
         (0..self.proxies.len()).for_each(|proxy| self.tick_proxy(proxy));
         (0..=BACKUP_HOST).for_each(|host| self.run_waiting(host));
         self.tick_old_proxy();
+        if self.has_readers {
+            self.tick_readers();
+        }
         self.operate();
         self.audit_rest();
         self.schedule(TICK, Event::Tick);
@@ -307,6 +319,10 @@ impl World {
             replies.push(match request.word(1) {
                 b"MASTER" => write::command(["config-epoch", &epoch.to_string()]),
                 b"GET-MASTER-ADDR-BY-NAME" => write::command([&address(primary).ip().to_string(), "6379"]),
+                b"REPLICAS" => {
+                    let ip = address(primary ^ 1).ip().to_string();
+                    write::array(&[write::command(["ip", &ip, "port", "6379", "flags", "slave"])])
+                }
                 _ => write::command(["mode", "sentinel"]),
             });
         });

@@ -58,7 +58,8 @@
 {{- end }}
 {{- range $name, $pool := $config.pools }}
   {{- if and (kindIs "map" $pool) (hasKey $pool "redis") }}
-    {{- range prepend (($pool.redis).cluster_listen | default list) ($pool.redis).listen }}
+    {{- $others := append (($pool.redis).cluster_listen | default list) ($pool.redis).read_listen | compact }}
+    {{- range prepend $others ($pool.redis).listen }}
       {{- $port := include "ringway.port" (list (print "pools." $name ".redis.listen") .) }}
 redis-{{ $port }}: {{ $port }}
     {{- end }}

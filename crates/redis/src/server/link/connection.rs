@@ -111,7 +111,10 @@ impl<'l> Connection<'l> {
                 return Poll::Ready(Reason::UpstreamReset);
             }
             self.link.state.borrow_mut().mark_read();
-            if self.deliver_replies(clock::now()).is_none() {
+            let is_checked = self.link.state.borrow().checks_replies();
+            let delivered =
+                if is_checked { self.deliver_checked_replies() } else { self.deliver_replies(clock::now()) };
+            if delivered.is_none() {
                 return Poll::Ready(Reason::UpstreamProtocol);
             }
         }
@@ -119,7 +122,21 @@ impl<'l> Connection<'l> {
         Poll::Pending
     }
 
-    /// Passes on all complete replies. `None` if the server does not keep to the protocol.
+    /// Like [`Self::deliver_replies`], if the link still trusts its connection.
+    #[inline(never)]
+    fn deliver_checked_replies(&mut self) -> Option<()> {
+        let link = self.link;
+        link.follow(&self.worker.view());
+        link.state.borrow().connection()?;
+        let open = || link.state.borrow().waiters().len() as u64;
+        let (before, delivered) = (open(), self.deliver_replies(clock::now()));
+        if link.purpose == Purpose::ReplicaReads {
+            self.worker.counters().reads.from_replicas.add(before.saturating_sub(open()));
+        }
+        delivered
+    }
+
+    /// Passes on all complete replies. `None` if the server does not keep to the protocol, or is a replica with a fault.
     fn deliver_replies(&mut self, now: Instant) -> Option<()> {
         if self.long_reply.is_some() && !self.skip_reply()? {
             return Some(());
@@ -178,7 +195,11 @@ impl<'l> Connection<'l> {
             }
             return Some(false);
         }
-        let sending = state.waiters().next()?.sending;
+        if bytes[0] == b'>' && link.dialect.is_tracking {
+            self.worker.caches.borrow_mut().take_push(Reply(bytes));
+            return Some(false);
+        }
+        let sending = state.waiters().next().filter(|_| !state.is_fault_of_replica(Reply(bytes)))?.sending;
         if !Reply(bytes).is_error() && sending.effect == Effect::Read {
             self.worker.view().long_replies.add(state.first_command());
         } else if self.redirect.is_none() && self.worker.is_cluster {
@@ -220,6 +241,8 @@ impl<'l> Connection<'l> {
     fn count_long_reply(&mut self) -> Option<()> {
         let (client, is_message) = match &*self.link.subscriber.borrow() {
             Some(Subscriber { client, .. }) if self.input[0] == b'>' => (Some(Rc::clone(client)), true),
+            // Only a script can read so long a key on a shared link.
+            _ if self.input[0] == b'>' && self.link.dialect.is_tracking => return None,
             _ => {
                 let state = self.link.state.borrow();
                 let ticket = state.waiters().next()?.recipient.as_ref();

@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use ringway_dispatch::Node;
 use ringway_dispatch::metrics::HoldGuard;
 use ringway_net::clock;
 use ringway_redis_core::Verdict;
-use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output};
+use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output, Tracking};
 pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending};
 use ringway_resp::Version;
 use ringway_resp::command::Effect;
@@ -39,6 +39,9 @@ use crate::worker::Worker;
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two looks whether a hold has ended.
 const HOLD_PAUSE: Duration = Duration::from_millis(5);
+
+/// A replica that has not served a read is left alone for this long.
+const AVOID_TIME: Duration = Duration::from_secs(2);
 
 /// The client that gets the messages of a link.
 pub(crate) struct Subscriber {
@@ -60,6 +63,7 @@ pub(crate) struct Link {
     pub(crate) dialect: Dialect,
     pub(crate) purpose: Purpose,
     pub(crate) subscriber: RefCell<Option<Subscriber>>,
+    worker: Weak<Worker>,
     target: Rc<RefCell<Target>>,
     state: RefCell<link::Link<Ticket>>,
     /// One for each held command as of the last decision, the oldest first.
@@ -114,7 +118,17 @@ impl Link {
     ) -> Rc<Self> {
         let (subscriber, holds, waker, is_closed) = Default::default();
         let state = RefCell::new(link::Link::new(purpose));
-        let link = Rc::new(Self { dialect, purpose, subscriber, target, state, holds, waker, is_closed });
+        let link = Rc::new(Self {
+            dialect,
+            purpose,
+            subscriber,
+            worker: Rc::downgrade(worker),
+            target,
+            state,
+            holds,
+            waker,
+            is_closed,
+        });
         let (own, own_worker) = (Rc::clone(&link), Rc::clone(worker));
         worker.tasks.spawn(async move {
             poll_fn(|cx| Poll::Ready(own.waker.replace(Some(cx.waker().clone())))).await;
@@ -193,8 +207,9 @@ impl Link {
         decide: impl FnOnce(&mut link::Link<Ticket>, &Conditions<'_>) -> T,
     ) -> T {
         let (target, was_open) = (self.target.borrow(), self.state.borrow().connection().is_some());
+        let was_idle = !self.has_commands();
         let result = decide(&mut self.state.borrow_mut(), &view.conditions(target.facts.as_ref()));
-        if was_open && self.state.borrow().connection().is_none() {
+        if was_open && (self.state.borrow().connection().is_none() || (was_idle && self.has_commands())) {
             self.wake();
         }
         while let Some(output) = self.next_output() {
@@ -238,6 +253,18 @@ impl Link {
                     .for_each(|subscriber| subscriber.client.close_after_replies());
             }
             Output::Skip => self.close(),
+            Output::InvalidateAll => {
+                if self.state.borrow().connection().is_some_and(|it| it.tracking == Tracking::Missing) {
+                    view.shared.untracked_server.send_replace(Some((node.id.clone(), view.shared.now())));
+                }
+                self.worker.upgrade().inspect(|worker| worker.caches.borrow_mut().invalidate_all());
+            }
+            Output::FallBack(ticket, sending, read) => {
+                self.target.borrow().avoided_until.set(view.shared.now() + AVOID_TIME);
+                if let Some(worker) = self.worker.upgrade() {
+                    view.fall_back(&worker, self.dialect, &read, sending, ticket);
+                }
+            }
         }
     }
 

@@ -55,6 +55,10 @@ impl Server {
                 }
                 write::OK.to_vec()
             }
+            "lindex" => {
+                client.read_keys.iter_mut().for_each(|keys| _ = keys.insert(request.word(1).into()));
+                self.data_command(client.database, name, request)
+            }
             _ => self.data_command(client.database, name, request),
         }
     }
@@ -114,15 +118,22 @@ impl Server {
 
     pub(super) fn info(&self) -> String {
         let role = match self.source {
-            Some(source) => format!("slave\r\nmaster_host:{}\r\nmaster_port:{}", source.ip(), source.port()),
+            // As behind a frozen primary, the link always looks well.
+            Some(source) => format!(
+                "slave\r\nmaster_link_status:up\r\nmaster_host:{}\r\nmaster_port:{}",
+                source.ip(),
+                source.port()
+            ),
             None => "master".to_owned(),
         };
         format!(
-            "run_id:{}\r\nrole:{role}\r\nconnected_slaves:{}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\nused_memory:2\r\nmaxmemory:{}\r\n",
+            "run_id:{}\r\nrole:{role}\r\nconnected_slaves:{}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\n\
+             master_repl_offset:{}\r\nredis_version:7.0.15\r\nused_memory:2\r\nmaxmemory:{}\r\n",
             self.process,
             u8::from(self.replica_offset.is_some()),
             self.data.history,
             self.former_history,
+            self.data.offset,
             u8::from(self.is_full)
         )
     }
@@ -142,6 +153,7 @@ impl Server {
                 write::string(others.chain([line(id, client)]).collect::<String>())
             }
             "tracking" => {
+                client.read_keys = (!request.has_word(3, "BCAST")).then(Default::default);
                 client.tracked = Some(request.word(5).to_vec());
                 write::OK.to_vec()
             }

@@ -5,7 +5,7 @@ mod commands;
 mod scripts;
 mod transfer;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -91,6 +91,8 @@ struct Client {
     offset: u64,
     /// The prefix of the keys whose changes the client is told.
     tracked: Option<Vec<u8>>,
+    /// Without `BCAST`, it is told only of these keys, and once of each.
+    read_keys: Option<BTreeSet<Rc<[u8]>>>,
     /// The end of a `WAIT`.
     waits_until: Option<Duration>,
 }
@@ -141,6 +143,10 @@ impl Server {
 
     pub(super) fn clients(&self) -> Vec<u64> {
         self.clients.keys().copied().collect()
+    }
+
+    pub(super) fn caching_clients(&self) -> Vec<u64> {
+        self.clients.iter().filter(|(_, client)| client.read_keys.is_some()).map(|(id, _)| *id).collect()
     }
 
     /// The clients whose next command waits.

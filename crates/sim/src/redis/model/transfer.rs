@@ -53,10 +53,10 @@ impl Server {
     /// The messages for the clients that track keys. A real server sends them after each round of commands.
     pub(in crate::redis) fn take_reports(&mut self) -> Vec<(u64, Vec<u8>)> {
         let (changed, mut reports) = (std::mem::take(&mut self.changed), Vec::new());
-        for (id, prefix) in
-            self.clients.iter().filter_map(|(id, client)| Some((*id, client.tracked.as_ref()?)))
-        {
+        for (&id, client) in &mut self.clients {
+            let Some(prefix) = &client.tracked else { continue };
             let names = changed.iter().filter_map(|key| match key {
+                Some(key) if client.read_keys.as_mut().is_some_and(|keys| !keys.remove(key)) => None,
                 Some(key) => key.starts_with(prefix).then(|| write::command([key])),
                 None => Some(b"_\r\n".to_vec()),
             });

@@ -1,0 +1,306 @@
+//! Which replicas may serve reads.
+//!
+//! A replica's own word is not enough: one whose primary is frozen calls its link `up`. So the primary is asked for its
+//! offset, too. A replica that has reached this offset has every write from before that question. That gives it a
+//! *lease*, which ends [`LEASE_TIME`] after the question. Without news, every lease ends by itself.
+
+mod offsets;
+mod sentinels;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_reason::finding::{Code, Finding, Subject};
+use ringway_resp::reply::{Reply, info_field};
+use ringway_resp::{Version, write};
+use ringway_topology::NodeId;
+
+use self::offsets::{Offsets, Position};
+use self::sentinels::SentinelReplicas;
+use crate::facts::{Facts, ServerFacts, Verdict};
+use crate::keeper::Watchers;
+use crate::link::RecordCheck;
+use crate::login::{check_login, hello};
+use crate::probe::{Address, Endpoint, Exchange, Io, Probe};
+use crate::record::Stamp;
+use crate::settings::Settings;
+use crate::supervisor::Output;
+use crate::watcher::{Watcher, loaded_info};
+
+/// Users are promised 2 s. The rest is left for the reply's way to its client.
+pub const LEASE_TIME: Duration = Duration::from_millis(1_500);
+/// Pause between two questions to one address.
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
+/// Replicas may be out of use for this long without a warning, as after a failover.
+const PATIENCE: Duration = Duration::from_secs(5);
+const LAGS: &str = "it lags behind its primary";
+
+/// The replicas of each server that can have some.
+pub type Replicas = BTreeMap<NodeId, Vec<Replica>>;
+
+/// What is known of a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Replica {
+    /// The address as the settings or the sentinels name it.
+    pub address: Address,
+    /// How far it is behind, in steps of 0.2 s. `None` if that is not known.
+    pub lag: Option<Duration>,
+    /// Its permission to serve reads, or why it has none.
+    pub lease: Result<Lease, String>,
+}
+
+/// A replica's permission to serve reads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lease {
+    /// Where the replica is.
+    pub endpoint: Endpoint,
+    process: String,
+    until: Duration,
+    basis: Basis,
+}
+
+/// The term of a primary and the edition of its record. Evidence counts only for those that it was gathered under.
+type Basis = (u64, Option<Stamp>);
+
+impl Lease {
+    /// What the links to the replica must obey. `None` if the server has changed since the lease was given.
+    #[must_use]
+    pub fn facts(&self, primary: &ServerFacts) -> Option<ServerFacts> {
+        (basis_of(primary) == Some(self.basis)).then(|| ServerFacts {
+            address: self.endpoint.address,
+            process: self.process.clone(),
+            lease_until: Some(self.until),
+            ..primary.clone()
+        })
+    }
+}
+
+fn basis_of(primary: &ServerFacts) -> Option<Basis> {
+    (primary.verdict == Verdict::Usable && primary.held_since.is_none())
+        .then_some((primary.term, primary.stamp))
+}
+
+/// Watches the replicas of all servers.
+#[derive(Default)]
+pub(crate) struct ReplicaWatchers {
+    servers: BTreeMap<NodeId, ServerReplicas>,
+    published: Arc<Replicas>,
+}
+
+#[derive(Default)]
+struct ServerReplicas {
+    /// `None` while no replica may serve.
+    basis: Option<Basis>,
+    primary: Sampler,
+    offsets: Offsets,
+    sentinels: SentinelReplicas,
+    candidates: Vec<Candidate>,
+    /// Since when a replica has been out of use, or none has been known.
+    troubled_since: Option<Duration>,
+}
+
+/// An address of a server. One of them may be the primary.
+struct Candidate {
+    address: Address,
+    sampler: Sampler,
+    /// Where the address has last led.
+    endpoint: Option<Endpoint>,
+    sighting: Result<Sighting, String>,
+}
+
+/// What a replica with the right record has said.
+struct Sighting {
+    asked_at: Duration,
+    process: String,
+    position: Position,
+}
+
+/// Asks one address for `INFO`, again and again.
+#[derive(Default)]
+struct Sampler {
+    probe: Probe,
+    asked_at: Duration,
+}
+
+impl ReplicaWatchers {
+    /// Takes the replies, asks again, and publishes what has changed. Returns the warnings.
+    pub(crate) fn follow(
+        &mut self,
+        io: &mut Io,
+        facts: Option<&Facts>,
+        watchers: &Watchers,
+        settings: &Settings,
+    ) -> Vec<Finding> {
+        let (mut before, mut all, mut findings) =
+            (std::mem::take(&mut self.servers), Replicas::new(), Vec::new());
+        let is_moving = facts.is_some_and(|facts| facts.moving.is_some());
+        for (id, primary) in facts.iter().filter(|_| settings.has_replica_reads).flat_map(|it| &it.servers) {
+            let Some(watcher) = watchers.get(id).filter(|watcher| watcher.can_fail_over()) else { continue };
+            let mut server = before.remove(id).unwrap_or_default();
+            server.find_candidates(io, watcher, settings);
+            server.set_basis(basis_of(primary).filter(|_| !is_moving));
+            if server.basis.is_some() {
+                server.sample(io, (watcher, primary), settings);
+            }
+            let others = server.candidates.iter().filter(|candidate| !candidate.is_at(primary));
+            let replicas: Vec<_> =
+                others.map(|candidate| server.judge(io.now, candidate, is_moving)).collect();
+            findings.extend(server.warning(io.now, id, &replicas));
+            all.insert(id.clone(), replicas);
+            self.servers.insert(id.clone(), server);
+        }
+        if all != *self.published {
+            self.published = Arc::new(all);
+            io.outputs.push_back(Output::Replicas(Arc::clone(&self.published)));
+        }
+        findings
+    }
+}
+
+impl ServerReplicas {
+    fn find_candidates(&mut self, io: &mut Io, Watcher { listed, .. }: &Watcher, settings: &Settings) {
+        let addresses = if settings.sentinels.is_empty() {
+            let replicas = settings.replicas.get(&listed.id).into_iter().flatten().cloned();
+            replicas.chain([Address::Resolved(Endpoint::of(listed))]).collect()
+        } else {
+            self.sentinels.find(io, &listed.id, settings)
+        };
+        self.candidates.retain(|candidate| addresses.contains(&candidate.address));
+        for address in addresses {
+            if self.candidates.iter().all(|known| known.address.to_string() != address.to_string()) {
+                self.candidates.push(Candidate::new(address));
+            }
+        }
+    }
+
+    /// Drops the evidence and the open questions of another basis.
+    fn set_basis(&mut self, basis: Option<Basis>) {
+        if std::mem::replace(&mut self.basis, basis) != basis {
+            (self.primary, self.offsets) = Default::default();
+            for candidate in &mut self.candidates {
+                *candidate = Candidate {
+                    endpoint: candidate.endpoint.take(),
+                    ..Candidate::new(candidate.address.clone())
+                };
+            }
+        }
+    }
+
+    fn sample(&mut self, io: &mut Io, (watcher, primary): (&Watcher, &ServerFacts), settings: &Settings) {
+        let (id, address) = (&watcher.listed.id, Address::Resolved(watcher.endpoint.clone()));
+        if let Some((_, result)) = self.primary.probe.take(io) {
+            match result.ok().and_then(|exchange| position_of_primary(&exchange, primary)) {
+                Some(position) => self.offsets.add(position, self.primary.asked_at),
+                None => self.offsets = Offsets::default(),
+            }
+        }
+        self.primary.ask(io, (id, &address), settings, &[]);
+        let record = RecordCheck::new(id, primary, primary.stamp);
+        for Candidate { address, sampler, endpoint, sighting } in &mut self.candidates {
+            if let Some((_, result)) = sampler.probe.take(io) {
+                *sighting = result.and_then(|exchange| {
+                    *endpoint = Some(exchange.endpoint);
+                    Sighting::new(sampler.asked_at, &exchange.replies, &record)
+                });
+            }
+            if !matches!(address, Address::Resolved(endpoint) if endpoint.address == primary.address) {
+                sampler.ask(io, (id, address), settings, &record.commands);
+            }
+        }
+    }
+
+    fn judge(&self, now: Duration, candidate: &Candidate, is_moving: bool) -> Replica {
+        let mut lag = None;
+        let mut lease = || {
+            let basis =
+                self.basis.ok_or(if is_moving { "keys are moving" } else { "its primary cannot be used" })?;
+            let Sighting { asked_at, process, position } =
+                candidate.sighting.as_ref().map_err(String::as_str)?;
+            let is_recent = |time: &Duration| now < *time + LEASE_TIME;
+            let sampled_at =
+                self.offsets.sampled_at().filter(is_recent).ok_or("its primary does not respond")?;
+            let endpoint =
+                candidate.endpoint.clone().filter(|_| is_recent(asked_at)).ok_or("it does not respond")?;
+            let complete_until = self.offsets.complete_until(position)?;
+            lag = Some(sampled_at.min(*asked_at).saturating_sub(complete_until));
+            let until = Some(complete_until.min(*asked_at)).filter(is_recent).ok_or(LAGS)? + LEASE_TIME;
+            Ok(Lease { endpoint, process: process.clone(), until, basis })
+        };
+        Replica { address: candidate.address.clone(), lease: lease().map_err(str::to_owned), lag }
+    }
+
+    fn warning(&mut self, now: Duration, id: &NodeId, replicas: &[Replica]) -> Option<Finding> {
+        let describe = |it: &Replica| Some(format!("{}: {}", it.address, it.lease.as_ref().err()?));
+        let problems: Vec<_> = replicas.iter().filter_map(describe).collect();
+        let is_troubled = self.basis.is_some() && (replicas.is_empty() || !problems.is_empty());
+        self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or(now));
+        self.troubled_since.filter(|since| now >= *since + PATIENCE)?;
+        let fault = match problems.len() {
+            0 => format!("the primary of {id} serves all its reads, because no running replica is known"),
+            count if count == replicas.len() => {
+                format!("the primary of {id} serves all its reads: {}", problems.join("; "))
+            }
+            _ => format!("not all replicas of {id} serve reads: {}", problems.join("; ")),
+        };
+        let remedy = "look at `INFO replication` and at the log of each replica";
+        Some(Finding::warning(Code::ReplicaUnused, Subject::Backend(id.to_string()), fault, remedy))
+    }
+}
+
+impl Candidate {
+    fn new(address: Address) -> Self {
+        let endpoint = if let Address::Resolved(endpoint) = &address { Some(endpoint.clone()) } else { None };
+        Self {
+            address,
+            sampler: Sampler::default(),
+            endpoint,
+            sighting: Err("it has not been asked yet".to_owned()),
+        }
+    }
+
+    fn is_at(&self, server: &ServerFacts) -> bool {
+        self.endpoint.as_ref().is_some_and(|endpoint| endpoint.address == server.address)
+    }
+}
+
+impl Sighting {
+    /// The record is read after `INFO`, so it is at least as new as the offset.
+    fn new(asked_at: Duration, replies: &[Vec<u8>], record: &RecordCheck) -> Result<Self, String> {
+        check_login(Reply(&replies[0]), false)?;
+        let info = loaded_info(Reply(&replies[1]))?;
+        match info_field(&info, "master_link_status") {
+            Some("up") => record.check(&replies[2..])?,
+            Some(_) => return Err("its replication link is down".to_owned()),
+            None => return Err("it is no replica".to_owned()),
+        }
+        let process = info_field(&info, "run_id").unwrap_or_default().to_owned();
+        Ok(Self {
+            asked_at,
+            process,
+            position: Position::from_info(&info).ok_or("it names no replication offset")?,
+        })
+    }
+}
+
+fn position_of_primary(exchange: &Exchange, primary: &ServerFacts) -> Option<Position> {
+    let info = loaded_info(Reply(&exchange.replies[1])).ok()?;
+    let field = |name| info_field(&info, name).unwrap_or_default();
+    Position::from_info(&info).filter(|_| field("role") == "master" && field("run_id") == primary.process)
+}
+
+impl Sampler {
+    fn ask(
+        &mut self,
+        io: &mut Io,
+        (id, address): (&NodeId, &Address),
+        settings: &Settings,
+        more: &[Vec<u8>],
+    ) {
+        if !self.probe.is_open() && io.is_due(self.asked_at + ASK_INTERVAL) {
+            self.asked_at = io.now;
+            let first = [hello(Version::Resp2, settings.login.as_ref()), write::command(["INFO"])];
+            self.probe.ask(io, id, address.clone(), [&first, more].concat());
+        }
+    }
+}

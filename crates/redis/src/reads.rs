@@ -1,0 +1,96 @@
+//! The figures of client-side caching and of reads from replicas.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ringway_net::counters::Counter;
+use ringway_redis_core::replicas::Replica;
+
+use crate::service::Shared;
+
+/// The share of the replicas covers this many samples, one of each second.
+const SAMPLES_MAX: usize = 60;
+
+/// One worker's counters. Each part of a split command counts as a read.
+#[derive(Debug, Default)]
+pub(crate) struct ReadCounters {
+    pub(crate) from_replicas: Counter,
+    pub(crate) from_primaries: Counter,
+    pub(crate) keys_invalidated: Counter,
+    pub(crate) caches_emptied: Counter,
+}
+
+/// The counters of all workers.
+#[derive(Debug, Default)]
+pub(crate) struct PoolReads {
+    workers: Mutex<Vec<Arc<ReadCounters>>>,
+    /// A second, and the reads from replicas and from primaries until then.
+    samples: Mutex<VecDeque<(u64, [u64; 2])>>,
+}
+
+impl PoolReads {
+    pub(crate) fn add_worker(&self) -> Arc<ReadCounters> {
+        let own = Arc::default();
+        self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&own));
+        own
+    }
+
+    pub(crate) fn total(&self, counter: fn(&ReadCounters) -> &Counter) -> u64 {
+        self.workers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .map(|own| counter(own).value())
+            .sum()
+    }
+
+    /// Call this at least once a second.
+    pub(crate) fn sample(&self, now: Duration) {
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        if samples.back().is_none_or(|(second, _)| *second < now.as_secs()) {
+            samples.push_back((now.as_secs(), self.reads()));
+        }
+        if samples.len() > SAMPLES_MAX {
+            samples.pop_front();
+        }
+    }
+
+    fn reads(&self) -> [u64; 2] {
+        [self.total(|it| &it.from_replicas), self.total(|it| &it.from_primaries)]
+    }
+
+    fn describe_share(&self) -> String {
+        let first = self.samples.lock().unwrap_or_else(PoisonError::into_inner).front().copied();
+        let ((_, before), now) = (first.unwrap_or_default(), self.reads());
+        match (now[0] - before[0], now[1] - before[1]) {
+            (0, 0) => "`read_listen` has had no read in the last minute".to_owned(),
+            (from_replicas, from_primaries) => {
+                let all = from_replicas + from_primaries;
+                format!(
+                    "replicas have served {} % of {all} reads at `read_listen` in the last minute",
+                    100 * from_replicas / all
+                )
+            }
+        }
+    }
+}
+
+/// The lines of `ringway status` about the replicas.
+pub(crate) fn notes(shared: &Shared) -> Vec<String> {
+    if shared.options.borrow().read_listen.is_empty() {
+        return Vec::new();
+    }
+    let mut notes = vec![shared.reads.describe_share()];
+    for (id, replicas) in shared.replicas.borrow().iter() {
+        for Replica { address, lag, lease } in replicas {
+            let lag =
+                lag.map_or_else(String::new, |lag| format!(" is {:.1} s behind, and", lag.as_secs_f64()));
+            let state = lease
+                .as_ref()
+                .map_or_else(|problem| format!("serves no reads: {problem}"), |_| "serves reads".to_owned());
+            notes.push(format!("the replica {address} of {id}{lag} {state}"));
+        }
+    }
+    notes
+}

@@ -1,0 +1,51 @@
+//! One worker's connections to the replicas of one server.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Server;
+use crate::view::View;
+
+impl Server {
+    /// Follows the leases. A replica without one stays until its links have given their reads back.
+    pub(crate) fn update_replicas(&self, view: &View) {
+        let (primary, mut replicas) = (self.target.borrow(), self.replicas.borrow_mut());
+        replicas.iter().for_each(|replica| replica.target.borrow_mut().facts = None);
+        let all = view.shared.replicas.borrow();
+        for lease in all.get(&primary.node.id).into_iter().flatten().flat_map(|replica| &replica.lease) {
+            let Some(facts) = primary.facts.as_ref().and_then(|facts| lease.facts(facts)) else { continue };
+            let node = || {
+                view.pool().nodes.at_other_address(
+                    &primary.node,
+                    facts.address,
+                    lease.endpoint.host.as_deref(),
+                )
+            };
+            let position =
+                replicas.iter().position(|it| it.node().addr == facts.address).unwrap_or_else(|| {
+                    replicas.push(Rc::new(Self::new(node(), super::Purpose::ReplicaReads)));
+                    replicas.len() - 1
+                });
+            let mut target = replicas[position].target.borrow_mut();
+            // A reload may have changed the settings of TLS.
+            if view.shared.now() < target.avoided_until.get() {
+                target.node = node();
+            }
+            target.facts = Some(facts);
+        }
+        replicas.retain(|replica| replica.facts().is_some() || replica.has_links());
+    }
+
+    /// The replica for a client's reads. It stays the same while that replica can serve.
+    pub(crate) fn replica_for(&self, client: u64, now: Duration) -> Option<Rc<Self>> {
+        let can_serve = |replica: &&Rc<Self>| {
+            now >= replica.target.borrow().avoided_until.get()
+                && replica.facts().is_some_and(|it| it.has_lease(now))
+        };
+        let score =
+            |replica: &&Rc<Self>| xxh3_64_with_seed(&Rc::as_ptr(replica).addr().to_le_bytes(), client);
+        self.replicas.borrow().iter().filter(can_serve).max_by_key(score).cloned()
+    }
+}
