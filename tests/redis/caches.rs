@@ -38,7 +38,8 @@ fn change_reaches_exactly_the_clients_that_may_have_cached_the_key() {
         ("", "GET k2", false),
         ("", "GET k1; CLIENT TRACKING OFF", false),
         ("", "GET k1; RESET", false),
-        ("", "GET k1; HELLO 2", false),
+        ("", "MEMORY USAGE k1", true),
+        ("OPTIN", "CLIENT CACHING YES; CLIENT TRACKING ON OPTIN; GET k1", true),
     ] {
         let (mut client, mut witness) = (tracking(proxy.client(), options), tracking(proxy.client(), ""));
         client.call(reads);
@@ -58,18 +59,26 @@ fn invalidation_waits_for_no_other_command_and_also_follows_a_reply_that_waits()
     let Some((servers, proxy)) = filled_pool("") else { return };
     let (slow, fast, mut client) = (key_on(&servers[0]), key_on(&servers[1]), tracking(proxy.client(), ""));
     servers[0].client().call("CLIENT PAUSE 170000 WRITE");
-    client.send(&format!("SET {slow} a; STRLEN {fast}; CLIENT REPLY SKIP"));
+    client.send(&format!("SET {slow} a; STRLEN {fast}"));
     eventually("the key is read", || (servers[1].client().info("tracking_total_keys") == "1").then_some(()));
     servers[1].client().call(&format!("SET {fast} longer"));
     // A slow machine lets the paused server look silent first.
     let message = client.read();
     assert!([invalidation(&fast).as_str(), EMPTIED].contains(&message.as_str()), "{message}");
-    client.send("ECHO skipped; ECHO last");
     servers[0].client().call("CLIENT UNPAUSE");
-    let rest: Vec<_> = std::iter::repeat_with(|| client.read()).take_while(|it| it != "last").collect();
-    let from_replies: Vec<_> = rest.iter().skip_while(|it| *it != "OK").collect();
-    assert_eq!(from_replies[1..3], [&(fast.len() - 1).to_string(), &message]);
-    assert!(!rest.contains(&"skipped".to_owned()));
+    while client.read() != "OK" {}
+    assert_eq!([client.read(), client.read()], [(fast.len() - 1).to_string(), message]);
+}
+
+#[test]
+fn invalidation_precedes_the_reply_to_a_write_on_another_connection_and_to_hello_2() {
+    let Some((_servers, proxy)) = filled_pool("") else { return };
+    let mut client = tracking(proxy.client(), "");
+    client.call("LLEN jobs");
+    assert_eq!(client.call("BLPOP jobs 0"), invalidation("jobs"));
+    let mut client = tracking(proxy.client(), "");
+    client.call("GET k1");
+    assert_eq!(client.call("HELLO 2"), EMPTIED);
 }
 
 #[test]

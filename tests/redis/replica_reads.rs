@@ -112,6 +112,17 @@ fn primary_serves_in_place_of_a_replica_that_lags_is_frozen_dead_or_not_synchron
 }
 
 #[test]
+fn read_that_a_current_replica_refuses_is_repeated_at_the_primary_and_named() {
+    let mut pool = Pool::start(PATIENT);
+    pool.replica.client().call("ACL SETUSER default -strlen");
+    eventually("the replica has refused", || {
+        assert_eq!(pool.reader.call("STRLEN a"), "3");
+        pool.replica.client().call("ACL LOG").contains("strlen").then_some(())
+    });
+    pool.proxy.wait_for_status("of r1 has failed reads");
+}
+
+#[test]
 fn replica_of_a_frozen_or_dead_primary_serves_no_read() {
     for signal in ["STOP", "KILL"] {
         let mut pool = Pool::start(IMPATIENT);

@@ -185,7 +185,7 @@ mutants! {
 
     /// 11: An invalidation overtakes a reply with the old value.
     ReadIsOvertaken {
-        "tracking.rs": "message, self.reads_end)" => "message, if {on} { 0 } else { self.reads_end })",
+        "tracking.rs": "if answered < reads_end {" => "if answered < reads_end && !{on} {",
     }
 
     /// 11: Caches outlive the connection that has tracked their keys.

@@ -126,6 +126,8 @@ codes! {
     WritableReplica: "writable_replica", "{} would take writes as a replica";
     /// A replica that should serve reads does not.
     ReplicaUnused: "replica_unused", "A replica of {} serves no reads";
+    /// A replica has current data, and fails reads.
+    ReplicaFails: "replica_fails", "A replica of {} fails reads";
     /// A backend does not report changed keys, so clients cannot keep values in their caches.
     CachesUnused: "caches_unused", "{} keeps clients from caching";
     /// The coordinators do not confirm the primary in use.

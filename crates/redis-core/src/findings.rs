@@ -31,6 +31,8 @@ pub struct Usage {
     pub keyless_script: Option<String>,
     /// A server that has lately served a client with a cache, and tracks no keys.
     pub untracked_server: Option<String>,
+    /// A server, and a replica of it that has lately failed a read within its lease.
+    pub failing_replica: Option<(String, SocketAddr)>,
 }
 
 /// The digest under which an operator accepts a layout.
@@ -188,7 +190,13 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
         let remedy = "allow `CLIENT TRACKING` to the proxy's user, and run Redis 7.0.5 or later";
         Finding::warning(Code::CachesUnused, Subject::Backend(name.clone()), fault, remedy)
     });
-    pause.into_iter().chain(script).chain(untracked)
+    let replica = usage.failing_replica.as_ref().map(|(name, address)| {
+        let fault =
+            format!("the replica {address} of {name} has failed reads, which its primary has repeated");
+        let remedy = "look at `ACL LOG`, `maxclients` and `SLOWLOG GET` of the replica, and at the network";
+        Finding::warning(Code::ReplicaFails, Subject::Backend(name.clone()), fault, remedy)
+    });
+    pause.into_iter().chain(script).chain(untracked).chain(replica)
 }
 
 /// The warnings about settings and functions that not all members have.

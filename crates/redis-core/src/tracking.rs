@@ -5,7 +5,8 @@
 //! costs a read, so every doubt ends in one.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use ringway_resp::reply::Reply;
 use ringway_resp::{Version, write};
@@ -18,15 +19,15 @@ pub const INVALIDATE_ALL: &[u8] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 /// A client with a cache.
 pub trait CachingClient: Clone {
-    /// Sends an invalidation at once. If a reply before the place `reads_end` is missing, that reply may bring the old
-    /// value, so the invalidation must follow it again.
+    /// Sends an invalidation at once, and [adds](Repeats::add) it to the client's repeats.
     fn invalidate(&self, message: &[u8], reads_end: u64);
 }
 
 /// What the clients of one worker may have in their caches.
 pub struct Caches<C> {
-    /// The hash of a key, and the id of a client. The pairs of a client that has left stay until room is needed.
-    reads: BTreeSet<(u64, u64)>,
+    /// The hash of a key, and the id of a client, with the place after the last such read. The pairs of a client that has
+    /// left stay until room is needed.
+    reads: BTreeMap<(u64, u64), u64>,
     reads_max: usize,
     /// The clients that have read a key since their cache was emptied.
     clients: BTreeMap<u64, Cache<C>>,
@@ -38,6 +39,15 @@ struct Cache<C> {
     reads_end: u64,
 }
 
+/// The invalidations that have overtaken replies of one client. Each follows every batch of these replies again, so none
+/// waits for a slow server.
+#[derive(Default)]
+pub struct Repeats {
+    /// The places of the missing replies, and the message.
+    messages: Vec<(Range<u64>, Box<[u8]>)>,
+    bytes: usize,
+}
+
 /// The message that removes one key from a cache.
 #[must_use]
 pub fn invalidation(key: &[u8]) -> Vec<u8> {
@@ -46,7 +56,7 @@ pub fn invalidation(key: &[u8]) -> Vec<u8> {
 
 impl<C> Default for Caches<C> {
     fn default() -> Self {
-        Self { reads: BTreeSet::new(), reads_max: TRACKED_READS_MAX, clients: BTreeMap::new() }
+        Self { reads: BTreeMap::new(), reads_max: TRACKED_READS_MAX, clients: BTreeMap::new() }
     }
 }
 
@@ -55,7 +65,7 @@ impl<C: CachingClient> Caches<C> {
     pub fn note_read(&mut self, (id, client): (u64, &C), key: &[u8], reads_end: u64) {
         self.clients.entry(id).or_insert_with(|| Cache { client: client.clone(), reads_end }).reads_end =
             reads_end;
-        self.reads.insert((xxh3_64(key), id));
+        self.reads.insert((xxh3_64(key), id), reads_end);
         if self.reads.len() > self.reads_max {
             self.make_room();
         }
@@ -76,7 +86,7 @@ impl<C: CachingClient> Caches<C> {
     /// Empties all caches.
     pub fn invalidate_all(&mut self) {
         self.reads.clear();
-        std::mem::take(&mut self.clients).values().for_each(|cache| cache.send(INVALIDATE_ALL));
+        std::mem::take(&mut self.clients).values().for_each(Cache::empty);
     }
 
     /// Forgets a client that has left, or has switched tracking off.
@@ -84,11 +94,17 @@ impl<C: CachingClient> Caches<C> {
         self.clients.remove(&id);
     }
 
-    fn invalidate(&mut self, key: &[u8]) {
+    /// Empties the cache of one client.
+    pub fn empty(&mut self, id: u64) {
+        self.clients.remove(&id).inspect(|cache| cache.empty());
+    }
+
+    /// Removes a key from all caches.
+    pub fn invalidate(&mut self, key: &[u8]) {
         let (hash, message) = (xxh3_64(key), invalidation(key));
-        while let Some(&(_, id)) = self.reads.range((hash, 0)..=(hash, u64::MAX)).next() {
+        while let Some((&(_, id), &reads_end)) = self.reads.range((hash, 0)..=(hash, u64::MAX)).next() {
             self.reads.remove(&(hash, id));
-            self.clients.get(&id).inspect(|cache| cache.send(&message));
+            self.clients.get(&id).inspect(|cache| cache.client.invalidate(&message, reads_end));
         }
     }
 
@@ -96,29 +112,60 @@ impl<C: CachingClient> Caches<C> {
     #[cold]
     fn make_room(&mut self) {
         let mut counts = BTreeMap::<u64, usize>::new();
-        self.reads.iter().for_each(|(_, id)| *counts.entry(*id).or_default() += 1);
+        self.reads.keys().for_each(|(_, id)| *counts.entry(*id).or_default() += 1);
         let mut sizes: Vec<_> = counts.into_iter().filter(|(id, _)| self.clients.contains_key(id)).collect();
         sizes.sort_by_key(|(_, count)| Reverse(*count));
         let mut total: usize = sizes.iter().map(|(_, count)| count).sum();
         for (id, count) in sizes {
             if total > self.reads_max / 4 * 3 {
                 total -= count;
-                self.clients.remove(&id).inspect(|cache| cache.send(INVALIDATE_ALL));
+                self.empty(id);
             }
         }
-        self.reads.retain(|(_, id)| self.clients.contains_key(id));
+        self.reads.retain(|(_, id), _| self.clients.contains_key(id));
     }
 }
 
 impl<C: CachingClient> Cache<C> {
-    fn send(&self, message: &[u8]) {
-        self.client.invalidate(message, self.reads_end);
+    fn empty(&self) {
+        self.client.invalidate(INVALIDATE_ALL, self.reads_end);
+    }
+}
+
+impl Repeats {
+    /// Takes an invalidation that has just been sent. `answered` is the first place without a reply, and `reads_end` the
+    /// place after the last read that may bring the old value.
+    pub fn add(&mut self, message: &[u8], answered: u64, reads_end: u64) {
+        if answered < reads_end {
+            self.bytes += message.len();
+            self.messages.push((answered..reads_end, message.into()));
+        }
+    }
+
+    /// The length of the kept messages.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Call this before replies leave. It sends the invalidations that must follow them.
+    #[cold]
+    pub fn follow_replies(&mut self, answered: u64, mut send: impl FnMut(&[u8])) {
+        self.messages.retain_mut(|(places, message)| {
+            if std::mem::replace(&mut places.start, answered) < answered {
+                send(message);
+            }
+            self.bytes -= if answered >= places.end { message.len() } else { 0 };
+            answered < places.end
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+    use std::collections::BTreeSet;
     use std::rc::Rc;
 
     use super::*;
@@ -154,5 +201,15 @@ mod tests {
             assert!(caches.reads.len() <= 40);
         }
         assert!(hits > 1_500, "{hits}");
+    }
+
+    #[test]
+    fn invalidation_follows_each_batch_of_the_replies_that_it_has_overtaken() {
+        let (mut repeats, mut sent_at) = (Repeats::default(), Vec::new());
+        repeats.add(INVALIDATE_ALL, 1, 4);
+        for answered in [1, 2, 2, 5, 6] {
+            repeats.follow_replies(answered, |_| sent_at.push(answered));
+        }
+        assert_eq!((sent_at, repeats.bytes()), (vec![2, 5], 0));
     }
 }

@@ -27,8 +27,11 @@ use crate::reads::PoolReads;
 use crate::supervisor::{Driver, Operation, Order};
 use crate::worker::{Worker, WorkerParts};
 
-/// A server that tracks no keys is named for this long after its last reply to a client with a cache.
-const UNTRACKED_NOTICE_TIME: Duration = Duration::from_secs(60);
+/// A fault that only the workers see is named for this long after its last occurrence.
+const NOTICE_TIME: Duration = Duration::from_secs(30);
+
+/// The server and the address that have last had a fault, and when.
+type Sighting = watch::Sender<Option<(NodeId, SocketAddr, Duration)>>;
 
 /// A pool of Redis servers. Clones are handles of the same pool.
 #[derive(Debug, Clone)]
@@ -49,8 +52,10 @@ pub(crate) struct Shared {
     /// Wakes the workers only when a lease begins or ends. They take renewed leases in their next sweep.
     pub(crate) replicas: watch::Sender<Arc<Replicas>>,
     pub(crate) reads: PoolReads,
-    /// The last server that has replied to a client with a cache without tracking its keys, and when.
-    pub(crate) untracked_server: watch::Sender<Option<(NodeId, Duration)>>,
+    /// A server has replied to a client with a cache without tracking its keys.
+    pub(crate) untracked_server: Sighting,
+    /// A replica has not served a read although it had a lease.
+    pub(crate) failing_replica: Sighting,
     /// The origin of the times in the facts.
     pub(crate) started: Instant,
     /// Makes the supervisor look at the servers soon.
@@ -80,6 +85,7 @@ impl Shared {
             replicas: watch::Sender::default(),
             reads: PoolReads::default(),
             untracked_server: watch::Sender::default(),
+            failing_replica: watch::Sender::default(),
             started: Instant::now(),
             doubt: Notify::new(),
             functions_needed_since: OnceLock::new(),
@@ -127,11 +133,13 @@ impl Shared {
 
     pub(crate) fn usage(&self) -> Usage {
         let (count, first) = &self.single_server_commands;
-        let untracked = self.untracked_server.borrow().clone();
+        let recent = |sighting: &Sighting| {
+            let (id, address, at) = sighting.borrow().clone()?;
+            (self.now() < at + NOTICE_TIME).then(|| (id.to_string(), address))
+        };
         Usage {
-            untracked_server: untracked
-                .filter(|(_, at)| self.now() < *at + UNTRACKED_NOTICE_TIME)
-                .map(|(id, _)| id.to_string()),
+            untracked_server: recent(&self.untracked_server).map(|(name, _)| name),
+            failing_replica: recent(&self.failing_replica),
             pause: self.clients.current_pause().map(|pause| pause.has_reads),
             single_server_commands: first.get().map(|name| (count.load(Ordering::Relaxed), name.clone())),
             keyless_script: self.keyless_script.get().cloned(),

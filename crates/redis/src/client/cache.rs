@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use ringway_redis_core::tracking::{CachingClient, INVALIDATE_ALL};
 
-use super::Client;
+use super::{Client, Replies, append};
 
 /// The cache of a client.
 #[derive(Clone)]
@@ -18,22 +18,24 @@ impl Cache {
 
 impl CachingClient for Cache {
     fn invalidate(&self, message: &[u8], reads_end: u64) {
-        let Self(client) = self;
-        let (counters, is_next_silent) =
-            (&client.counters.reads, client.silent_until.get() > client.next_place());
+        let (client, counters) = (&self.0, &self.0.counters.reads);
         if message == INVALIDATE_ALL { &counters.caches_emptied } else { &counters.keys_invalidated }
             .increment();
-        let mut replies = client.replies.borrow_mut();
-        if !client.may_grow(&replies, 2 * message.len()) {
-            return;
+        let replies = &mut *client.replies.borrow_mut();
+        if client.may_grow(replies, message.len()) {
+            replies.write(message);
+            replies.repeats.add(message, replies.first, reads_end);
+            client.wake_for(replies);
         }
-        replies.write(message);
-        client.wake_for(&mut replies);
-        if replies.first < reads_end {
-            let place = replies.keep_early(message);
-            replies.places.push_back(place);
-            // `CLIENT REPLY SKIP` means the next command, and not this place.
-            client.silent_until.set(client.silent_until.get().saturating_add(is_next_silent.into()));
+    }
+}
+
+impl Replies {
+    /// Call this before the output is written.
+    #[inline]
+    pub(super) fn repeat_invalidations(&mut self) {
+        if self.repeats.bytes() > 0 {
+            self.repeats.follow_replies(self.first, |message| append(&mut self.output, message));
         }
     }
 }

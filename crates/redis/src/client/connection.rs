@@ -273,7 +273,9 @@ impl ClientConnection {
 
     /// Ready when all replies that have arrived are written.
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Replies { output, early, .. } = &mut *self.client.replies.borrow_mut();
+        let replies = &mut *self.client.replies.borrow_mut();
+        replies.repeat_invalidations();
+        let Replies { output, early, .. } = replies;
         early.release_if_empty();
         if self.is_broken {
             *output = PooledBuffer::none();

@@ -19,6 +19,7 @@ use ringway_net::buffers::PooledBuffer;
 use ringway_net::counters::ConnectionEnd;
 use ringway_reason::Reason;
 use ringway_redis_core::durability::Writes;
+use ringway_redis_core::tracking::Repeats;
 use ringway_resp::command::Command;
 use ringway_resp::label::CommandLabel;
 use ringway_resp::reply::Reply;
@@ -82,6 +83,7 @@ struct Replies {
     open_bytes: usize,
     /// The place after the last confirmation of a subscription or the last message. No message overtakes these.
     pushes_end: u64,
+    repeats: Repeats,
     pipeline: Pipeline,
     /// A reply has woken the client's task, which has not run since.
     is_task_woken: bool,
@@ -355,7 +357,7 @@ impl Client {
     /// Counts the client's memory with `more` bytes. `false` if the connection is ending, perhaps for this reason.
     #[inline]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
-        let unread = replies.output.len() + replies.early_bytes;
+        let unread = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
         let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
         let bytes = (unread + more + other) / MEMORY_STEP * MEMORY_STEP;
         if bytes != self.counted_bytes.get() && self.entry.end.get().is_none() {
@@ -420,7 +422,7 @@ impl Client {
             let is_awaited = |place: &&Place| matches!(place, Place::Open(command) if !command.is_silent);
             self.counters.abandoned(replies.places.iter().filter(is_awaited).count());
         }
-        (replies.output, replies.early, replies.places) = Default::default();
+        (replies.output, replies.early, replies.places, replies.repeats) = Default::default();
         self.shared.clients.remove(&self.entry);
     }
 }

@@ -23,7 +23,8 @@ pub(super) struct Tracking {
 impl Session {
     /// Executes `CLIENT TRACKING`.
     pub(super) fn switch_tracking(&mut self, request: Request<'_>) -> Answer {
-        let mut tracking = Tracking::default();
+        let mut tracking =
+            Tracking { has_opted: self.tracking.is_some_and(|it| it.has_opted), ..Tracking::default() };
         for option in request.words_from(3) {
             match option.to_ascii_uppercase().as_slice() {
                 b"OPTIN" => tracking.is_opt_in = true,
@@ -90,8 +91,12 @@ impl Session {
         self.tracking = tracking;
         self.dialect.is_tracking = tracking.is_some() && self.dialect.version == Version::Resp3;
         self.client.entry.details().is_tracking = self.dialect.is_tracking;
-        if !self.dialect.is_tracking {
-            self.worker.caches.borrow_mut().remove(self.client.entry.id);
+        let (mut caches, id) = (self.worker.caches.borrow_mut(), self.client.entry.id);
+        match tracking {
+            None => caches.remove(id),
+            // The client may return to RESP3 with its cache.
+            Some(_) if !self.dialect.is_tracking => caches.empty(id),
+            Some(_) => {}
         }
     }
 
@@ -102,18 +107,24 @@ impl Session {
 
     /// Notes the keys of the command or transaction that has just been sent.
     pub(super) fn track<'a>(&mut self, calls: impl IntoIterator<Item = Call<'a>>) {
-        let (client, reads_end) = (&self.client, self.client.next_place());
-        let may_read = |call: &Call<'_>| matches!(call.command.effect, Effect::Read | Effect::Script);
-        for call in calls.into_iter().take_while(|_| self.may_cache()).filter(may_read) {
-            call.command.for_each_key(call.request, |key| match self.borrowed.is_empty() {
-                true => self.worker.caches.borrow_mut().note_read(
-                    (client.entry.id, &Cache::of(client)),
-                    key,
-                    reads_end,
-                ),
+        if !self.dialect.is_tracking {
+            return;
+        }
+        let (mut caches, cache) = (self.worker.caches.borrow_mut(), Cache::of(&self.client));
+        let (reads_end, is_link_shared) = (self.client.next_place(), self.borrowed.is_empty());
+        for Call { command, request, .. } in calls {
+            let is_usage = command.name == "memory" && request.has_word(1, "USAGE");
+            let is_cached =
+                self.may_cache() && (is_usage || matches!(command.effect, Effect::Read | Effect::Script));
+            let mut note = |key| match (is_cached, is_link_shared) {
+                (true, true) => caches.note_read((self.client.entry.id, &cache), key, reads_end),
                 // Only shared links track keys.
-                false => Cache::of(client).invalidate(&invalidation(key), reads_end),
-            });
+                (true, false) => cache.invalidate(&invalidation(key), reads_end),
+                // The reply to this write could overtake the server's invalidation.
+                (false, false) if !command.is_read => caches.invalidate(key),
+                (false, _) => {}
+            };
+            if is_usage { note(request.word(2)) } else { command.for_each_key(request, note) }
         }
         self.tracking.iter_mut().for_each(|tracking| tracking.has_opted = false);
     }

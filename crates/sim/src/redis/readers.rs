@@ -13,7 +13,7 @@ use super::audit::{Invariant, number_in};
 use super::clients::{Delivery, Ticket};
 use super::decisions::ServerFacts;
 use super::decisions::link::Sending;
-use super::decisions::tracking::{Caches, CachingClient, INVALIDATE_ALL, invalidation};
+use super::decisions::tracking::{Caches, CachingClient, INVALIDATE_ALL, Repeats, invalidation};
 use super::moves::database_of;
 use super::proxy::{Proxy, name};
 use super::world::{BACKUP_HOST, TEST_PROXY, World, host_at};
@@ -41,46 +41,35 @@ pub(super) struct SharedCache(Rc<RefCell<Cache>>);
 struct Cache {
     /// The last item of each key, and since when the server has had another one.
     values: BTreeMap<Rc<str>, (Option<usize>, Option<Duration>)>,
-    /// What the client gets next, from the place `first` on.
-    places: VecDeque<Place>,
+    /// The key and the reply of each read, from the place `first` on.
+    places: VecDeque<(Rc<str>, Option<Delivery>)>,
     first: usize,
-}
-
-enum Place {
-    Read(Rc<str>, Option<Delivery>),
-    Invalidation(Vec<u8>),
+    repeats: Repeats,
 }
 
 impl CachingClient for SharedCache {
     fn invalidate(&self, message: &[u8], reads_end: u64) {
-        let mut cache = self.0.borrow_mut();
-        cache.remove(message);
-        if (cache.first as u64) < reads_end {
-            cache.places.push_back(Place::Invalidation(message.to_vec()));
-        }
+        let cache = &mut *self.0.borrow_mut();
+        cache.values.retain(|key, _| !removes(message, key));
+        cache.repeats.add(message, cache.first as u64, reads_end);
     }
 }
 
 impl Cache {
-    fn remove(&mut self, message: &[u8]) {
-        self.values.retain(|key, _| message != INVALIDATE_ALL && message != invalidation(key.as_bytes()));
-    }
-
     fn take_reply(&mut self, place: usize, delivery: Delivery) {
-        if let Place::Read(_, reply) = &mut self.places[place - self.first] {
-            *reply = Some(delivery);
-        }
-        while !matches!(self.places.front(), None | Some(Place::Read(_, None))) {
+        self.places[place - self.first].1 = Some(delivery);
+        while let Some((key, Some(delivery))) = self.places.front() {
+            self.values.extend(found(delivery).map(|item| (Rc::clone(key), (item, None))));
+            self.places.pop_front();
             self.first += 1;
-            match self.places.pop_front() {
-                Some(Place::Read(key, Some(delivery))) => {
-                    self.values.extend(found(&delivery).map(|it| (key, (it, None))))
-                }
-                Some(Place::Invalidation(message)) => self.remove(&message),
-                _ => {}
-            }
         }
+        self.repeats
+            .follow_replies(self.first as u64, |message| self.values.retain(|key, _| !removes(message, key)));
     }
+}
+
+fn removes(message: &[u8], key: &str) -> bool {
+    message == INVALIDATE_ALL || message == invalidation(key.as_bytes())
 }
 
 /// The item that a read has found. `None` if it has failed.
@@ -134,7 +123,7 @@ impl World {
             return self.count("read from a cache");
         }
         let place = cache.0.borrow().first + cache.0.borrow().places.len();
-        cache.0.borrow_mut().places.push_back(Place::Read(Rc::clone(key), None));
+        cache.0.borrow_mut().places.push_back((Rc::clone(key), None));
         caches.note_read((0, cache), key.as_bytes(), place as u64 + 1);
         self.send_read(proxy, (shard, CACHING_CLIENT), key, place);
     }

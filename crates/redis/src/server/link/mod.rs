@@ -255,12 +255,20 @@ impl Link {
             Output::Skip => self.close(),
             Output::InvalidateAll => {
                 if self.state.borrow().connection().is_some_and(|it| it.tracking == Tracking::Missing) {
-                    view.shared.untracked_server.send_replace(Some((node.id.clone(), view.shared.now())));
+                    view.shared.untracked_server.send_replace(Some((
+                        node.id.clone(),
+                        node.addr,
+                        view.shared.now(),
+                    )));
                 }
                 self.worker.upgrade().inspect(|worker| worker.caches.borrow_mut().invalidate_all());
             }
             Output::FallBack(ticket, sending, read) => {
-                self.target.borrow().avoided_until.set(view.shared.now() + AVOID_TIME);
+                let (target, now) = (self.target.borrow(), view.shared.now());
+                target.avoided_until.set(now + AVOID_TIME);
+                if target.facts.as_ref().is_some_and(|replica| replica.has_lease(now)) {
+                    view.shared.failing_replica.send_replace(Some((node.id.clone(), node.addr, now)));
+                }
                 if let Some(worker) = self.worker.upgrade() {
                     view.fall_back(&worker, self.dialect, &read, sending, ticket);
                 }
