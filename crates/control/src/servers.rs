@@ -235,10 +235,10 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
              by a stop with --leave, or by `ringway evict {id} --pool {former}`, which `ringway activate {id}` must end"
         ));
     }
-    let is_drained = all.iter().any(|known| known.id() == id && known.phase() == OrderPhase::Leaving);
+    let is_known = all.iter().any(|known| known.id() == id);
     // Machines exchange addresses in restarts, and a server that evicts itself expects successors.
     let is_in_way = |other: &&AnnouncedServer| {
-        let is_replaceable = own.is_some() || is_drained || other.record.server.evict_after.is_some();
+        let is_replaceable = is_known || other.record.server.evict_after.is_some();
         let is_running =
             other.companion == Some(State::Alive) && !other.record.is_stopped && !other.has_moved;
         other.id() != id

@@ -8,6 +8,7 @@ use ringway_gossip::State;
 use ringway_topology::NodeId;
 
 use super::Plane;
+use crate::own::RecordUpdate;
 use crate::records::{
     Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, SERVER_KEY_PREFIX, ServerRecord,
     WEIGHT_KEY_PREFIX,
@@ -33,6 +34,8 @@ const SETTINGS_VERSION_STEP: u64 = 1 << 20;
 pub enum CompanionCommand {
     /// The [turn](Announcement::name_turn) of this companion's directory, which decides between two processes with its name.
     Rank(u32),
+    /// The options of this process. A stored record with the same ones gets its version back.
+    Resume(Announcement),
     /// This companion is the first seed. It founds the group unless it meets a ready member in time.
     Found,
     /// The server is about to start at an address that [lists lack](servers::needs_claim). It gets the address, and no
@@ -54,8 +57,8 @@ pub(super) struct Companion {
     /// The record only claims an address. Its settings are borrowed from an earlier record.
     is_claim: bool,
     is_leaving: bool,
-    /// The version that the directory had of this companion's record.
-    stored_version: u64,
+    /// This companion's record as its directory had it, with its version.
+    stored: Option<(u64, ServerRecord)>,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
     absent_since: BTreeMap<NodeId, Duration>,
     counted_at: Duration,
@@ -103,6 +106,7 @@ impl Plane {
                 self.gate.found_group(now);
                 self.is_gate_stale = true;
             }
+            CompanionCommand::Resume(server) => self.resume_server(now, &server),
             CompanionCommand::Rank(name_turn) => self.gossip.set_rank(name_turn),
             CompanionCommand::Claim(server) => self.claim_address(now, &server),
             CompanionCommand::Announce(server) => {
@@ -193,7 +197,8 @@ impl Plane {
     fn publish_server(&mut self, now: Duration, record: ServerRecord) {
         let first_version = first_version(&record.server) + 1;
         let known_version = self.gossip.record(&record.key()).map(|known| known.version);
-        let known_version = known_version.max((!record.is_stopped).then_some(self.companion.stored_version));
+        let stored = self.companion.stored.as_ref().filter(|_| !record.is_stopped);
+        let known_version = known_version.max(stored.map(|(version, _)| *version));
         let step = if record.is_stopped { 1 } else { SETTINGS_VERSION_STEP };
         let first_version = first_version.max((known_version.unwrap_or(0) | (step - 1)).saturating_add(1));
         let update =
@@ -217,8 +222,22 @@ impl Plane {
     pub(super) fn restored_version(&mut self, key: &str, version: u64, value: &[u8]) -> u64 {
         let is_own = key.strip_prefix(SERVER_KEY_PREFIX) == Some(&*self.identity.id);
         let Some(Ok(own)) = is_own.then(|| ServerRecord::decode(value)) else { return version };
-        self.companion.stored_version = version;
-        first_version(&own.server).max(1).min(version)
+        let lowest = first_version(&own.server).max(1);
+        self.companion.stored = Some((version, own));
+        lowest.min(version)
+    }
+
+    /// Settings that this process will announce again must outrank those in older directories meanwhile.
+    fn resume_server(&mut self, now: Duration, server: &Announcement) {
+        let Some((version, record)) = self.companion.stored.clone().filter(|(_, it)| it.server == *server)
+        else {
+            return;
+        };
+        if self.gossip.record(&record.key()).is_none_or(|known| known.version < version) {
+            // `gossip_record` reports a refusal.
+            let _ =
+                self.gossip_record(now, RecordUpdate { key: record.key(), version, value: record.encode() });
+        }
     }
 
     /// Stops this companion if its server was replaced while it was cut off. This must happen before it reasserts its

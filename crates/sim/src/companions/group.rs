@@ -149,6 +149,9 @@ impl Group {
             debounce_max: DEBOUNCE_MAX_DEFAULT,
         };
         (self.members[at].plane, self.members[at].is_announced) = (Plane::new(options, self.now).ok(), false);
+        if let Member { plane: Some(plane), server: Some(server), .. } = &mut self.members[at] {
+            plane.handle_command(self.now, Command::Companion(CompanionCommand::Resume(server.clone())));
+        }
         self.note("start", at);
         self.audit.start(self.now, at);
         match at == SEEDS[0] {

@@ -113,19 +113,36 @@ fn replacement_that_keeps_failing_out_of_reach_brings_no_former_setting_back() {
     }
 }
 
+/// Kills m2, splits the network, and starts m2 with these options.
+fn restart(group: &mut Group, server: &Announcement, fails_check: bool, side: usize) {
+    let mut machine = Machine::default();
+    group.crash(2);
+    group.swap_machine(2, &mut machine);
+    group.swap_machine(2, &mut Machine { server: Some(server.clone()), fails_check, ..machine });
+    group.split(side);
+    group.start(2);
+    group.run(2 * MINUTE);
+}
+
+#[test]
+fn older_directory_does_not_bring_former_options_back_while_a_server_starts() {
+    play(0, |group| {
+        let changed =
+            Announcement { zone: "new".parse().ok(), ..group.servers_at(0)[2].record.server.clone() };
+        group.crash(0);
+        restart(group, &changed, false, 0);
+        (0..MEMBERS).for_each(|member| group.crash(member));
+        group.start(0);
+        restart(group, &changed, true, 0);
+        assert_eq!(group.servers_at(0)[2].record.server, changed);
+        restart(group, &changed, false, 0);
+    });
+}
+
 #[test]
 fn start_spreads_neither_the_weight_nor_the_address_of_an_unheard_start() {
     play(0, |group| {
         let known = group.servers_at(COMPANIONS)[2].record.server.clone();
-        let restart = |group: &mut Group, server: &Announcement, fails_check, side| {
-            let mut machine = Machine::default();
-            group.crash(2);
-            group.swap_machine(2, &mut machine);
-            group.swap_machine(2, &mut Machine { server: Some(server.clone()), fails_check, ..machine });
-            group.split(side);
-            group.start(2);
-            group.run(2 * MINUTE);
-        };
         let (address, weight) =
             (([10, 0, 2, 0], 80).into(), ringway_topology::Weight::new(5).expect("a weight"));
         restart(group, &Announcement { address, weight, ..known.clone() }, false, 0b100);

@@ -147,6 +147,7 @@ impl Companion<'_> {
     /// Joins the group, starts the server and announces it. Returns only when the server has ended.
     async fn serve(&mut self, dir: &StateDir, ready_file: Option<&ReadyFile>) -> Result<ExitStatus, Failure> {
         self.member.handle().companion(CompanionCommand::Rank(self.server.name_turn)).await;
+        self.member.handle().companion(CompanionCommand::Resume(self.server.clone())).await;
         self.join(!dir.is_guest() || self.args.join.is_empty()).await;
         if dir.is_new() {
             let known = self.member.view().servers.clone().unwrap_or_default();
