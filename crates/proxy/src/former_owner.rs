@@ -181,7 +181,7 @@ async fn find_elsewhere(
     // A store that hands its keys over may have moved the value to the owner meanwhile.
     let again = (!others.is_empty()).then_some(owner);
     for target in others.iter().chain(again) {
-        if !exchange.request_body.replayable() {
+        if !exchange.request_body.replayable() || Instant::now() >= until {
             break;
         }
         exchange.routed.begin_attempt(target);
@@ -307,9 +307,8 @@ enum Holders {
     Likely,
 }
 
-/// These servers without `owner`, which gets the request itself. Servers that are down are left out, and so are those
-/// that keep failing, because requests for keys of other servers must not wait for them. Only a write whose result
-/// depends on them still asks these: a value that a `DELETE` has skipped would come back.
+/// These servers without `owner`, which gets the request itself. Servers that are down are left out. A read also skips
+/// those that keep failing, so that it does not wait for them. A value that a write has skipped would come back.
 fn servers(
     core: &RouterCore,
     exchange: &Exchange<'_>,
@@ -336,7 +335,7 @@ fn servers(
             }
         }
         let epoch = map.epoch(partition);
-        let needs_all = holders == Holders::Likely && !exchange.routed.is_safe();
+        let needs_all = !exchange.routed.is_safe();
         let target = |id: &NodeId| {
             let (index, _) = map.node_by_id(id).filter(|(_, node)| is_up(node))?;
             let node = (needs_all || pool.nodes.admits(index, core.dispatcher.now()))
