@@ -40,6 +40,9 @@ const BLOCK_BYTES_MAX: usize = 16 * HEAD_BYTES_MAX;
 const OUT_BYTES_FOR_DATA: usize = 64 << 10;
 const OUT_BYTES_FOR_STREAMS: usize = 1 << 20;
 const OUT_BYTES_MAX: usize = 4 << 20;
+/// A connection is retired after this many cancelled requests, if they are two fifths of its streams. Envoy takes 250 and
+/// one half for an attack, and ends the connection with the streams of all clients.
+const CANCELLATIONS_MAX: u64 = 100;
 
 /// The protocol state of one connection.
 #[derive(Debug)]
@@ -52,6 +55,9 @@ pub(super) struct ClientSession {
     streams: BTreeMap<u32, Box<Stream>>,
     streams_max: usize,
     next_id: u32,
+    /// Number of streams that have ended, and of those that were cancelled before their response.
+    closed: u64,
+    cancelled: u64,
     /// The socket has not seen the streams from this one on.
     first_unsent_id: u32,
     /// The streams whose DATA waits for the connection, in the order of their turns.
@@ -201,6 +207,11 @@ impl ClientSession {
     /// Forgets a stream, and cancels it if it is still open.
     pub(super) fn close(&mut self, id: u32) {
         let Some(mut stream) = self.streams.remove(&id) else { return };
+        self.closed += 1;
+        if stream.is_open() && !stream.response.has_begun() {
+            self.cancelled += 1;
+            self.is_retired |= self.cancelled >= CANCELLATIONS_MAX && 5 * self.cancelled >= 2 * self.closed;
+        }
         stream.reset(id, Http2ErrorCode::Cancel, &mut self.out);
         if stream.is_waiting {
             self.waiting.retain(|other| *other != id);
@@ -232,6 +243,8 @@ impl ClientSession {
             streams: BTreeMap::new(),
             streams_max: STREAMS_MAX,
             next_id: 1,
+            closed: 0,
+            cancelled: 0,
             first_unsent_id: 1,
             waiting: VecDeque::new(),
             send_window: WINDOW_BYTES.into(),

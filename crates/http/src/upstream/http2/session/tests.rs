@@ -285,3 +285,19 @@ fn uploads_take_turns_at_a_narrow_connection() {
     }
     assert_eq!(turns, [1, 3, 5, 1, 3, 5]);
 }
+
+#[test]
+fn connection_takes_no_new_streams_after_most_were_cancelled() {
+    for (one_in, is_retired) in [(1, true), (2, true), (3, false)] {
+        let mut session = session(true);
+        for number in 0..one_in * 125 {
+            let id = session.open(b"\x82", true, false);
+            session.sent();
+            if number % one_in > 0 {
+                session.feed(&fields(id, &[OK], true));
+            }
+            session.close(id);
+        }
+        assert_eq!((session.is_retired, session.end_of(1)), (is_retired, Poll::Pending));
+    }
+}
