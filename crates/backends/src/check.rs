@@ -61,6 +61,8 @@ pub enum Probe {
     Grpc {
         /// The service that is asked about. Empty: the whole server.
         service: String,
+        /// The `:authority`. `None`: the address of the backend.
+        host: Option<HeaderValue>,
     },
 }
 
@@ -164,7 +166,9 @@ impl HealthOptions {
                 }
                 Probe::Http(probe) => probe.send_request(address, stream).await,
                 Probe::Http2(probe) => http2::check_status(probe, address, stream).await,
-                Probe::Grpc { service } => http2::check_service(service, address, stream).await,
+                Probe::Grpc { service, host } => {
+                    http2::check_service(service, host.as_ref(), address, stream).await
+                }
             }
         };
         let timed_out = |_| format!("{address}: no response within {} ms", self.timeout.as_millis());

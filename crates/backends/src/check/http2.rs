@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use h2::RecvStream;
-use http::{HeaderMap, Request, Response, header, request};
+use http::{HeaderMap, HeaderValue, Request, Response, header, request};
 use tokio::net::TcpStream;
 
 use super::{CheckStream, HttpProbe};
@@ -22,8 +22,7 @@ pub(super) async fn check_status(
     address: SocketAddr,
     stream: Box<dyn CheckStream>,
 ) -> Result<(), String> {
-    let host =
-        probe.host.as_ref().and_then(|host| host.to_str().ok()).map_or(address.to_string(), str::to_owned);
+    let host = authority(probe.host.as_ref(), address);
     let request =
         Request::builder().method(&probe.method).uri(format!("{}://{host}{}", scheme(&*stream), probe.path));
     let judge = |response: Response<RecvStream>| async move {
@@ -36,10 +35,12 @@ pub(super) async fn check_status(
 
 pub(super) async fn check_service(
     service: &str,
+    host: Option<&HeaderValue>,
     address: SocketAddr,
     stream: Box<dyn CheckStream>,
 ) -> Result<(), String> {
-    let request = Request::post(format!("{}://{address}/grpc.health.v1.Health/Check", scheme(&*stream)))
+    let host = authority(host, address);
+    let request = Request::post(format!("{}://{host}/grpc.health.v1.Health/Check", scheme(&*stream)))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers");
     let judge = |response: Response<RecvStream>| async move {
@@ -54,6 +55,10 @@ pub(super) async fn check_service(
     };
     let result = exchange(stream, request, health_request(service), judge).await;
     result.map_err(|problem| format!("grpc.health.v1 at {address}: {problem}"))
+}
+
+fn authority(host: Option<&HeaderValue>, address: SocketAddr) -> String {
+    host.and_then(|host| host.to_str().ok()).map_or(address.to_string(), str::to_owned)
 }
 
 /// Some servers refuse a `:scheme` that differs from their transport.

@@ -523,7 +523,7 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
     let because = "`http` requests a path, `grpc` asks `grpc.health.v1`, `tcp` opens a connection, `none` treats every server as alive";
     let checks = [("http", Check::Http), ("grpc", Check::Grpc), ("tcp", Check::Tcp), ("none", Check::None)];
     let http_only_key =
-        ["path", "method", "host", "statuses"].into_iter().find(|key| section.field(key).is_some());
+        ["path", "method", "statuses", "host"].into_iter().find(|key| section.field(key).is_some());
     let default_check = if http_only_key.is_some() { Check::Http } else { Check::Tcp };
     let (check, service) =
         (section.choice("check", &checks, because).unwrap_or(default_check), section.text("service"));
@@ -537,7 +537,7 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
     let is_http2 = upstream.protocol == UpstreamProtocol::Http2;
     // Such a port usually belongs to a small server of HTTP/1.1 beside the service.
     let has_plain_port = health.port.is_some() && !(health.tls && upstream.tls.is_some());
-    match (check, http_only_key) {
+    match (check, http_only_key.filter(|key| (check, *key) != (Check::Grpc, "host"))) {
         (Check::Http, _) if is_http2 && !has_plain_port => health.probe = Probe::Http2(http_probe(&section)),
         (Check::Http, _) => health.probe = Probe::Http(http_probe(&section)),
         (check, Some(key)) => {
@@ -551,7 +551,10 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
             }
         }
         (Check::Grpc, None) if is_http2 => {
-            health.probe = Probe::Grpc { service: service.map_or("", |(name, _)| name).to_owned() }
+            health.probe = Probe::Grpc {
+                service: service.map_or("", |(name, _)| name).to_owned(),
+                host: http_probe(&section).host,
+            }
         }
         (Check::Grpc, None) => section
             .refuse("check", "is `grpc`, and the backends do not speak HTTP/2")
