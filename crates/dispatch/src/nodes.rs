@@ -297,6 +297,11 @@ impl Node {
         self.metrics.expected_error();
     }
 
+    /// Marks an error that was counted for a response that broke off.
+    pub fn count_broken_error(&self) {
+        self.metrics.broken_error();
+    }
+
     /// Counts such a request that got no response.
     pub fn count_failure(&self, elapsed: Duration) {
         self.metrics.failure(elapsed);

@@ -264,13 +264,15 @@ impl<'j> Judge<'j> {
         let of_tables: Vec<_> =
             of_tables.into_iter().filter(|(route, recent)| is_failing(route, recent, percent_max)).collect();
         let failing_routes = failing(&others);
+        let is_most = |failed: u64| failed * 3 > all.counts.failed() * 2;
         let are_others_fine = of_tables.len() + failing_routes.len() < routes.len();
         // The only busy server has nothing to be compared with, but its routes have.
         let is_alone = servers.iter().filter(|(_, recent)| recent.counts.requests > 0).count() == 1;
         if (findings.is_empty() && !is_general) || (are_others_fine && (findings.is_empty() || is_alone)) {
             findings.extend(failing_routes.into_iter().map(|(route, recent)| Finding {
                 severity: if is_general { Severity::Problem } else { Severity::Warning },
-                ..self.failing_requests(route, &recent, &[], are_alike)
+                // Servers are not counted by route.
+                ..self.failing_requests(route, &recent, &[], are_alike && is_most(recent.counts.failed()))
             }));
         }
         findings.extend(
@@ -287,10 +289,15 @@ impl<'j> Judge<'j> {
                 attempts.filter(|attempts| is_failing(&Subject::Pool, attempts, server_percent_max));
             findings.extend(failing.map(|attempts| hidden_failures(&attempts)));
         }
-        let is_current = self.latest.at < self.history.last_failure_at + CURRENT;
+        let calm_for = self.latest.at.saturating_sub(self.history.last_failure_at);
+        // The streams that replace broken ones count only when they end, so no success outweighs those.
+        let are_broken = is_most(servers.iter().map(|(_, recent)| recent.counts.incomplete).sum());
+        if are_broken && calm_for >= MINUTE {
+            findings.iter_mut().for_each(|finding| finding.severity = Severity::Warning);
+        }
         findings
             .into_iter()
-            .map(|finding| (finding.subject.clone(), self.soften(finding, is_current)))
+            .map(|finding| (finding.subject.clone(), self.soften(finding, calm_for < CURRENT)))
             .collect()
     }
 
@@ -310,9 +317,14 @@ impl<'j> Judge<'j> {
     fn failing_server(&self, server: Subject, recent: &Recent<'_>) -> Finding {
         let Recent { counts: Counts { requests, errors, incomplete, unanswered, .. }, time, .. } = recent;
         let id = server.backend().unwrap_or_default();
-        let is_invalid =
-            self.nodes.get(id).is_some_and(|it| it.last_failure == Reason::UpstreamProtocol.label());
-        let (fault, remedy) = if unanswered > errors && is_invalid {
+        let has_cause =
+            |reason: Reason| self.nodes.get(id).is_some_and(|it| it.last_failure == reason.label());
+        let (fault, remedy) = if unanswered > errors && has_cause(Reason::Deadline) {
+            (
+                format!("{id} does not respond within the deadline to {unanswered}"),
+                "check the clients' deadlines and the timeouts; if they are long enough, see whether it hangs",
+            )
+        } else if unanswered > errors && has_cause(Reason::UpstreamProtocol) {
             (
                 format!("{id} sends no valid response to {unanswered}"),
                 "check its log, its port and `upstream.protocol`",

@@ -355,3 +355,22 @@ fn server_that_stalls_its_responses_is_not_said_to_answer_with_5xx() {
     });
     assert!(matches!(&found[..], [it] if it.fault.starts_with("a breaks off or stalls")), "{found:?}");
 }
+
+#[test]
+fn streams_that_broke_a_minute_ago_are_only_a_warning() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    second(&mut history, &mut totals, 0, &[]);
+    totals.nodes.entry("a".to_owned()).or_default().incomplete = 30;
+    second(&mut history, &mut totals, 1, &[("a", 0, 30, 0)]);
+    assert!(faults(&history)[0].starts_with("a breaks off"));
+    (2..70).for_each(|at| _ = second(&mut history, &mut totals, at, &[]));
+    assert_eq!((faults(&history).len(), warnings_of(&history).len()), (0, 1));
+}
+
+#[test]
+fn server_that_misses_deadlines_is_reported_with_that_cause() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    totals.nodes.entry("a".to_owned()).or_default().last_failure = Reason::Deadline.label();
+    (0..3).for_each(|at| _ = second(&mut history, &mut totals, at, &[("a", 1, 0, 9)]));
+    assert!(history.findings()[0].to_string().contains("check the clients' deadlines"));
+}

@@ -101,7 +101,7 @@ impl TrafficTotals {
             node.answers.iter().map(|count| count.value()).sum::<u64>().saturating_sub(turned_away);
         let errors = node.answers[StatusClass::ServerError.index()].value();
         let broken = node.connections.broken_responses.value() + node.connections.stalled_responses.value();
-        total.incomplete += broken;
+        total.incomplete += broken + node.broken_errors.value();
         total.rejections +=
             node.answers[StatusClass::ClientError.index()].value().saturating_sub(turned_away);
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;

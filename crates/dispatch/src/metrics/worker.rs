@@ -204,6 +204,8 @@ pub(crate) struct NodeCells {
     pub(crate) answers: [Counter; StatusClass::COUNT],
     /// The part of the 5xx in `answers` that was expected on its route.
     pub(crate) expected_errors: Counter,
+    /// The part of the 5xx in `answers` that the proxy has made of responses that broke off.
+    pub(crate) broken_errors: Counter,
     /// The part of the 4xx in `answers` that told the router to ask again, or elsewhere.
     pub(crate) turned_away: Counter,
     pub(crate) failures: Counter,
@@ -435,6 +437,12 @@ impl NodeMetrics {
     #[cold]
     pub(crate) fn expected_error(&self) {
         self.0.expected_errors.increment();
+    }
+
+    /// Marks an error that was counted for a response that broke off.
+    #[cold]
+    pub(crate) fn broken_error(&self) {
+        self.0.broken_errors.increment();
     }
 
     /// Marks a response that was counted as one that no client gets: the router asks again, or elsewhere.

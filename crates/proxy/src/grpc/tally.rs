@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringway_dispatch::{Node, Nodes};
 use ringway_http::clock;
+use ringway_route::reason::advice::INCOMPLETE_RESPONSE;
 use tokio::time::Instant;
 
 use super::status::CallEnd;
@@ -57,6 +58,10 @@ impl Tally {
             (StatusClass::ServerError, true) => {
                 self.route.expected_error();
                 self.node.count_expected_error();
+            }
+            (StatusClass::ServerError, false) if matches!(end, CallEnd::Broken(_)) => {
+                self.route.cause(INCOMPLETE_RESPONSE, class, self.path.as_bytes());
+                self.node.count_broken_error();
             }
             (StatusClass::ServerError, false) => {
                 self.route.cause(
