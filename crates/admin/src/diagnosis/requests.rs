@@ -321,8 +321,8 @@ impl<'j> Judge<'j> {
             |reason: Reason| self.nodes.get(id).is_some_and(|it| it.last_failure == reason.label());
         let (fault, remedy) = if unanswered > errors && has_cause(Reason::Deadline) {
             (
-                format!("{id} does not respond within the deadline to {unanswered}"),
-                "check the clients' deadlines and the timeouts; if they are long enough, see whether it hangs",
+                format!("{id} does not respond to {unanswered}"),
+                "see whether it hangs; if it does not, check the clients' deadlines and the timeouts",
             )
         } else if unanswered > errors && has_cause(Reason::UpstreamProtocol) {
             (
