@@ -8,6 +8,7 @@
 //! | a read that gets 404 or 410 | sends it to these servers, one after the other, and then to the owner again |
 //! | a `DELETE` | sends it to these servers first |
 //! | a `PUT` with `If-None-Match` | reads the value at these servers first; if one has it, that server gets the `PUT` |
+//! | a `PUT` or `DELETE` whose key has got another owner meanwhile | sends it there, too |
 //! | any other `PUT` that succeeded | deletes the value at these servers, but never at the one that took the `PUT` |
 //!
 //! The last row is the only write that the router makes of its own accord. It deletes a value that was just replaced,
@@ -140,14 +141,21 @@ async fn create_elsewhere(
 
 /// Does what has to be done at other servers after the response to a request. `response` may be replaced with that of
 /// another server. `target` is the server that responded.
+///
+/// *Errors*: a write has reached only a server that has lost its key meanwhile.
 #[cold]
 pub(crate) async fn follow_up(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
     target: &AttemptTarget,
     response: &mut Option<NodeResponse>,
-) {
-    let Some(status) = response.as_ref().map(Response::status) else { return };
+) -> Result<(), Reason> {
+    let mut successor = None;
+    if matches!(*exchange.method(), Method::PUT | Method::DELETE) {
+        successor = follow_key(core, exchange, target, response).await.inspect_err(|_| *response = None)?;
+    }
+    let target = successor.as_ref().unwrap_or(target);
+    let Some(status) = response.as_ref().map(Response::status) else { return Ok(()) };
     if exchange.routed.is_safe() {
         if is_absent(status)
             && let Some(found) = find_elsewhere(core, exchange, target).await
@@ -167,6 +175,65 @@ pub(crate) async fn follow_up(
         if *exchange.method() == Method::PUT && !exchange.creates_only() {
             delete_replaced_value(core, exchange, target).await;
         }
+    }
+    Ok(())
+}
+
+/// Repeats a write at each owner that its key has got while it was under way, and returns the last one. Reads go there
+/// now, and a hand-over may have brought the old value there already.
+async fn follow_key(
+    core: &RouterCore,
+    exchange: &mut Exchange<'_>,
+    first: &AttemptTarget,
+    response: &mut Option<NodeResponse>,
+) -> Result<Option<AttemptTarget>, Reason> {
+    let is_delete = *exchange.method() == Method::DELETE;
+    let is_done = |response: &NodeResponse| {
+        response.status().is_success() || (is_delete && is_absent(response.status()))
+    };
+    let mut last = None;
+    while response.as_ref().is_some_and(is_done)
+        && let Some(owner) = new_owner(exchange, last.as_ref().unwrap_or(first))?
+    {
+        if !exchange.request_body.replayable() {
+            return Err(Reason::OutcomeUnknown);
+        }
+        exchange.routed.begin_attempt(&owner);
+        let attempt_request = exchange.attempt_request(core, &owner);
+        let repeated = send(core, exchange, &owner, attempt_request, exchange.routed.deadline()).await;
+        let repeated = repeated.ok().filter(is_done).ok_or(Reason::OutcomeUnknown)?;
+        if repeated.status().is_success() {
+            *response = Some(repeated);
+        }
+        last = Some(owner);
+    }
+    Ok(last)
+}
+
+/// The server that has taken the place of `target` since that was chosen. *Errors*: no owner is up.
+fn new_owner(exchange: &Exchange<'_>, target: &AttemptTarget) -> Result<Option<AttemptTarget>, Reason> {
+    let pool = exchange.routed.pool;
+    pool.with_map_and_health(|map, map_stamp, health| {
+        let owners = map.owners(exchange.routed.partition);
+        let mut owners = (0..)
+            .zip(owners.as_slice())
+            .filter_map(|(position, index)| Some((position, *index, map.node(*index)?)));
+        let has_its_place =
+            owners.clone().any(|(position, _, it)| position <= target.position && it.id == target.node.id);
+        if map_stamp == target.map_stamp || has_its_place {
+            return Ok(None);
+        }
+        let (position, index, _) = owners.find(|(.., it)| is_up(it, health)).ok_or(Reason::OutcomeUnknown)?;
+        let node = pool.nodes.at(index).ok_or(Reason::OutcomeUnknown)?;
+        Ok((node.id != target.node.id).then_some(AttemptTarget { node, position, map_stamp, ..*target }))
+    })
+}
+
+fn is_up(node: &NodeEntry, view: HealthView) -> bool {
+    match node.health {
+        Health::Alive | Health::Suspect | Health::Unknown => true,
+        Health::Dead => view == HealthView::Ignored,
+        Health::Left => false,
     }
 }
 
@@ -206,11 +273,14 @@ async fn find_elsewhere(
 
 /// Deletes the values that a `PUT` has replaced at the key's earlier owners.
 async fn delete_replaced_value(core: &RouterCore, exchange: &Exchange<'_>, owner: &AttemptTarget) {
-    let until = wait_end(exchange);
     let deletion = exchange.derived_request(Method::DELETE);
     for target in servers(core, exchange, Holders::Known, &owner.node.id) {
+        // The list may have changed during the last `DELETE`, and the new value may be at this server now.
+        if !matches!(new_owner(exchange, owner), Ok(None)) {
+            return;
+        }
         let attempt_request = exchange.derived_attempt(core, &target, &deletion);
-        let failure = match send(core, exchange, &target, attempt_request, until).await {
+        let failure = match send(core, exchange, &target, attempt_request, wait_end(exchange)).await {
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Removed);
                 continue;
@@ -300,7 +370,7 @@ async fn send(
 /// Servers that may have a key's value besides its owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holders {
-    /// Those that took requests for the key before.
+    /// Those that took requests for the key before, and while the lists before the start matter, the drained ones.
     Known,
     /// These, and while the lists before the start matter, all others. The key's next owner and the servers that give
     /// their keys away come first, because they most likely took the requests then.
@@ -318,17 +388,14 @@ fn servers(
     let (pool, partition) = (exchange.routed.pool, exchange.routed.partition);
     let time = pool.ask_former_owner.unwrap_or_default();
     pool.with_map_and_health(|map, stamp, health| {
-        let is_up = |node: &NodeEntry| match node.health {
-            Health::Alive | Health::Suspect | Health::Unknown => true,
-            Health::Dead => health == HealthView::Ignored,
-            Health::Left => false,
-        };
         let owners = map.owners(partition);
         let owners = || owners.as_slice().iter().filter_map(|index| map.node(*index));
         let EarlierServers { mut ids, is_incomplete } = pool.owner_history().earlier_servers(partition, time);
-        if is_incomplete && holders == Holders::Likely {
+        if is_incomplete {
+            let (owners_max, others_max) =
+                if holders == Holders::Likely { (2, SERVERS_MAX + 1) } else { (0, 0) };
             let leaving = map.nodes().iter().filter(|node| node.phase == Phase::Leaving);
-            for node in owners().take(2).chain(leaving).chain(map.nodes().iter().take(SERVERS_MAX + 1)) {
+            for node in owners().take(owners_max).chain(leaving).chain(map.nodes().iter().take(others_max)) {
                 if !ids.contains(&node.id) {
                     ids.push(node.id.clone());
                 }
@@ -337,7 +404,7 @@ fn servers(
         let epoch = map.epoch(partition);
         let needs_all = !exchange.routed.is_safe();
         let target = |id: &NodeId| {
-            let (index, _) = map.node_by_id(id).filter(|(_, node)| is_up(node))?;
+            let (index, _) = map.node_by_id(id).filter(|(_, node)| is_up(node, health))?;
             let node = (needs_all || pool.nodes.admits(index, core.dispatcher.now()))
                 .then(|| pool.nodes.at(index))
                 .flatten()?;

@@ -235,7 +235,9 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 return ControlFlow::Continue(outcome);
             }
             if former_owner::has_follow_up(exchange, target) {
-                Box::pin(former_owner::follow_up(core, exchange, target, response)).await;
+                return ControlFlow::Break(
+                    Box::pin(former_owner::follow_up(core, exchange, target, response)).await,
+                );
             }
             ControlFlow::Break(Ok(()))
         }

@@ -140,7 +140,28 @@ fn delete_reaches_the_old_and_new_owner_if_ownership_changes_meanwhile() {
         };
         let (response, ()) = tokio::join!(call(&router, delete()), change_list);
         assert_eq!(response.0, 200);
-        assert_eq!((methods(&owner), methods(&next)), (vec!["delete".into()], vec!["delete".into()]));
+        assert_eq!((methods(&owner), methods(&next)), (vec!["delete".into()], vec!["delete".into(); 2]));
+    });
+}
+
+#[test]
+fn put_that_spans_a_change_of_its_owner_counts_only_once_the_new_owner_has_it() {
+    run(async {
+        for (of_next, status, at_former) in [(OK, 200, &["put", "delete"][..]), (ABSENT, 504, &["put"])] {
+            let (former, next, cluster, router) = pair(&[], &[of_next]).await;
+            let list_has_changed = Arc::new(Notify::new());
+            let delayed = Act::Parts(String::new(), Arc::clone(&list_has_changed), OK.to_owned());
+            former.seen.lock().unwrap().script.push_back(delayed);
+            let change_list = async {
+                eventually(|| !former.requests().is_empty()).await;
+                swap_owners(&cluster, [&former, &next]);
+                list_has_changed.notify_one();
+            };
+            let (response, ()) = tokio::join!(call(&router, put("v")), change_list);
+            assert_eq!((response.0, methods(&next)), (status, vec!["put".into()]));
+            assert_eq!(next.requests()[0].1, former.requests()[0].1);
+            assert_eq!(methods(&former), at_former);
+        }
     });
 }
 
