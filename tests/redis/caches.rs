@@ -85,7 +85,8 @@ fn invalidation_precedes_the_reply_to_a_write_on_another_connection_and_to_hello
 fn read_on_a_connection_of_its_own_is_followed_by_its_invalidation() {
     let Some((_servers, proxy)) = filled_pool("") else { return };
     let mut client = tracking(proxy.client(), "");
-    client.call("WATCH k1; MULTI; GET k1");
+    assert_eq!([client.call("WATCH k1"), client.read()], [&invalidation("k1"), "OK"]);
+    client.call("MULTI; GET k1");
     assert_eq!(
         [client.call("EXEC"), client.read(), client.read()],
         [&invalidation("k1"), "[1]", &invalidation("k1")]

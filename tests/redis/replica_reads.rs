@@ -123,6 +123,15 @@ fn read_that_a_current_replica_refuses_is_repeated_at_the_primary_and_named() {
 }
 
 #[test]
+fn replica_that_has_failed_to_apply_a_write_serves_no_read() {
+    let mut pool = Pool::start(PATIENT);
+    // At the replica, this key is a string.
+    pool.primary.client().call("RPUSH who primary");
+    pool.proxy.wait_for_status("it has failed to apply a write");
+    pool.wait_for("TYPE who", "list");
+}
+
+#[test]
 fn replica_of_a_frozen_or_dead_primary_serves_no_read() {
     for signal in ["STOP", "KILL"] {
         let mut pool = Pool::start(IMPATIENT);

@@ -274,6 +274,10 @@ impl Sighting {
             Some(_) => return Err("its replication link is down".to_owned()),
             None => return Err("it is no replica".to_owned()),
         }
+        // A replica skips a write that it cannot execute, and its offset moves on.
+        if info_field(&info, "unexpected_error_replies").is_some_and(|count| count != "0") {
+            return Err("it has failed to apply a write; give it the version and the settings of its primary, and restart it empty".to_owned());
+        }
         let process = info_field(&info, "run_id").unwrap_or_default().to_owned();
         Ok(Self {
             asked_at,

@@ -65,6 +65,7 @@ pub(super) fn suits_replica(Call { command, request, .. }: Call<'_>) -> bool {
 
 /// The primaries get some commands of these clients, and would not refuse them.
 fn may_write(Call { command, request, .. }: Call<'_>) -> bool {
+    const SEARCH_CHANGES: [&str; 5] = ["ft.alias", "ft._alias", "ft.config", "ft.dictadd", "ft.dictdel"];
     const CHANGES: [&str; 8] = ["DELETE", "FLUSH", "KILL", "LOAD", "PURGE", "RESET", "RESTORE", "SET"];
     match command.action {
         Action::Session(_) | Action::Publish | Action::Refuse => false,
@@ -76,6 +77,7 @@ fn may_write(Call { command, request, .. }: Call<'_>) -> bool {
         }
         Action::Servers(ServerCommand::BySubcommand) => CHANGES.iter().any(|word| request.has_word(1, word)),
         Action::Servers(kind) => kind == ServerCommand::BackgroundSave || command.effect > Effect::Other,
-        _ => !command.is_read,
+        // The search module calls these commands reads.
+        _ => !command.is_read || SEARCH_CHANGES.iter().any(|start| command.name.starts_with(start)),
     }
 }

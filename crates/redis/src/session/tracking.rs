@@ -105,6 +105,14 @@ impl Session {
         self.dialect.is_tracking && self.tracking.is_some_and(|it| !it.is_opt_in || it.has_opted)
     }
 
+    /// Makes the client read its watched keys from their server. The reply to `WATCH` can overtake the invalidation of
+    /// an earlier write, and `EXEC` would not notice that write.
+    pub(super) fn invalidate_watched(&self, Call { request, .. }: Call<'_>) {
+        for key in request.words_from(1).filter(|_| self.dialect.is_tracking) {
+            Cache::of(&self.client).invalidate(&invalidation(key), 0);
+        }
+    }
+
     /// Notes the keys of the command or transaction that has just been sent.
     pub(super) fn track<'a>(&mut self, calls: impl IntoIterator<Item = Call<'a>>) {
         if !self.dialect.is_tracking {

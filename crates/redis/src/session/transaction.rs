@@ -322,6 +322,7 @@ impl Session {
             }
         };
         let (place, sending) = self.open(call, Some(view.owner(partition)), Lane::Own);
+        self.invalidate_watched(call);
         link.set_has_state(true);
         let watching = Rc::downgrade(&link);
         let merge = Box::new(move |replies: &[Reply<'_>]| {
