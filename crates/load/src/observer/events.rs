@@ -68,6 +68,11 @@ pub(super) async fn follow(connection: &AdminConnection, clock: Clock, log: &Ref
         let answer = connection.get(&connection.of_pool(&format!("/v1/events?after={after}"))).await;
         let mut log = log.borrow_mut();
         match answer {
+            Ok((404, body)) if String::from_utf8_lossy(&body).contains("unknown_pool") => {
+                let admin = connection.authority();
+                return log
+                    .note(format!("{admin} has no pool of the name in --pool, so no move of keys is seen"));
+            }
             Ok((404, _)) => {
                 log.note(format!("{} has no /v1/events; no events are shown", connection.authority()));
                 return;
