@@ -309,6 +309,29 @@ fn node_leaves_a_derived_cluster_by_drain_or_after_its_death_by_evict() {
 }
 
 #[test]
+fn owned_dumps_of_a_derived_cluster_have_no_value_from_before_a_change_of_weights() {
+    let (cluster, client) = (Cluster::start(2), Client::new());
+    let store = |value: &[u8]| {
+        let put = |key| client.put(&format!("{}/kv/k{key}", cluster.proxy.url), value).status < 300;
+        eventually("all writes", || (0..60).all(put).then_some(()));
+    };
+    store(b"old");
+    let before = owners(&client, &cluster.proxy.admin);
+    run_ok(&["plan", "--weight", "n1=3", "--commit", "--admin", &cluster.proxy.admin]);
+    for admin in cluster.nodes.iter().map(|node| &node.admin).chain([&cluster.proxy.admin]) {
+        eventually("the new map", || (owners(&client, admin) != before).then_some(()));
+    }
+    store(b"new");
+    let counts = |option: &[&str]| {
+        let dump = |admin: &str| run_ok(&[&["kv", "dump", "--admin", admin], option].concat());
+        let text: String = cluster.nodes.iter().map(|node| dump(&node.admin)).collect();
+        ["\"old\"", "\"new\""].map(|value| text.matches(value).count())
+    };
+    assert!(counts(&[])[0] > 0);
+    assert_eq!(counts(&["--owned"]), [0, 60]);
+}
+
+#[test]
 fn no_partition_moves_to_a_new_node_while_moves_are_paused() {
     let mut cluster = Cluster::claimed(3);
     let client = Client::new();

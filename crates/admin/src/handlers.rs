@@ -121,7 +121,8 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
         AdminPage::Events => events(sources, request.uri().query()),
         AdminPage::Hot => json(&hot::view(&(sources.key_rates)(), &map)),
-        AdminPage::Dump => dump(sources).await,
+        AdminPage::Dump => dump(sources, &[]).await,
+        AdminPage::OwnedDump => dump(sources, &foreign_partitions(&sources.id, &map)).await,
         AdminPage::Keys => json_or_refusal(keys::show(sources)),
         AdminPage::Pools => blocking(state, overview::pools).await,
         AdminPage::TableRows(name) => match after(request.uri().query()) {
@@ -223,6 +224,7 @@ async fn change(
         | AdminPage::Events
         | AdminPage::Hot
         | AdminPage::Dump
+        | AdminPage::OwnedDump
         | AdminPage::Plans
         | AdminPage::Pools
         | AdminPage::TableRows(_)
@@ -430,8 +432,19 @@ fn after(query: Option<&str>) -> Result<u64, String> {
     })
 }
 
+/// The partitions whose primary is another node.
+fn foreign_partitions(own_id: &str, map: &Map) -> Vec<Partition> {
+    let is_foreign = |partition: &Partition| {
+        map.owners(*partition)
+            .primary()
+            .and_then(|index| map.node(index))
+            .is_some_and(|it| it.id.as_str() != own_id)
+    };
+    (0..map.settings().partitions.get()).map(Partition).filter(is_foreign).collect()
+}
+
 /// This node's data as JSON lines, each partition as one consistent snapshot. The node keeps serving.
-async fn dump(sources: &AdminSources) -> AdminResponse {
+async fn dump(sources: &AdminSources, foreign: &[Partition]) -> AdminResponse {
     let Some(NodeSources { store, .. }) = &sources.store else {
         let refusal = AdminRefusal::not_found(
             "stores_nothing",
@@ -440,7 +453,7 @@ async fn dump(sources: &AdminSources) -> AdminResponse {
         );
         return refusal.into_response();
     };
-    match store.dump_live().await {
+    match store.dump_live(foreign).await {
         Ok(dump) => stream("application/jsonl", super::dump::body(dump)),
         Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, "store", error.to_string()),
     }

@@ -41,6 +41,8 @@ pub(super) enum AdminPage<'p> {
     Hot,
     /// `/v1/dump`
     Dump,
+    /// `/v1/dump/owned`
+    OwnedDump,
     /// `/v1/plans`
     Plans,
     /// `/v1/plans/{digest}/commit`
@@ -178,6 +180,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "events"] => Self::Events,
             ["v1", "hot"] => Self::Hot,
             ["v1", "dump"] => Self::Dump,
+            ["v1", "dump", "owned"] => Self::OwnedDump,
             ["v1", "plans"] => Self::Plans,
             ["v1", "plans", digest, "commit"] => Self::Commit(digest),
             ["v1", "plans", digest, "move"] => Self::CommitAndMove(digest),

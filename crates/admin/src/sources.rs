@@ -17,7 +17,7 @@ use ringway_reason::finding::Finding;
 use ringway_route::HealthView;
 use ringway_table::Table;
 use ringway_table_source::SharedTable;
-use ringway_topology::{Map, SnapshotCell, StoreId};
+use ringway_topology::{Map, Partition, SnapshotCell, StoreId};
 use tokio::sync::watch;
 
 use crate::access::TokenFile;
@@ -181,7 +181,8 @@ pub trait NodeStore: Send + Sync {
     fn spare_bytes(&self) -> u64;
 
     /// Starts a dump of a consistent snapshot, as JSON lines. Fails if the store is closed or has failed.
-    fn dump_live(&self) -> BoxFuture<'_, Result<LiveDump, StoreError>>;
+    /// A store of derived ownership leaves the `foreign` partitions out.
+    fn dump_live<'s>(&'s self, foreign: &'s [Partition]) -> BoxFuture<'s, Result<LiveDump, StoreError>>;
 }
 
 /// Returns the certificates that the data listener shows to clients.

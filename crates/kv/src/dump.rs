@@ -1,6 +1,6 @@
 //! Lists the values of a store as JSON lines: for backups, and to check which node has which data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::Path;
@@ -141,8 +141,13 @@ pub struct LiveDump {
 }
 
 impl LiveDump {
-    pub(crate) async fn start(engine: Arc<Engine>) -> Result<Self, StoreError> {
-        let lines = ReadAhead::start(Arc::clone(&engine), DumpCursor::default(), ()).await?;
+    pub(crate) async fn start(
+        engine: Arc<Engine>,
+        left_out: BTreeSet<Partition>,
+    ) -> Result<Self, StoreError> {
+        let lines =
+            ReadAhead::start(Arc::clone(&engine), DumpCursor { left_out, ..DumpCursor::default() }, ())
+                .await?;
         Ok(Self { engine, lines, counts: DumpCounts::default() })
     }
 
@@ -202,6 +207,8 @@ fn write_empty(out: &mut impl Write) -> Result<DumpCounts, DumpError> {
 struct DumpCursor {
     stage: DumpStage,
     has_first_line: bool,
+    /// The partitions of derived ownership that the dump skips.
+    left_out: BTreeSet<Partition>,
     counts: DumpCounts,
     /// The partitions of claimed ownership that the store had when the dump began, with their numbers of keys. Those
     /// that the dump has passed are removed.
@@ -392,6 +399,9 @@ impl DumpCursor {
         for row in heads.range::<&[u8]>((Bound::Excluded(after), end))? {
             let (head_key, record) = row?;
             let head_key = head_key.value();
+            if !is_replicated && split_head_key(head_key).is_some_and(|(of, _)| self.left_out.contains(&of)) {
+                return Ok(next_partition(head_key));
+            }
             put_line(lines, self.value(txn, head_key, record.value(), is_replicated)?);
             if lines.len() >= READ_BYTES {
                 return Ok(Some(head_key.to_vec()));

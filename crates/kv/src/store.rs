@@ -139,7 +139,15 @@ impl KvStore {
     /// # Errors
     /// The store is closed or failed.
     pub async fn dump_live(&self) -> Result<LiveDump, StoreError> {
-        LiveDump::start(Arc::clone(&self.shared.engine)).await
+        self.dump_live_without(&[]).await
+    }
+
+    /// Like [`Self::dump_live`], without the values of some partitions.
+    ///
+    /// # Errors
+    /// The store is closed or failed.
+    pub async fn dump_live_without(&self, partitions: &[Partition]) -> Result<LiveDump, StoreError> {
+        LiveDump::start(Arc::clone(&self.shared.engine), partitions.iter().copied().collect()).await
     }
 
     /// Commits all queued writes and closes the engine. Returns when both are done.

@@ -426,6 +426,9 @@ pub(crate) struct DumpArgs {
     // Not an `env` of clap: a variable that is set would then conflict with --dir.
     #[arg(long, value_name = "URL")]
     pub admin: Option<String>,
+    /// In derived ownership, leave out the old values of keys that another node owns now.
+    #[arg(long, conflicts_with = "dir")]
+    pub owned: bool,
 }
 
 /// Arguments of `kv restore`.

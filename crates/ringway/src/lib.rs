@@ -87,7 +87,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Kv(args) => match args.command {
             Some(KvCommand::Dump(args)) => match &args.dir {
                 Some(dir) => commands::kv::dump(dir),
-                None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin)),
+                None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin, args.owned)),
             },
             Some(KvCommand::Restore(args)) => commands::runtime()?.block_on(commands::restore::run(&args)),
             Some(KvCommand::Readmit(args)) => commands::kv::readmit(&args.dir),

@@ -214,7 +214,7 @@ impl ReplicatedStore {
     /// the memtable has to be flushed first.
     pub async fn dump_live(&self) -> Result<LiveDump, StoreError> {
         self.shared.flush().await?;
-        LiveDump::start(Arc::clone(&self.shared.engine)).await
+        LiveDump::start(Arc::clone(&self.shared.engine), [].into()).await
     }
 
     /// Writes all queued batches and closes the engine. Returns when both are done.

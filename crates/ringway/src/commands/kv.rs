@@ -83,7 +83,7 @@ pub(crate) fn dump(dir: &Path) -> Result<ExitCode, Failure> {
 /// # Errors
 /// Exit code 2 when no node is named, 4 when the listener does not answer, 1 when the dump ends early or a value is
 /// corrupt.
-pub(crate) async fn dump_live(admin: Option<String>) -> Result<ExitCode, Failure> {
+pub(crate) async fn dump_live(admin: Option<String>, is_owned_only: bool) -> Result<ExitCode, Failure> {
     let admin = admin.or_else(|| std::env::var(ADMIN_VARIABLE).ok()).ok_or_else(|| {
         Failure::bad_input(format!(
             "kv dump needs a node; write --dir DIR for a stopped node, or --admin URL for a running one \
@@ -97,7 +97,7 @@ pub(crate) async fn dump_live(admin: Option<String>) -> Result<ExitCode, Failure
     let mut progress = ProgressLine::new();
     let mut reported_at = Duration::ZERO;
     let written = client
-        .stream("/v1/dump", |chunk| {
+        .stream(if is_owned_only { "/v1/dump/owned" } else { "/v1/dump" }, |chunk| {
             counter.scan(chunk);
             if progress.elapsed() >= reported_at + PROGRESS_INTERVAL {
                 reported_at = progress.elapsed();

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use ringway_admin::NodeStore;
 use ringway_kv::{FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError, ReplicatedStore};
 use ringway_node::StoreError;
-use ringway_topology::{Ownership, StoreId};
+use ringway_topology::{Ownership, Partition, StoreId};
 use tokio::sync::oneshot;
 
 use crate::exit::exit_now;
@@ -78,9 +78,9 @@ impl NodeStore for Store {
         }
     }
 
-    fn dump_live(&self) -> BoxFuture<'_, Result<LiveDump, StoreError>> {
+    fn dump_live<'s>(&'s self, foreign: &'s [Partition]) -> BoxFuture<'s, Result<LiveDump, StoreError>> {
         match self {
-            Self::Plain(store) => Box::pin(store.dump_live()),
+            Self::Plain(store) => Box::pin(store.dump_live_without(foreign)),
             Self::Replicated(store) => Box::pin(store.dump_live()),
         }
     }
