@@ -29,7 +29,7 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version, wbufsize = "HTTP/1.1", 1 << 16
 
     def serve(self) -> None:
-        key = quote(unquote_to_bytes(self.path.removeprefix("/kv/")), safe="")
+        key = quote(unquote_to_bytes(self.path.partition("?")[0].removeprefix("/kv/")), safe="")
         file, length = values / f"k{key}", int(self.headers.get("Content-Length", 0))
         if "Transfer-Encoding" in self.headers:
             return self.send_error(411)

@@ -591,12 +591,12 @@ impl<'r> Exchange<'r> {
         }
     }
 
-    /// Whether the request must not replace a value (`If-None-Match`).
+    /// The values that the request must not replace.
     #[cold]
-    pub(crate) fn creates_only(&self) -> bool {
+    pub(crate) fn if_none_match(&self) -> Option<&[u8]> {
         unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::IF_NONE_MATCH)
             .next()
-            .is_some()
+            .map(<[u8]>::trim_ascii)
     }
 
     /// A `GET` or `DELETE` of the value that the request is about, without the request's conditions.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a read that gets 404 or 410 | sends it to these servers, one after the other, and then to the owner again |
 //! | a `DELETE` | sends it to these servers first |
-//! | a `PUT` with `If-None-Match` | reads the value at these servers first; if one has it, that server gets the `PUT` |
+//! | a `PUT` with `If-None-Match` | reads the value at these servers first; if one has it, `*` gets 412, and that server any other |
 //! | a `PUT` or `DELETE` whose key has got another owner meanwhile | sends it there, too |
 //! | any other `PUT` that succeeded | deletes the value at these servers, but never at the one that took the `PUT` |
 //!
@@ -53,8 +53,12 @@ pub(crate) fn is_relevant(exchange: &Exchange<'_>) -> bool {
 
 /// Whether [`follow_up`] may have something to do after the response of `target`.
 pub(crate) fn has_follow_up(exchange: &Exchange<'_>, target: &AttemptTarget) -> bool {
-    let is_stand_in = exchange.routed.pool.ask_former_owner.is_some() && target.position > 0;
-    is_relevant(exchange) || (is_stand_in && exchange.facts.sticky_session.is_none())
+    let pool = exchange.routed.pool;
+    pool.ask_former_owner.is_some() && {
+        // The history learns of a change only when a worker reads the map.
+        pool.with_map(|_| ());
+        is_relevant(exchange) || (target.position > 0 && exchange.facts.sticky_session.is_none())
+    }
 }
 
 /// Why a write ends before it is sent to the owner.
@@ -77,7 +81,7 @@ pub(crate) async fn prepare_write(
 ) -> Result<(), WriteEnd> {
     match *exchange.method() {
         Method::DELETE => delete_elsewhere(core, exchange, owner).await,
-        Method::PUT if exchange.creates_only() => create_elsewhere(core, exchange, owner).await,
+        Method::PUT if exchange.if_none_match().is_some() => create_elsewhere(core, exchange, owner).await,
         _ => Ok(()),
     }
 }
@@ -109,7 +113,7 @@ async fn delete_elsewhere(
     Ok(())
 }
 
-/// If another server has the value, lets that server decide about a `PUT` that must not replace a value.
+/// If another server has the value, refuses a `PUT` that must not replace one, or lets that server compare its tags.
 async fn create_elsewhere(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
@@ -123,6 +127,12 @@ async fn create_elsewhere(
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Found);
                 exchange.routed.begin_attempt(&target);
+                // That server may hand the value over before the `PUT` arrives, and would then accept it.
+                if exchange.if_none_match() == Some(b"*") {
+                    let mut refusal = Response::new(UpstreamBody::empty());
+                    *refusal.status_mut() = StatusCode::PRECONDITION_FAILED;
+                    return Err(WriteEnd::Answered(Box::new(refusal)));
+                }
                 let attempt_request = exchange.attempt_request(core, &target);
                 let answer = send(core, exchange, &target, attempt_request, exchange.routed.deadline()).await;
                 return Err(match answer {
@@ -172,8 +182,12 @@ pub(crate) async fn follow_up(
         if target.position > 0 {
             exchange.routed.pool.owner_history().record_failure();
         }
-        if *exchange.method() == Method::PUT && !exchange.creates_only() {
+        if *exchange.method() == Method::PUT && exchange.if_none_match().is_none() {
             delete_replaced_value(core, exchange, target).await;
+            // A server that has got the key back meanwhile may have deleted the new value.
+            if !matches!(new_owner(exchange, target), Ok(None)) {
+                return Box::pin(follow_up(core, exchange, target, response)).await;
+            }
         }
     }
     Ok(())
@@ -255,15 +269,13 @@ async fn find_elsewhere(
         let attempt_request = exchange.attempt_request(core, target);
         let outcome = send(core, exchange, target, attempt_request, until).await;
         match outcome {
-            Ok(response)
-                if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED =>
-            {
+            Ok(response) if shows_value(response.status()) => {
                 count(core, FormerOwner::Found);
                 return Some(response);
             }
             _ if std::ptr::eq(target, owner) => {}
-            Ok(_) => count(core, FormerOwner::Absent),
-            Err(_) => count(core, FormerOwner::Failed),
+            Ok(response) if is_absent(response.status()) => count(core, FormerOwner::Absent),
+            _ => count(core, FormerOwner::Failed),
         }
     }
     // The client gets the owner's response.
@@ -421,6 +433,11 @@ fn servers(
         };
         ids.iter().filter(|id| *id != owner).filter_map(target).take(SERVERS_MAX).collect()
     })
+}
+
+/// Whether a server has the value. It checks conditions and ranges only then (RFC 9110 §13.2.1).
+fn shows_value(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 200..300 | 304 | 412 | 416)
 }
 
 fn is_absent(status: StatusCode) -> bool {

@@ -160,7 +160,11 @@ impl Reason {
                 "their time has run out before a response",
                 "see whether they wait for their servers, a hold or their clients, or raise `upstream.total_timeout` or the clients' deadlines",
             ),
-            Self::UpstreamTimeout | Self::OutcomeUnknown => (
+            Self::OutcomeUnknown => (
+                "their servers did not respond in time, or lost their keys meanwhile",
+                "find out what the servers wait for, or raise the timeouts or `replay_bytes` in `upstream`",
+            ),
+            Self::UpstreamTimeout => (
                 "their servers do not respond in time",
                 "find out what the servers wait for, or raise the timeouts in `upstream`",
             ),

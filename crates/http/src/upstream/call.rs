@@ -448,6 +448,12 @@ impl Drop for UpstreamBody {
 }
 
 impl UpstreamBody {
+    /// The body of a response that the router makes in the place of a node.
+    #[must_use]
+    pub fn empty() -> Self {
+        Self::of_http2(None)
+    }
+
     /// `body` is `None` if the response has ended with its head.
     pub(super) fn of_http2(body: Option<Http2Body>) -> Self {
         let stream = body.map(|body| UpstreamBodyStream::new(BodySource::Http2(body)));

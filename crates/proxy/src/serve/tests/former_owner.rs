@@ -103,17 +103,69 @@ fn put_sends_no_delete_to_the_server_that_stored_the_new_value() {
 fn put_with_if_none_match_gets_412_if_the_earlier_owner_has_the_value() {
     run(async {
         let exists = "HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n";
-        let (owner, next, _cluster, router) = pair(&[], &[OK, exists, ABSENT]).await;
-        let create = || {
+        let (owner, next, _cluster, router) = pair(&[], &[OK, OK, exists, ABSENT]).await;
+        let create = |tag: &str| {
             let mut write = put("v");
-            write.headers_mut().insert("if-none-match", "*".parse().unwrap());
+            write.headers_mut().insert("if-none-match", tag.parse().unwrap());
             write
         };
-        assert_eq!(call(&router, create()).await.0, 412);
-        assert_eq!((methods(&owner), methods(&next)), (vec![], vec!["get".into(), "put".into()]));
-        assert!(!next.heads()[0].contains("if-none-match") && next.heads()[1].contains("if-none-match: *"));
-        assert_eq!(call(&router, create()).await.0, 200);
-        assert_eq!((methods(&owner), methods(&next).len()), (vec!["put".into()], 3));
+        assert_eq!(call(&router, create("*")).await.0, 412);
+        assert_eq!(call(&router, create("\"1\"")).await.0, 412);
+        assert_eq!(methods(&next), ["get", "get", "put"]);
+        assert!(!next.heads()[1].contains("if-none-match") && next.heads()[2].contains("if-none-match: \"1"));
+        assert_eq!(call(&router, create("*")).await.0, 200);
+        assert_eq!((methods(&owner), methods(&next).len()), (vec!["put".into()], 4));
+    });
+}
+
+#[test]
+fn only_404_and_410_of_an_earlier_owner_count_as_an_absent_value() {
+    run(async {
+        for (given, status, outcome) in
+            [(410, 404, "absent"), (412, 412, "found"), (416, 416, "found"), (500, 404, "failed")]
+        {
+            let response = format!("HTTP/1.1 {given} X\r\ncontent-length: 0\r\n\r\n");
+            let (_owner, _former, cluster, router) = pair(&[ABSENT, ABSENT], &[&response]).await;
+            assert_eq!(call(&router, get()).await.0, status);
+            assert!(
+                cluster.counted(&format!("ringway_former_owner_requests_total{{outcome=\"{outcome}\"}} 1"))
+            );
+        }
+    });
+}
+
+/// Sends a `PUT`, and swaps the owners while `late` works on its next request. Returns the status.
+async fn put_across_swap(router: &Router, cluster: &Cluster, nodes: [&FakeNode; 2], late: &FakeNode) -> u16 {
+    let (list_has_changed, before) = (Arc::new(Notify::new()), late.requests().len());
+    let delayed = Act::Parts(String::new(), Arc::clone(&list_has_changed), OK.to_owned());
+    late.seen.lock().unwrap().script.push_back(delayed);
+    let change_list = async {
+        eventually(|| late.requests().len() > before).await;
+        swap_owners(cluster, nodes);
+        list_has_changed.notify_one();
+    };
+    tokio::join!(call(router, put("v")), change_list).0.0
+}
+
+#[test]
+fn put_follows_the_first_change_after_a_quiet_time() {
+    run(async {
+        let (former, next, cluster, router) = pair(&[], &[]).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(7_200)).await;
+        tokio::time::resume();
+        assert_eq!(put_across_swap(&router, &cluster, [&former, &next], &former).await, 200);
+        assert_eq!(methods(&next), ["put"]);
+    });
+}
+
+#[test]
+fn put_is_repeated_at_a_server_that_gets_the_key_while_it_deletes_the_replaced_value() {
+    run(async {
+        let (owner, next, cluster, router) = pair(&[], &[]).await;
+        router.core().unnamed_pool().owner_history().record_failure();
+        assert_eq!(put_across_swap(&router, &cluster, [&owner, &next], &next).await, 200);
+        assert_eq!(methods(&next), ["delete", "put"]);
     });
 }
 
@@ -149,16 +201,8 @@ fn put_that_spans_a_change_of_its_owner_counts_only_once_the_new_owner_has_it() 
     run(async {
         for (of_next, status, at_former) in [(OK, 200, &["put", "delete"][..]), (ABSENT, 504, &["put"])] {
             let (former, next, cluster, router) = pair(&[], &[of_next]).await;
-            let list_has_changed = Arc::new(Notify::new());
-            let delayed = Act::Parts(String::new(), Arc::clone(&list_has_changed), OK.to_owned());
-            former.seen.lock().unwrap().script.push_back(delayed);
-            let change_list = async {
-                eventually(|| !former.requests().is_empty()).await;
-                swap_owners(&cluster, [&former, &next]);
-                list_has_changed.notify_one();
-            };
-            let (response, ()) = tokio::join!(call(&router, put("v")), change_list);
-            assert_eq!((response.0, methods(&next)), (status, vec!["put".into()]));
+            assert_eq!(put_across_swap(&router, &cluster, [&former, &next], &former).await, status);
+            assert_eq!(methods(&next), ["put"]);
             assert_eq!(next.requests()[0].1, former.requests()[0].1);
             assert_eq!(methods(&former), at_former);
         }
