@@ -302,6 +302,21 @@ fn hand_over_that_never_ends_fails_the_companion() {
 }
 
 #[test]
+fn value_that_arrives_after_the_hand_over_fails_the_companion() {
+    let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
+    let _first = group.cache(1, "web", "");
+    let (mut leaving, hook) =
+        (group.companion(2, "web").with("--leave --handed-over"), dir.path().join("once"));
+    leaving.options.push(format!("mkdir {}", hook.display()));
+    leaving.command = words(&format!("python3 {} s 127.0.0.1:{}", example("backend.py"), leaving.port));
+    leaving.start(&group);
+    let process = leaving.process.as_mut().unwrap();
+    process.signal("TERM");
+    assert_eq!(process.wait().code(), Some(1));
+    process.log_with("a late upload");
+}
+
+#[test]
 fn hand_over_that_a_signal_or_the_end_of_the_server_cuts_short_fails_the_companion() {
     let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
     let _first = group.cache(1, "web", "");

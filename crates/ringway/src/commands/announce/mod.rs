@@ -281,27 +281,39 @@ impl Companion<'_> {
         let AnnounceArgs { grace, stop_timeout, leave, leave_timeout, .. } = *self.args;
         let is_planned = matches!(end, Ok(None)) && self.is_announced;
         service_manager::stopping(
-            2 * grace + stop_timeout + if leave { leave_timeout } else { Duration::ZERO },
+            2 * grace + stop_timeout + if leave { leave_timeout + stop_timeout } else { Duration::ZERO },
         );
-        let (mut code, mut child) = (ExitCode::SUCCESS, self.child.take());
+        let (mut hand_over, mut child) = (Ok(None), self.child.take());
         if is_planned && leave {
-            let hand_over = tokio::select! {
+            hand_over = tokio::select! {
                 result = self.leave() => result,
                 _ = end_of(&mut child) => Err("the server has ended"),
                 _ = self.member.fatal() => Err("this companion has failed or was replaced"),
                 _ = signals.next() => Err("another signal has arrived"),
             };
-            if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
-                tracing::error!(
-                    cause,
-                    "--handed-over has not succeeded; the server's remaining values are not found until it starts again"
-                );
-                code = ExitCode::FAILURE;
-            }
         }
         self.member.handle().companion(CompanionCommand::Stop).await;
         if is_planned {
             let _ = timeout(grace, signals.next()).await;
+        }
+        if let Ok(Some(command)) = hand_over {
+            let is_empty = tokio::select! {
+                result = timeout(stop_timeout, child::succeeds(command)) => result == Ok(true),
+                _ = signals.next() => false,
+            };
+            if !is_empty {
+                hand_over = Err(
+                    "it has failed after a success: a late upload may have left a value that becomes outdated",
+                );
+            }
+        }
+        let mut code = ExitCode::SUCCESS;
+        if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
+            tracing::error!(
+                cause,
+                "--handed-over has not succeeded; the server's remaining values are not found until it starts again"
+            );
+            code = ExitCode::FAILURE;
         }
         let status = match child.filter(|_| !matches!(end, Ok(Some(_)))) {
             Some(child) => child.stop(timeout(stop_timeout, signals.next())).await,
@@ -312,8 +324,9 @@ impl Companion<'_> {
         status.filter(|status| !status.success()).map_or(code, exit_code)
     }
 
-    /// Drains the server, and waits until it has handed its values over. Fails if that takes too long.
-    async fn leave(&self) -> Result<(), &'static str> {
+    /// Drains the server, and waits until it has handed its values over. Returns the command that has said so.
+    /// Fails if that takes too long.
+    async fn leave(&self) -> Result<Option<&OsString>, &'static str> {
         self.member.handle().companion(CompanionCommand::Leave).await;
         let deadline = Instant::now() + self.args.leave_timeout;
         sleep(self.args.grace.max(HAND_OVER_INTERVAL)).await;
@@ -322,13 +335,13 @@ impl Companion<'_> {
                 tracing::warn!(
                     "the drain was taken back, or no other server is left: this one keeps its keys"
                 );
-                return Ok(());
+                return Ok(None);
             }
-            let Some(command) = &self.args.handed_over else { return Ok(()) };
+            let Some(command) = &self.args.handed_over else { return Ok(None) };
             match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
                 Ok(true) => {
                     tracing::info!("the server has handed its values over");
-                    return Ok(());
+                    return Ok(Some(command));
                 }
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
                 _ => return Err("--leave-timeout has passed"),
