@@ -132,6 +132,22 @@ fn replica_that_has_failed_to_apply_a_write_serves_no_read() {
 }
 
 #[test]
+fn replica_that_has_evicted_a_key_stays_out_of_use() {
+    let mut pool = Pool::start(PATIENT);
+    pool.primary.client().call("SET b 1 EX 9999");
+    pool.wait_for("MGET who b", "[replica 1]");
+    for setting in
+        ["replica-ignore-maxmemory no", "maxmemory-policy volatile-ttl", "maxmemory 1", "maxmemory 0"]
+    {
+        pool.replica.client().call(&format!("CONFIG SET {setting}"));
+    }
+    // This warning needs a fault that lasts.
+    pool.proxy.wait_for_status("the primary of r1 serves all its reads");
+    pool.proxy.wait_for_status("it evicts keys");
+    assert_eq!(pool.reader.call("GET b"), "1");
+}
+
+#[test]
 fn replica_of_a_frozen_or_dead_primary_serves_no_read() {
     for signal in ["STOP", "KILL"] {
         let mut pool = Pool::start(IMPATIENT);

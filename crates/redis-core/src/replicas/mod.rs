@@ -107,6 +107,8 @@ struct Candidate {
     /// Where the address has last led.
     endpoint: Option<Endpoint>,
     sighting: Result<Sighting, String>,
+    /// The process whose data differs from its primary's, and why. Its counters may be reset, but its data stays.
+    diverged: Option<(String, &'static str)>,
 }
 
 /// What a replica with the right record has said.
@@ -114,6 +116,8 @@ struct Sighting {
     asked_at: Duration,
     process: String,
     position: Position,
+    has_failed_writes: bool,
+    evicted_keys: u64,
 }
 
 /// Asks one address for `INFO`, again and again.
@@ -181,6 +185,7 @@ impl ServerReplicas {
             for candidate in &mut self.candidates {
                 *candidate = Candidate {
                     endpoint: candidate.endpoint.take(),
+                    diverged: candidate.diverged.take(),
                     ..Candidate::new(candidate.address.clone())
                 };
             }
@@ -197,11 +202,16 @@ impl ServerReplicas {
         }
         self.primary.ask(io, (id, &address), settings, &[]);
         let record = RecordCheck::new(id, primary, primary.stamp);
-        for Candidate { address, sampler, endpoint, sighting } in &mut self.candidates {
+        for Candidate { address, sampler, endpoint, sighting, diverged } in &mut self.candidates {
             if let Some((_, result)) = sampler.probe.take(io) {
                 *sighting = result.and_then(|exchange| {
                     *endpoint = Some(exchange.endpoint);
-                    Sighting::new(sampler.asked_at, &exchange.replies, &record)
+                    let new = Sighting::new(sampler.asked_at, &exchange.replies, &record)?;
+                    let known = diverged.take().filter(|(process, _)| *process == new.process);
+                    *diverged = known
+                        .or_else(|| Some((new.process.clone(), new.divergence(sighting.as_ref().ok())?)));
+                    let remedy = "give it the version and the settings of its primary, and restart it empty";
+                    diverged.as_ref().map_or(Ok(new), |(_, cause)| Err(format!("{cause}; {remedy}")))
                 });
             }
             if !matches!(address, Address::Resolved(endpoint) if endpoint.address == primary.address) {
@@ -215,7 +225,7 @@ impl ServerReplicas {
         let mut lease = || {
             let basis =
                 self.basis.ok_or(if is_moving { "keys are moving" } else { "its primary cannot be used" })?;
-            let Sighting { asked_at, process, position } =
+            let Sighting { asked_at, process, position, .. } =
                 candidate.sighting.as_ref().map_err(String::as_str)?;
             let is_recent = |time: &Duration| now < *time + LEASE_TIME;
             let sampled_at =
@@ -256,6 +266,7 @@ impl Candidate {
             sampler: Sampler::default(),
             endpoint,
             sighting: Err("it has not been asked yet".to_owned()),
+            diverged: None,
         }
     }
 
@@ -274,16 +285,23 @@ impl Sighting {
             Some(_) => return Err("its replication link is down".to_owned()),
             None => return Err("it is no replica".to_owned()),
         }
-        // A replica skips a write that it cannot execute, and its offset moves on.
-        if info_field(&info, "unexpected_error_replies").is_some_and(|count| count != "0") {
-            return Err("it has failed to apply a write; give it the version and the settings of its primary, and restart it empty".to_owned());
-        }
+        let count = |name| info_field(&info, name).and_then(|count| count.parse().ok()).unwrap_or(0);
         let process = info_field(&info, "run_id").unwrap_or_default().to_owned();
         Ok(Self {
             asked_at,
             process,
             position: Position::from_info(&info).ok_or("it names no replication offset")?,
+            has_failed_writes: count("unexpected_error_replies") > 0,
+            evicted_keys: count("evicted_keys"),
         })
+    }
+
+    /// How the replica has lost data while its offset moved on. Older evictions may be from its time as a primary.
+    fn divergence(&self, before: Option<&Self>) -> Option<&'static str> {
+        let evicts = before.is_some_and(|before| before.evicted_keys < self.evicted_keys);
+        self.has_failed_writes
+            .then_some("it has failed to apply a write")
+            .or(evicts.then_some("it evicts keys"))
     }
 }
 
