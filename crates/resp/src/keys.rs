@@ -148,16 +148,24 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 /// CRC-16/XMODEM. *Source*: the Redis Cluster specification.
 #[inline]
 fn crc16(text: &[u8]) -> u16 {
-    const TABLE: [u16; 256] = {
-        let (mut table, mut step) = ([0_u16; 256], 0);
-        while step < 256 * 8 {
-            let crc = if step % 8 == 0 { (step as u16 / 8) << 8 } else { table[step / 8] };
-            table[step / 8] = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+    // The checksum of each byte with 0 to 3 zeros behind it. So four bytes need no result of one another.
+    static TABLES: [[u16; 256]; 4] = {
+        let (mut tables, mut crc, mut step) = ([[0; 256]; 4], 0_u16, 0);
+        while step < 256 * 32 {
+            let (byte, bit) = (step / 32, step % 32);
+            crc = if bit == 0 { (byte as u16) << 8 } else { crc };
+            crc = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+            tables[bit / 8][byte] = crc;
             step += 1;
         }
-        table
+        tables
     };
-    text.iter().fold(0, |crc, byte| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    let of = |zeros: usize, byte: u8| TABLES[zeros][usize::from(byte)];
+    let (words, rest) = text.as_chunks();
+    let crc = words.iter().fold(0_u16, |crc, &[a, b, c, d]| {
+        of(3, (crc >> 8) as u8 ^ a) ^ of(2, crc as u8 ^ b) ^ of(1, c) ^ of(0, d)
+    });
+    rest.iter().fold(crc, |crc, byte| crc << 8 ^ of(0, (crc >> 8) as u8 ^ byte))
 }
 
 /// Whether a key matches a pattern, in which `*` stands for any bytes and `?` for one byte.
@@ -238,6 +246,16 @@ mod tests {
             [(0, "{u}w_", true), (0, "job:w_", true), (1, "", true), (0, "w_", false), (0, "{t}", false)]
         {
             assert_eq!(rules.is_partition_fixed_by(database, prefix.as_bytes()), expected, "{prefix}");
+        }
+    }
+
+    #[test]
+    fn checksum_is_that_of_a_division_bit_by_bit() {
+        let text: Vec<u8> = (0..=255).flat_map(|byte| [byte; 5]).collect();
+        let mut crc = 0_u16;
+        for (length, byte) in text.iter().enumerate() {
+            assert_eq!(crc16(&text[..length]), crc, "{length} bytes");
+            crc = (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| crc << 1 ^ ((crc >> 15) * 0x1021));
         }
     }
 }

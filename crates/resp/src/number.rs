@@ -31,13 +31,18 @@ pub(crate) enum NumberLine {
 }
 
 /// Reads a number and its line end at `start`.
-#[inline]
+#[inline(always)]
 pub(crate) fn number_line(input: &[u8], start: usize) -> NumberLine {
     let rest = input.get(start..).unwrap_or_default();
     match *rest {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => NumberLine::Complete(i64::from(ones - b'0'), start + 3),
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
             NumberLine::Complete(i64::from((tens - b'0') * 10 + (ones - b'0')), start + 4)
+        }
+        [hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            let number =
+                [hundreds, tens, ones].iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
+            NumberLine::Complete(number, start + 5)
         }
         _ => long_number_line(rest, start),
     }
@@ -66,6 +71,18 @@ mod tests {
         }
         for text in ["", "-", "-0", "01", "+1", " 1", "1 ", "1.0", "9223372036854775808"] {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn line_of_any_length_gives_its_number_and_its_end() {
+        for number in -20..2_000 {
+            let line = format!("${number}\r\n");
+            let read = number_line(line.as_bytes(), 1);
+            assert!(
+                matches!(read, NumberLine::Complete(it, end) if (it, end) == (number, line.len())),
+                "{line}"
+            );
         }
     }
 }
