@@ -40,6 +40,7 @@ pub struct AttemptTarget {
 ///
 /// # Errors
 /// The verdict if no owner can be tried.
+#[inline]
 pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Result<AttemptTarget, Verdict> {
     let pool = request.pool;
     if !pool.is_ready() {

@@ -139,6 +139,7 @@ impl Nodes {
     }
 
     /// The node at an index of the current map. `None` also for a new server while a reload changes the transport.
+    #[inline]
     pub fn at(&self, index: NodeIndex) -> Option<Rc<Node>> {
         let mut table = self.table.borrow_mut();
         let table = &mut *table;

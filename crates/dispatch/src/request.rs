@@ -396,6 +396,7 @@ impl<'r> RoutedRequest<'r> {
 
     /// The owners and the epoch of a remembered claim that is newer than the map's, as node indexes of this map. `None`
     /// if the map does not know the claim's primary, or the claim has lapsed.
+    #[inline]
     pub(crate) fn newer_owners(&self, map: &Map) -> Option<(Vec<NodeIndex>, Epoch)> {
         let learned =
             self.claim.as_ref().filter(|learned| learned.claim.epoch > map.epoch(self.partition))?;

@@ -32,6 +32,7 @@ impl TimerPool {
     ///
     /// *Cost*: an atomic exchange if the new time is later than the timer's last one, otherwise the lock of the timer
     /// wheel.
+    #[inline]
     pub(crate) fn set(&self, at: Instant) -> PooledTimer<'_> {
         let idle_timer = self.idle.borrow_mut().pop();
         let timer = match idle_timer {
@@ -53,6 +54,7 @@ impl PooledTimer<'_> {
 }
 
 impl Drop for PooledTimer<'_> {
+    #[inline]
     fn drop(&mut self) {
         let mut idle = self.pool.idle.borrow_mut();
         if idle.len() < IDLE_TIMERS_MAX {

@@ -53,6 +53,7 @@ const HOST_BYTES: [bool; 256] = {
 /// Whether a text can be the value of `Host`: a name or an address in brackets, and at most one port (RFC 9110 §7.2).
 /// Servers disagree about the host of any other text.
 #[must_use]
+#[inline]
 pub fn is_host(text: &[u8]) -> bool {
     let is_name_byte = |byte: &u8| HOST_BYTES[usize::from(*byte)];
     let Some(end) = text.iter().position(|byte| !is_name_byte(byte)) else { return true };

@@ -34,6 +34,7 @@ thread_local! {
 
 /// Call this before a request's future is polled, and [`take_collected`] afterwards. One function around the poll would
 /// have to move the response, which is large.
+#[inline]
 pub(crate) fn begin_collecting() {
     if COLLECTOR.replace(Collector::Present) == Collector::Filled {
         // The list still holds responses, because the previous poll panicked.

@@ -58,6 +58,7 @@ impl PooledBuffer {
     }
 
     /// Returns the memory to the pool if the buffer is empty. [`PooledBuffer::ensure`] gets new memory.
+    #[inline]
     pub fn release_if_empty(&mut self) {
         if self.has_memory && self.bytes.is_empty() {
             *self = Self::none();
@@ -112,11 +113,18 @@ impl DerefMut for PooledBuffer {
 }
 
 impl Drop for PooledBuffer {
+    #[inline]
     fn drop(&mut self) {
-        if !self.has_memory {
-            // Most buffers returned their memory earlier.
-            return;
+        // Most buffers returned their memory earlier.
+        if self.has_memory {
+            self.recycle();
         }
+    }
+}
+
+impl PooledBuffer {
+    #[inline(never)]
+    fn recycle(&mut self) {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         // Memory can be reused only if no slice of it is still in use.
@@ -165,6 +173,10 @@ pub fn build(bytes: usize, put: impl Fn(&mut BytesMut)) -> Bytes {
     }
     let paged = PAGE.try_with(|page| {
         let mut page = page.borrow_mut();
+        // A page without copies is used from its start, which is still in the processor's cache.
+        if page.capacity() < PAGE_BYTES - PAGE_COPY_BYTES_MAX {
+            let _ = page.try_reclaim(PAGE_BYTES);
+        }
         if page.capacity() < bytes {
             page.reserve(PAGE_BYTES);
         }

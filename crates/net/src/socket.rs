@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 /// operating system's error.
 ///
 /// *Cost*: the system call, and half of the instructions that the runtime and libc add to it.
+#[inline]
 pub fn send_last(stream: &TcpStream, piece: &[u8]) -> io::Result<usize> {
     stream.try_io(Interest::WRITABLE, || Ok(rustix::net::send(stream, piece, SendFlags::NOSIGNAL)?))
 }

@@ -64,6 +64,7 @@ impl TlsStream for client::TlsStream<TlsSocket<TcpStream>> {
 
 impl<T: TlsStream> Stream<T> {
     /// Ready when a read would return data, the end of the connection or an error.
+    #[inline]
     pub(crate) fn poll_readable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Plain(socket) => socket.poll_read_ready(cx),

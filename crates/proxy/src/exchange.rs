@@ -238,6 +238,7 @@ pub(crate) struct RejectedRequest {
 
 impl Drop for Exchange<'_> {
     /// Counts a request that was dropped before it had a response, and completes its log line.
+    #[inline]
     fn drop(&mut self) {
         if let Some(core) = self.unanswered {
             core.count_abandoned(self);
@@ -257,6 +258,7 @@ impl<'r> Exchange<'r> {
     /// Screens and routes a request.
     ///
     /// *Errors*: what is wrong with the request. Nothing has been forwarded.
+    #[inline]
     pub(crate) fn open(
         core: &'r RouterCore,
         parts: &'r mut request::Parts,
@@ -359,6 +361,7 @@ impl<'r> Exchange<'r> {
         })
     }
 
+    #[inline]
     fn prepare(
         core: &'r RouterCore,
         parts: &mut request::Parts,

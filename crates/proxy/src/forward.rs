@@ -54,6 +54,7 @@ pub(crate) enum ForwardOutcome {
 /// | 425 | [`NodeRefusal::Behind`] |
 /// | 503 with `Ringway-Outcome: unknown` | [`NodeRefusal::Unknown`] |
 /// | 409 with `Ringway-Outcome: forgotten` | [`NodeRefusal::Forgotten`] |
+#[inline]
 fn refusal_of(
     response: &Response<UpstreamBody>,
     AttemptState { pool, claimed, .. }: &AttemptState<'_>,

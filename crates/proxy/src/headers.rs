@@ -117,6 +117,7 @@ pub(crate) struct HeaderFindings {
 }
 
 impl HeaderFindings {
+    #[inline]
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let mut findings = Self::default();
         for (name, value) in headers {
@@ -264,6 +265,7 @@ pub(crate) fn screen_request(
 }
 
 /// Refuses what must not be forwarded: RFC 9112 §3.2 and §6.3, RFC 9113 §8.2.2 and §8.3.1.
+#[inline]
 fn check(
     method: &Method,
     uri: &Uri,
@@ -445,6 +447,7 @@ pub(crate) struct ContractHeaders<'r> {
 }
 
 impl AddedFields for AttemptHeaders<'_> {
+    #[inline]
     fn put(&self, out: &mut OutputBuffer) -> usize {
         let mut count = 0;
         let mut put_field = |name, value| {

@@ -69,6 +69,7 @@ pub fn routing_key<'r>(routes: &[RouteOptions], head: RoutingHead<'r>) -> Result
 ///
 /// # Errors
 /// As [`routing_key`].
+#[inline]
 pub fn routing_key_of<'r>(
     routes: &[RouteOptions],
     head: RoutingHead<'r>,
@@ -285,6 +286,7 @@ impl RouteOptions {
 }
 
 /// The range of the key that is hashed: the whole key if the part is not found or is empty.
+#[inline]
 fn hashed_range(part: Option<&KeyPart>, key: &[u8]) -> std::ops::Range<usize> {
     let range = match part {
         None => None,

@@ -94,6 +94,7 @@ impl IncompleteCounter for IncompleteOfRoute {
 
 impl RouterCore {
     /// Passes a node's response on to the client.
+    #[inline]
     pub(crate) fn respond(
         &self,
         exchange: &mut Exchange<'_>,
@@ -446,6 +447,7 @@ impl RouterCore {
     }
 
     /// Counts a response under `class`, if that is known already. Adds `Ringway-Explain` and `Server-Timing` on request.
+    #[inline]
     fn finish(
         &self,
         response: &mut Response<Body>,

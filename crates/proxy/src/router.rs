@@ -284,6 +284,7 @@ impl RouterWorker {
     /// Switches to the newest options.
     ///
     /// *Cost*: a load and a comparison if nothing was reloaded.
+    #[inline]
     fn refresh(&self) {
         let mut published = self.published.borrow_mut();
         let newest = published.load();
@@ -317,6 +318,7 @@ impl Router {
     /// Dropping the future cancels the attempt in flight and closes its connection.
     ///
     /// *Cost*: no lock and no boxed future. It allocates only for added headers and for the shared state of a body.
+    #[inline(always)]
     pub fn serve(
         &self,
         mut request: Request<Body>,
@@ -368,6 +370,7 @@ impl Router {
 
 impl WorkerService for Router {
     // Not an `async` block: a future inside another one is moved once more.
+    #[inline(always)]
     fn call(
         self: Rc<Self>,
         request: Request<Body>,

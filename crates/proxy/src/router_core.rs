@@ -285,6 +285,7 @@ impl RouterCore {
     }
 
     /// Starts the task that sweeps the worker, unless it runs already.
+    #[inline]
     pub(crate) fn start_sweeping(&self) {
         if !self.is_sweeping.replace(true) {
             tokio::task::spawn_local(sweep(self.worker.clone()));

@@ -34,6 +34,8 @@ use tokio::time::Instant;
 const READ_AHEAD_TIME: Duration = Duration::from_millis(500);
 
 /// Responds to a request: finds its key, then tries owners until a verdict ends the request.
+// Inlined up to the gate, so that only the arguments are written to the future's slot, and not all its kilobytes.
+#[inline(always)]
 pub(crate) fn serve_request(
     core: Rc<RouterCore>,
     request: Request<Body>,
@@ -262,6 +264,7 @@ impl Upload for BufferedRequest<'_> {
 }
 
 /// Records the end of an attempt. `response_slot` is filled exactly when the outcome is [`AttemptOutcome::Answered`].
+#[inline]
 fn record_end(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,

@@ -230,6 +230,7 @@ impl PathTemplate {
     }
 
     /// The raw text of the named part, or `Some(None)` if no part has this name. `None` if the path does not match.
+    #[inline]
     pub(crate) fn match_capture<'p>(&self, path: &'p str, name: &str) -> Option<Option<&'p str>> {
         let mut captured = None;
         let is_match = self.match_segments(path, |segment, text| {

@@ -82,6 +82,7 @@ impl OutlierDetector {
     /// Whether no request may go to the node while another owner answers: it is ejected, and has had no success for
     /// [`SPARED_AFTER`].
     #[must_use]
+    #[inline]
     pub fn is_spared(&self, now: Duration) -> bool {
         self.has_failed_for(SPARED_AFTER, now)
     }

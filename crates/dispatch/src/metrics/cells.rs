@@ -48,7 +48,9 @@ impl Histogram {
     #[inline]
     pub fn observe(&self, elapsed: Duration) {
         let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        let bucket = &self.buckets[BUCKET_BOUNDS_NANOS.partition_point(|bound| *bound < nanos)];
+        // Most durations are in the first buckets, so a binary search takes longer.
+        let bucket = &self.buckets
+            [BUCKET_BOUNDS_NANOS.iter().position(|bound| nanos <= *bound).unwrap_or(BUCKETS - 1)];
         bucket.count.increment();
         bucket.nanos.add(nanos);
     }

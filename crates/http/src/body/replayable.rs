@@ -82,6 +82,7 @@ struct BodyUnavailable;
 impl ReplayableBody {
     /// Buffers up to `buffered_bytes_max` bytes of `source`.
     #[must_use]
+    #[inline]
     pub fn new(source: Body, buffered_bytes_max: usize) -> Self {
         if source.is_end_stream() {
             return Self { shared: None };
@@ -329,6 +330,7 @@ impl http_body::Body for AttemptBody {
         Poll::Ready(polled)
     }
 
+    #[inline]
     fn is_end_stream(&self) -> bool {
         let Some(shared) = &self.shared else { return true };
         let shared = shared.borrow();

@@ -33,6 +33,7 @@ where
 {
     type ResponseFuture = F;
 
+    #[inline(always)]
     fn serve(&self, request: Request<Body>, info: ConnectionInfo) -> F {
         self(request, info)
     }
@@ -58,8 +59,11 @@ pub(super) fn gate<S: WorkerService>(
     service: Rc<S>,
     requests_max: usize,
 ) -> RequestGate<impl RequestHandler> {
-    let service = move |request, info| Rc::clone(&service).call(request, info);
-    RequestGate::new(service, requests_max)
+    RequestGate::new(
+        #[inline(always)]
+        move |request, info| Rc::clone(&service).call(request, info),
+        requests_max,
+    )
 }
 
 impl<C: RequestHandler> RequestGate<C> {
@@ -71,6 +75,7 @@ impl<C: RequestHandler> RequestGate<C> {
     /// Starts a request. The gate must not be [full](Self::is_full).
     ///
     /// *Cost*: a move of the future, and an allocation when no slot is free.
+    #[inline(always)]
     pub(super) fn enter(&self, request: Request<Body>, info: ConnectionInfo) -> AdmittedRequest<C> {
         let inner = &self.inner;
         inner.requests.set(inner.requests.get() + 1);

@@ -9,6 +9,7 @@ use crate::body::Body;
 
 /// The response to a request for [`super::EdgeOptions::health_path`], with any method, host and HTTP version. `None`
 /// for other paths.
+#[inline]
 pub(super) fn health_response<S: WorkerService>(
     worker: &ConnectionContext<S>,
     uri: &Uri,

@@ -93,6 +93,7 @@ impl ConnectionClock {
     }
 
     /// The connection's next deadline, and how the connection ends at it.
+    #[inline]
     pub(crate) fn next_timeout(&self, limits: &ConnectionTimeouts) -> Option<(Instant, ConnectionEnd)> {
         let request = match self.wait_state.get() {
             WaitState::Idle(since) => Some((since + limits.idle, ConnectionEnd::IdleTimeout)),

@@ -23,6 +23,7 @@ pub(crate) fn take_headers() -> HeaderMap {
 /// Takes a header map's memory out of a finished message and puts it into the pool for `take_headers`.
 ///
 /// *Cost*: one load if the map has no memory.
+#[inline]
 pub fn recycle_headers(headers: &mut HeaderMap) {
     if headers.capacity() == 0 || headers.capacity() > HEADER_MAP_FIELDS_MAX {
         return;

@@ -225,6 +225,7 @@ impl<'t> HeadText<'t> {
     }
 
     /// Like [`HeadText::piece`], for the last slice. Copies only `piece` if there was no earlier slice.
+    #[inline]
     pub(crate) fn into_piece(self, piece: Range<usize>) -> Bytes {
         let Some(mut copy) = self.copy else { return buffers::copy(&self.text[piece]) };
         copy.truncate(piece.end);
@@ -252,6 +253,7 @@ pub(crate) fn fields_of<'t>(
 /// *Errors*: [`HeadError`]. What follows on the connection cannot be interpreted: respond, then close it.
 ///
 /// *Cost*: a field in the map takes one reference count and some 400 instructions, any other field a tenth of that.
+#[inline]
 pub(crate) fn read_fields<'t>(
     head_text: &mut HeadText<'_>,
     text: &[u8],

@@ -137,6 +137,7 @@ pub struct ResponseOpening {
 
 impl ResponseOpening {
     /// The beginning of a response without forwarded fields.
+    #[inline]
     pub(crate) fn new(status: StatusCode) -> Self {
         let mut text = OutputBuffer::take();
         if status == StatusCode::OK {
@@ -368,6 +369,7 @@ impl ForwardedRanges {
     /// Copies a request's forwarded lines out of its head.
     ///
     /// *Cost*: no further copy when the lines are adjacent and `head` already has its copy.
+    #[inline]
     pub(crate) fn into_lines(self, head: HeadText<'_>) -> FieldLines {
         let (count, has_host) = (self.count, self.has_host_or_date);
         if self.earlier.is_empty() {

@@ -132,6 +132,7 @@ impl UpstreamCall {
         PreparedRequest(self.upload)
     }
 
+    #[inline]
     fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
@@ -198,6 +199,7 @@ impl UpstreamCall {
     /// # Errors
     /// [`UpstreamCallError::Protocol`] if body bytes that came with the head are malformed. The connection is
     /// closed.
+    #[inline]
     pub fn begin_response(
         mut self,
         head: UpstreamResponseHead,
@@ -257,6 +259,7 @@ impl UpstreamCall {
     ///
     /// Extra bytes after a response belong to no request. The response stays valid and the connection is closed, as it
     /// is when such bytes arrive later.
+    #[inline]
     fn complete(mut self, idle_max: Duration) {
         match self.upload.is_done() {
             true if self.input.is_empty() && !idle_max.is_zero() => self.lease.release(idle_max),
@@ -493,6 +496,7 @@ impl UpstreamBody {
     }
 
     /// The next frame.
+    #[inline]
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if let Some(data) = self.frame.take() {
             return Poll::Ready(Some(Ok(Frame::data(data))));

@@ -156,6 +156,7 @@ pub(super) fn put_head<F: AddedFields>(
 }
 
 /// Counts in pieces whose result fits a byte, so that the compiler can count many bytes at a time.
+#[inline]
 pub(super) fn count_control_characters(text: &[u8]) -> usize {
     let count = |piece: &[u8]| piece.iter().fold(0u8, |count, byte| count + u8::from(is_control(*byte)));
     text.chunks(u8::MAX.into()).map(|piece| usize::from(count(piece))).sum()
@@ -170,6 +171,7 @@ pub(super) fn count_control_characters(text: &[u8]) -> usize {
 ///   gives a length
 ///
 /// Also returns the header that must be left out, if there is one.
+#[inline]
 fn frame(
     headers: &HeaderMap,
     body: &AttemptBody,

@@ -134,6 +134,7 @@ impl UpstreamUpload {
     }
 
     /// Sends as much of the request as is available ([`UpstreamUpload::poll`]).
+    #[inline]
     pub(super) fn poll_send(
         &mut self,
         cx: &mut Context<'_>,

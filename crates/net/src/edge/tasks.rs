@@ -169,6 +169,7 @@ impl TaskSetState {
     }
 
     /// Polls a task once.
+    #[inline]
     fn poll(&self, number: usize) {
         let slot = Rc::clone(&self.slots.borrow()[number]);
         slot.task_waker.is_queued.store(false, Ordering::Relaxed);
@@ -201,6 +202,7 @@ impl TaskSetState {
 
     /// Moves the tasks that other threads woke into the run queue. Polls them directly when the queue belongs to
     /// another set.
+    #[inline]
     fn take_remote_wakes(&self) {
         let woken =
             std::mem::take(&mut *self.remote_wakes.queue.lock().unwrap_or_else(PoisonError::into_inner));
@@ -300,6 +302,7 @@ impl Wake for TaskWaker {
 impl TaskWaker {
     /// Puts the task into the run queue, unless it is already there. `false` when the calling thread's run queue does
     /// not belong to this set of tasks.
+    #[inline]
     fn enqueue(&self) -> bool {
         let enqueued = RUN_QUEUE.try_with(|run_queue| {
             if !run_queue.belongs_to(&self.remote_wakes) {

@@ -94,6 +94,7 @@ impl IdleConnection {
     }
 
     /// [`NodeStream::is_quiet`].
+    #[inline]
     pub(super) fn is_quiet(&mut self) -> bool {
         self.connection.as_mut().is_some_and(|connection| connection.stream.is_quiet())
     }
@@ -143,6 +144,7 @@ impl ConnectionLease {
     }
 
     /// Reads once. Takes a buffer only when there is something to read. Ready with 0 at the end of the connection.
+    #[inline]
     pub fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -226,6 +228,7 @@ impl ConnectionLease {
 
     /// Returns the connection to its pool, where it may stay idle for `idle_max`. Closes it if the pool is full or the
     /// node has left the map.
+    #[inline]
     pub fn release(mut self, idle_max: Duration) {
         let Some(pool) = self.connection.count_guard.pool.upgrade() else { return self.settle() };
         pool.put_back(IdleConnection { connection: Some(self.connection), since: clock::now(), idle_max });

@@ -194,6 +194,7 @@ impl UpstreamPools {
         }
     }
 
+    #[inline]
     fn pooled(&self, node: &NodePool) -> Option<ConnectionLease> {
         node.pooled(self.last_request.get(), self.limits.idle_timeout)
     }

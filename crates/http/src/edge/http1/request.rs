@@ -116,6 +116,7 @@ const VERSION: RequestRefusal = RequestRefusal {
 ///
 /// *Cost*: one pass, and one copy of the head. All values are slices of the copy, so that the read buffer is free again
 /// immediately. One more allocation when `fields_max` is above [`FIELDS_ON_STACK`].
+#[inline]
 pub(super) fn parse(
     text: &[u8],
     bounds: HeadBounds,
@@ -129,6 +130,7 @@ pub(super) fn parse(
     parse_in(text, bounds, inspected, &mut field_buffer)
 }
 
+#[inline]
 fn parse_in<'t>(
     text: &'t [u8],
     bounds: HeadBounds,
@@ -289,6 +291,7 @@ const RAW_CHARACTERS: &AsciiSet = &AsciiSet::EMPTY
     .add(b'}');
 
 /// Reads the target in the form that its method requires (RFC 9112 §3.2).
+#[inline]
 pub(in crate::edge) fn read_target(
     method: &Method,
     target: &str,

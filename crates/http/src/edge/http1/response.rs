@@ -80,6 +80,7 @@ pub(super) struct ResponseWriter {
 
 impl ResponseWriter {
     /// Writes the head and takes the body. `persists`: the server wants to keep the connection open.
+    #[inline]
     pub(super) fn new(
         response: &mut Response<Body>,
         facts: &Http1RequestFacts,
@@ -129,6 +130,7 @@ impl ResponseWriter {
     }
 
     /// Puts these bytes before the response.
+    #[inline]
     pub(super) fn prepend(&mut self, bytes: &[u8]) {
         if !bytes.is_empty() {
             self.out.put_first(bytes);
@@ -186,6 +188,7 @@ impl ResponseWriter {
     }
 
     /// Gathers available pieces of the body, up to the size of one write. Pending when the body has none at the moment.
+    #[inline]
     fn gather(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, ResponseSendError> {
         while !self.has_ended && self.piece.is_empty() && self.out.len() < GATHERED_BYTES_MAX {
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
@@ -232,6 +235,7 @@ impl ResponseWriter {
         Ok(())
     }
 
+    #[inline]
     fn end(&mut self, trailers: Option<HeaderMap>) -> Result<(), ResponseSendError> {
         match (self.framing, trailers) {
             (ResponseFraming::Length(1..), _) => return Err(ResponseSendError::Length),
@@ -249,6 +253,7 @@ impl ResponseWriter {
     }
 
     /// Writes until all gathered bytes are written.
+    #[inline]
     fn poll_written<T: Transport>(
         &mut self,
         wire: &Http1Wire<T>,
@@ -272,6 +277,7 @@ impl ResponseWriter {
         }
     }
 
+    #[inline]
     fn advance(&mut self, written: usize) {
         let out_written = written.min(self.out.len());
         self.out.advance(out_written);

@@ -184,6 +184,7 @@ impl<T: Transport> Http1Wire<T> {
     }
 
     /// Waits for a whole request head.
+    #[inline(always)]
     pub(super) fn poll_head(
         &self,
         cx: &mut Context<'_>,
@@ -227,6 +228,7 @@ impl<T: Transport> Http1Wire<T> {
     /// [`ClientPolicy::abort_on_close`] is set. `next`: what the connection sends next.
     ///
     /// *Cost*: no system call, unless the client sent something.
+    #[inline]
     pub(super) fn poll_broken(&self, next: NextOutput, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.state.borrow_mut();
         state.poll_interim(cx);
@@ -270,6 +272,7 @@ impl<T: Transport> Http1Wire<T> {
         written
     }
 
+    #[inline]
     pub(super) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = self.state.borrow_mut().poll_flush(cx);
         self.clock.record_write(&outcome);
@@ -408,6 +411,7 @@ impl<T: Transport> Http1WireState<T> {
     }
 
     /// Reads into a borrowed buffer. 0 when the client has closed its sending side.
+    #[inline]
     pub(super) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.capacity() == 0
             && let Some(stream) = &mut self.stream
