@@ -1,13 +1,15 @@
 //! Counts the instructions that a request costs the proxy's worker. Unlike a time, this figure is the same on a busy
 //! machine as on a quiet one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 
+use crate::locked::InstructionCounts;
+use crate::peers::usable_cores;
 use crate::profiles::RELEASE;
 use crate::run::{self, check, root, target_dir};
 use crate::tools;
@@ -67,6 +69,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
             counted.insert(case.to_owned(), figure);
         }
     }
+    counted.extend(footprint(&of_http)?);
+    counted.insert("data-misses".to_owned(), data_misses(&of_http)?);
     let recorded_file = root().join("benches/instructions.txt");
     if args == ["--write"] {
         return fs::write(&recorded_file, show(&counted))
@@ -92,13 +96,35 @@ pub(crate) fn per_request(program: &Path, case: &str, more: &[&str]) -> Result<u
     let [few, many] = if REDIS_CASES.contains(&case) { REDIS_COMMANDS } else { REQUESTS };
     let count = |requests| -> Result<u64> {
         let text = profile(program, case, requests, &[], more)?;
-        total(&text).with_context(|| format!("{case}: no `totals:` in what callgrind wrote"))
+        total(&text, "Ir").with_context(|| format!("{case}: no `totals:` in what callgrind wrote"))
     };
     let (few_cost, many_cost) = (count(few)?, count(many)?);
     if many_cost <= few_cost {
         bail!("{case}: {many} requests cost {many_cost} instructions and {few} cost {few_cost}");
     }
     Ok((many_cost - few_cost) / (many - few))
+}
+
+/// The cache lines and the pages with the code that most requests run. After a pause, a request must load them all.
+fn footprint(program: &Path) -> Result<[(String, u64); 2]> {
+    let requests = REQUESTS[1];
+    let text = profile(program, "pool-get-128", requests, &["--dump-instr=yes"], &["--connections", "1"])?;
+    let counts = InstructionCounts::read(&text);
+    Ok([("code-lines", 64), ("code-pages", 4_096)].map(|(name, bytes)| {
+        let blocks =
+            counts.executed_at_least(requests / 2).map(|(object, address)| (object, address / bytes));
+        (name.to_owned(), BTreeSet::from_iter(blocks).len() as u64)
+    }))
+}
+
+/// How often a request misses a data cache of 4 KiB, which keeps next to nothing of the request before it.
+fn data_misses(program: &Path) -> Result<u64> {
+    let options = ["--cache-sim=yes", "--D1=4096,64,64", "--I1=32768,8,64", "--LL=1048576,16,64"];
+    let [few, many] = REQUESTS.map(|requests| -> Result<u64> {
+        let text = profile(program, "pool-get-128", requests, &options, &["--connections", "1"])?;
+        ["D1mr", "D1mw"].iter().map(|event| total(&text, event).context("callgrind counted no misses")).sum()
+    });
+    Ok(many?.checked_sub(few?).context("more requests had fewer misses")? / (REQUESTS[1] - REQUESTS[0]))
 }
 
 /// Runs a case under callgrind, and returns the profile of the worker's thread. `options` are arguments of callgrind,
@@ -116,9 +142,13 @@ pub(crate) fn profile(
         program.display().to_string(),
         requests.to_string(),
     );
-    let fixed = ["--quiet", "--tool=callgrind", "--separate-threads=yes", &to];
+    // On several cores, the scheduler decides how many requests share a turn of the worker, and figures vary by 6 %.
+    let (cores, position) = (usable_cores()?, CASES.iter().chain(&REDIS_CASES).position(|it| *it == case));
+    let core = cores[position.unwrap_or(0) % cores.len()].to_string();
+    let fixed =
+        ["--cpu-list", &core, "valgrind", "--quiet", "--tool=callgrind", "--separate-threads=yes", &to];
     let words = [&fixed[..], options, &[&example, case, &requests], more].concat();
-    let mut command = run::command("valgrind", &words);
+    let mut command = run::command("taskset", &words);
     let output = command.output().context("cannot start valgrind")?;
     if !output.status.success() {
         bail!("{case} failed under valgrind: {}", String::from_utf8_lossy(&output.stderr).trim_end());
@@ -128,14 +158,17 @@ pub(crate) fn profile(
 }
 
 /// The total at the end of a thread's profile.
-fn total(profile: &str) -> Option<u64> {
-    profile.lines().find_map(|line| line.strip_prefix("totals: "))?.trim().parse().ok()
+fn total(profile: &str, event: &str) -> Option<u64> {
+    let words = |name| profile.lines().find_map(|line| line.strip_prefix(name)).map(str::split_whitespace);
+    words("events:")?.zip(words("totals:")?).find(|(name, _)| *name == event)?.1.parse().ok()
 }
 
 fn show(counted: &BTreeMap<String, u64>) -> String {
     let mut text = String::from(
         "# Instructions of one worker per request, by `cargo xtask instructions --write`.\n\
-         # Sixteen connections, and one for redis-get. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n",
+         # Sixteen connections, and one for redis-get. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n\
+         # code-lines and code-pages count the blocks of 64 B and of 4 KiB with the code of pool-get-128, on one connection.\n\
+         # data-misses counts its misses in a data cache of 4 KiB.\n",
     );
     for (case, instructions) in counted {
         let _ = writeln!(text, "{case} {instructions}");
@@ -182,8 +215,9 @@ mod tests {
 
     #[test]
     fn total_instructions_are_read_from_a_callgrind_profile() {
-        assert_eq!(total("events: Ir\nfn=(1)\n1 5\n\ntotals: 1234\n"), Some(1_234));
-        assert_eq!(total("events: Ir\n"), None);
+        assert_eq!(total("events: Ir\nfn=(1)\n1 5\n\ntotals: 1234\n", "Ir"), Some(1_234));
+        assert_eq!(total("events: Ir D1mr\ntotals: 9 7\n", "D1mr"), Some(7));
+        assert_eq!(total("events: Ir\n", "Ir"), None);
     }
 
     #[test]

@@ -95,12 +95,12 @@ fn owner(function: &str) -> Option<&'static str> {
 }
 
 /// How often each instruction ran, by object and address, and in which function.
-struct InstructionCounts(BTreeMap<(String, u64), (String, u64)>);
+pub(crate) struct InstructionCounts(BTreeMap<(String, u64), (String, u64)>);
 
 impl InstructionCounts {
     /// Reads a callgrind profile with addresses. Such a profile writes a name once and later refers to it by a number.
     /// An address may be relative to the previous one.
-    fn read(profile: &str) -> Self {
+    pub(crate) fn read(profile: &str) -> Self {
         let (mut objects, mut functions) = (BTreeMap::new(), BTreeMap::new());
         let (mut object, mut function) = (String::new(), String::new());
         let mut executed: BTreeMap<(String, u64), (String, u64)> = BTreeMap::new();
@@ -130,6 +130,11 @@ impl InstructionCounts {
             }
         }
         Self(executed)
+    }
+
+    /// The object and the address of each instruction that ran this often.
+    pub(crate) fn executed_at_least(&self, times: u64) -> impl Iterator<Item = &(String, u64)> {
+        self.0.iter().filter(move |(_, (_, count))| *count >= times).map(|(instruction, _)| instruction)
     }
 }
 

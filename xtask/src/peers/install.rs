@@ -1,4 +1,4 @@
-//! Installs what the comparison needs: ringway's shipped build, `bench-peer`, the peers, and the tools that load and
+//! Installs what the comparison needs: ringway's builds, `bench-peer`, the peers, and the tools that load and
 //! count.
 
 use std::collections::BTreeMap;
@@ -10,15 +10,15 @@ use anyhow::{Context, Result};
 use super::peer::Peer;
 use super::row::Row;
 use super::variant::Variant;
-use crate::profiles::SHIPPED;
+use crate::profiles::{RELEASE, SHIPPED};
 use crate::run::{self, root, target_dir};
 use crate::shipped;
 use crate::{proxies, redis, tools};
 
 /// The paths of the programs, and their versions.
 pub(super) struct Programs {
-    pub(super) ringway: PathBuf,
-    pub(super) before: Option<PathBuf>,
+    /// The program of each peer that is a build of ringway.
+    pub(super) builds: BTreeMap<Peer, PathBuf>,
     pub(super) bench_peer: PathBuf,
     pub(super) pingora: PathBuf,
     /// The version of each program, in the program's own words.
@@ -44,7 +44,9 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
         tools::install_missing(&[("cmake", &["--version"], &["cmake"]), ("c++", &["--version"], &["g++"])])?;
     }
 
-    let ringway = target_dir().join(SHIPPED).join("ringway");
+    let built = |profile| target_dir().join(profile).join("ringway");
+    let mut builds = BTreeMap::from([(Peer::Release, built(RELEASE)), (Peer::Ringway, built(SHIPPED))]);
+    builds.extend(before.map(|program| (Peer::Before, program.to_owned())));
     let mut versions = BTreeMap::new();
     let mut note = |name: &str, output: String| {
         let first = output.lines().next().unwrap_or_default().trim().to_owned();
@@ -69,11 +71,9 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
                 note(name, run::capture("sh", &["-c", "nutcracker -V 2>&1"])?.replace("This is ", ""))
             }
             Peer::Pingora => note(name, locked_version("benches/peers/pingora/Cargo.lock", "pingora")?),
-            Peer::Before => {
-                let build = before.context("there is no other build of ringway: --before")?;
-                note(name, run::capture(&build.to_string_lossy(), &["--version"])?);
+            Peer::Before | Peer::Release | Peer::Ringway => {
+                note(name, run::capture(&builds[peer].to_string_lossy(), &["--version"])?);
             }
-            Peer::Ringway => note(name, run::capture(&ringway.to_string_lossy(), &["--version"])?),
             Peer::Floor => {}
         }
     }
@@ -81,8 +81,7 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
     build_separately("benches/peers/Cargo.toml", &build)?;
     note("rustc", run::capture("rustc", &["--version"])?);
     Ok(Programs {
-        ringway,
-        before: before.map(Path::to_owned),
+        builds,
         bench_peer: build.join("release/bench-peer"),
         pingora: pingora_target().join("release/bench-pingora"),
         versions,
@@ -96,6 +95,7 @@ fn install(peer: Peer) -> Result<()> {
         Peer::Envoy => proxies::envoy(),
         Peer::Twemproxy => proxies::twemproxy(),
         Peer::Pingora => build_separately("benches/peers/pingora/Cargo.toml", &pingora_target()),
+        Peer::Release => run::check("cargo", &["build", "--profile", RELEASE, "--locked"]),
         Peer::Ringway => shipped::rebuild().map(drop),
         Peer::Floor | Peer::Before => Ok(()),
     }

@@ -34,6 +34,7 @@ use peer::{BenchSetup, Peer};
 use process::Machine;
 use row::Row;
 
+pub(crate) use process::usable_cores;
 pub(crate) use training::train;
 
 /// Default number of rounds.

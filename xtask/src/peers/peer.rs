@@ -30,13 +30,24 @@ pub(super) enum Peer {
     Twemproxy,
     /// Another build of ringway, to measure what a change is worth.
     Before,
+    /// ringway as `cargo install` builds it.
+    Release,
+    /// ringway as it ships.
     Ringway,
 }
 
 impl Peer {
     /// The proxies of a complete comparison.
-    pub(super) const ALL: [Self; 7] =
-        [Self::Floor, Self::HaProxy, Self::Nginx, Self::Envoy, Self::Pingora, Self::Twemproxy, Self::Ringway];
+    pub(super) const ALL: [Self; 8] = [
+        Self::Floor,
+        Self::HaProxy,
+        Self::Nginx,
+        Self::Envoy,
+        Self::Pingora,
+        Self::Twemproxy,
+        Self::Release,
+        Self::Ringway,
+    ];
 
     /// As `--peers` and the report name it.
     pub(super) fn name(self) -> &'static str {
@@ -48,6 +59,7 @@ impl Peer {
             Self::Pingora => "pingora",
             Self::Twemproxy => "twemproxy",
             Self::Before => "before",
+            Self::Release => "release",
             Self::Ringway => "ringway",
         }
     }
@@ -61,8 +73,8 @@ impl Peer {
             (Self::Envoy, Variant::Redis) => Some("envoy-redis.yaml"),
             (Self::Envoy, _) => Some("envoy.yaml"),
             (Self::Twemproxy, _) => Some("twemproxy.yaml"),
-            (Self::Before | Self::Ringway, Variant::Redis) => Some("ringway-redis.yaml"),
-            (Self::Before | Self::Ringway, _) => Some("ringway.yaml"),
+            (Self::Before | Self::Release | Self::Ringway, Variant::Redis) => Some("ringway-redis.yaml"),
+            (Self::Before | Self::Release | Self::Ringway, _) => Some("ringway.yaml"),
         }
     }
 }
@@ -106,7 +118,7 @@ impl<'a> BenchSetup<'a> {
         );
         let mut running = ProcessTree::start(self.machine, &name, command)?;
         let serves = || match peer {
-            Peer::Before | Peer::Ringway => ready_file.exists().then_some(()),
+            Peer::Before | Peer::Release | Peer::Ringway => ready_file.exists().then_some(()),
             // Nothing is sent, because the protocol differs between variants.
             _ => TcpStream::connect(address).ok().map(drop),
         };
@@ -150,9 +162,8 @@ impl<'a> BenchSetup<'a> {
                 let fixed = ["envoy", "--concurrency", "1", "--disable-hot-restart", "--log-level", "error"];
                 [owned(&fixed), owned(&["-c", &config])].concat()
             }
-            Peer::Before | Peer::Ringway => {
-                let other = self.programs.before.as_ref().filter(|_| peer == Peer::Before);
-                let program = program(other.unwrap_or(&self.programs.ringway));
+            Peer::Before | Peer::Release | Peer::Ringway => {
+                let program = program(&self.programs.builds[&peer]);
                 owned(&[&program, "proxy", &config, "--ready-file", &format!("{name}.ready")])
             }
         }

@@ -51,13 +51,8 @@ impl Machine {
 
     /// [`Self::find`] for a run that measures nothing. The proxy and the load may share the only core.
     pub(super) fn find_any(dir: &Path) -> Result<Self> {
-        let status = fs::read_to_string("/proc/self/status")?;
-        let list =
-            status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap_or_default();
-        let cores = cores(list);
-        let (Some(&peer_core), Some(&load_core)) = (cores.first(), cores.last()) else {
-            bail!("no processor core in {list:?}");
-        };
+        let cores = usable_cores()?;
+        let (peer_core, load_core) = (cores[0], cores[cores.len() - 1]);
         let limits = fs::read_to_string("/proc/self/limits")?;
         let files =
             hard_file_limit(&limits).context("/proc/self/limits does not say how many files may be open")?;
@@ -81,6 +76,15 @@ impl Machine {
         command.args(words).current_dir(&self.dir);
         command
     }
+}
+
+/// One or two of the cores that this process may use.
+pub(crate) fn usable_cores() -> Result<Vec<usize>> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let list = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap_or_default();
+    Some(cores(list))
+        .filter(|cores| !cores.is_empty())
+        .with_context(|| format!("no processor core in {list:?}"))
 }
 
 /// The first two cores of a list: 0 and 1 for `0-3,8`.

@@ -71,6 +71,10 @@ fn head(page: &mut String, options: &Options, circumstances: &Circumstances) {
         page,
         "- Rounds: {rounds}, of {seconds} s for each peer and row, in another order each time"
     );
+    page.push_str(
+        "- Builds: `ringway` is the shipped one, and `release` that of `cargo install`; targets are for the shipped one \
+         unless they name the other\n",
+    );
     // Most version texts contain the program's name.
     let version = |(name, output): (&String, &String)| {
         if output.to_lowercase().contains(name.as_str()) {
@@ -145,8 +149,10 @@ fn rounds(page: &mut String, results: &Results, options: &Options, row: Row) {
         let _ = writeln!(page, "| no proxy | – | – | – | – | – | {rate:.0} | {p50:.0} | {p99:.0} |");
     }
     page.push('\n');
-    if let Some(ratio) = paired(results, row, Peer::Ringway, Peer::Before, Sample::cpu) {
-        let _ = writeln!(page, "ringway ÷ before: {ratio}.\n");
+    for build in [Peer::Release, Peer::Ringway] {
+        if let Some(ratio) = paired(results, row, build, Peer::Before, Sample::cpu) {
+            let _ = writeln!(page, "{} ÷ before: {ratio}.\n", build.name());
+        }
     }
     if !absent.is_empty() {
         let _ = writeln!(page, "Without {}.\n", absent.join("; "));

@@ -89,7 +89,29 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
             goal: limit,
         })
     });
-    of_http.into_iter().chain(of_redis).collect()
+    let of_own_code = Verdict {
+        what: format!("user time ÷ the floor, {}", Row::Pipelines.title()),
+        measured: ratio(results, Row::Pipelines, Peer::Floor, |sample| sample.user),
+        first: 1.5,
+        goal: 1.25,
+    };
+    against_best_peer(results).chain(of_http).chain(of_redis).chain([of_own_code]).collect()
+}
+
+/// Both builds at everyday loads, each against the peer that comes closest to it.
+fn against_best_peer(results: &Results) -> impl Iterator<Item = Verdict> {
+    [(Peer::Ringway, 0.85), (Peer::Release, 0.9)].into_iter().flat_map(move |(build, goal)| {
+        [Row::Small, Row::Large, Row::Latency, Row::Rate2k, Row::Rate5k].map(|row| {
+            let peers = [Peer::HaProxy, Peer::Nginx, Peer::Envoy, Peer::Pingora].into_iter();
+            let ratios = peers.filter_map(|peer| paired(results, row, build, peer, Sample::cpu));
+            Verdict {
+                what: format!("CPU of `{}` ÷ the best peer, {}", build.name(), row.title()),
+                measured: ratios.max_by(|one, other| one.value.total_cmp(&other.value)),
+                first: 1.0,
+                goal,
+            }
+        })
+    })
 }
 
 /// Ringway's figure divided by another peer's, as the median of the rounds.
@@ -172,5 +194,17 @@ mod tests {
         let verdicts = verdicts(&results);
         let found = verdicts.iter().find(|verdict| verdict.what.contains("p50")).unwrap();
         assert_eq!(found.measured.map(|measured| measured.value), Some(2.0));
+    }
+
+    #[test]
+    fn each_build_is_judged_against_the_cheapest_peer_other_than_the_floor() {
+        let mut results = Results::default();
+        let others = [(Peer::Floor, 5.0), (Peer::HaProxy, 20.0), (Peer::Nginx, 10.0)];
+        for (peer, cpu) in others.into_iter().chain([(Peer::Release, 11.0), (Peer::Ringway, 8.0)]) {
+            results.samples.insert((Row::Rate2k, peer), vec![sample(cpu, 0.0)]);
+        }
+        let word =
+            |build| word(&results, &format!("CPU of `{build}` ÷ the best peer, {}", Row::Rate2k.title()));
+        assert_eq!([word("ringway"), word("release")], ["goal", "missed"]);
     }
 }

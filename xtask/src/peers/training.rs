@@ -50,7 +50,7 @@ pub(crate) fn train(program: &Path) -> Result<()> {
     let machine = Machine::find_any(&super::prepare_dir()?)?;
     let rows = ROWS.map(|(row, _)| row);
     let mut programs = install::all(&[], &rows, None)?;
-    programs.ringway = program.to_owned();
+    programs.builds.insert(Peer::Ringway, program.to_owned());
     let setup = BenchSetup::prepare(&machine, &programs, &rows)?;
     for (row, seconds) in ROWS {
         println!("load: {}", row.title());
