@@ -143,12 +143,27 @@ impl Periods {
         let Period { start, ticks } = &self.periods[period];
         let (samples, normal) = (ticks.chunks(TICKS_PER_SAMPLE).map(sum), self.normal_miss_rate(period));
         let with_misses = samples.filter(|it| exceeds(it.misses, it.reads, normal, MISS_RATE_TOLERANCE));
+        let (baseline, usual) = (sum(&self.periods[0].ticks), self.baseline_without_outages());
+        let misses = Rate {
+            of: |it| (it.misses, it.reads),
+            normal: normal.max(share(baseline.misses, baseline.reads)) + MISS_RATE_TOLERANCE,
+            sample_size: baseline.reads,
+        };
+        let errors = Rate {
+            of: |it| (it.errors, it.requests),
+            normal: share(usual.errors, usual.requests),
+            sample_size: usual.requests,
+        };
+        let end_of = |rate: Rate, until: u64| {
+            let calm_from = (until.saturating_sub(*start).div_ceil(TICK) as usize).min(ticks.len());
+            Some(if rate.stays_raised(ticks, calm_from) { end.max(until) } else { until })
+        };
         let disturbances = [
             (Some(moves_end), "moves"),
             (ticks.iter().filter(|it| it.longest > self.slow).map(|it| it.longest_end).max(), "waits"),
             (self.slow_seconds_end(ticks), "waits"),
-            (with_misses.map(|it| it.miss_end).max(), "misses"),
-            (Some(self.errors_end(period)), "errors"),
+            (end_of(misses, with_misses.map(|it| it.miss_end).max().unwrap_or(0)), "misses"),
+            (end_of(errors, self.errors_end(period)), "errors"),
         ];
         let last = disturbances.into_iter().max_by_key(|(until, _)| *until);
         let last = last.and_then(|(until, cause)| Some((until.filter(|until| until > start)?, cause)));
@@ -171,8 +186,7 @@ impl Periods {
         }
     }
 
-    /// The time until which a period had more errors than the baseline explains; 0 if it never had.
-    pub(crate) fn errors_end(&self, period: usize) -> u64 {
+    fn baseline_without_outages(&self) -> Tick {
         let median = self.median_of_baseline(|second| second.errors);
         let is_outage = |second: &Tick| {
             second.errors >= ERRORS_OF_PATTERN_MIN
@@ -184,7 +198,12 @@ impl Periods {
                 )
         };
         let seconds = self.periods[0].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
-        let baseline = sum(&Vec::from_iter(seconds.filter(|second| !is_outage(second))));
+        sum(&Vec::from_iter(seconds.filter(|second| !is_outage(second))))
+    }
+
+    /// The time until which a period had more errors than the baseline explains; 0 if it never had.
+    pub(crate) fn errors_end(&self, period: usize) -> u64 {
+        let baseline = self.baseline_without_outages();
         let normal = share(baseline.errors, baseline.requests);
         let samples = self.periods[period].ticks.chunks(TICKS_PER_SAMPLE).map(sum);
         samples
@@ -279,6 +298,32 @@ impl Tick {
             longest_wait_ms: (longest / 1_000) as f64 / 1e3,
             ..Cost::default()
         }
+    }
+}
+
+/// The rate of errors or of misses.
+#[derive(Clone, Copy)]
+struct Rate {
+    /// Their number in a tick, and that of the requests that could have been one.
+    of: fn(&Tick) -> (u64, u64),
+    normal: f64,
+    /// Number of requests from which `normal` is known.
+    sample_size: u64,
+}
+
+impl Rate {
+    /// Whether the rate is still raised at the end of a period, by too little for any second from the tick `calm_from`
+    /// on to show it.
+    fn stays_raised(self, period: &[Tick], calm_from: usize) -> bool {
+        let lasts = |span: &[Tick], its_end: &[Tick]| {
+            let [(count, total), (end_count, end_total)] =
+                [span, its_end].map(|ticks| (self.of)(&sum(ticks)));
+            let middle = share(count, total).midpoint(self.normal);
+            let deviation = (middle * (1.0 - middle) * (share(1, total) + share(1, self.sample_size))).sqrt();
+            share(count, total) > self.normal + 3.0 * deviation && share(end_count, end_total) > middle
+        };
+        let calm = &period[calm_from..];
+        (calm_from > 0 && lasts(&period[..calm_from], calm)) || lasts(calm, &calm[calm.len() / 2..])
     }
 }
 
@@ -492,5 +537,20 @@ mod tests {
             None,
             "a later move ends no misses"
         );
+    }
+
+    #[test]
+    fn small_rise_of_a_usual_rate_is_steady_only_if_it_ends() {
+        for seed in 0..20 {
+            let steady = |end| {
+                let (mut random, bad) =
+                    (Random::new(seed), if seed % 2 == 0 { failed() } else { Outcome::Absent });
+                let percent = |due| if (8_000..end).contains(&due) { 36 } else { 30 };
+                let respond =
+                    |due| (1, if random.below(100) < percent(due) { bad.clone() } else { Outcome::Done });
+                costs(&[8_000], respond).1[0].steady_after_seconds
+            };
+            assert_eq!([20_000, 13_000].map(|end| steady(end).is_some()), [false, true], "seed {seed}");
+        }
     }
 }

@@ -14,7 +14,7 @@ const KINDS_MAX: usize = 64;
 pub(crate) const SERVERS_MAX: usize = 256;
 /// The name under which further servers are counted.
 pub(crate) const OTHER_SERVERS: &str = "others";
-/// Longest name of a server, in characters.
+/// A hash replaces the rest of a server's name after this many characters.
 const SERVER_NAME_CHARS_MAX: usize = 64;
 
 /// A phase of the run.
@@ -195,8 +195,11 @@ impl Stats {
     /// After a retry, nginx lists the servers that it has tried. The last one has responded.
     fn server_number(&mut self, header: &str) -> u16 {
         let last = header.rsplit(',').next().and_then(|last| last.rsplit(" : ").next()).unwrap_or(header);
-        let name: String =
-            last.trim().chars().filter(|c| !c.is_control()).take(SERVER_NAME_CHARS_MAX).collect();
+        let mut name: String = last.trim().chars().filter(|c| !c.is_control()).collect();
+        if let Some((cut, _)) = name.char_indices().nth(SERVER_NAME_CHARS_MAX) {
+            let hash = name.bytes().fold(0, |hash, byte| crate::random::mix(hash ^ u64::from(byte)));
+            name.replace_range(cut.., &format!("…{:08x}", hash as u32));
+        }
         let count = self.servers.len();
         let is_listed = count < SERVERS_MAX || self.servers.contains_key(&name);
         *self.servers.entry(if is_listed { name } else { OTHER_SERVERS.to_owned() }).or_insert(count as u16)
@@ -240,6 +243,7 @@ mod tests {
         let mut stats = Stats::default();
         let numbers = ["s1", "s2, s1", "s2 : s1", "s1\x1b"].map(|name| stats.server_number(name));
         assert_eq!(numbers, [0; 4]);
+        assert_eq!(["1", "2", "1"].map(|end| stats.server_number(&("ä".repeat(80) + end))), [1, 2, 1]);
         (0..1_000).for_each(|number| _ = stats.server_number(&number.to_string()));
         assert_eq!((stats.servers.len(), stats.servers[OTHER_SERVERS]), (SERVERS_MAX + 1, 256));
     }

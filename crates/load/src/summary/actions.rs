@@ -11,7 +11,7 @@ use crate::engine::nanos;
 use crate::experiment::{Experiment, Step};
 use crate::observer::{Observations, key_moving_spans};
 use crate::options::Options;
-use crate::stats::Stats;
+use crate::stats::{SERVERS_MAX, Stats};
 
 /// The commands of one time, and their cost.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -98,6 +98,11 @@ pub(super) fn notes(
 ) -> Option<String> {
     if let Some(name) = experiment.server_header.as_ref().filter(|_| stats.servers.is_empty()) {
         return Some(format!("no successful response had the header {name}, so the servers are unknown"));
+    }
+    if stats.servers.len() > SERVERS_MAX {
+        return Some(format!(
+            "servers beyond the first {SERVERS_MAX} count as one, so more keys may have moved"
+        ));
     }
     let mut costs = actions.iter().filter_map(|action| action.cost.as_ref());
     let is_missing =

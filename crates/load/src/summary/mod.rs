@@ -176,7 +176,8 @@ impl Summary {
         notes.extend(actions::notes(&stats, experiment, observations, &actions, partitions_moved.is_some()));
         if !actions.is_empty() && stats.periods.as_ref().is_some_and(|it| it.usual_wait().is_none()) {
             notes.push(
-                "`steady after` may miss lasting latency: the baseline needs 2 requests a second before the first action"
+                "`steady after` may miss lasting latency, and misjudge errors and misses: the baseline needs 2 requests \
+                 a second before the first action"
                     .to_owned(),
             );
         }
