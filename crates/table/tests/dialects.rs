@@ -184,6 +184,8 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         (",name,pool\n0,System,north\n1001,Acme,south\n", "skipped as row numbers"),
         ("1:acme,north\n3:globex,south\n", "line numbers"),
         ("tenant  pool   previous\nglobex         south\n", "do not stand under"),
+        ("tenant  pool previous\n  acme north    south\nglobex          south\n", "do not stand under"),
+        ("tenant   pool   previous\no'brien         south\n", "do not stand under"),
         ("pool   tenant  owner\nsouth          bob\n", "do not stand under"),
         ("tenant  plan  pool\nBig Co        south\n", "do not stand under"),
         ("tenant  plan  pool\nacme    pro   south\n#news   pro   north\n", "read as a comment"),
@@ -637,5 +639,17 @@ proptest! {
         prop_assert_eq!(rows_with(&text, &known.into_iter().collect()), Ok(rows.clone()), "{}", text);
         let by_crate: Result<Rows, _> = csv::Reader::from_reader(text.as_bytes()).deserialize().collect();
         prop_assert_eq!(by_crate.ok(), Some(rows));
+    }
+}
+
+#[test]
+fn shard_numbers_beside_a_column_of_bounds_are_doubted_in_every_kind_of_table() {
+    for (column, is_doubted) in
+        [("range_start", true), ("Lower Bound", true), ("min_key", true), ("admin", false)]
+    {
+        let (text, mut doubts) = (format!("shard_id,{column},pool\n1,a,north\n2,g,south\n"), Vec::new());
+        read_rows_with_doubts(text.as_bytes(), &pools(), |_, _, _| Ok(()), |doubt| doubts.push(doubt))
+            .unwrap();
+        assert_eq!(doubts.iter().any(|doubt| !doubt.is_about_numbers), is_doubted, "{column}");
     }
 }

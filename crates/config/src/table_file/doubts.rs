@@ -41,7 +41,8 @@ impl TableFile {
         let doubts = RefCell::new(Doubts::default());
         let mut digits = None;
         let on_row = |line, key: &str, _: &str| {
-            if let Some((cause, remedy)) = of_bound(key, &mut digits).filter(|_| self.lookup == Lookup::Order)
+            if let Some((cause, remedy)) =
+                (self.lookup == Lookup::Order).then(|| of_bound(key, pools, &mut digits)).flatten()
             {
                 doubts.borrow_mut().add(Doubt::new(line, format!("`{}` {cause}", echo(key)), remedy));
             }
@@ -69,8 +70,13 @@ impl Doubts {
     }
 }
 
-/// The cause and the remedy if the first key of a range is written for another order. `digits`: of the first number so far.
-fn of_bound(key: &str, digits: &mut Option<usize>) -> Option<(&'static str, &'static str)> {
+/// The cause and the remedy if the first key of a range is written for another order or format. `digits`: of the first
+/// number so far.
+fn of_bound(
+    key: &str,
+    pools: &BTreeSet<String>,
+    digits: &mut Option<usize>,
+) -> Option<(&'static str, &'static str)> {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_range =
         |(first, last): (&str, &str)| (is_number(first) && is_number(last)) || first.len() + last.len() == 2;
@@ -79,10 +85,12 @@ fn of_bound(key: &str, digits: &mut Option<usize>) -> Option<(&'static str, &'st
     }
     // `0` comes first in both orders.
     let has_other_length = is_number(key) && key != "0" && *digits.get_or_insert(key.len()) != key.len();
-    has_other_length.then_some((
+    let of_length = has_other_length.then_some((
         "is compared byte by byte, so `1000` comes before `500`",
         "give all keys the same number of digits, or use `key: { mod: … }`",
-    ))
+    ));
+    // One mark, such as `~`, is a usual bound.
+    of_length.or_else(|| doubt_of_key(key, pools).filter(|_| key.len() > 1))
 }
 
 /// The cause and the remedy. A trace of another format comes first, because it says more than a broken rule.
@@ -103,7 +111,14 @@ mod tests {
     fn bounds_that_are_ranges_or_numbers_of_several_lengths_are_doubted() {
         let mut digits = None;
         let doubted = ["a", "eu-west", "a-d", "0-99", "0", "500", "900", "1000"]
-            .map(|key| of_bound(key, &mut digits).is_some());
+            .map(|key| of_bound(key, &BTreeSet::new(), &mut digits).is_some());
         assert_eq!(doubted, [false, false, true, true, false, false, false, true]);
+    }
+
+    #[test]
+    fn bounds_with_traces_of_an_export_are_doubted() {
+        for key in ["1000.0", "2E+11", "NULL", "'a'", "\u{200b}a"] {
+            assert!(of_bound(key, &BTreeSet::new(), &mut None).is_some(), "{key}");
+        }
     }
 }

@@ -12,6 +12,8 @@ use crate::shown;
 
 /// Names of columns with shards, or with the bounds of ranges.
 const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range", "shard", "slot", "start"];
+/// Words in the names of columns with the first keys of ranges.
+const BOUND_WORDS: [&str; 7] = ["begin", "first", "from", "low", "lower", "min", "start"];
 const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
@@ -167,11 +169,15 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
         words.filter(|span| !span.is_empty()).collect()
     }
     let has_words = matches!(layout.syntax, Syntax::Columns(_)) && layout.separator() == Some(' ');
-    let header = layout.header.as_ref().filter(|_| has_words && !line.text.contains(['"', '\'', '\t']))?;
+    let is_plain =
+        || !line.text.contains('\t') && !line.text.split(' ').any(|word| word.starts_with(['"', '\'']));
+    let header = layout.header.as_ref().filter(|_| has_words && is_plain())?;
     let (names, words) =
         (spans(&sample.lines.iter().find(|it| it.number == header.line)?.text), spans(&line.text));
     let is_aligned = words.windows(2).any(|it| {
-        it[1].start > it[0].end + 1 && names.binary_search_by_key(&it[1].start, |name| name.start).is_ok()
+        it[1].start > it[0].end + 1
+            && (names.binary_search_by_key(&it[1].start, |name| name.start).is_ok()
+                || names.binary_search_by_key(&it[1].end, |name| name.end).is_ok())
     });
     let mut used = words.iter().zip(&names).take(header.key.max(header.target) + 1);
     (is_aligned && used.any(|(word, name)| word.end <= name.start || name.end <= word.start)).then(|| {
@@ -328,7 +334,11 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     };
     let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
     let names_shards = |at: usize| SHARD_NAMES.contains(&&*subject(&header.names[at]));
-    let has_shards = names_shards(header.key) && !header.further_columns().any(names_shards);
+    let names_bounds = |at: usize| {
+        header.names[at].to_ascii_lowercase().split(['_', '-', ' ']).any(|word| BOUND_WORDS.contains(&word))
+    };
+    let has_shards =
+        names_shards(header.key) && !header.further_columns().any(|at| names_shards(at) || names_bounds(at));
     let is_about_numbers = numbers.is_some() && (has_only_notes || has_shards);
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
