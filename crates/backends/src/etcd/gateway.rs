@@ -263,15 +263,16 @@ impl Gateway {
         let before =
             json!({ "key": key, "revision": revision.saturating_sub(1).to_string(), "count_only": true });
         let read = self.call::<Range>("/v3/kv/range", &before).await;
-        let is_compacted = match read {
+        let lacks_revision = match read {
             Err(problem) if problem.contains("has been compacted") => true,
             // A restored etcd has not reached the revision yet.
-            Err(problem) if !problem.contains("future revision") => return Err(problem),
-            _ => false,
+            Err(problem) if problem.contains("future revision") => true,
+            Err(problem) => return Err(problem),
+            Ok(_) => false,
         };
         let create = json!({ "key": key, "range_end": end, "start_revision": revision.to_string() });
         let response = self.send("/v3/watch", &json!({ "create_request": create })).await?;
-        Ok(Watch { gateway: self, lines: Lines::new(response.into_body()), added_keys: 0, is_compacted })
+        Ok(Watch { gateway: self, lines: Lines::new(response.into_body()), added_keys: 0, lacks_revision })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -370,7 +371,7 @@ pub struct Watch<'a> {
     gateway: &'a Gateway,
     lines: Lines,
     added_keys: isize,
-    is_compacted: bool,
+    lacks_revision: bool,
 }
 
 impl Watch<'_> {
@@ -382,7 +383,7 @@ impl Watch<'_> {
 
     /// Waits for the next message, at most for `silence_max`.
     pub async fn next(&mut self, silence_max: Duration) -> Result<WatchMessage, String> {
-        if self.is_compacted {
+        if self.lacks_revision {
             return Ok(WatchMessage::End);
         }
         let endpoint = &self.gateway.endpoint;
@@ -517,5 +518,25 @@ mod tests {
     #[test]
     fn key_range_of_a_prefix_ends_before_the_next_prefix() {
         assert_eq!(range_of("/web/"), (BASE64_STANDARD.encode("/web/"), BASE64_STANDARD.encode("/web0")));
+    }
+
+    #[tokio::test]
+    async fn watch_ends_at_once_if_etcd_lacks_its_revision() {
+        for cause in ["has been compacted", "is a future revision"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+            tokio::spawn(async move {
+                let refusal = format!(r#"{{"message":"etcdserver: mvcc: required revision {cause}"}}"#);
+                for (status, body) in [("400 Bad Request", &*refusal), ("200 OK", "{}\n")] {
+                    let (mut stream, _) = listener.accept().await.unwrap();
+                    assert!(stream.read(&mut [0; 4_096]).await.unwrap() > 0);
+                    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                    stream.write_all(answer.as_bytes()).await.unwrap();
+                }
+            });
+            let mut gateway = Gateway::new(endpoint, ClientTls::default(), None);
+            let mut watch = gateway.watch("/web/", 9).await.unwrap();
+            assert_eq!(watch.next(RESPONSE_TIMEOUT).await, Ok(WatchMessage::End), "{cause}");
+        }
     }
 }

@@ -96,7 +96,7 @@ impl EtcdRows {
                 WatchMessage::End => break,
             }
         }
-        // etcd has compacted its history, which may have had only changes of other keys.
+        // etcd was restored, or has compacted its history, which may have had only changes of other keys.
         let Some(known) = &mut self.known else { return Ok(WatchEnd::Outdated) };
         let present = self.gateway.revision_if_unchanged(&self.prefix, known.revision, known.count).await?;
         let Some(present) = present.filter(|present| *present > known.revision) else {
