@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_topology::{Map, NodeId, NodeIndex, Partition, SnapshotCell};
+use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotCell};
 use tokio::time::Instant;
 
 use crate::rooms::{FORMER_OWNER_TIME, Rooms};
@@ -182,24 +182,116 @@ impl OwnerHistory {
         EarlierServers { ids, is_incomplete: since.elapsed() < time }
     }
 
-    /// The map that was in use `delay` ago, if it was replaced while the pool had rooms.
-    pub(crate) fn delayed_map(&self, delay: Duration) -> Option<Arc<Map>> {
+    /// The map that was in use `delay` ago, if it was replaced while the pool had rooms. `None` also if the partition
+    /// has returned to its owner before it was due to leave.
+    pub(crate) fn delayed_map(&self, partition: Partition, delay: Duration) -> Option<Arc<Map>> {
         let maps = self.lock();
+        let owner = &primary(&maps.current.as_ref()?.0, partition)?.id;
+        let is_at_owner =
+            |earlier: &&EarlierMap| primary(&earlier.map, partition).is_some_and(|it| it.id == *owner);
+        let mut away = maps.earlier.iter().rev().skip_while(is_at_owner);
+        if let (Some(last), Some(before)) = (away.next(), away.find(is_at_owner))
+            && before.had_rooms
+            && last.replaced < before.replaced + delay
+        {
+            return None;
+        }
         let is_delayed = |earlier: &&EarlierMap| earlier.had_rooms && earlier.replaced.elapsed() < delay;
         maps.earlier.iter().rev().take_while(is_delayed).last().map(|earlier| Arc::clone(&earlier.map))
     }
 
-    /// The address of the last other first owner of a partition within [`FORMER_OWNER_TIME`].
-    pub(crate) fn former_address(&self, partition: Partition, owner: &NodeId) -> Option<SocketAddr> {
+    /// The last other first owner of a partition within [`FORMER_OWNER_TIME`], and its address.
+    pub(crate) fn former_owner(&self, partition: Partition, owner: &NodeId) -> Option<(NodeId, SocketAddr)> {
         let maps = self.lock();
         let recent =
             maps.earlier.iter().rev().take_while(|earlier| earlier.replaced.elapsed() < FORMER_OWNER_TIME);
-        let mut owners =
-            recent.filter_map(|EarlierMap { map, .. }| map.node(map.owners(partition).primary()?));
-        owners.find(|former| former.id != *owner).map(|former| former.data)
+        let mut owners = recent.filter_map(|earlier| primary(&earlier.map, partition));
+        owners.find(|former| former.id != *owner).map(|former| (former.id.clone(), former.data))
+    }
+
+    /// Whether a server was last listed as stopped, or at another address. A foreign server may have this one now.
+    pub(crate) fn has_left_address(&self, id: &NodeId, address: SocketAddr) -> bool {
+        let maps = self.lock();
+        let mut all =
+            maps.current.iter().map(|(map, _)| map).chain(maps.earlier.iter().rev().map(|it| &it.map));
+        all.find_map(|map| map.node_by_id(id))
+            .is_some_and(|(_, it)| it.data != address || it.health == Health::Left)
     }
 
     fn lock(&self) -> MutexGuard<'_, Maps> {
         self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn primary(map: &Map, partition: Partition) -> Option<&NodeEntry> {
+    map.node(map.owners(partition).primary()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use ringway_topology::map::ClaimTable;
+    use ringway_topology::{ClusterSettings, PartitionCount, Phase, StoreId, Weight};
+
+    use super::*;
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    /// Records a map in which one server has the only partition.
+    fn record(history: &OwnerHistory, id: &str, port: u16, health: Health) -> Partition {
+        let node = NodeEntry {
+            id: id.parse().unwrap(),
+            zone: "z".parse().unwrap(),
+            weight: Weight::ONE,
+            store: StoreId(0),
+            data: address(port),
+            peer: None,
+            phase: Phase::Active,
+            health,
+        };
+        let settings = ClusterSettings::new("c".parse().unwrap(), PartitionCount::new(1).unwrap());
+        let claims = ClaimTable::derived(1, [&[NodeIndex(0)][..]]);
+        let map = Arc::new(Map::new(Arc::new(settings), vec![node], Arc::new(claims)));
+        history.is_kept.store(true, Ordering::Relaxed);
+        history.record_map(&map);
+        history.lock().earlier.iter_mut().for_each(|earlier| earlier.had_rooms = true);
+        map.partitions().next().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn delayed_partition_never_leaves_an_owner_that_has_returned() {
+        for (absence, delay) in (1..12).flat_map(|absence| (1..10).map(move |delay| (absence, delay))) {
+            let (history, mut is_away) = (OwnerHistory::new(Arc::default()), Vec::new());
+            let partition = record(&history, "a", 1, Health::Alive);
+            record(&history, "b", 2, Health::Alive);
+            tokio::time::advance(Duration::from_secs(absence)).await;
+            record(&history, "a", 3, Health::Alive);
+            for _ in 0..=delay {
+                let map = history.delayed_map(partition, Duration::from_secs(delay));
+                is_away.push(map.is_some_and(|map| map.nodes()[0].data == address(2)));
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            is_away.dedup();
+            assert_eq!(
+                is_away,
+                if absence < delay { &[false][..] } else { &[true, false] },
+                "{absence} {delay}"
+            );
+        }
+    }
+
+    #[test]
+    fn address_of_a_stopped_or_moved_server_stays_void_after_it_has_left_the_list() {
+        for (port, health, is_void) in
+            [(1, Health::Left, true), (3, Health::Alive, true), (1, Health::Dead, false)]
+        {
+            let history = OwnerHistory::new(Arc::default());
+            record(&history, "a", 1, Health::Alive);
+            for (id, port, health) in [("a", port, health), ("b", 2, Health::Alive)] {
+                record(&history, id, port, health);
+                assert_eq!(history.has_left_address(&"a".parse().unwrap(), address(1)), is_void);
+            }
+        }
     }
 }

@@ -39,7 +39,7 @@ struct Shard {
     /// By the hash of the key.
     open: BTreeMap<u64, Weak<Room>>,
     /// Where a room was, and when it moved.
-    moved: RecentMap<(SocketAddr, Instant)>,
+    moved: RecentMap<((NodeId, SocketAddr), Instant)>,
 }
 
 /// The long connections of one key. Each has a reference, and the room is gone with the last one.
@@ -75,7 +75,12 @@ impl Room {
     pub fn end(&self) {
         if !self.has_ended.swap(true, Ordering::SeqCst) {
             let (now, bounds) = (Instant::now(), (FORMER_OWNER_TIME, MOVED_ROOMS_MIN / SHARDS));
-            self.rooms.shard(self.hash).moved.put(self.hash, (self.address, now), now, bounds);
+            self.rooms.shard(self.hash).moved.put(
+                self.hash,
+                ((self.server.clone(), self.address), now),
+                now,
+                bounds,
+            );
             self.rooms.ended.fetch_add(1, Ordering::SeqCst);
         }
     }
@@ -186,7 +191,7 @@ impl Pool {
     ) -> Option<NodeIndex> {
         let earlier = self
             .is_moving_rooms(spread)
-            .then(|| self.owner_history().delayed_map(room::delay(partition, spread)));
+            .then(|| self.owner_history().delayed_map(partition, room::delay(partition, spread)));
         let earlier = earlier.flatten().filter(|earlier| earlier.settings() == map.settings())?;
         let owners = earlier.owners(partition);
         let mut listed =
@@ -195,18 +200,21 @@ impl Pool {
     }
 
     /// The address of the server that had the request's key before `server`, for [`FORMER_OWNER_TIME`] after a move. While
-    /// the key's first owner fails, that owner's address.
+    /// the key's first owner fails, that owner's address. Never an address that its server has left.
     #[must_use]
     pub fn former_address(&self, request: &RoutedRequest<'_>, server: &Node) -> Option<SocketAddr> {
         let hash = request.progress.hash;
-        let moved = self.source.rooms().shard(hash).moved.get(hash).copied();
+        let moved = self.source.rooms().shard(hash).moved.get(hash).cloned();
         let of_room =
-            moved.filter(|(address, at)| *address != server.addr && at.elapsed() < FORMER_OWNER_TIME);
+            moved.filter(|((_, address), at)| *address != server.addr && at.elapsed() < FORMER_OWNER_TIME);
         let owner = self.with_map(|map| map.node(map.owners(request.partition).primary()?).cloned())?;
-        of_room.map(|(address, _)| address).or_else(|| match request.progress.pick_reason {
-            _ if owner.id == server.id => self.owner_history().former_address(request.partition, &owner.id),
-            Some(PickReason::NextOwner | PickReason::StandIn) => Some(owner.data),
-            _ => owner.health.is_down().then_some(owner.data),
-        })
+        let history = self.owner_history();
+        let (id, address) =
+            of_room.map(|(former, _)| former).or_else(|| match request.progress.pick_reason {
+                _ if owner.id == server.id => history.former_owner(request.partition, &owner.id),
+                Some(PickReason::NextOwner | PickReason::StandIn) => Some((owner.id, owner.data)),
+                _ => owner.health.is_down().then_some((owner.id, owner.data)),
+            })?;
+        (!history.has_left_address(&id, address)).then_some(address)
     }
 }
