@@ -106,6 +106,7 @@ fn deadlines_and_cancellations_reach_the_server_and_do_not_eject_it() {
             .map(|it| front.metric(it)),
         [12, 12, 0]
     );
+    assert_eq!(front.metric(&["ringway_upstream_", "5xx"]), 0, "the server has sent no error");
 }
 
 #[test]

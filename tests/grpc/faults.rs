@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use super::peers::GrpcServer;
 use super::{BY_ROOM, Front, HTTP2, list};
 use crate::support::plain::Server;
+use crate::support::relay::Relay;
 use crate::support::{Client, addr_of, eventually};
 
 const HEADERS: u8 = 1;
@@ -220,6 +221,21 @@ fn calls_with_short_deadlines_leave_a_server_that_completes_no_handshake() {
         |room: u32| front.channel.send("Echo", &room.to_string(), &[("grpc-timeout", "300m")]).status();
     eventually("the other server responds to all", || (0..20).all(|room| call(room) == "0").then_some(()));
     assert!(front.metric(&["upstream_failures_total{node=\"a\""]) > 0);
+}
+
+#[test]
+fn first_call_after_a_timed_out_handshake_reaches_a_server_that_is_well_again() {
+    let server = GrpcServer::start("a");
+    let relay = Relay::start(server.address);
+    relay.freeze();
+    let front = Front::with_file(&format!(
+        "backends: {{ list: {{ a: '{}' }}, health: {{ check: none }} }}\n{BY_ROOM}\n\
+         upstream: {{ protocol: http2, connect_timeout: 20s, total_timeout: 1m, retries: 0 }}\n",
+        relay.address
+    ));
+    assert_eq!(front.channel.send("Echo", "r", &[]).status(), "14 upstream_connect_timeout");
+    relay.thaw();
+    assert_eq!(front.channel.send("Echo", "r", &[("grpc-timeout", "20S")]).status(), "0");
 }
 
 #[test]

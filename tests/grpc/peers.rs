@@ -196,8 +196,8 @@ impl Channel {
     pub(super) fn begin(&self, method: &str, room: &str, metadata: &[(&str, &str)]) -> Option<Call> {
         let fields = [("content-type", "application/grpc"), ("te", "trailers"), ("x-room", room)];
         let request = Request::post(format!("http://rooms.example/test.Rooms/{method}"));
-        let request =
-            fields.iter().chain(metadata).fold(request, |it, (name, value)| it.header(*name, *value));
+        let fields = fields.iter().filter(|(name, _)| metadata.iter().all(|(other, _)| other != name));
+        let request = fields.chain(metadata).fold(request, |it, (name, value)| it.header(*name, *value));
         let (pending, upload) = self.0.clone().send_request(request.body(()).unwrap(), false).ok()?;
         Some(Call { upload, pending, response: None })
     }

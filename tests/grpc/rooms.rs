@@ -40,6 +40,26 @@ fn streams_and_watches_follow_their_row_and_responses_to_complete_writes_stay() 
     assert_eq!(front.metric(&["ringway_requests_total", "5xx"]), 0, "a move is no failure");
 }
 
+#[test]
+fn stream_leaves_a_drained_server_also_with_misses() {
+    let servers = ["a", "b"].map(GrpcServer::start);
+    let file = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
+    let drain = |name| {
+        let entry = |it: &GrpcServer| {
+            format!("{}: {{ address: '{}', drain: {} }}\n", it.name, it.address, it.name == name)
+        };
+        fs::write(&file, servers.each_ref().map(entry).concat()).unwrap();
+    };
+    drain("b");
+    let front = Front::with_file(&format!(
+        "backends: {{ file: {}, misses: {{ ask_former_owner: 1h }} }}\n{HTTP2}\n{BY_ROOM}\n",
+        file.path().display()
+    ));
+    let mut talk = front.channel.talk("r").unwrap();
+    drain("a");
+    assert_eq!(talk.status(), "14 moved");
+}
+
 /// A proxy whose table in etcd has the row `r`.
 struct MovableRow {
     front: Front,
@@ -86,11 +106,14 @@ fn move_waits_for_the_writes_on_a_connection_that_has_timed_out() {
     let channel = &row.front.channel;
     let (mut talk, _) = eventually("the row is known", || channel.talk("r"));
     let mut writes = ["Wait", "Watch"].map(|method| channel.send(method, "r", &[]));
-    assert!(writes[1].field("x-server") == "a" && talk.echoes(b"the last bytes"));
+    assert_eq!(writes[1].field("x-server"), "a");
+    let mut plain = channel.send("Watch", "r", &[("content-type", "text/plain")]);
+    assert_eq!(plain.field("x-server"), "a");
+    assert!(talk.echoes(b"the last bytes"));
     relay.freeze();
     assert_eq!(channel.begin("Talk", "r", &[("grpc-timeout", "3S")]).unwrap().status(), "4 deadline");
     assert!(writes.iter_mut().all(|write| write.status() == "14 upstream_reset"));
-    row.wait_for_refusal(2);
+    row.wait_for_refusal(3);
 }
 
 #[test]

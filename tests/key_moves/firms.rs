@@ -66,6 +66,7 @@ impl BookServer {
                     let upgrade = "connection: upgrade\r\nupgrade: websocket";
                     return format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\n\r\n{name}");
                 }
+                ("/half", _) => return format!("HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\n{name}"),
                 ("/events" | "/typed-events", _) => {
                     let kind = if path == "/events" { "" } else { "content-type: text/event-stream\r\n" };
                     return format!(

@@ -213,13 +213,14 @@ fn move_waits_for_the_answer_to_a_write_that_has_timed_out() {
 fn move_waits_for_the_end_of_a_streamed_answer_to_a_write_whose_client_has_left() {
     let firms = Firms::in_etcd();
     let proxy = firms.proxy("one");
-    let mut stream = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
-    write!(stream, "POST /events HTTP/1.1\r\nhost: a\r\nx-firm: {FIRM}\r\ncontent-length: 0\r\n\r\n")
-        .unwrap();
-    // With unread bytes, the connection ends in a reset.
-    stream.read_exact(&mut [0; 1]).unwrap();
-    drop(stream);
-    wait_for_refusal(&proxy, "hold", "not_quiet", "lost their client: 1)");
+    for (path, accept) in [("/events", "*/*"), ("/half", "text/event-stream"), ("/half", "*/*")] {
+        let mut stream = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
+        let fields = format!("host: a\r\nx-firm: {FIRM}\r\naccept: {accept}\r\ncontent-length: 0");
+        write!(stream, "POST {path} HTTP/1.1\r\n{fields}\r\n\r\n").unwrap();
+        // With unread bytes, the connection ends in a reset.
+        stream.read_exact(&mut [0; 1]).unwrap();
+    }
+    wait_for_refusal(&proxy, "hold", "not_quiet", "lost their client: 3)");
 }
 
 #[test]

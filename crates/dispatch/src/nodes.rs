@@ -308,6 +308,12 @@ impl Node {
         self.metrics.failure(elapsed);
     }
 
+    /// Counts a response that had not ended at its deadline. The node has sent no error.
+    pub fn count_expired(&self, elapsed: Duration) {
+        self.metrics.failure(elapsed);
+        self.metrics.note_failure(ringway_route::Reason::Deadline.label());
+    }
+
     /// Counts a request whose client has left while the node had not responded.
     pub fn count_abandoned(&self) {
         self.metrics.abandoned();

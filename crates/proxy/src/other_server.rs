@@ -240,13 +240,14 @@ pub(crate) fn goes_on<'r>(
 }
 
 /// Whether a request goes to the server of its key's room. With `misses`, a value must be written at its owner.
+/// `misses` does not apply to gRPC calls.
 pub(crate) fn follows_rooms(exchange: &Exchange<'_>) -> bool {
     let RoutedRequest { pool, access, progress, .. } = &exchange.routed;
     pool.is_plain
         && !progress.is_keyless
         && *access != Access::ReadAny
         && exchange.limits.other_server.as_ref().is_none_or(|rules| rules.busy.is_none())
-        && (pool.ask_former_owner.is_none() || exchange.is_long_connection())
+        && (pool.ask_former_owner.is_none() || exchange.is_long_connection() || exchange.facts.call.is_some())
 }
 
 /// The pool of the first candidate, and the state of the other pool if that has one. `places`: the own pool and the backup.

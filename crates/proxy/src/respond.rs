@@ -68,13 +68,13 @@ struct TunnelEnds<'a> {
     connection: Option<Rc<LongConnection>>,
 }
 
-/// Why a request whose row can move stays open after the head of its response. `None`: it does not. A server knows the length
-/// of a body only when its work is done.
+/// Why a request whose row can move stays open after the head of its response. `None`: it does not.
 fn open_body(exchange: &Exchange<'_>, body: &UpstreamBody) -> Option<OpenBody> {
-    if body.size_hint().exact().is_some() {
+    if body.has_arrived() {
         return None;
     }
-    match (exchange.routed.is_safe(), exchange.accepts_event_stream()) {
+    let may_be_endless = body.size_hint().exact().is_none() && exchange.accepts_event_stream();
+    match (exchange.routed.is_safe(), may_be_endless) {
         (true, false) => None,
         (true, true) => Some(OpenBody::ReadEvents),
         (false, true) => Some(OpenBody::WriteEvents),

@@ -470,6 +470,12 @@ impl UpstreamBody {
         }
     }
 
+    /// Whether the node has sent the whole body.
+    #[must_use]
+    pub fn has_arrived(&self) -> bool {
+        self.stream.is_none()
+    }
+
     /// Leaves it to the caller to count a body that does not arrive whole.
     pub fn count_no_faults(&mut self) {
         self.stream.iter_mut().for_each(|stream| stream.counts_faults = false);

@@ -165,7 +165,7 @@ impl ConnectionLease {
                 self.counters().received_bytes.add(*count as u64);
             }
             Poll::Ready(Err(error)) => {
-                self.has_timed_out |= error.kind() == io::ErrorKind::TimedOut;
+                self.has_timed_out |= is_connection_timeout(error);
                 input.release_if_empty();
             }
             Poll::Pending => input.release_if_empty(),
@@ -287,5 +287,24 @@ impl AsyncWrite for ConnectionLease {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.connection.stream).poll_shutdown(cx)
+    }
+}
+
+/// Whether the kernel has given an open connection up, so that its peer may still be working. Linux then reports the last
+/// ICMP error, if there was one.
+#[must_use]
+pub fn is_connection_timeout(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind::{ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut};
+
+    #[test]
+    fn unreachable_peer_may_still_work_and_one_that_resets_does_not() {
+        let kinds = [TimedOut, HostUnreachable, NetworkUnreachable, ConnectionReset];
+        assert_eq!(kinds.map(|kind| super::is_connection_timeout(&kind.into())), [true, true, true, false]);
     }
 }

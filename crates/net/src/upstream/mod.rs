@@ -11,5 +11,5 @@ mod connection;
 mod pool;
 mod stream;
 
-pub use connection::ConnectionLease;
+pub use connection::{ConnectionLease, is_connection_timeout};
 pub use pool::{CONNECTS_PER_NODE_MAX, NodePool, OutstandingGuard, PoolLimits, UpstreamPools};

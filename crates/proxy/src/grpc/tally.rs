@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringway_dispatch::{Node, Nodes};
 use ringway_http::clock;
+use ringway_route::Reason;
 use ringway_route::reason::advice::INCOMPLETE_RESPONSE;
 use tokio::time::Instant;
 
@@ -53,6 +54,14 @@ impl Tally {
         end.is_backend_working().inspect(|is_working| self.report(*is_working || is_expected));
         let Some(class) = end.class() else { return };
         self.route.response(self.method.into(), class, self.elapsed.0);
+        match end {
+            CallEnd::Expired if !is_expected => {
+                self.route.cause(Reason::Deadline.label(), class, self.path.as_bytes());
+                return self.node.count_expired(self.elapsed.1);
+            }
+            CallEnd::RequestFailed(reason) => self.route.cause(reason.label(), class, self.path.as_bytes()),
+            _ => {}
+        }
         self.node.count_answer(class, self.elapsed.1);
         match (class, is_expected) {
             (StatusClass::ServerError, true) => {

@@ -1,6 +1,7 @@
 //! Requests of a movable table that stay open after the router has responded, or has given up.
 
 use std::cell::Cell;
+use std::io;
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +12,9 @@ use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use ringway_http::body::{Body, BodyFollower, BoxError};
-use ringway_http::upstream::{StreamError, UpstreamCall, UpstreamCallError, UpstreamResponseHead};
+use ringway_http::upstream::{
+    StreamError, UpstreamCall, UpstreamCallError, UpstreamResponseHead, is_connection_timeout,
+};
 use tokio::runtime::Handle;
 
 use super::open_requests::OpenRequest;
@@ -79,12 +82,17 @@ pub(crate) fn keep_open_until_end(
         Ok::<_, BoxError>(())
     };
     keep_open(open, async move {
-        if read.await.is_err_and(|it| {
-            matches!(it.downcast_ref(), Some(StreamError::ConnectionLost { has_timed_out: true, .. }))
-        }) {
+        if read.await.is_err_and(|error| has_timed_out(&error)) {
             std::future::pending().await
         }
     });
+}
+
+/// Whether a body has broken off because its connection has timed out.
+fn has_timed_out(error: &BoxError) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(is_connection_timeout)
+        || matches!(error.downcast_ref(), Some(StreamError::ConnectionLost { has_timed_out: true, .. }))
 }
 
 /// Why a request stays open while the body of its response arrives.
@@ -92,7 +100,7 @@ pub(crate) fn keep_open_until_end(
 pub(crate) enum OpenBody {
     /// The server may still be writing. The body is read to its end, also if the client leaves.
     Write,
-    /// The same, but the body is an event stream, which ends with its client.
+    /// The same, but the body is an event stream, which ends with its client. It would occupy a connection for minutes.
     WriteEvents,
     /// An event stream of a read. It ends when the row is put on hold, so that the client connects again.
     ReadEvents,
@@ -130,6 +138,11 @@ impl BodyFollower for OpenResponse {
             self.body = Body::empty();
         }
         let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if self.kind != OpenBody::ReadEvents
+            && matches!(&frame, Poll::Ready(Some(Err(error))) if has_timed_out(error))
+        {
+            self.open.take().inspect(|open| keep_open(open, std::future::pending()));
+        }
         if self.body.is_end_stream() {
             self.open = None;
         }

@@ -143,7 +143,7 @@ impl Driver {
                 let _ = self.poll_write(&mut Context::from_waker(Waker::noop()));
             }
             End::Socket(error) => {
-                connection.session.borrow_mut().lose(error.kind() == io::ErrorKind::TimedOut)
+                connection.session.borrow_mut().lose(crate::upstream::is_connection_timeout(&error))
             }
             End::Unused | End::NotHttp2 => {}
         }

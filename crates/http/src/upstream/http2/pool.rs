@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout};
 use super::connection::{self, Connection};
 use crate::upstream::{NodePool, UpstreamPools};
 
-/// For this long, a timeout of an opening fails the requests that could not wait for the next one.
+/// For this long, a timeout of an opening fails the requests that could not wait for the next timeout. They wait for
+/// a tenth of their time, and have the rest for another backend.
 const TIMEOUT_MEMORY: Duration = Duration::from_secs(10);
 
 /// Why there is no connection. Nothing of the request was sent.
@@ -79,7 +80,8 @@ impl SharedConnections {
         node: &Rc<NodePool>,
         deadline: Option<Instant>,
     ) -> Result<StreamLease, ConnectError> {
-        let is_impatient = deadline.is_some_and(|at| at <= Instant::now() + node.limits().connect_timeout);
+        let short_time =
+            deadline.map(|at| at - Instant::now()).filter(|time| *time <= node.limits().connect_timeout);
         loop {
             if !self.is_opening.replace(true) {
                 tokio::task::spawn_local(Self::open(Rc::clone(pools), Rc::clone(node)));
@@ -87,8 +89,9 @@ impl SharedConnections {
             let has_timed_out = self.failure.get().is_some_and(|(error, at)| {
                 error == ConnectError::Other(Reason::UpstreamConnectTimeout) && at.elapsed() < TIMEOUT_MEMORY
             });
-            if !(is_impatient && has_timed_out) {
-                self.opening_ended.notified().await;
+            match short_time.filter(|_| has_timed_out) {
+                Some(time) => _ = timeout(time / 10, self.opening_ended.notified()).await,
+                None => self.opening_ended.notified().await,
             }
             match (self.lease(), self.failure.get()) {
                 (Some(lease), _) => return Ok(lease),
