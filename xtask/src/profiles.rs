@@ -3,6 +3,6 @@
 /// The profile of the build that ships. Packages, benchmarks and long runs use it.
 pub(crate) const SHIPPED: &str = "dist";
 
-/// The profile of `cargo build --release`. It optimises the code nearly as much as [`SHIPPED`], and builds in less
-/// time. Instructions are counted in it. Long runs use it when they look for errors and not for speed.
+/// The profile of `cargo build --release`. [`SHIPPED`] has the same settings, and a directory of its own for the
+/// profile-guided program. Instructions are counted in this one.
 pub(crate) const RELEASE: &str = "release";

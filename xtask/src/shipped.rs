@@ -1,7 +1,7 @@
 //! Builds the program that ships, optimised for the paths that requests take (profile-guided optimisation).
 //!
 //! A first build counts how often each branch is taken. [`peers::train`] puts load on it, and the second build uses the
-//! counts: it places the code of a request together, and inlines what requests call. `cargo build --profile dist` makes
+//! counts: it places the code of a request together, and inlines what requests call. `cargo build --release` makes
 //! the same program without the counts. Its requests cost a tenth to a fifth more.
 
 use std::ffi::OsStr;
@@ -18,13 +18,14 @@ use crate::{peers, tools};
 const FLAG_SEPARATOR: &str = "\x1f";
 
 /// Cargo's arguments for the build without a profile.
-const PLAIN_BUILD: [&str; 6] = ["build", "--profile", SHIPPED, "--locked", "--package", "ringway"];
-/// The name of the target directory of the build with a profile.
-const WITH_PROFILE: &str = "program";
+const PLAIN_BUILD: [&str; 8] =
+    ["rustc", "--profile", SHIPPED, "--locked", "--package", "ringway", "--bin", "ringway"];
+/// Switches off the inlining that follows the counters. LLVM has separate thresholds for the inlining before them.
+const NO_LATE_INLINING: [&str; 1] = ["-Cllvm-args=-inline-threshold=0 -inlinehint-threshold=0"];
 
 /// `cargo xtask dist`: builds the program, and prints its path.
 ///
-/// *Cost*: on two cores a quarter of an hour, and the tools once.
+/// *Cost*: half an hour of CPU time, and the tools once.
 pub(crate) fn run() -> Result<()> {
     println!("{}", build()?.display());
     Ok(())
@@ -49,11 +50,11 @@ pub(crate) fn build() -> Result<PathBuf> {
     let counts = dir().join("counts");
     remove(&counts)?;
     fs::create_dir_all(&counts).with_context(|| counts.display().to_string())?;
-    let counting = compile("counting", "profile-generate", &counts)?;
+    // Cargo does not notice that the profile has changed.
+    remove(&dir().join(host()?))?;
+    let counting = compile(Stage::Counting, &counts)?;
     peers::train(&counting).context("putting load on the build that counts")?;
     merge(&merger, &counts, &profile())?;
-    // Cargo does not notice that the profile has changed.
-    remove(&dir().join(WITH_PROFILE))?;
     use_profile()
 }
 
@@ -82,7 +83,7 @@ fn profile() -> PathBuf {
 }
 
 fn use_profile() -> Result<PathBuf> {
-    let (built, program) = (compile(WITH_PROFILE, "profile-use", &profile())?, program());
+    let (built, program) = (compile(Stage::Final, &profile())?, program());
     fs::create_dir_all(target_dir().join(SHIPPED))?;
     // Cargo's own file may have a second name, under which it must not change.
     if program.exists() {
@@ -92,18 +93,32 @@ fn use_profile() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Compiles the program with a compiler option that takes a path, in a target directory of its own.
-fn compile(name: &str, option: &str, path: &Path) -> Result<PathBuf> {
-    let (dir, host) = (dir().join(name), host()?);
-    // With a target, the option does not apply to build scripts.
+/// One of the two builds.
+#[derive(Clone, Copy)]
+enum Stage {
+    Counting,
+    Final,
+}
+
+/// Compiles the program. `path` is the directory for the counts, or the profile.
+fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
+    let (option, for_all, for_link): (_, &[&str], &[&str]) = match stage {
+        // The counts fit only if both builds are equal until the compiler adds the counters. Later steps can be skipped.
+        Stage::Counting => ("profile-generate", &NO_LATE_INLINING, &["--", "-Copt-level=0"]),
+        // The compiler warns that the counts of `main.rs` do not fit: it was compiled with the options of the link.
+        Stage::Final => ("profile-use", &[], &[]),
+    };
+    let (dir, host) = (dir(), host()?);
+    // With a target, the option does not apply to build scripts and macros, which both builds share.
     let places = ["--target", &host, "--target-dir", &dir.to_string_lossy()];
-    let mut command = run::command("cargo", &[&PLAIN_BUILD[..], &places].concat());
+    let mut command = run::command("cargo", &[&PLAIN_BUILD[..], &places, for_link].concat());
     let inherited = std::env::var("CARGO_ENCODED_RUSTFLAGS").or_else(|_| {
         std::env::var("RUSTFLAGS")
             .map(|flags| flags.split_whitespace().collect::<Vec<_>>().join(FLAG_SEPARATOR))
     });
     let option = format!("-C{option}={}", path.display());
     let flags = inherited.into_iter().filter(|flags| !flags.is_empty()).chain([option]);
+    let flags = flags.chain(for_all.iter().map(ToString::to_string));
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join(FLAG_SEPARATOR));
     run::check_command(command)?;
     Ok(dir.join(host).join(SHIPPED).join("ringway"))
