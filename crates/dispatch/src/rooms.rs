@@ -200,7 +200,7 @@ impl Pool {
     }
 
     /// The address of the server that had the request's key before `server`, for [`FORMER_OWNER_TIME`] after a move. While
-    /// the key's first owner fails, that owner's address. Never an address that its server has left.
+    /// the key's first owner fails, that owner's address. `None` if the history shows that the server has left it.
     #[must_use]
     pub fn former_address(&self, request: &RoutedRequest<'_>, server: &Node) -> Option<SocketAddr> {
         let hash = request.progress.hash;

@@ -470,7 +470,7 @@ impl UpstreamBody {
         }
     }
 
-    /// Whether the node has sent the whole body.
+    /// Whether the whole body has been read from its connection.
     #[must_use]
     pub fn has_arrived(&self) -> bool {
         self.stream.is_none()
