@@ -217,6 +217,41 @@ fn row_that_is_deleted_while_a_watch_is_silent_goes_although_etcd_has_compacted_
 }
 
 #[test]
+fn restore_of_etcd_undoes_no_row_although_other_writes_have_raised_its_revision() {
+    for (row, is_seen_at_start, is_silent) in
+        [(FIRM, false, true), (FIRM, true, false), ("new", false, false)]
+    {
+        let firms = Firms::in_etcd();
+        let put = |key: &str| firms.etcd().change(&[(key.to_owned(), Some("south".to_owned()))]);
+        let key = format!("/firms/{row}");
+        firms.etcd().copy_data("etcd", "backup");
+        put(if is_seen_at_start { &key } else { "/other" });
+        let proxy = firms.proxy("one");
+        put(if is_seen_at_start { "/other" } else { &key });
+        proxy.wait_for_server(row, "south");
+        if is_silent {
+            proxy.relay.freeze()
+        } else {
+            proxy.relay.cut()
+        }
+        firms.etcd().copy_data("backup", "etcd");
+        (0..20).for_each(|_| put("/other"));
+        if is_silent {
+            proxy.relay.thaw()
+        } else {
+            proxy.relay.mend()
+        }
+        proxy.wait_for_status(&format!("write the later rows again, `{row}` last"));
+        assert_eq!(proxy.server_of(row), "south");
+        let [first, end] = ["/firms.proxies/", "/firms.proxies0"].map(|key| BASE64_STANDARD.encode(key));
+        let registry = || firms.etcd().call("/v3/kv/range", &json!({ "key": first, "range_end": end }));
+        eventually("the proxy registers again", || (registry()["count"] == "1").then_some(()));
+        [&key, "/firms/later"].into_iter().for_each(put);
+        proxy.wait_for_server("later", "south");
+    }
+}
+
+#[test]
 fn doubtful_value_in_the_store_is_copied_and_then_rewritten() {
     let firms = Firms::in_store();
     let TableHome::Store(cluster) = &firms.home else { panic!("the table is in the store") };

@@ -41,6 +41,13 @@ impl Etcd {
         self.server = None;
     }
 
+    /// Stops etcd, and replaces one directory by a copy of another. Its own has the name `etcd`.
+    pub fn copy_data(&mut self, from: &str, to: &str) {
+        self.kill();
+        let _ = std::fs::remove_dir_all(self.dir.join(to));
+        assert!(Command::new("cp").args(["-a", from, to]).current_dir(&self.dir).status().unwrap().success());
+    }
+
     /// The response to a call of the JSON API.
     pub fn call(&self, path: &str, question: &Value) -> Value {
         let answer =

@@ -65,6 +65,8 @@ fn copy(from: Arc<TcpStream>, to: Arc<TcpStream>, is_frozen: Arc<AtomicBool>) {
         while let Ok(length @ 1..) = (&*from).read(&mut bytes)
             && (is_frozen.load(Ordering::Relaxed) || (&*to).write_all(&bytes[..length]).is_ok())
         {}
-        let _ = to.shutdown(Shutdown::Both);
+        if !is_frozen.load(Ordering::Relaxed) {
+            let _ = to.shutdown(Shutdown::Both);
+        }
     });
 }

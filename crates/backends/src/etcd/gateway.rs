@@ -22,6 +22,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// This header makes a member without a leader answer with an error at once. Without it, a watch at a member that is cut
 /// off from the majority stays open and reports nothing.
 const REQUIRE_LEADER: (&str, &str) = ("Grpc-Metadata-hasleader", "true");
+/// In etcd's refusal of a revision that it no longer has.
+const COMPACTED: &str = "has been compacted";
+/// In the refusal of a revision that a restored etcd has not reached yet.
+const FUTURE_REVISION: &str = "future revision";
 
 /// One member of an etcd cluster. Each error is a message that names the member and the cause.
 pub struct Gateway {
@@ -183,6 +187,16 @@ impl Gateway {
         page_keys: usize,
         mut each: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, String> {
+        self.read_pages_with_revisions(prefix, page_keys, |key, value, _| each(key, value)).await
+    }
+
+    /// [`Self::read_pages`], with the revision of each key's last change.
+    pub async fn read_pages_with_revisions(
+        &mut self,
+        prefix: &str,
+        page_keys: usize,
+        mut each: impl FnMut(&[u8], &[u8], u64),
+    ) -> Result<u64, String> {
         let (mut key, end) = range_of(prefix);
         // 0 asks for the newest revision.
         let mut revision = 0;
@@ -194,7 +208,7 @@ impl Gateway {
                 revision = self.number(&range.header.revision)?;
             }
             for pair in &range.kvs {
-                each(&self.bytes(&pair.key)?, &self.bytes(&pair.value)?);
+                each(&self.bytes(&pair.key)?, &self.bytes(&pair.value)?, self.number(&pair.mod_revision)?);
             }
             let Some(last) = range.kvs.last().filter(|_| range.more) else { return Ok(revision) };
             key = BASE64_STANDARD.encode([self.bytes(&last.key)?, vec![0]].concat());
@@ -215,6 +229,25 @@ impl Gateway {
         let present = self.number(&range.header.revision)?;
         let has_count = self.number(range.count.as_deref().unwrap_or("0"))? == count as u64;
         Ok((range.kvs.is_empty() && has_count && present >= revision).then_some(present))
+    }
+
+    /// Whether etcd lacks a write of a key that it once had at `revision`, as after the restore of a backup.
+    /// A later write of the key replaces it.
+    pub async fn has_lost_write(&mut self, key: &[u8], revision: u64) -> Result<bool, String> {
+        // Only the history tells a key that was deleted from one that was never written.
+        for at in [0, revision] {
+            let message =
+                json!({ "key": BASE64_STANDARD.encode(key), "revision": at.to_string(), "keys_only": true });
+            let range: Range = match self.call("/v3/kv/range", &message).await {
+                Err(problem) if problem.contains(COMPACTED) => return Ok(false),
+                Err(problem) if problem.contains(FUTURE_REVISION) => break,
+                range => range?,
+            };
+            if let Some(pair) = range.kvs.first() {
+                return Ok(self.number(&pair.mod_revision)? < revision);
+            }
+        }
+        Ok(true)
     }
 
     /// The value of a key, and the revision of its last change.
@@ -264,9 +297,7 @@ impl Gateway {
             json!({ "key": key, "revision": revision.saturating_sub(1).to_string(), "count_only": true });
         let read = self.call::<Range>("/v3/kv/range", &before).await;
         let lacks_revision = match read {
-            Err(problem) if problem.contains("has been compacted") => true,
-            // A restored etcd has not reached the revision yet.
-            Err(problem) if problem.contains("future revision") => true,
+            Err(problem) if problem.contains(COMPACTED) || problem.contains(FUTURE_REVISION) => true,
             Err(problem) => return Err(problem),
             Ok(_) => false,
         };

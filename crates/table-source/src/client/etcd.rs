@@ -1,11 +1,13 @@
 //! Rows as the keys below a prefix in etcd. The version is etcd's revision.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage, WriteError};
 use ringway_backends::{Endpoint, EtcdOptions};
-use ringway_table::Version;
 use ringway_table::row_move::WriteOutcome;
+use ringway_table::{Version, shown};
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};
 
@@ -17,8 +19,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct EtcdRows {
     gateway: Gateway,
     prefix: String,
+    part: Part,
     known: Option<KnownRows>,
+    last_write: LastWrite,
 }
+
+/// The revision and the row of the newest write that any member has reported. A backup that lacks any write lacks this one.
+pub(super) type LastWrite = Rc<RefCell<Option<(u64, Vec<u8>)>>>;
 
 /// The rows that this client has last reported.
 #[derive(Clone, Copy)]
@@ -30,7 +37,12 @@ struct KnownRows {
 }
 
 impl EtcdRows {
-    pub(super) fn new(options: &EtcdOptions, endpoint: &Endpoint, part: Part) -> Self {
+    pub(super) fn new(
+        options: &EtcdOptions,
+        endpoint: &Endpoint,
+        part: Part,
+        last_write: &LastWrite,
+    ) -> Self {
         let prefix = match part {
             Part::Table => options.prefix.clone(),
             Part::Registry => format!("{}{REGISTRY_ENDING}/", options.prefix.trim_end_matches('/')),
@@ -38,19 +50,42 @@ impl EtcdRows {
         Self {
             gateway: Gateway::new(endpoint.clone(), options.tls.clone(), options.login.clone()),
             prefix,
+            part,
             known: None,
+            last_write: Rc::clone(last_write),
         }
     }
 
     pub(super) async fn read_all(&mut self, mut add: impl FnMut(&[u8], &[u8])) -> Result<Version, String> {
-        let (start, mut count) = (self.prefix.len(), 0);
-        let add = |key: &[u8], value: &[u8]| {
+        self.check_last_write().await?;
+        let (start, mut count, mut newest) = (self.prefix.len(), 0, None);
+        let add = |key: &[u8], value: &[u8], revision| {
+            let row = key.get(start..).unwrap_or_default();
             count += 1;
-            add(key.get(start..).unwrap_or_default(), value);
+            if newest.as_ref().is_none_or(|(newest, _)| revision > *newest) {
+                newest = Some((revision, row.to_vec()));
+            }
+            add(row, value);
         };
-        let revision = self.gateway.read_pages(&self.prefix, PAGE_ROWS, add).await?;
+        let revision = self.gateway.read_pages_with_revisions(&self.prefix, PAGE_ROWS, add).await?;
+        self.last_write.replace(newest);
         self.known = Some(KnownRows { version: Version(revision, 0), count, revision });
         Ok(Version(revision, 0))
+    }
+
+    /// Fails if etcd was restored to older rows. Its revision does not tell, because writes of other keys raise it.
+    async fn check_last_write(&mut self) -> Result<(), String> {
+        let last_write = self.last_write.borrow().clone().filter(|_| self.part == Part::Table);
+        let Some((revision, row)) = last_write else { return Ok(()) };
+        if !self.gateway.has_lost_write(&[self.prefix.as_bytes(), &row].concat(), revision).await? {
+            return Ok(());
+        }
+        Err(format!(
+            "etcd {} has older rows than this proxy, as after the restore of a backup; write the later rows again, \
+             `{}` last, and then restart all proxies",
+            self.prefix,
+            shown(&row)
+        ))
     }
 
     pub(super) async fn read(&mut self, key: &str) -> Result<(Option<String>, Version), String> {
@@ -77,6 +112,7 @@ impl EtcdRows {
         after: Version,
         mut on_change: impl FnMut(Version, Vec<KeyChange>),
     ) -> Result<WatchEnd, String> {
+        self.check_last_write().await?;
         self.known.take_if(|known| known.version != after);
         let (count, revision) = self.known.map_or((0, after.0), |known| (known.count, known.revision));
         let mut watch = self.gateway.watch(&self.prefix, revision + 1).await?;
@@ -86,12 +122,17 @@ impl EtcdRows {
                     for KeyChange { key, .. } in &mut changes {
                         key.drain(..self.prefix.len().min(key.len()));
                     }
+                    if let Some(last) = changes.last().filter(|last| last.value.is_some()) {
+                        self.last_write.replace(Some((revision, last.key.clone())));
+                    }
                     let (version, count) =
                         (Version(revision, 0), count.wrapping_add_signed(watch.added_keys()));
                     self.known = self.known.map(|_| KnownRows { version, count, revision });
                     on_change(version, changes);
                 }
                 WatchMessage::Nothing => {}
+                // A restored etcd may lack the record of this proxy, and reports no deletion.
+                WatchMessage::Silence if self.part == Part::Registry => return Ok(WatchEnd::Outdated),
                 WatchMessage::Silence => return Ok(WatchEnd::Silent),
                 WatchMessage::End => break,
             }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::options::SharedSource;
-use etcd::EtcdRows;
+use etcd::{EtcdRows, LastWrite};
 use store::StoreRows;
 
 pub(crate) use store::ABSENT;
@@ -63,7 +63,11 @@ impl RowClient {
     pub(crate) fn new(source: &SharedSource, part: Part, current: CurrentMember) -> Self {
         let members = match source {
             SharedSource::Etcd(etcd) => {
-                etcd.endpoints.iter().map(|at| Member::Etcd(EtcdRows::new(etcd, at, part))).collect()
+                let last_write = LastWrite::default();
+                etcd.endpoints
+                    .iter()
+                    .map(|at| Member::Etcd(EtcdRows::new(etcd, at, part, &last_write)))
+                    .collect()
             }
             SharedSource::Store(urls, tls) => {
                 urls.iter().map(|url| Member::Store(StoreRows::new(url, tls, part))).collect()
