@@ -162,6 +162,15 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("\\N\tnorth\n", "missing value"),
         ("1.23E+11,north\n", "reformatted"),
         ("1001.0,north\n", "reformatted"),
+        ("1000.000000,north\n", "reformatted"),
+        ("1.000;north\n", "reformatted"),
+        ("1.0E3,north\n", "reformatted"),
+        ("ï»¿acme,north\n", "byte order mark"),
+        ("tenant pool previous\nglobex  south\n", "do not stand under"),
+        ("pool tenant note\nsouth  globex\n", "do not stand under"),
+        ("pool   tenant    note\nsouth  Blue Sky\n", "do not stand under"),
+        ("tenant    pool   previous\n東京商事         south\n", "do not stand under"),
+        ("tenant  pool   previous  note\nglobex         south     \"a b\"\n", "do not stand under"),
         ("a,north\nb\u{feff},north\n", "invisible"),
         ("pool\ttenant\nnorth\tAcme\tInc\n", "more fields than the header"),
         ("tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\tx\n", "more fields than the header"),
@@ -644,10 +653,11 @@ proptest! {
 
 #[test]
 fn shard_numbers_beside_a_column_of_bounds_are_doubted_in_every_kind_of_table() {
-    for (column, is_doubted) in
-        [("range_start", true), ("Lower Bound", true), ("min_key", true), ("admin", false)]
-    {
-        let (text, mut doubts) = (format!("shard_id,{column},pool\n1,a,north\n2,g,south\n"), Vec::new());
+    let columns =
+        ["range_start", "Lower Bound", "min_key", "minKey", "StartingHashKey", "FROM", "key", "admin"];
+    for (column, next) in columns.into_iter().flat_map(|column| [(column, 2), (column, 45)]) {
+        let is_doubted = column != "admin";
+        let (text, mut doubts) = (format!("shard_id,{column},pool\n1,a,north\n{next},g,south\n"), Vec::new());
         read_rows_with_doubts(text.as_bytes(), &pools(), |_, _, _| Ok(()), |doubt| doubts.push(doubt))
             .unwrap();
         assert_eq!(doubts.iter().any(|doubt| !doubt.is_about_numbers), is_doubted, "{column}");

@@ -302,6 +302,16 @@ mod tests {
 
     proptest! {
         #[test]
+        fn empty_pool_between_tabs_is_refused_whatever_spaces_the_cells_have(
+            name in "previous|previous pool|moved from",
+            width in 0..12_usize,
+        ) {
+            let rows = [["tenant", "pool", &name], ["acme", "north", "south"], ["globex", "", "south"]];
+            let text = rows.map(|row| row.map(|cell| format!("{cell:width$}")).join("\t") + "\n").concat();
+            prop_assert!(read(&text).is_err_and(|problem| problem.contains("names no pool")), "{text:?}");
+        }
+
+        #[test]
         fn export_with_tabs_reads_like_the_same_export_with_commas(
             header in Just(vec!["tenant", "pool", "note", "previous", "plan"]).prop_shuffle(),
             cells in prop::collection::vec(prop::sample::select(vec!["", " ", "north", "south", "a b"]), 5),

@@ -13,7 +13,8 @@ use crate::shown;
 /// Names of columns with shards, or with the bounds of ranges.
 const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range", "shard", "slot", "start"];
 /// Words in the names of columns with the first keys of ranges.
-const BOUND_WORDS: [&str; 7] = ["begin", "first", "from", "low", "lower", "min", "start"];
+const BOUND_WORDS: [&str; 11] =
+    ["begin", "bound", "boundary", "first", "from", "low", "lower", "min", "split", "start", "starting"];
 const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
@@ -74,7 +75,7 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         {
             ("is compared as it is, and is no pattern", "write a row for each key, or use `unlisted`")
         }
-        _ if key.chars().any(is_invisible) => {
+        _ if key.chars().any(is_invisible) || key.starts_with("ï»¿") => {
             ("has an invisible character, such as a byte order mark", "type the key again")
         }
         _ if key.trim() != key => ("begins or ends with a space", "remove the space"),
@@ -164,14 +165,12 @@ pub(super) fn of_row(
 pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
     fn spans(text: &str) -> Vec<Range<usize>> {
         let words = text
-            .split(' ')
+            .split([' ', '\t'])
             .scan(0, |at, word| Some(std::mem::replace(at, *at + word.chars().count() + 1)..*at - 1));
         words.filter(|span| !span.is_empty()).collect()
     }
     let has_words = matches!(layout.syntax, Syntax::Columns(_)) && layout.separator() == Some(' ');
-    let is_plain =
-        || !line.text.contains('\t') && !line.text.split(' ').any(|word| word.starts_with(['"', '\'']));
-    let header = layout.header.as_ref().filter(|_| has_words && is_plain())?;
+    let header = layout.header.as_ref().filter(|_| has_words)?;
     let (names, words) =
         (spans(&sample.lines.iter().find(|it| it.number == header.line)?.text), spans(&line.text));
     let is_aligned = words.windows(2).any(|it| {
@@ -179,8 +178,25 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
             && (names.binary_search_by_key(&it[1].start, |name| name.start).is_ok()
                 || names.binary_search_by_key(&it[1].end, |name| name.end).is_ok())
     });
-    let mut used = words.iter().zip(&names).take(header.key.max(header.target) + 1);
-    (is_aligned && used.any(|(word, name)| word.end <= name.start || name.end <= word.start)).then(|| {
+    let has_tabs = line.text.contains('\t');
+    let is_plain = !has_tabs && !line.text.split(' ').any(|word| word.starts_with(['"', '\'']));
+    // A key after the pool may go on after a space.
+    let may_go_on = header.key > header.target
+        && matches!(words.get(header.key..), Some([key, next, ..]) if next.start == key.end + 1);
+    let last_used = header.key.max(header.target);
+    let used = || words.iter().zip(&names).take(last_used + 1 + usize::from(may_go_on));
+    let is_shifted =
+        is_aligned && is_plain && used().any(|(word, name)| word.end <= name.start || name.end <= word.start);
+    // A missing cell may be in any gap, unless the fields have exactly the edges of their names.
+    let is_note_next =
+        header.ends_with_notes() && (header.key, header.target, header.names.len()) == (0, 1, 3);
+    let has_gap =
+        words.windows(2).take(last_used).any(|it| it[1].start > it[0].end + 1) || words.first()?.start > 0;
+    let may_lack_cell = has_gap
+        && !is_note_next
+        && (has_tabs || used().any(|(word, name)| word.start != name.start && word.end != name.end))
+        && layout.cells(&line.text).is_some_and(|cells| cells.len() < header.names.len());
+    (is_shifted || may_lack_cell).then(|| {
         let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
         Doubt::new(line.number, cause, "separate the columns by commas or tabs")
     })
@@ -306,7 +322,10 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
             .find(is_column)
             .filter(|at| is_index_name(&header.names[header.key]) || is_named(at, &["index"]))
     };
-    let other = likely.or_else(|| header.further_columns().next()).or_else(further_index)?;
+    let names_shards = |at: usize| SHARD_NAMES.contains(&&*subject(&header.names[at]));
+    let bounds =
+        header.further_columns().find(|at| names_shards(header.key) && names_bounds(&header.names[*at]));
+    let other = bounds.or(likely).or_else(|| header.further_columns().next()).or_else(further_index)?;
     let (keys, numbers) = (&layout.trial.keys, layout.trial.numbers());
     // Sorted or filtered row numbers look like any ids, so only the name of their column can tell.
     let is_number =
@@ -326,21 +345,29 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         key if likely.is_some()
             && !is_key_name(&header.names[key])
             && (numbers.is_none() || !header.names[key].to_ascii_lowercase().ends_with("id"))
-            || is_named(&other, &["key"]) =>
+            || is_named(&other, &["key"])
+            || (bounds.is_some() && !names_bounds(&header.names[key])) =>
         {
             format!("`{}`", name(key))
         }
         _ => return None,
     };
     let cause = format!("the keys are read from {column}, and not from `{}`", name(other));
-    let names_shards = |at: usize| SHARD_NAMES.contains(&&*subject(&header.names[at]));
-    let names_bounds = |at: usize| {
-        header.names[at].to_ascii_lowercase().split(['_', '-', ' ']).any(|word| BOUND_WORDS.contains(&word))
-    };
     let has_shards =
-        names_shards(header.key) && !header.further_columns().any(|at| names_shards(at) || names_bounds(at));
+        names_shards(header.key) && bounds.is_none() && !header.further_columns().any(names_shards);
     let is_about_numbers = numbers.is_some() && (has_only_notes || has_shards);
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
+}
+
+/// Whether a column's name is like `range_start`, `minKey` or `key`.
+fn names_bounds(column: &str) -> bool {
+    let is_one_word = |a: &u8, b: &u8| {
+        a.is_ascii_alphabetic()
+            && b.is_ascii_alphabetic()
+            && (a.is_ascii_uppercase() || b.is_ascii_lowercase())
+    };
+    let is_bound = |word: &[u8]| BOUND_WORDS.iter().any(|bound| word.eq_ignore_ascii_case(bound.as_bytes()));
+    column.eq_ignore_ascii_case("key") || column.as_bytes().chunk_by(is_one_word).any(is_bound)
 }
 
 /// A column's name in lower case, without separators and without an end like `id`.
@@ -423,5 +450,7 @@ fn is_formatted_number(key: &str) -> bool {
     };
     let has_groups =
         key[whole.len()..].starts_with(',') && rest.split(',').all(|it| it.len() == 3 && is_digits(it));
-    matches!(rest, "0" | "00") || has_groups
+    let has_exponent =
+        rest.split_once(['E', 'e']).is_some_and(|(fraction, power)| is_digits(fraction) && is_digits(power));
+    (is_digits(rest) && rest.bytes().all(|digit| digit == b'0')) || has_groups || has_exponent
 }

@@ -132,6 +132,10 @@ impl Sample<'_> {
         let others =
             SEPARATORS.into_iter().filter(|other| *other != likely && self.lines[at].text.contains(*other));
         let mut dividers: Vec<Divider> = [likely].into_iter().chain(others).map(Divider::Separator).collect();
+        // With spaces as separators, an empty cell would leave no trace.
+        if likely == '\t' && self.is_export_with_tabs(at) {
+            dividers.retain(|divider| !divider.is_space());
+        }
         // `Pool Name|tenant` would also be a header with spaces as separators.
         if likely == ' ' && self.with_header(&self.lines[at], &Divider::Separator('|'), false).is_some() {
             dividers.sort_by_key(|divider| !matches!(divider, Divider::Separator('|')));
@@ -146,6 +150,16 @@ impl Sample<'_> {
             None => {}
         }
         dividers
+    }
+
+    /// Whether this line is a header whose names are separated by single tabs, and the next rows have as many tabs.
+    fn is_export_with_tabs(self, at: usize) -> bool {
+        let (header, tabs) = (&self.lines[at], |line: &Line<'_>| line.text.matches('\t').count());
+        let mut rows = self.lines[at..].iter().filter(|line| !line.is_comment()).take(TRIAL_ROWS_MAX);
+        tabs(header) > 1
+            && header.text.split('\t').skip(1).all(|name| !name.trim().is_empty())
+            && rows.all(|row| tabs(row) == tabs(header))
+            && self.with_header(header, &Divider::Separator('\t'), true).is_some_and(|it| it.trial.hits > 0)
     }
 
     /// The layout of a table that begins with this line. Below a title, that line must be a header.
