@@ -291,20 +291,35 @@ impl AsyncWrite for ConnectionLease {
 }
 
 /// Whether the kernel has given an open connection up, so that its peer may still be working. Linux then reports the last
-/// ICMP error, if there was one.
+/// ICMP error, if there was one, such as a firewall's refusal.
 #[must_use]
 pub fn is_connection_timeout(error: &io::Error) -> bool {
-    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-    matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, PermissionDenied, TimedOut};
+    matches!(
+        error.kind(),
+        TimedOut | HostUnreachable | NetworkUnreachable | ConnectionRefused | PermissionDenied
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind::{ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut};
+    use std::io::ErrorKind::{
+        ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, PermissionDenied, TimedOut,
+    };
 
     #[test]
     fn unreachable_peer_may_still_work_and_one_that_resets_does_not() {
-        let kinds = [TimedOut, HostUnreachable, NetworkUnreachable, ConnectionReset];
-        assert_eq!(kinds.map(|kind| super::is_connection_timeout(&kind.into())), [true, true, true, false]);
+        let kinds = [
+            TimedOut,
+            HostUnreachable,
+            NetworkUnreachable,
+            ConnectionRefused,
+            PermissionDenied,
+            ConnectionReset,
+        ];
+        assert_eq!(
+            kinds.map(|kind| super::is_connection_timeout(&kind.into())),
+            [true, true, true, true, true, false]
+        );
     }
 }
