@@ -317,7 +317,8 @@ async fn drive<C: GracefulConnection>(
             match due {
                 Some((at, ConnectionEnd::IdleTimeout)) if at <= now && finish_reason.is_none() => {
                     finish_reason = Some(ConnectionEnd::IdleTimeout);
-                    give_up_at = Some((now + limits.shortest(), ConnectionEnd::IdleTimeout));
+                    give_up_at =
+                        Some((clock.after_reading(now) + limits.shortest(), ConnectionEnd::IdleTimeout));
                     connection.as_mut().finish();
                 }
                 Some((at, end)) if at <= now => return Poll::Ready(end),

@@ -51,9 +51,9 @@ impl ResponseBody {
         &mut self.body
     }
 
-    /// A timer for pauses of the client.
-    pub(super) fn client_pause(&self) -> BodyIdleTimer {
-        BodyIdleTimer::new(self.body.unread_max().unwrap_or(self.client_pause_max))
+    /// Longest pause of the client.
+    pub(super) fn unread_max(&self) -> Duration {
+        self.body.unread_max().unwrap_or(self.client_pause_max)
     }
 }
 

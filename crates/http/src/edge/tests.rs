@@ -201,6 +201,15 @@ pub(super) async fn serve_stream(
         body_idle_timeout: hour,
         ..EdgeOptions::default()
     };
+    serve_stream_with(stream, http2, drain, options).await
+}
+
+pub(super) async fn serve_stream_with(
+    stream: DuplexStream,
+    http2: bool,
+    drain: Rc<DrainSignal>,
+    options: EdgeOptions,
+) -> (ConnectionEnd, Duration) {
     let service = Rc::new(Puppet::new(WorkerId(0)));
     let (gate, counters) = (gate(Rc::clone(&service), 9), Arc::<EdgeCounters>::default());
     let handle = WorkerHandle { id: WorkerId(0), tasks: Tasks::counted(&counters.worker), drain };
@@ -282,6 +291,7 @@ impl WorkerService for Puppet {
                 let hosts = all(header::HOST).len();
                 Response::new(format!("length {length:?} coding {coding:?} hosts {hosts}").into())
             }
+            "/bytes" => Response::new("x".repeat(request.uri().query().unwrap().parse().unwrap()).into()),
             "/never" => pending().await,
             "/late" => {
                 sleep(LATE).await;

@@ -15,6 +15,11 @@ use super::options::EdgeOptions;
 use crate::clock;
 use crate::counters::ConnectionEnd;
 
+/// Time that a slow reader gets for each byte, which is 8 kB/s.
+const READING_TIME_PER_BYTE: Duration = Duration::from_micros(125);
+/// Most time that a slow reader gets for the bytes in the kernels of both sides. A dead client is noticed this much later.
+pub(crate) const READING_TIME_MAX: Duration = Duration::from_secs(300);
+
 /// How long each kind of waiting may last.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConnectionTimeouts {
@@ -55,6 +60,8 @@ pub(crate) struct ConnectionClock {
     write_blocked_since: Cell<Option<Instant>>,
     /// Bytes have arrived since the last [`ConnectionClock::take_received`].
     has_received: Cell<bool>,
+    /// When a slow reader has read all that was sent. `None` if the client gets no time for that.
+    read_by: Cell<Option<Instant>>,
 }
 
 impl ConnectionClock {
@@ -67,6 +74,7 @@ impl ConnectionClock {
             wait_state: Cell::new(if http2 { WaitState::Idle(now) } else { WaitState::Head(now) }),
             write_blocked_since: Cell::new(None),
             has_received: Cell::new(false),
+            read_by: Cell::new(None),
         })
     }
 
@@ -100,9 +108,22 @@ impl ConnectionClock {
             WaitState::Head(since) => Some((since + limits.head, ConnectionEnd::HeaderTimeout)),
             WaitState::Busy => None,
         };
-        let write =
-            self.write_blocked_since.get().map(|since| (since + limits.body, ConnectionEnd::WriteTimeout));
+        let write = self
+            .write_blocked_since
+            .get()
+            .map(|since| (self.after_reading(since) + limits.body, ConnectionEnd::WriteTimeout));
         sooner(request, write)
+    }
+
+    /// Gives the client time to read these bytes. Until then, it may be silent and take no more.
+    pub(crate) fn allow_reading(&self, bytes: usize) {
+        let (now, time) = (clock::now(), READING_TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.read_by.set(Some((self.after_reading(now) + time).min(now + READING_TIME_MAX)));
+    }
+
+    /// This time, or the end of the client's time for reading if that is later.
+    pub(crate) fn after_reading(&self, time: Instant) -> Instant {
+        self.read_by.get().map_or(time, |read_by| read_by.max(time))
     }
 
     /// Whether bytes have arrived since the last call.
@@ -211,6 +232,8 @@ mod tests {
         let since = Instant::now();
         clock.record_write::<()>(&Poll::Pending);
         assert_eq!(clock.next_timeout(&LIMITS), Some((since + LIMITS.body, ConnectionEnd::WriteTimeout)));
+        clock.allow_reading(80_000);
+        assert_eq!(clock.next_timeout(&LIMITS).unwrap().0, since + LIMITS.body + Duration::from_secs(10));
         clock.record_write(&Poll::Ready(()));
         assert_eq!(clock.next_timeout(&LIMITS), None);
         drop(ticket);

@@ -29,8 +29,13 @@ impl Linger {
     #[expect(clippy::new_without_default, reason = "a default value should not depend on the time")]
     #[must_use]
     pub fn new() -> Self {
-        let now = Instant::now();
-        Self { pause: Box::pin(sleep_until(now + Self::PAUSE_MAX)), deadline: now + TIME_MAX }
+        Self::starting_at(Instant::now())
+    }
+
+    /// For a client that may still be reading until `start`.
+    #[must_use]
+    pub fn starting_at(start: Instant) -> Self {
+        Self { pause: Box::pin(sleep_until(start + Self::PAUSE_MAX)), deadline: start + TIME_MAX }
     }
 
     /// Ready when the client has closed its side or a bound is reached. `read` reads some bytes and drops them.
@@ -44,7 +49,8 @@ impl Linger {
             if !matches!(read, Ok(1..)) || now >= self.deadline {
                 return Poll::Ready(());
             }
-            self.pause.as_mut().reset((now + Self::PAUSE_MAX).min(self.deadline));
+            let pause_end = (now + Self::PAUSE_MAX).clamp(self.pause.deadline(), self.deadline);
+            self.pause.as_mut().reset(pause_end);
         }
         self.pause.as_mut().poll(cx)
     }

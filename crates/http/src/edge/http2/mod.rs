@@ -183,15 +183,16 @@ impl KeepAlive {
             self.is_armed = tokio::task::coop::has_budget_remaining();
             ready!(self.timer.as_mut().poll(cx));
             self.check_after(PING_INTERVAL);
-            if wire.send_frames(Http2Session::end_shutdown) {
+            if wire.is_lingering() || wire.send_frames(Http2Session::end_shutdown) {
                 continue;
             }
+            let now = Instant::now();
             if clock.take_received() {
                 self.has_pinged = false;
-            } else if std::mem::replace(&mut self.has_pinged, true) {
-                return Poll::Ready(());
-            } else {
+            } else if !std::mem::replace(&mut self.has_pinged, true) {
                 wire.send_frames(Http2Session::put_ping);
+            } else if clock.after_reading(now) == now {
+                return Poll::Ready(());
             }
         }
     }
@@ -202,7 +203,11 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
-    use crate::edge::tests::serve_stream;
+    use crate::edge::EdgeOptions;
+    use crate::edge::tests::{serve_stream, serve_stream_with};
+    use crate::http1::output_buffer::OutputBuffer;
+    use crate::http2::frame::{PREFACE, setting};
+    use crate::http2::hpack;
     use ringway_net::edge::DrainSignal;
     use ringway_net::edge::linger::Linger;
 
@@ -241,6 +246,42 @@ mod tests {
         let ((end, lasted), ()) = tokio::join!(serve(server), sending);
         assert_eq!(end, ConnectionEnd::Broken);
         assert!(lasted >= PING_INTERVAL * 11, "{lasted:?}");
+    }
+
+    /// A client whose kernel takes a whole response of this size, and that stays silent.
+    async fn silent_reader(bytes: usize, options: EdgeOptions, drain: Rc<DrainSignal>) -> u64 {
+        let (mut client, server) = duplex(bytes + 4_096);
+        let (mut block, mut out) = (OutputBuffer::none(), OutputBuffer::none());
+        let path = format!("/bytes?{bytes}");
+        for (name, value) in [(":method", "GET"), (":scheme", "http"), (":path", &path), (":authority", "h")]
+        {
+            hpack::put_field(&mut block, name.as_bytes(), value.as_bytes());
+        }
+        out.put_settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)], 1 << 30);
+        out.put_block(1, &block, true, true);
+        client.write_all(&[PREFACE, &out[..]].concat()).await.unwrap();
+        serve_stream_with(server, true, drain, options).await.1.as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_reader_gets_time_by_the_size_of_its_response_before_a_ping_an_idle_timeout_or_a_stop_ends_it()
+     {
+        for (bytes, seconds) in [(800_000, 100), (1_600_000, 200), (4_000_000, 300)] {
+            for (idle_seconds, is_stopping) in [(3_600, false), (30, false), (3_600, true)] {
+                let drain = Rc::<DrainSignal>::default();
+                if is_stopping {
+                    drain.begin();
+                }
+                let [idle_timeout, body_idle_timeout] = [idle_seconds, 3_600].map(Duration::from_secs);
+                let options = EdgeOptions { idle_timeout, body_idle_timeout, ..EdgeOptions::default() };
+                let lasted = silent_reader(bytes, options, drain).await;
+                assert!(
+                    (seconds..=seconds + 20).contains(&lasted),
+                    "{bytes} {idle_seconds} {is_stopping}: {lasted}"
+                );
+            }
+        }
+        assert_eq!(silent_reader(4_000_000, EdgeOptions::default(), Rc::default()).await, 60);
     }
 
     /// Between two requests, many clients do not read from their connection.

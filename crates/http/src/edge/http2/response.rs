@@ -20,6 +20,7 @@ use crate::edge::gate::RequestHandler;
 use crate::edge::http1::{DateCache, is_bodiless};
 use crate::edge::request::ResponseBody;
 use crate::edge::respond::PendingResponse;
+use crate::edge::timing::READING_TIME_MAX;
 use crate::http1::buffers;
 use crate::http1::output_buffer::OutputBuffer;
 use crate::http2::hpack;
@@ -118,8 +119,12 @@ impl<T: Transport, C: RequestHandler> ResponseTask<T, C> {
         if is_complete {
             return ResponseRemainder::Nothing;
         }
+        let unread_max = body.unread_max();
+        if unread_max >= READING_TIME_MAX {
+            self.stream.wire.allow_slow_reading();
+        }
         ResponseRemainder::Body(BodySender {
-            pause: body.client_pause(),
+            pause: BodyIdleTimer::new(unread_max),
             body,
             piece: Bytes::new(),
             is_last: false,

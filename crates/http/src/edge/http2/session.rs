@@ -42,6 +42,9 @@ const OUT_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of streams that a client may open and reset in one turn before their tasks were polled. One more ends
 /// the connection (rapid reset, CVE-2023-44487).
 const RAPID_RESETS_MAX: u32 = 20;
+/// The same for isolated streams, such as gRPC calls. Calls that expire during a stall of the network arrive together
+/// with their resets.
+const ISOLATED_RAPID_RESETS_MAX: u32 = 500;
 /// Maximum number of consecutive DATA frames without data. One more ends the connection (CVE-2019-9518).
 const EMPTY_DATA_FRAMES_MAX: u32 = 256;
 
@@ -417,7 +420,9 @@ impl Http2Session {
             && stream.task.is_none()
         {
             self.rapid_resets += 1;
-            if self.rapid_resets > RAPID_RESETS_MAX {
+            let resets_max =
+                if self.limits.isolates_streams { ISOLATED_RAPID_RESETS_MAX } else { RAPID_RESETS_MAX };
+            if self.rapid_resets > resets_max {
                 return Err(fault(Http2ErrorCode::EnhanceYourCalm, "too many streams were opened and reset"));
             }
         }

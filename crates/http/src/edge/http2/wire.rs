@@ -46,6 +46,8 @@ struct Http2WireState<T> {
     input: PooledBuffer,
     session: Http2Session,
     clock: Rc<ConnectionClock>,
+    /// See [`Http2Wire::allow_slow_reading`].
+    may_read_slowly: bool,
     /// Why the connection ends, once that is decided. The client is told before the socket closes.
     end_reason: Option<ConnectionEnd>,
     /// Set when all output has been sent and the server's side is closed.
@@ -80,6 +82,7 @@ impl<T: Transport> Http2Wire<T> {
             input,
             session,
             clock,
+            may_read_slowly: false,
             end_reason,
             linger,
             unfinished_uploads,
@@ -175,6 +178,16 @@ impl<T: Transport> Http2Wire<T> {
         self.state.borrow().session.is_shutting_down()
     }
 
+    /// Whether this side is closed, and only waits for the client to close its own.
+    pub(super) fn is_lingering(&self) -> bool {
+        self.state.borrow().linger.is_some()
+    }
+
+    /// From now on, the client gets time to read what was sent. A ping and the end of the connection wait behind that.
+    pub(super) fn allow_slow_reading(&self) {
+        self.state.borrow_mut().may_read_slowly = true;
+    }
+
     /// Call this when the response has been sent or its task was dropped.
     pub(super) fn finish(&self, id: StreamId) {
         // The state can be borrowed already only if a panic is unwinding.
@@ -256,6 +269,9 @@ impl<T: Transport> Http2WireState<T> {
             }
             // Any progress counts, however few bytes the client accepts at a time.
             self.clock.record_write(&Poll::Ready(()));
+            if self.may_read_slowly {
+                self.clock.allow_reading(written);
+            }
             self.session.out.advance(written);
         }
         self.session.out.release_if_empty();
@@ -286,7 +302,8 @@ impl<T: Transport> Http2WireState<T> {
         let mut linger = match self.linger.take() {
             Some(linger) => linger,
             None if ready!(Pin::new(stream).poll_shutdown(cx)).is_err() => return Poll::Ready(()),
-            None => Linger::new(),
+            None if self.end_reason.is_some() => Linger::new(),
+            None => Linger::starting_at(self.clock.after_reading(Instant::now())),
         };
         let end = linger.poll_end(cx, |cx| {
             self.input.clear();

@@ -651,3 +651,14 @@ proptest! {
         prop_assert!(talk.session.out.is_empty(), "whole frames only: {frames:?}");
     }
 }
+
+#[test]
+fn calls_that_have_expired_on_their_way_end_the_connection_only_beyond_a_bound() {
+    for (isolates_streams, bound) in [(false, 20), (true, 500)] {
+        let mut talk = Talk::after_prefaces();
+        talk.session.limits.isolates_streams = isolates_streams;
+        let expired =
+            |id| [put(id, &[]), data(id, 5, true), frame(kind::RST_STREAM, 0, id, &[0, 0, 0, 8])].concat();
+        assert_eq!((1..2_000).step_by(2).position(|id| talk.say(&expired(id)).is_err()), Some(bound));
+    }
+}
