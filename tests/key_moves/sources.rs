@@ -71,6 +71,7 @@ fn table_in_the_store_follows_its_value_and_takes_single_rows() {
     let (one, two) = (firms.proxy("one"), firms.proxy("two"));
     one.call_ok("set", "key=a%2Cb&to=south");
     one.call_ok("set", "key=other-name&to=%3Da%2Cb");
+    one.wait_for_server("other-name", "south");
     two.wait_for_server("other-name", "south");
     for main in ["a%2Cb", "other-name", "nobody"] {
         assert_eq!(one.call("set", &format!("key=a%2Cb&to=%3D{main}")).reason(), "no_row");
