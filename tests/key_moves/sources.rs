@@ -228,7 +228,11 @@ fn restore_of_etcd_undoes_no_row_although_other_writes_have_raised_its_revision(
         firms.etcd().copy_data("etcd", "backup");
         put(if is_seen_at_start { &key } else { "/other" });
         let proxy = firms.proxy("one");
-        put(if is_seen_at_start { "/other" } else { &key });
+        if !is_seen_at_start {
+            firms
+                .etcd()
+                .change(&[(key.clone(), Some("south".to_owned())), (format!("/firms/{NEIGHBOUR}"), None)]);
+        }
         proxy.wait_for_server(row, "south");
         if is_silent {
             proxy.relay.freeze()
@@ -242,14 +246,42 @@ fn restore_of_etcd_undoes_no_row_although_other_writes_have_raised_its_revision(
         } else {
             proxy.relay.mend()
         }
-        proxy.wait_for_status(&format!("write the later rows again, `{row}` last"));
+        proxy.wait_for_status("write the later rows again, and then restart");
         assert_eq!(proxy.server_of(row), "south");
-        let [first, end] = ["/firms.proxies/", "/firms.proxies0"].map(|key| BASE64_STANDARD.encode(key));
-        let registry = || firms.etcd().call("/v3/kv/range", &json!({ "key": first, "range_end": end }));
-        eventually("the proxy registers again", || (registry()["count"] == "1").then_some(()));
-        [&key, "/firms/later"].into_iter().for_each(put);
-        proxy.wait_for_server("later", "south");
+        eventually("the proxy registers again", || (registry(&firms)["count"] == "1").then_some(()));
+        // Neither a later write nor a compaction shows that all rows are right.
+        put(&key);
+        let revision = registry(&firms)["header"]["revision"].clone();
+        firms.etcd().call("/v3/kv/compaction", &json!({ "revision": revision, "physical": true }));
+        (0..100).for_each(|_| pause());
+        assert!(proxy.status().contains("has lost rows"));
     }
+}
+
+#[test]
+fn proxy_with_silent_watches_registers_again_at_a_restored_etcd_with_a_lower_revision() {
+    let firms = Firms::in_etcd();
+    let put =
+        |count| (0..count).for_each(|_| firms.etcd().change(&[("/other".to_owned(), Some(String::new()))]));
+    let _one = firms.proxy("one");
+    firms.etcd().copy_data("etcd", "backup");
+    put(5);
+    let two = firms.proxy("two");
+    put(50);
+    eventually("a check, which writes the record again", || {
+        (two.call("check", TO_SOUTH).status == 200).then_some(())
+    });
+    (0..50).for_each(|_| pause());
+    two.relay.freeze();
+    firms.etcd().copy_data("backup", "etcd");
+    put(20);
+    two.relay.thaw();
+    eventually("both records", || (registry(&firms)["count"] == "2").then_some(()));
+}
+
+fn registry(firms: &Firms) -> serde_json::Value {
+    let [first, end] = ["/firms.proxies/", "/firms.proxies0"].map(|key| BASE64_STANDARD.encode(key));
+    firms.etcd().call("/v3/kv/range", &json!({ "key": first, "range_end": end }))
 }
 
 #[test]

@@ -45,7 +45,9 @@ impl Etcd {
     pub fn copy_data(&mut self, from: &str, to: &str) {
         self.kill();
         let _ = std::fs::remove_dir_all(self.dir.join(to));
-        assert!(Command::new("cp").args(["-a", from, to]).current_dir(&self.dir).status().unwrap().success());
+        assert!(
+            Command::new("cp").args(["-a", from, to]).current_dir(&self.dir).status().expect("cp").success()
+        );
     }
 
     /// The response to a call of the JSON API.

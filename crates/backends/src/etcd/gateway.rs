@@ -232,22 +232,18 @@ impl Gateway {
     }
 
     /// Whether etcd lacks a write of a key that it once had at `revision`, as after the restore of a backup.
-    /// A later write of the key replaces it.
     pub async fn has_lost_write(&mut self, key: &[u8], revision: u64) -> Result<bool, String> {
-        // Only the history tells a key that was deleted from one that was never written.
-        for at in [0, revision] {
-            let message =
-                json!({ "key": BASE64_STANDARD.encode(key), "revision": at.to_string(), "keys_only": true });
-            let range: Range = match self.call("/v3/kv/range", &message).await {
-                Err(problem) if problem.contains(COMPACTED) => return Ok(false),
-                Err(problem) if problem.contains(FUTURE_REVISION) => break,
-                range => range?,
-            };
-            if let Some(pair) = range.kvs.first() {
-                return Ok(self.number(&pair.mod_revision)? < revision);
+        let key = BASE64_STANDARD.encode(key);
+        let message = |at: u64| json!({ "key": key, "revision": at.to_string(), "keys_only": true });
+        let (range, has_history): (Range, _) = match self.call("/v3/kv/range", &message(revision)).await {
+            Err(problem) if problem.contains(FUTURE_REVISION) => return Ok(true),
+            Err(problem) if problem.contains(COMPACTED) => {
+                (self.call("/v3/kv/range", &message(0)).await?, false)
             }
-        }
-        Ok(true)
+            range => (range?, true),
+        };
+        // Only the history tells a key that was deleted from one that was never written.
+        range.kvs.first().map_or(Ok(has_history), |pair| Ok(self.number(&pair.mod_revision)? < revision))
     }
 
     /// The value of a key, and the revision of its last change.
@@ -303,7 +299,13 @@ impl Gateway {
         };
         let create = json!({ "key": key, "range_end": end, "start_revision": revision.to_string() });
         let response = self.send("/v3/watch", &json!({ "create_request": create })).await?;
-        Ok(Watch { gateway: self, lines: Lines::new(response.into_body()), added_keys: 0, lacks_revision })
+        Ok(Watch {
+            gateway: self,
+            lines: Lines::new(response.into_body()),
+            added_keys: 0,
+            last_put: None,
+            lacks_revision,
+        })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -402,6 +404,7 @@ pub struct Watch<'a> {
     gateway: &'a Gateway,
     lines: Lines,
     added_keys: isize,
+    last_put: Option<(u64, Vec<u8>)>,
     lacks_revision: bool,
 }
 
@@ -410,6 +413,12 @@ impl Watch<'_> {
     #[must_use]
     pub fn added_keys(&self) -> isize {
         self.added_keys
+    }
+
+    /// The revision and the key of the last change so far that was no deletion.
+    #[must_use]
+    pub fn last_put(&self) -> Option<&(u64, Vec<u8>)> {
+        self.last_put.as_ref()
     }
 
     /// Waits for the next message, at most for `silence_max`.
@@ -445,6 +454,9 @@ impl Watch<'_> {
         }
         let Some(last) = result.events.last() else { return Ok(WatchMessage::Nothing) };
         let revision = self.gateway.number(&last.kv.mod_revision)?;
+        if let Some(Event { kv, .. }) = result.events.iter().rfind(|event| event.kind != "DELETE") {
+            self.last_put = Some((self.gateway.number(&kv.mod_revision)?, self.gateway.bytes(&kv.key)?));
+        }
         let added =
             |event: &Event| if event.kind == "DELETE" { -1 } else { isize::from(event.kv.version == "1") };
         self.added_keys += result.events.iter().map(added).sum::<isize>();

@@ -1,13 +1,13 @@
 //! Rows as the keys below a prefix in etcd. The version is etcd's revision.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage, WriteError};
 use ringway_backends::{Endpoint, EtcdOptions};
+use ringway_table::Version;
 use ringway_table::row_move::WriteOutcome;
-use ringway_table::{Version, shown};
 
 use super::{Part, REGISTRY_ENDING, WatchEnd};
 
@@ -21,11 +21,16 @@ pub(super) struct EtcdRows {
     prefix: String,
     part: Part,
     known: Option<KnownRows>,
-    last_write: LastWrite,
+    last_write: Rc<LastWrite>,
 }
 
-/// The revision and the row of the newest write that any member has reported. A backup that lacks any write lacks this one.
-pub(super) type LastWrite = Rc<RefCell<Option<(u64, Vec<u8>)>>>;
+/// The newest write that any member has reported. A backup that lacks any write lacks this one.
+#[derive(Default)]
+pub(super) struct LastWrite {
+    revision_and_key: RefCell<Option<(u64, Vec<u8>)>>,
+    /// Stays set, because no later write shows that all rows are right again.
+    is_lost: Cell<bool>,
+}
 
 /// The rows that this client has last reported.
 #[derive(Clone, Copy)]
@@ -41,7 +46,7 @@ impl EtcdRows {
         options: &EtcdOptions,
         endpoint: &Endpoint,
         part: Part,
-        last_write: &LastWrite,
+        last_write: &Rc<LastWrite>,
     ) -> Self {
         let prefix = match part {
             Part::Table => options.prefix.clone(),
@@ -60,31 +65,32 @@ impl EtcdRows {
         self.check_last_write().await?;
         let (start, mut count, mut newest) = (self.prefix.len(), 0, None);
         let add = |key: &[u8], value: &[u8], revision| {
-            let row = key.get(start..).unwrap_or_default();
             count += 1;
             if newest.as_ref().is_none_or(|(newest, _)| revision > *newest) {
-                newest = Some((revision, row.to_vec()));
+                newest = Some((revision, key.to_vec()));
             }
-            add(row, value);
+            add(key.get(start..).unwrap_or_default(), value);
         };
         let revision = self.gateway.read_pages_with_revisions(&self.prefix, PAGE_ROWS, add).await?;
-        self.last_write.replace(newest);
+        self.last_write.revision_and_key.replace(newest);
         self.known = Some(KnownRows { version: Version(revision, 0), count, revision });
         Ok(Version(revision, 0))
     }
 
     /// Fails if etcd was restored to older rows. Its revision does not tell, because writes of other keys raise it.
     async fn check_last_write(&mut self) -> Result<(), String> {
-        let last_write = self.last_write.borrow().clone().filter(|_| self.part == Part::Table);
-        let Some((revision, row)) = last_write else { return Ok(()) };
-        if !self.gateway.has_lost_write(&[self.prefix.as_bytes(), &row].concat(), revision).await? {
+        let LastWrite { revision_and_key, is_lost } = &*self.last_write;
+        let write = revision_and_key.borrow().clone().filter(|_| self.part == Part::Table && !is_lost.get());
+        if let Some((revision, key)) = write {
+            is_lost.set(self.gateway.has_lost_write(&key, revision).await?);
+        }
+        if !is_lost.get() {
             return Ok(());
         }
         Err(format!(
-            "etcd {} has older rows than this proxy, as after the restore of a backup; write the later rows again, \
-             `{}` last, and then restart all proxies",
-            self.prefix,
-            shown(&row)
+            "etcd {} has lost rows of this proxy, as in the restore of a backup; write the later rows again, and then \
+             restart all proxies",
+            self.prefix
         ))
     }
 
@@ -122,8 +128,8 @@ impl EtcdRows {
                     for KeyChange { key, .. } in &mut changes {
                         key.drain(..self.prefix.len().min(key.len()));
                     }
-                    if let Some(last) = changes.last().filter(|last| last.value.is_some()) {
-                        self.last_write.replace(Some((revision, last.key.clone())));
+                    if let Some(put) = watch.last_put() {
+                        self.last_write.revision_and_key.replace(Some(put.clone()));
                     }
                     let (version, count) =
                         (Version(revision, 0), count.wrapping_add_signed(watch.added_keys()));

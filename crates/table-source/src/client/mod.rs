@@ -4,6 +4,7 @@ mod etcd;
 mod store;
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_backends::etcd::{KeyChange, WriteError};
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::options::SharedSource;
-use etcd::{EtcdRows, LastWrite};
+use etcd::EtcdRows;
 use store::StoreRows;
 
 pub(crate) use store::ABSENT;
@@ -63,7 +64,7 @@ impl RowClient {
     pub(crate) fn new(source: &SharedSource, part: Part, current: CurrentMember) -> Self {
         let members = match source {
             SharedSource::Etcd(etcd) => {
-                let last_write = LastWrite::default();
+                let last_write = Rc::default();
                 etcd.endpoints
                     .iter()
                     .map(|at| Member::Etcd(EtcdRows::new(etcd, at, part, &last_write)))

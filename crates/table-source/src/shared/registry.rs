@@ -139,7 +139,12 @@ impl Follower {
 
     /// Reads the registry and follows it, until it must be read again.
     async fn watch_registry(self: &Rc<Self>, client: &mut RowClient) -> Result<(), String> {
+        let written_before = self.registry.written.borrow().clone();
         let (mut version, all) = read_registry(client).await?;
+        // A restored source may lack the record at any version.
+        if !all.contains_key(&self.proxy) {
+            self.registry.written.borrow_mut().take_if(|written| Some(&*written) == written_before.as_ref());
+        }
         self.registry.seen.replace(all);
         self.handle_registry(version);
         loop {
