@@ -167,6 +167,7 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("1.0E3,north\n", "reformatted"),
         ("ï»¿acme,north\n", "byte order mark"),
         ("tenant pool previous\nglobex  south\n", "do not stand under"),
+        ("tenant\tpool\tmy note\nacme\tnorth\nglobex\t\tsouth was full\n", "do not stand under"),
         ("pool tenant note\nsouth  globex\n", "do not stand under"),
         ("pool   tenant    note\nsouth  Blue Sky\n", "do not stand under"),
         ("tenant    pool   previous\n東京商事         south\n", "do not stand under"),

@@ -171,8 +171,8 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
     }
     let has_words = matches!(layout.syntax, Syntax::Columns(_)) && layout.separator() == Some(' ');
     let header = layout.header.as_ref().filter(|_| has_words)?;
-    let (names, words) =
-        (spans(&sample.lines.iter().find(|it| it.number == header.line)?.text), spans(&line.text));
+    let header_text = &sample.lines.iter().find(|it| it.number == header.line)?.text;
+    let (names, words) = (spans(header_text), spans(&line.text));
     let is_aligned = words.windows(2).any(|it| {
         it[1].start > it[0].end + 1
             && (names.binary_search_by_key(&it[1].start, |name| name.start).is_ok()
@@ -196,7 +196,9 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
         && !is_note_next
         && (has_tabs || used().any(|(word, name)| word.start != name.start && word.end != name.end))
         && layout.cells(&line.text).is_some_and(|cells| cells.len() < header.names.len());
-    (is_shifted || may_lack_cell).then(|| {
+    let has_empty_cell = (line.text.split('\t').zip(header_text.split('\t')).take(last_used + 1))
+        .any(|(cell, name)| cell.trim().is_empty() && !name.trim().is_empty());
+    (is_shifted || may_lack_cell || has_empty_cell).then(|| {
         let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
         Doubt::new(line.number, cause, "separate the columns by commas or tabs")
     })
