@@ -294,32 +294,24 @@ impl AsyncWrite for ConnectionLease {
 /// ICMP error, if there was one, such as a firewall's refusal.
 #[must_use]
 pub fn is_connection_timeout(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, PermissionDenied, TimedOut};
-    matches!(
-        error.kind(),
-        TimedOut | HostUnreachable | NetworkUnreachable | ConnectionRefused | PermissionDenied
-    )
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, TimedOut};
+    (error.raw_os_error().is_some() || error.kind() == TimedOut)
+        && !matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind::{
-        ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, PermissionDenied, TimedOut,
-    };
+    use rustix::io::Errno;
+
+    use super::*;
 
     #[test]
     fn unreachable_peer_may_still_work_and_one_that_resets_does_not() {
-        let kinds = [
-            TimedOut,
-            HostUnreachable,
-            NetworkUnreachable,
-            ConnectionRefused,
-            PermissionDenied,
-            ConnectionReset,
-        ];
-        assert_eq!(
-            kinds.map(|kind| super::is_connection_timeout(&kind.into())),
-            [true, true, true, true, true, false]
-        );
+        let of_icmp =
+            [Errno::HOSTUNREACH, Errno::NETUNREACH, Errno::CONNREFUSED, Errno::ACCESS, Errno::NOPROTOOPT];
+        assert!(of_icmp.into_iter().chain([Errno::TIMEDOUT]).all(|it| is_connection_timeout(&it.into())));
+        assert!(is_connection_timeout(&io::ErrorKind::TimedOut.into()), "after an unanswered ping");
+        let ends = [Errno::CONNRESET.into(), Errno::PIPE.into(), io::ErrorKind::UnexpectedEof.into()];
+        assert!(!ends.iter().any(is_connection_timeout));
     }
 }
