@@ -63,6 +63,15 @@ fn unread_response_has_the_idle_limit_of_its_call_and_not_that_of_the_listener()
 }
 
 #[test]
+fn call_ends_at_its_deadline_although_its_client_neither_reads_nor_cancels() {
+    let servers = [GrpcServer::start("a")];
+    let front = Front::of(&servers);
+    let mut call = front.channel.send("Flood", "r", &[("grpc-timeout", "2S")]);
+    eventually("the call has expired", || (front.metric(&["DEADLINE_EXCEEDED"]) == 1).then_some(()));
+    assert_eq!(call.status(), "4 deadline");
+}
+
+#[test]
 fn expired_call_is_no_failure_of_a_server_that_waits_for_its_request() {
     let servers = [GrpcServer::start("a")];
     let front = Front::of(&servers);

@@ -274,7 +274,7 @@ async fn drive<C: GracefulConnection>(
 ) -> ConnectionEnd {
     let mut timer = pin!(sleep_until(Instant::now() + limits.shortest()));
     let mut finish_reason: Option<ConnectionEnd> = None;
-    let mut give_up_at = None;
+    let mut idle_timeout_at: Option<Instant> = None;
     // Whether `timer` holds this task's waker. Reading the timer's state costs one load. Polling the timer costs much
     // more, and each request polls this function twice.
     let mut is_armed = false;
@@ -296,7 +296,11 @@ async fn drive<C: GracefulConnection>(
             let due = clock
                 .next_timeout(limits)
                 .filter(|(_, end)| finish_reason.is_none() || *end != ConnectionEnd::IdleTimeout);
-            let due = sooner(due, give_up_at);
+            // A request may have crossed the notice of an idle timeout. It is served to its end.
+            let idle_since =
+                idle_timeout_at.and_then(|at| Some(clock.after_reading(at.max(clock.idle_since()?))));
+            let due =
+                sooner(due, idle_since.map(|since| (since + limits.shortest(), ConnectionEnd::IdleTimeout)));
             if let Some((at, _)) = due
                 && at < timer.deadline()
             {
@@ -317,8 +321,7 @@ async fn drive<C: GracefulConnection>(
             match due {
                 Some((at, ConnectionEnd::IdleTimeout)) if at <= now && finish_reason.is_none() => {
                     finish_reason = Some(ConnectionEnd::IdleTimeout);
-                    give_up_at =
-                        Some((clock.after_reading(now) + limits.shortest(), ConnectionEnd::IdleTimeout));
+                    idle_timeout_at = Some(now);
                     connection.as_mut().finish();
                 }
                 Some((at, end)) if at <= now => return Poll::Ready(end),

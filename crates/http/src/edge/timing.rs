@@ -104,7 +104,9 @@ impl ConnectionClock {
     #[inline]
     pub(crate) fn next_timeout(&self, limits: &ConnectionTimeouts) -> Option<(Instant, ConnectionEnd)> {
         let request = match self.wait_state.get() {
-            WaitState::Idle(since) => Some((since + limits.idle, ConnectionEnd::IdleTimeout)),
+            WaitState::Idle(since) => {
+                Some((self.after_reading(since) + limits.idle, ConnectionEnd::IdleTimeout))
+            }
             WaitState::Head(since) => Some((since + limits.head, ConnectionEnd::HeaderTimeout)),
             WaitState::Busy => None,
         };

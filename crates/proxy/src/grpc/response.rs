@@ -115,6 +115,10 @@ impl CallResponse {
         if self.pause.as_mut().is_some_and(|pause| pause.poll_expired(cx).is_ready()) {
             return Poll::Ready(());
         }
+        self.poll_deadline(cx)
+    }
+
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = self.deadline else { return Poll::Pending };
         self.deadline_timer.get_or_insert_with(|| Box::pin(sleep_until(deadline.at))).as_mut().poll(cx)
     }
@@ -191,6 +195,8 @@ impl BodyFollower for CallResponse {
         self.body.poll_while_unread(cx);
         if self.poll_moved(cx).is_ready() {
             self.cut(CallEnd::Moved);
+        } else if self.tally.is_some() && self.poll_deadline(cx).is_ready() {
+            self.cut(CallEnd::Expired);
         }
     }
 

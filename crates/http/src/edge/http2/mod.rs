@@ -248,24 +248,58 @@ mod tests {
         assert!(lasted >= PING_INTERVAL * 11, "{lasted:?}");
     }
 
-    /// A client whose kernel takes a whole response of this size, and that stays silent.
-    async fn silent_reader(bytes: usize, options: EdgeOptions, drain: Rc<DrainSignal>) -> u64 {
-        let (mut client, server) = duplex(bytes + 4_096);
-        let (mut block, mut out) = (OutputBuffer::none(), OutputBuffer::none());
-        let path = format!("/bytes?{bytes}");
-        for (name, value) in [(":method", "GET"), (":scheme", "http"), (":path", &path), (":authority", "h")]
-        {
+    /// A client's preface with wide windows, and a request.
+    fn preface_and_request(path: &str) -> [Vec<u8>; 2] {
+        let [mut block, mut settings, mut request] = [(); 3].map(|()| OutputBuffer::none());
+        for (name, value) in [(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "h")] {
             hpack::put_field(&mut block, name.as_bytes(), value.as_bytes());
         }
-        out.put_settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)], 1 << 30);
-        out.put_block(1, &block, true, true);
-        client.write_all(&[PREFACE, &out[..]].concat()).await.unwrap();
+        settings.put_settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)], 1 << 30);
+        request.put_block(1, &block, true, true);
+        [[PREFACE, &settings[..]].concat(), request.to_vec()]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_crosses_the_goaway_of_an_idle_timeout_is_served_to_its_end() {
+        for delay in [1, 200, 900].map(Duration::from_millis) {
+            let ((mut client, server), [preface, request]) = (duplex(1 << 16), preface_and_request("/never"));
+            let idle_timeout = Duration::from_secs(2);
+            let send = async {
+                client.write_all(&preface).await.unwrap();
+                tokio::time::sleep(idle_timeout + delay).await;
+                client.write_all(&request).await.unwrap();
+            };
+            let options = EdgeOptions { idle_timeout, ..EdgeOptions::default() };
+            let ((_, lasted), ()) =
+                tokio::join!(serve_stream_with(server, true, Rc::default(), options), send);
+            assert!(lasted > PING_INTERVAL * 2, "only the unanswered ping ends it: {lasted:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_timeout_begins_after_the_time_for_reading_and_pings_do_not_delay_it() {
+        let (client, server) = duplex(1 << 16);
+        let call = async {
+            let (mut client, connection) = h2::client::handshake(client).await.unwrap();
+            let _open =
+                client.send_request(Request::get("http://h/bytes?40000").body(()).unwrap(), true).unwrap();
+            let _ = tokio::time::timeout(Duration::from_secs(1_000), connection).await;
+        };
+        let options = EdgeOptions { body_idle_timeout: Duration::from_secs(3_600), ..EdgeOptions::default() };
+        let expected = options.idle_timeout + Duration::from_secs(5);
+        let (end, ()) = tokio::join!(serve_stream_with(server, true, Rc::default(), options), call);
+        assert_eq!(end, (ConnectionEnd::IdleTimeout, expected));
+    }
+
+    /// Seconds for which a silent client keeps its connection, if its kernel takes a whole response of this size.
+    async fn silent_reader(bytes: usize, options: EdgeOptions, drain: Rc<DrainSignal>) -> u64 {
+        let (mut client, server) = duplex(bytes + 4_096);
+        client.write_all(&preface_and_request(&format!("/bytes?{bytes}")).concat()).await.unwrap();
         serve_stream_with(server, true, drain, options).await.1.as_secs()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_reader_gets_time_by_the_size_of_its_response_before_a_ping_an_idle_timeout_or_a_stop_ends_it()
-     {
+    async fn slow_reader_gets_time_by_the_size_of_its_response_also_in_a_stop() {
         for (bytes, seconds) in [(800_000, 100), (1_600_000, 200), (4_000_000, 300)] {
             for (idle_seconds, is_stopping) in [(3_600, false), (30, false), (3_600, true)] {
                 let drain = Rc::<DrainSignal>::default();

@@ -46,8 +46,8 @@ struct Http2WireState<T> {
     input: PooledBuffer,
     session: Http2Session,
     clock: Rc<ConnectionClock>,
-    /// See [`Http2Wire::allow_slow_reading`].
-    may_read_slowly: bool,
+    /// Bytes of DATA for which the client has not got its time yet. `None` before [`Http2Wire::allow_slow_reading`].
+    new_data_bytes: Option<usize>,
     /// Why the connection ends, once that is decided. The client is told before the socket closes.
     end_reason: Option<ConnectionEnd>,
     /// Set when all output has been sent and the server's side is closed.
@@ -82,7 +82,7 @@ impl<T: Transport> Http2Wire<T> {
             input,
             session,
             clock,
-            may_read_slowly: false,
+            new_data_bytes: None,
             end_reason,
             linger,
             unfinished_uploads,
@@ -185,7 +185,7 @@ impl<T: Transport> Http2Wire<T> {
 
     /// From now on, the client gets time to read what was sent. A ping and the end of the connection wait behind that.
     pub(super) fn allow_slow_reading(&self) {
-        self.state.borrow_mut().may_read_slowly = true;
+        self.state.borrow_mut().new_data_bytes.get_or_insert(0);
     }
 
     /// Call this when the response has been sent or its task was dropped.
@@ -219,7 +219,11 @@ impl<T: Transport> Http2Wire<T> {
         is_last: bool,
     ) -> Poll<Result<(), RequestEnded>> {
         let state = &mut *self.state.borrow_mut();
+        let before = data.len();
         let sent = state.session.put_data(id, data, is_last);
+        if let Some(bytes) = &mut state.new_data_bytes {
+            *bytes += before - data.len();
+        }
         if sent != DataOutcome::Nothing {
             state.wake_connection();
         }
@@ -262,6 +266,9 @@ impl<T: Transport> Http2WireState<T> {
         if self.session.out.is_empty() {
             return Pin::new(stream).poll_flush(cx);
         }
+        if let Some(bytes @ 1..) = self.new_data_bytes.as_mut().map(std::mem::take) {
+            self.clock.allow_reading(bytes);
+        }
         while !self.session.out.is_empty() {
             let written = ready!(Pin::new(&mut *stream).poll_write(cx, &self.session.out))?;
             if written == 0 {
@@ -269,9 +276,6 @@ impl<T: Transport> Http2WireState<T> {
             }
             // Any progress counts, however few bytes the client accepts at a time.
             self.clock.record_write(&Poll::Ready(()));
-            if self.may_read_slowly {
-                self.clock.allow_reading(written);
-            }
             self.session.out.advance(written);
         }
         self.session.out.release_if_empty();
