@@ -28,6 +28,9 @@ const SESSION_CONNECT_PAUSE: Duration = Duration::from_millis(300);
 /// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.
 pub const MAP_WATCH_DELAY: Duration = Duration::from_millis(25);
+/// The same without claims, where it takes seconds until a node counts as dead. A timer that is always near costs a
+/// worker at low load 3 to 6 % more CPU time.
+pub const HEALTH_WATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// A stopped server has this long to finish a read, before the next owner gets it. Health checks need about as long.
 const STOPPED_SERVER_PATIENCE: Duration = Duration::from_secs(5);
@@ -222,9 +225,9 @@ pub fn within_limits<T>(
     async move {
         let attempt_started = request.progress.attempt_started;
         let mut attempt_end = attempt_started + request.limits.attempt;
-        // Most attempts end before [`MAP_WATCH_DELAY`] and never watch the map.
+        // Most attempts end before the delay and never watch the map.
         let is_watched = target.claimed || (request.is_safe() && target.others_left);
-        let mut watch_map_at = is_watched.then(|| attempt_started + MAP_WATCH_DELAY);
+        let mut watch_map_at = is_watched.then(|| attempt_started + watch_delay(request, target));
         loop {
             let limit = request.deadline().min(attempt_end);
             if !is_watched || watch_map_at.is_some() {
@@ -272,6 +275,13 @@ pub fn within_limits<T>(
             }
         }
     }
+}
+
+/// How long an attempt waits before it watches the map. Calls on shared connections often have short deadlines of their own.
+#[inline]
+fn watch_delay(request: &RoutedRequest<'_>, target: &AttemptTarget) -> Duration {
+    let has_time = request.limits.total > 2 * HEALTH_WATCH_DELAY && !target.node.pool.is_multiplexed();
+    if has_time && !target.claimed { HEALTH_WATCH_DELAY } else { MAP_WATCH_DELAY }
 }
 
 /// Waits until another owner is the better choice and the request can be sent again. The target may be stopped or cut

@@ -151,7 +151,7 @@ fn read_from_a_hanging_node_is_retried_when_the_node_is_declared_dead() {
         let router = cluster.router(options());
         let died = async {
             eventually(|| hung.requests().len() == 2).await;
-            tokio::time::sleep(MAP_WATCH_DELAY * 2).await;
+            tokio::time::sleep(HEALTH_WATCH_DELAY * 2).await;
             assert!(other.requests().is_empty(), "silence alone is no reason");
             cluster.publish(map(Ownership::Derived, 0, &nodes(Health::Dead)));
         };
