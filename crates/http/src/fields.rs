@@ -13,8 +13,9 @@ pub(crate) const fn is_control(byte: u8) -> bool {
 
 /// Whether a name is one of ringway's own fields, which only routers and nodes may send: `Ringway-*`.
 #[must_use]
+#[inline(always)]
 pub fn is_ringway_field(name: &[u8]) -> bool {
-    has_prefix(name, b"ringway-")
+    matches!(name, [b'r' | b'R', ..]) && has_prefix(name, b"ringway-")
 }
 
 /// Whether a name is `X-Forwarded-*`, or `X-Forwarded` itself: a proxy says where a request came from.

@@ -45,6 +45,7 @@ pub(crate) fn begin_collecting() {
 /// The interim responses since [`begin_collecting`].
 ///
 /// *Cost*: a load and a store. The responses themselves are on the heap.
+#[inline(always)]
 pub(crate) fn take_collected() -> Option<Vec<InterimAnswer>> {
     (COLLECTOR.replace(Collector::Absent) == Collector::Filled).then(|| COLLECTED.take())
 }

@@ -71,7 +71,7 @@ impl PooledBuffer {
     #[inline]
     pub fn consume(&mut self, count: usize) {
         let before = self.bytes.len();
-        bytes::Buf::advance(&mut self.bytes, count);
+        discard_front(&mut self.bytes, count);
         if before > POOLED_BUFFER_BYTES_MAX {
             self.shrink(before);
         }
@@ -141,6 +141,12 @@ impl PooledBuffer {
     }
 }
 
+/// Drops the first `count` bytes. A buffer that becomes empty keeps its start, so that it need not be reclaimed.
+#[inline(always)]
+pub fn discard_front(buffer: &mut BytesMut, count: usize) {
+    if count == buffer.len() { buffer.clear() } else { bytes::Buf::advance(buffer, count) }
+}
+
 /// Removes the first `count` bytes. Few bytes are copied, so that the buffer can be reused at once.
 ///
 /// *Invariant*: `count` is at most the buffer's length.
@@ -149,7 +155,7 @@ pub fn take_front(buffer: &mut BytesMut, count: usize) -> Bytes {
         return buffer.split_to(count).freeze();
     }
     let piece = copy(&buffer[..count]);
-    bytes::Buf::advance(buffer, count);
+    discard_front(buffer, count);
     piece
 }
 

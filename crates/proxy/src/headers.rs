@@ -517,9 +517,13 @@ pub(crate) fn screen_response(
     request_id: Option<&TraceId>,
 ) {
     let headers = response.headers_mut();
-    let findings = HeaderFindings::of(headers);
-    strip(headers, &findings, |name| name == STALENESS);
-    let id = request_id.filter(|_| findings.request_ids == 0);
+    let mut id = request_id;
+    // Most responses have only unparsed fields.
+    if !headers.is_empty() {
+        let findings = HeaderFindings::of(headers);
+        strip(headers, &findings, |name| name == STALENESS);
+        id = id.filter(|_| findings.request_ids == 0);
+    }
     // The version is that of the node. A server in which this router is embedded may answer by the version it finds here.
     let via = identity.via(std::mem::replace(response.version_mut(), Version::HTTP_11));
     if let Some(UnparsedHead::Answer(opening)) = response.body_mut().unparsed_head_mut() {

@@ -7,8 +7,9 @@ use ringway_route::Reason;
 /// Decodes `%XX` and nothing else: a plus stays a plus.
 ///
 /// *Errors*: [`Reason::KeyMalformed`] when a `%` is not followed by two hex digits.
+#[inline]
 pub(crate) fn percent_decoded(raw: &[u8]) -> Result<Cow<'_, [u8]>, Reason> {
-    decoded(raw, false)
+    if raw.contains(&b'%') { decoded(raw, false) } else { Ok(Cow::Borrowed(raw)) }
 }
 
 /// Decodes `%XX`, and a plus to a space, as in forms (the URL standard's `application/x-www-form-urlencoded`).
@@ -32,7 +33,6 @@ pub(crate) fn leniently_decoded(mut raw: &[u8]) -> Vec<u8> {
     decoded
 }
 
-#[inline]
 fn decoded(raw: &[u8], plus_is_space: bool) -> Result<Cow<'_, [u8]>, Reason> {
     let is_encoded = |byte: u8| byte == b'%' || (plus_is_space && byte == b'+');
     let Some(first) = raw.iter().position(|b| is_encoded(*b)) else { return Ok(Cow::Borrowed(raw)) };

@@ -71,7 +71,7 @@ impl RetryBudget {
 
     /// Moves the window forward to `now` and clears the slots that left it. Returns the index of the current slot.
     fn advance_window(&mut self, now: Duration) -> usize {
-        let slot = (now.as_micros() / self.slot.as_micros()) as u64;
+        let slot = now.as_micros() as u64 / self.slot.as_micros() as u64;
         // If the clock steps back, which it should not, the counts stay as they are.
         for new_slot in self.current + 1..=slot.min(self.current + SLOTS as u64) {
             let at = (new_slot % SLOTS as u64) as usize;

@@ -75,14 +75,18 @@ impl<C: RequestHandler> RequestGate<C> {
     /// Starts a request. The gate must not be [full](Self::is_full).
     ///
     /// *Cost*: a move of the future, and an allocation when no slot is free.
-    #[inline(always)]
+    // The service then has a single caller, and the compiler can make the future in its slot.
+    #[inline(never)]
     pub(super) fn enter(&self, request: Request<Body>, info: ConnectionInfo) -> AdmittedRequest<C> {
         let inner = &self.inner;
         inner.requests.set(inner.requests.get() + 1);
         // Made before the service is called, so that a service that panics also gives its permit back.
         let mut admitted = AdmittedRequest { slot: None, inner: Rc::clone(inner) };
         let slot = inner.free_slots.borrow_mut().pop().unwrap_or_else(|| Box::pin(None));
-        admitted.slot.insert(slot).set(Some(inner.service.serve(request, info)));
+        let slot = admitted.slot.insert(slot);
+        // Without a future to drop first, the new one needs no copy.
+        assert!(slot.is_none(), "a free slot is empty");
+        slot.set(Some(inner.service.serve(request, info)));
         admitted
     }
 

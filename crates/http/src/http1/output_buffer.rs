@@ -190,11 +190,18 @@ impl Deref for OutputBuffer {
 }
 
 impl Drop for OutputBuffer {
+    #[inline]
     fn drop(&mut self) {
-        let mut bytes = std::mem::take(&mut self.bytes);
-        if bytes.capacity() < BUFFER_BYTES || bytes.capacity() > POOLED_BUFFER_BYTES_MAX {
-            return;
+        if (BUFFER_BYTES..=POOLED_BUFFER_BYTES_MAX).contains(&self.bytes.capacity()) {
+            self.recycle();
         }
+    }
+}
+
+impl OutputBuffer {
+    #[inline(never)]
+    fn recycle(&mut self) {
+        let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         // While a thread ends, the pool may already be gone. Then the memory is freed.
         let _ = POOL.try_with(|pool| {

@@ -385,7 +385,7 @@ impl UpstreamHeadReader {
             if !status.is_informational() || is_switch {
                 let minor = response.version.unwrap_or(0);
                 let (mut head, consumed) = self.finish(status, minor, length, input, response.headers)?;
-                input.advance(consumed);
+                ringway_net::buffers::discard_front(input, consumed);
                 if let (None, ResponseBodyEnd::Length(length)) = (&head.body, head.end)
                     && let Ok(length) = usize::try_from(length)
                     && length <= input.len()

@@ -70,6 +70,8 @@ struct TaskWaker {
 struct RemoteWakes {
     /// Numbers of the woken tasks.
     queue: Mutex<Vec<usize>>,
+    /// Set after a number is queued, and before the runner is woken. So most turns need no lock.
+    has_queued: AtomicBool,
     /// Wakes the runtime's task that runs the queue.
     runner: AtomicWaker,
 }
@@ -202,8 +204,9 @@ impl TaskSetState {
 
     /// Moves the tasks that other threads woke into the run queue. Polls them directly when the queue belongs to
     /// another set.
-    #[inline]
+    #[cold]
     fn take_remote_wakes(&self) {
+        self.remote_wakes.has_queued.store(false, Ordering::SeqCst);
         let woken =
             std::mem::take(&mut *self.remote_wakes.queue.lock().unwrap_or_else(PoisonError::into_inner));
         for number in woken {
@@ -247,7 +250,9 @@ impl Future for TaskLoop {
             if run_queue.belongs_to(&self.shared.remote_wakes) {
                 run_queue.is_runner_woken.set(true);
                 register_waker(&mut run_queue.runner.borrow_mut(), cx);
-                self.shared.take_remote_wakes();
+                if self.shared.remote_wakes.has_queued.load(Ordering::SeqCst) {
+                    self.shared.take_remote_wakes();
+                }
                 self.poll_queue(run_queue, cx);
             } else {
                 self.shared.take_remote_wakes();
@@ -293,6 +298,7 @@ impl Wake for TaskWaker {
         if !self.enqueue() {
             if !self.is_woken_remotely.swap(true, Ordering::AcqRel) {
                 self.remote_wakes.queue.lock().unwrap_or_else(PoisonError::into_inner).push(self.number);
+                self.remote_wakes.has_queued.store(true, Ordering::SeqCst);
             }
             self.remote_wakes.runner.wake();
         }

@@ -301,15 +301,15 @@ pub(in crate::edge) fn read_target(
         return Err(TARGET_TOO_LONG);
     }
     // Clients must not send a fragment. The URI parser would cut it off, and the next server might not.
-    if target.contains('#') {
+    if memchr::memchr(b'#', target.as_bytes()).is_some() {
         return Err(malformed("the target holds a `#`"));
     }
     let target_bytes = head.piece(target.as_bytes()).unwrap_or_default();
-    let (uri, raw) = match Uri::from_maybe_shared(target_bytes.clone()) {
+    let (uri, raw) = match Uri::from_maybe_shared(target_bytes) {
         Ok(uri) => (uri, None),
         Err(_) => (
             encoded(target).ok_or(malformed("the target is not a valid URI"))?,
-            Some(RawTarget(target_bytes)),
+            head.piece(target.as_bytes()).map(RawTarget),
         ),
     };
     let is_allowed_form = if *method == Method::CONNECT {

@@ -193,7 +193,7 @@ impl<T: Transport> Http1Wire<T> {
     ) -> Poll<NextHead> {
         let state = &mut *self.state.borrow_mut();
         loop {
-            match state.take_head(bounds, inspected) {
+            match if state.input.is_empty() { Ok(None) } else { state.take_head(bounds, inspected) } {
                 Ok(Some(head)) => return Poll::Ready(NextHead::Head(head)),
                 Ok(None) => {}
                 Err(refusal) => {
@@ -365,7 +365,7 @@ impl<T: Transport> Http1WireState<T> {
         }
         let parsed = request::parse(&self.input, bounds, inspected);
         if let Ok(Some(head)) = &parsed {
-            self.input.advance(head.length);
+            self.input.consume(head.length);
             self.input.release_if_empty();
             self.scan = HeadProgress::default();
             self.request += 1;
