@@ -12,13 +12,54 @@ use super::{BAD_INPUT, FAILED, LoadRun, text};
 use crate::support::{ringway, run, run_ok};
 
 /// Runs an example on free ports. A busy machine may exceed its thresholds, so only the audit and the actions count.
+///
+/// On a busy machine, an action may also outlast its time. The example then runs again with longer times.
 fn example(dir: &Path, name: &str, proxy: &str, more: &[&str]) -> LoadRun {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../examples/rebalance/{name}.yaml"));
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/rebalance");
+    for script in ["servers.py", "store.py"] {
+        std::os::unix::fs::symlink(examples.join(script), dir.join(script)).unwrap();
+    }
+    let (scenario, file) =
+        (fs::read_to_string(examples.join(format!("{name}.yaml"))).unwrap(), dir.join("s.yaml"));
+    let mut factor = 1;
+    loop {
+        fs::write(&file, String::from_iter(scenario.lines().map(|line| stretched(line, factor) + "\n")))
+            .unwrap();
+        let run = run_scenario(dir, &file, proxy, more);
+        if factor == 4 || !has_late_action(&run) {
+            return run.expect(0, "\nok\n");
+        }
+        factor *= 2;
+    }
+}
+
+/// A line of a scenario with a multiple of its duration, or of its action's time.
+fn stretched(line: &str, factor: u32) -> String {
+    let with_time = ["duration: ", "  "].into_iter().find_map(|start| {
+        let (seconds, rest) = line.strip_prefix(start)?.split_once('s')?;
+        Some(format!("{start}{}s{rest}", seconds.parse::<u32>().ok()? * factor))
+    });
+    with_time.unwrap_or_else(|| line.to_owned())
+}
+
+/// Whether an action has ended less than a second before the next one, or before the end of the load.
+fn has_late_action(run: &LoadRun) -> bool {
+    let (Some(actions), Some(series)) = (run.json["actions"].as_array(), run.json["series"].as_array())
+    else {
+        return false;
+    };
+    let seconds = |name: &'static str| actions.iter().filter_map(move |action| action[name].as_f64());
+    let ends = seconds("at_seconds").zip(seconds("took_seconds")).map(|(at, took)| at + took);
+    ends.zip(seconds("at_seconds").skip(1).chain([series.len() as f64])).any(|(end, next)| end + 1.0 > next)
+}
+
+fn run_scenario(dir: &Path, file: &Path, proxy: &str, more: &[&str]) -> LoadRun {
+    (1..=4).for_each(|server| fs::write(dir.join(format!("s{server}.log")), "").unwrap());
     let (mut command, port) = (ringway(), free_port());
     command.env("PORT", port.to_string()).env("ADMIN_PORT", free_port().to_string());
     command.env("PROXY", proxy).env("REQUEST_LOGS", dir);
-    let flags = ["--scenario", text(&file), "--without", "max_error_rate", "--without", "max_miss_rate"];
-    let run = LoadRun::of(command, dir, &[&flags[..], more].concat()).expect(0, "\nok\n");
+    let flags = ["--scenario", text(file), "--without", "max_error_rate", "--without", "max_miss_rate"];
+    let run = LoadRun::of(command, dir, &[&flags[..], more].concat());
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "the proxy ends with the run");
     run
 }
