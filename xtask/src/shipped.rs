@@ -105,8 +105,8 @@ fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
     let (option, for_all, for_link): (_, &[&str], &[&str]) = match stage {
         // The counts fit only if both builds are equal until the compiler adds the counters. Later steps can be skipped.
         Stage::Counting => ("profile-generate", &NO_LATE_INLINING, &["--", "-Copt-level=0"]),
-        // The counts of `main.rs` do not fit: it was compiled with the options of the link.
-        Stage::Final => ("profile-use", &[], &["--", "-Cllvm-args=-no-pgo-warn-mismatch"]),
+        // The compiler warns that the counts of `main.rs` do not fit: it was compiled with the options of the link.
+        Stage::Final => ("profile-use", &[], &[]),
     };
     let (dir, host) = (dir(), host()?);
     // With a target, the option does not apply to build scripts and macros, which both builds share.
@@ -120,10 +120,6 @@ fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
     let flags = inherited.into_iter().filter(|flags| !flags.is_empty()).chain([option]);
     let flags = flags.chain(for_all.iter().map(ToString::to_string));
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join(FLAG_SEPARATOR));
-    if matches!(stage, Stage::Counting) {
-        // Code in C gets no counts.
-        command.env("CFLAGS", format!("{} -O0", std::env::var("CFLAGS").unwrap_or_default()));
-    }
     run::check_command(command)?;
     Ok(dir.join(host).join(SHIPPED).join("ringway"))
 }
