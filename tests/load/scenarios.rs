@@ -29,6 +29,10 @@ fn example(dir: &Path, name: &str, proxy: &str, more: &[&str]) -> LoadRun {
         if factor == 4 || !has_late_action(&run) {
             return run.expect(0, "\nok\n");
         }
+        // A repeat must not hide wrong data. Only the servers of `servers.yaml` may miss values.
+        let is_clean =
+            || run.count("/absent") == 0 && run.printed.contains(" 0 lost, 0 stale, 0 phantom, 0 against");
+        assert!(name == "servers" || is_clean(), "{}", run.printed);
         factor *= 2;
     }
 }
