@@ -169,7 +169,8 @@ impl KeepAlive {
         self.is_armed = false;
     }
 
-    /// Ready when a pinged client has stayed silent. Also ends the wait for the confirmation of a GOAWAY.
+    /// Ready when a pinged client has stayed silent beyond its time for reading. Also ends the wait for the confirmation
+    /// of a GOAWAY.
     fn poll_lost<T: Transport>(
         &mut self,
         clock: &ConnectionClock,
