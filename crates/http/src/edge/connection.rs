@@ -263,6 +263,10 @@ pub(super) trait GracefulConnection {
     fn poll_end(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd>;
     /// HTTP/1.1: close after the current request. HTTP/2: send GOAWAY and finish the streams.
     fn finish(self: Pin<&mut Self>);
+    /// [`Self::finish`] because the worker stops. Streams without an end of their own are ended, too.
+    fn drain(self: Pin<&mut Self>) {
+        self.finish();
+    }
 }
 
 /// Runs a connection until it ends by itself, a timeout expires, or it has finished because the worker drains.
@@ -284,9 +288,9 @@ async fn drive<C: GracefulConnection>(
             if let Poll::Ready(end) = connection.as_mut().poll_end(cx) {
                 return Poll::Ready(finish_reason.unwrap_or(end));
             }
-            if finish_reason.is_none() && drain.is_draining(cx) {
+            if finish_reason != Some(ConnectionEnd::Finished) && drain.is_draining(cx) {
                 finish_reason = Some(ConnectionEnd::Finished);
-                connection.as_mut().finish();
+                connection.as_mut().drain();
                 continue;
             }
             if finish_reason.is_none() && task_yield::has_yielded() {

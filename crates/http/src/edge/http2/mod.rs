@@ -134,6 +134,11 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> GracefulConnection for H
         self.wire.send_frames(Http2Session::begin_shutdown);
         self.keep_alive.check_after(GOAWAY_CONFIRMATION_TIME);
     }
+
+    fn drain(self: Pin<&mut Self>) {
+        self.wire.begin_drain();
+        self.finish();
+    }
 }
 
 impl<T: Transport, S, C: RequestHandler> Drop for Http2Connection<T, S, C> {
@@ -142,8 +147,8 @@ impl<T: Transport, S, C: RequestHandler> Drop for Http2Connection<T, S, C> {
     }
 }
 
-/// Pings a silent client. A client that sends anything counts as alive, because its reply to the ping may be queued
-/// behind other data.
+/// Pings a silent client with open streams. A client that sends anything counts as alive, because its reply to the ping
+/// may be queued behind other data.
 struct KeepAlive {
     /// A ping was sent, and the client has sent nothing since.
     has_pinged: bool,
@@ -188,7 +193,8 @@ impl KeepAlive {
                 continue;
             }
             let now = Instant::now();
-            if clock.take_received() {
+            // Many clients do not read between two requests. The idle timeout ends their connections in order.
+            if clock.take_received() || wire.send_frames(|session| session.streams.is_empty()) {
                 self.has_pinged = false;
             } else if !std::mem::replace(&mut self.has_pinged, true) {
                 wire.send_frames(Http2Session::put_ping);
@@ -219,7 +225,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn http2_connection_without_ping_ack_is_closed() {
         let (mut client, server) = duplex(1 << 16);
-        client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+        client.write_all(&preface_and_request("/never").concat()).await.unwrap();
         let (end, lasted) = serve(server).await;
         // The client sent its preface in the first interval, was silent in the second, and was pinged in the third.
         assert_eq!((end, lasted), (ConnectionEnd::Broken, PING_INTERVAL * 3));
@@ -232,12 +238,22 @@ mod tests {
         );
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn silent_client_without_streams_keeps_its_connection_until_the_idle_timeout() {
+        for seconds in [45, 75, 600] {
+            let options =
+                EdgeOptions { idle_timeout: Duration::from_secs(seconds), ..EdgeOptions::default() };
+            let lasted = silent_reader(10, false, options, Rc::default()).await;
+            assert!((seconds..seconds + 10).contains(&lasted), "{seconds}: {lasted}");
+        }
+    }
+
     /// The reply to a ping may be late when a client uploads slowly: it is queued behind the upload.
     #[tokio::test(start_paused = true)]
     async fn http2_connection_with_incoming_frames_stays_open_without_ping_ack() {
         let (mut client, server) = duplex(1 << 16);
         let sending = async {
-            client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+            client.write_all(&preface_and_request("/never").concat()).await.unwrap();
             for _ in 0..10 {
                 tokio::time::sleep(PING_INTERVAL).await;
                 // WINDOW_UPDATE of one byte.
@@ -251,13 +267,18 @@ mod tests {
 
     /// A client's preface with wide windows, and a request.
     fn preface_and_request(path: &str) -> [Vec<u8>; 2] {
-        let [mut block, mut settings, mut request] = [(); 3].map(|()| OutputBuffer::none());
+        let mut settings = OutputBuffer::none();
+        settings.put_settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)], 1 << 30);
+        [[PREFACE, &settings[..]].concat(), request(1, path)]
+    }
+
+    fn request(id: StreamId, path: &str) -> Vec<u8> {
+        let [mut block, mut request] = [(); 2].map(|()| OutputBuffer::none());
         for (name, value) in [(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "h")] {
             hpack::put_field(&mut block, name.as_bytes(), value.as_bytes());
         }
-        settings.put_settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)], 1 << 30);
-        request.put_block(1, &block, true, true);
-        [[PREFACE, &settings[..]].concat(), request.to_vec()]
+        request.put_block(id, &block, true, id == 1);
+        request.to_vec()
     }
 
     #[tokio::test(start_paused = true)]
@@ -278,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_timeout_begins_after_the_time_for_reading_and_pings_do_not_delay_it() {
+    async fn idle_timeout_begins_after_the_time_for_reading() {
         let (client, server) = duplex(1 << 16);
         let call = async {
             let (mut client, connection) = h2::client::handshake(client).await.unwrap();
@@ -293,30 +314,40 @@ mod tests {
     }
 
     /// Seconds for which a silent client keeps its connection, if its kernel takes a whole response of this size.
-    async fn silent_reader(bytes: usize, options: EdgeOptions, drain: Rc<DrainSignal>) -> u64 {
+    async fn silent_reader(
+        bytes: usize,
+        has_open_stream: bool,
+        options: EdgeOptions,
+        drain: Rc<DrainSignal>,
+    ) -> u64 {
         let (mut client, server) = duplex(bytes + 4_096);
         client.write_all(&preface_and_request(&format!("/bytes?{bytes}")).concat()).await.unwrap();
+        if has_open_stream {
+            client.write_all(&request(3, "/never")).await.unwrap();
+        }
         serve_stream_with(server, true, drain, options).await.1.as_secs()
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_reader_gets_time_by_the_size_of_its_response_also_in_a_stop() {
         for (bytes, seconds) in [(800_000, 100), (1_600_000, 200), (4_000_000, 300)] {
-            for (idle_seconds, is_stopping) in [(3_600, false), (30, false), (3_600, true)] {
+            for (idle_seconds, has_open_stream, is_stopping) in
+                [(3_600, true, false), (10, false, false), (3_600, false, true)]
+            {
                 let drain = Rc::<DrainSignal>::default();
                 if is_stopping {
                     drain.begin();
                 }
                 let [idle_timeout, body_idle_timeout] = [idle_seconds, 3_600].map(Duration::from_secs);
                 let options = EdgeOptions { idle_timeout, body_idle_timeout, ..EdgeOptions::default() };
-                let lasted = silent_reader(bytes, options, drain).await;
+                let lasted = silent_reader(bytes, has_open_stream, options, drain).await;
                 assert!(
                     (seconds..=seconds + 20).contains(&lasted),
                     "{bytes} {idle_seconds} {is_stopping}: {lasted}"
                 );
             }
         }
-        assert_eq!(silent_reader(4_000_000, EdgeOptions::default(), Rc::default()).await, 60);
+        assert_eq!(silent_reader(4_000_000, true, EdgeOptions::default(), Rc::default()).await, 60);
     }
 
     /// Between two requests, many clients do not read from their connection.
@@ -339,10 +370,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_http2_connection_with_ping_acks_stays_open() {
+    async fn quiet_http2_connection_with_ping_acks_stays_open() {
         let (client, server) = duplex(1 << 16);
         let quiet = async {
-            let (client, connection) = h2::client::handshake(client).await.unwrap();
+            let (mut client, connection) = h2::client::handshake(client).await.unwrap();
+            let _open = client.send_request(Request::get("http://h/never").body(()).unwrap(), true).unwrap();
             let _ = tokio::time::timeout(PING_INTERVAL * 20, connection).await;
             drop(client);
         };

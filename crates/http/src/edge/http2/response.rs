@@ -208,7 +208,7 @@ impl BodySender {
     /// Sends the body frame by frame. The next frame is polled when the client has accepted the previous one. Ready
     /// when the body has been sent or has failed.
     fn poll_sent<T: Transport>(&mut self, stream: &ResponseStream<T>, cx: &mut Context<'_>) -> Poll<()> {
-        if stream.wire.is_finishing() {
+        if stream.wire.is_draining() {
             self.body.inner().begin_drain();
         }
         loop {

@@ -88,6 +88,6 @@ impl<T: Transport> ClientSide for Http2TunnelClient<'_, T> {
     }
 
     fn is_finishing(&self) -> bool {
-        self.wire.is_finishing()
+        self.wire.is_draining()
     }
 }

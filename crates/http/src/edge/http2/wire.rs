@@ -48,6 +48,7 @@ struct Http2WireState<T> {
     clock: Rc<ConnectionClock>,
     /// Bytes of DATA for which the client has not got its time yet. `None` before [`Http2Wire::allow_slow_reading`].
     new_data_bytes: Option<usize>,
+    is_draining: bool,
     /// Why the connection ends, once that is decided. The client is told before the socket closes.
     end_reason: Option<ConnectionEnd>,
     /// Set when all output has been sent and the server's side is closed.
@@ -83,6 +84,7 @@ impl<T: Transport> Http2Wire<T> {
             session,
             clock,
             new_data_bytes: None,
+            is_draining: false,
             end_reason,
             linger,
             unfinished_uploads,
@@ -173,9 +175,15 @@ impl<T: Transport> Http2Wire<T> {
         self.send_frames_and_wake(|session| session.cancel(id));
     }
 
-    /// Whether the connection ends after its open streams.
-    pub(super) fn is_finishing(&self) -> bool {
-        self.state.borrow().session.is_shutting_down()
+    /// Tells the tasks of all streams that the worker stops.
+    pub(super) fn begin_drain(&self) {
+        let state = &mut *self.state.borrow_mut();
+        state.is_draining = true;
+        state.session.streams.wake_all();
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.state.borrow().is_draining
     }
 
     /// Whether this side is closed, and only waits for the client to close its own.

@@ -51,8 +51,6 @@ impl Http2Session {
             self.shutdown = ShutdownStage::Told;
             self.out.put_goaway(StreamId::MAX >> 1, Http2ErrorCode::NoError, "");
             self.out.put_frame(kind::PING, 0, 0, &GOAWAY_PING);
-            // Tunnels end only when their tasks notice the shutdown.
-            self.streams.wake_all();
         }
     }
 
@@ -65,11 +63,6 @@ impl Http2Session {
             self.out.put_goaway(self.last_stream, Http2ErrorCode::NoError, "");
         }
         is_due
-    }
-
-    /// Whether a graceful shutdown has begun.
-    pub(in crate::edge::http2) fn is_shutting_down(&self) -> bool {
-        self.shutdown != ShutdownStage::No
     }
 
     /// Whether the connection can be closed: no stream is open, and no new one will come.
