@@ -66,9 +66,14 @@ fn unread_response_has_the_idle_limit_of_its_call_and_not_that_of_the_listener()
 fn call_ends_at_its_deadline_although_its_client_neither_reads_nor_cancels() {
     let servers = [GrpcServer::start("a")];
     let front = Front::of(&servers);
-    let mut call = front.channel.send("Flood", "r", &[("grpc-timeout", "2S")]);
-    eventually("the call has expired", || (front.metric(&["DEADLINE_EXCEEDED"]) == 1).then_some(()));
-    assert_eq!(call.status(), "4 deadline");
+    let begin = |method, timeout| front.channel.begin(method, "r", &[("grpc-timeout", timeout)]).unwrap();
+    let calls = [
+        begin("Flood", "2S").end_with(b"hello"),
+        begin("Flood", "1500m"),
+        begin("Echo", "3S").end_with(&vec![0; 1 << 20]),
+    ];
+    eventually("the calls have expired", || (front.metric(&["DEADLINE_EXCEEDED"]) == 3).then_some(()));
+    calls.into_iter().for_each(|mut call| assert_eq!(call.status(), "4 deadline"));
 }
 
 #[test]

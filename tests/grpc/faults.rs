@@ -4,8 +4,10 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::thread::sleep;
+use std::time::Duration;
 
-use super::peers::GrpcServer;
+use super::peers::{Channel, GrpcServer};
 use super::{BY_ROOM, Front, HTTP2, list};
 use crate::support::plain::Server;
 use crate::support::relay::Relay;
@@ -66,7 +68,6 @@ fn converse(mut socket: TcpStream, fault: Fault, count: &AtomicUsize) -> std::io
     socket
         .write_all(&[frame(SETTINGS, 0, 0, &[0, 4, 0, 16, 0, 0]), frame(8, 0, 0, &[0, 16, 0, 0])].concat())?;
     socket.read_exact(&mut [0; 24])?;
-    socket.write_all(&frame(SETTINGS, 1, 0, b""))?;
     loop {
         let mut head = [0; 9];
         socket.read_exact(&mut head)?;
@@ -74,6 +75,7 @@ fn converse(mut socket: TcpStream, fault: Fault, count: &AtomicUsize) -> std::io
         socket.read_exact(&mut vec![0; u16::from_be_bytes([high, low]).into()])?;
         let stream = u32::from_be_bytes(stream);
         match fault {
+            _ if kind == SETTINGS && flags == 0 => socket.write_all(&frame(SETTINGS, 1, 0, b""))?,
             Fault::RespondsFirst { has_body, refuses_rest } if kind == HEADERS => {
                 let head = frame(HEADERS, END_HEADERS | u8::from(!has_body), stream, b"\x88");
                 let body = frame(0, END_STREAM, stream, b"ok").repeat(has_body.into());
@@ -204,6 +206,50 @@ fn silent_connection_is_replaced_and_its_calls_end() {
     let impatient = || front.channel.send("Echo", "r", &[("grpc-timeout", "500m")]).status();
     eventually("a new connection is used", || (impatient() == "0").then_some(()));
     assert_eq!(patient.status(), "14 upstream_reset");
+}
+
+#[test]
+fn new_calls_leave_a_stalled_connection_although_no_call_was_given_up() {
+    let (front, arrived) = faulty(Fault::Silence);
+    let mut calls = Vec::new();
+    eventually("a call takes a new connection", || {
+        sleep(Duration::from_millis(500));
+        calls.push(front.channel.send("Echo", "r", &[]));
+        (arrived.load(SeqCst) > 1).then_some(())
+    });
+    assert_eq!(front.channel.send("Echo", "r", &[]).status(), "0");
+}
+
+#[test]
+fn calls_wait_on_their_connection_for_a_server_that_pauses() {
+    let server = GrpcServer::start("a");
+    let relay = Relay::start(server.address);
+    let front = in_front_of(relay.address, "upstream: { protocol: http2, total_timeout: 1m, retries: 0 }");
+    let call = || front.channel.send("Echo", "r", &[]);
+    eventually("a connection is open", || (call().status() == "0").then_some(()));
+    let pause = relay.pause();
+    let calls: Vec<_> = (0..8).map(|_| call()).inspect(|_| sleep(Duration::from_secs(1))).collect();
+    drop(pause);
+    calls.into_iter().for_each(|mut call| assert_eq!(call.status(), "0"));
+}
+
+#[test]
+fn streams_that_cross_an_idle_timeout_last_until_the_proxy_stops() {
+    let server = GrpcServer::start("a");
+    let front = in_front_of(server.address, &format!("{HTTP2}\nedge: {{ idle_timeout: 2s }}"));
+    let relay = Relay::start(addr_of(&front.proxy.url));
+    let (mut talks, _) = eventually("streams arrive before the final GOAWAY", || {
+        let channel = Channel::open(&format!("http://{}", relay.address))?;
+        let pause = relay.pause();
+        let mut talks = (0..20).map(|_| channel.begin("Talk", "r", &[])).collect::<Option<Vec<_>>>()?;
+        sleep(Duration::from_millis(2_300));
+        drop(pause);
+        talks.iter_mut().all(|talk| talk.echoes(b"first")).then_some(talks)
+    });
+    sleep(Duration::from_secs(5));
+    assert!(talks.iter_mut().all(|talk| talk.echoes(b"second")));
+    front.proxy.process.signal("TERM");
+    talks.iter_mut().for_each(|talk| assert_eq!(talk.status(), "14 moved"));
 }
 
 #[test]

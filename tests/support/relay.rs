@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Passes connections on to a server, unless it is cut. Clones are handles of the same relay.
 #[derive(Clone)]
@@ -12,6 +12,8 @@ pub struct Relay {
     /// The connections of clients. `None` while the path is cut.
     open: Arc<Mutex<Option<Vec<Arc<TcpStream>>>>>,
     is_frozen: Arc<AtomicBool>,
+    /// Bytes wait while this is locked.
+    gate: Arc<Mutex<()>>,
 }
 
 impl Relay {
@@ -19,7 +21,8 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let open = Arc::new(Mutex::new(Some(Vec::new())));
         let (address, is_frozen) = (listener.local_addr().expect("an address"), Arc::default());
-        let relay = Self { address, open, is_frozen: Arc::clone(&is_frozen) };
+        let relay = Self { address, open, is_frozen: Arc::clone(&is_frozen), gate: Arc::default() };
+        let gate = Arc::clone(&relay.gate);
         let open = Arc::downgrade(&relay.open);
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok).map(Arc::new) {
@@ -29,8 +32,8 @@ impl Relay {
                 open.retain(|client| Arc::strong_count(client) > 1);
                 open.push(Arc::clone(&client));
                 let server = Arc::new(server);
-                copy(Arc::clone(&client), Arc::clone(&server), Arc::clone(&is_frozen));
-                copy(server, client, Arc::clone(&is_frozen));
+                copy(Arc::clone(&client), Arc::clone(&server), Arc::clone(&is_frozen), Arc::clone(&gate));
+                copy(server, client, Arc::clone(&is_frozen), Arc::clone(&gate));
             }
         });
         relay
@@ -53,16 +56,22 @@ impl Relay {
         self.is_frozen.store(false, Ordering::Relaxed);
     }
 
+    /// Bytes wait until the result is dropped. None is lost.
+    pub fn pause(&self) -> MutexGuard<'_, ()> {
+        self.gate.lock().expect("no panic")
+    }
+
     pub fn mend(&self) {
         self.open.lock().expect("no panic").get_or_insert_default();
     }
 }
 
-fn copy(from: Arc<TcpStream>, to: Arc<TcpStream>, is_frozen: Arc<AtomicBool>) {
+fn copy(from: Arc<TcpStream>, to: Arc<TcpStream>, is_frozen: Arc<AtomicBool>, gate: Arc<Mutex<()>>) {
     std::thread::spawn(move || {
         let _ = to.set_nodelay(true);
         let mut bytes = [0; 8_192];
         while let Ok(length @ 1..) = (&*from).read(&mut bytes)
+            && gate.lock().is_ok()
             && (is_frozen.load(Ordering::Relaxed) || (&*to).write_all(&bytes[..length]).is_ok())
         {}
         if !is_frozen.load(Ordering::Relaxed) {

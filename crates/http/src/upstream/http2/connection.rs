@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::call::StreamError;
 use super::pool::ConnectError;
 use super::session::ClientSession;
+use super::silence::Silence;
 use crate::clock;
 use crate::http1::buffers::PooledBuffer;
 use crate::http2::frame::Http2ErrorCode;
@@ -29,10 +30,8 @@ use crate::http2::input::ConnectionFault;
 use crate::tls::is_refusal_of_client;
 use crate::upstream::{ConnectionLease, NodePool};
 
-/// How long a connection may be silent after a request that was given up, and then after a ping.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of pings without a response between them. gRPC servers close connections that ping more often.
-const PINGS_MAX: u32 = 2;
+/// Longest time for the GOAWAY of an unused connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long sent bytes may wait for the backend's machine. Unlike HTTP/1.1, a backend that is well always reads its socket.
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(25);
 /// After this many reads in a row, the other tasks run.
@@ -47,11 +46,8 @@ pub(super) struct Connection {
     last_stream_ended_at: Cell<Instant>,
     /// Number of reads that have brought bytes.
     reads: Cell<u64>,
-    /// The start of a stream that was given up, if nothing has arrived since.
-    unanswered_since: Cell<Option<Instant>>,
-    has_unanswered: Notify,
-    /// Nothing has arrived since a ping, so new streams take another connection.
-    is_in_doubt: Cell<bool>,
+    silence: RefCell<Silence>,
+    has_written: Notify,
     /// The socket has not taken all output, so new streams take another connection.
     is_congested: Cell<bool>,
     is_loss_reported: Cell<bool>,
@@ -81,9 +77,8 @@ pub(super) async fn open(
         task: RefCell::default(),
         last_stream_ended_at: Cell::new(Instant::now()),
         reads: Cell::default(),
-        unanswered_since: Cell::default(),
-        has_unanswered: Notify::new(),
-        is_in_doubt: Cell::default(),
+        silence: RefCell::default(),
+        has_written: Notify::new(),
         is_congested: Cell::default(),
         is_loss_reported: Cell::default(),
         room_freed,
@@ -130,11 +125,11 @@ impl Driver {
         connection.retire();
         match end {
             // Any other connection ends in a reset, so that no request arrives after it was given up.
-            End::Unused if connection.unanswered_since.get().is_none() => {
+            End::Unused if connection.silence.borrow().unanswered_since.is_none() => {
                 connection.session.borrow_mut().put_goaway(Http2ErrorCode::NoError, "");
                 let close =
                     async { poll_fn(|cx| self.poll_write(cx)).await.and(self.lease.shutdown().await) };
-                if let Ok(Ok(())) = timeout(SILENCE_MAX, close).await {
+                if let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, close).await {
                     self.lease.settle();
                 }
             }
@@ -184,9 +179,9 @@ impl Driver {
             if connection.reads.replace(connection.reads.get() + 1) == 0 && self.input[0] != 0 {
                 return Err(End::NotHttp2);
             }
-            connection.unanswered_since.set(None);
-            connection.is_in_doubt.set(false);
-            connection.session.borrow_mut().receive(&mut self.input).map_err(End::Protocol)?;
+            let mut session = connection.session.borrow_mut();
+            session.receive(&mut self.input).map_err(End::Protocol)?;
+            connection.silence.borrow_mut().handle_read(session.is_probe_unread());
         }
         cx.waker().wake_by_ref();
         Ok(())
@@ -195,6 +190,8 @@ impl Driver {
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut session = self.connection.session.borrow_mut();
         while session.has_output() {
+            self.connection.silence.borrow_mut().handle_write(clock::now());
+            self.connection.has_written.notify_one();
             match ready!(Pin::new(&mut self.lease).poll_write(cx, session.offer_output()))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => session.advance_output(written),
@@ -211,26 +208,12 @@ impl Drop for Driver {
 }
 
 impl Connection {
-    /// A cancelled stream leaves its connection open. So a connection that a balancer has forgotten would get requests for ever.
     async fn wait_until_dead(&self) {
-        loop {
-            let (reads, Some(since)) = (self.reads.get(), self.unanswered_since.get()) else {
-                self.has_unanswered.notified().await;
-                continue;
-            };
-            sleep_until(since + SILENCE_MAX).await;
-            if self.reads.get() != reads {
-                continue;
-            }
-            if self.session.borrow().pings >= PINGS_MAX {
-                self.retire();
-                return std::future::pending().await;
-            }
-            self.is_in_doubt.set(true);
-            self.change(ClientSession::put_ping);
-            sleep(SILENCE_MAX).await;
-            if self.is_in_doubt.get() {
-                return;
+        while !self.silence.borrow_mut().check(Instant::now(), || self.change(ClientSession::put_probe)) {
+            let next_check = self.silence.borrow().next_check;
+            match next_check {
+                Some(time) => sleep_until(time).await,
+                None => self.has_written.notified().await,
             }
         }
     }
@@ -261,7 +244,16 @@ impl Connection {
 
     /// Whether another stream may be opened.
     pub(super) fn has_room(&self) -> bool {
-        !self.is_in_doubt.get() && !self.is_congested.get() && self.session.borrow().has_room()
+        !self.silence.borrow().is_stalled && self.takes_output()
+    }
+
+    /// [`Self::has_room`] if no other connection can be opened. The backend may only pause.
+    pub(super) fn is_last_resort(&self) -> bool {
+        !self.silence.borrow().is_given_up(Instant::now()) && self.takes_output()
+    }
+
+    fn takes_output(&self) -> bool {
+        !self.is_congested.get() && self.session.borrow().has_room()
     }
 
     /// Takes no new streams from now on. The connection ends with its last one.
@@ -324,9 +316,8 @@ impl Drop for StreamHandle {
             connection.room_freed.notify_waiters();
         }
         connection.last_stream_ended_at.set(clock::now());
-        if connection.reads.get() == self.reads && connection.unanswered_since.get().is_none() {
-            connection.unanswered_since.set(Some(self.opened_at));
-            connection.has_unanswered.notify_one();
+        if connection.reads.get() == self.reads {
+            connection.silence.borrow_mut().unanswered_since.get_or_insert(self.opened_at);
         }
     }
 }

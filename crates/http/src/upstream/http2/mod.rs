@@ -10,6 +10,7 @@ mod head;
 mod pool;
 mod response;
 mod session;
+mod silence;
 
 pub(super) use call::Http2Body;
 pub use call::{Http2Call, StreamError};

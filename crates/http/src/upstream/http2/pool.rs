@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use ringway_reason::Reason;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{self, Connection};
 use crate::upstream::{NodePool, UpstreamPools};
@@ -16,6 +16,9 @@ use crate::upstream::{NodePool, UpstreamPools};
 /// For this long, a timeout of an opening fails the requests that could not wait for the next timeout. They wait for
 /// a tenth of their time, and have the rest for another backend.
 const TIMEOUT_MEMORY: Duration = Duration::from_secs(10);
+/// Pause between two attempts to replace a stalled connection.
+const OPENING_PAUSE: Duration = Duration::from_millis(100);
+const TIMED_OUT: ConnectError = ConnectError::Other(Reason::UpstreamConnectTimeout);
 
 /// Why there is no connection. Nothing of the request was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +62,7 @@ impl StreamLease {
         match shared.lease() {
             Some(lease) => Ok(lease),
             // Boxed: few requests need this future.
-            None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, deadline)))
+            None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, wait_max, deadline)))
                 .await
                 .unwrap_or(Err(ConnectError::Other(Reason::Overloaded))),
         }
@@ -73,29 +76,45 @@ impl SharedConnections {
         open.iter().find(|connection| connection.has_room()).cloned().map(StreamLease)
     }
 
+    /// Any failure but a timeout shows that the backend does not merely pause.
+    fn lease_stalled(&self, failure: ConnectError) -> Option<StreamLease> {
+        let stalled = self.open.borrow().iter().find(|connection| connection.is_last_resort()).cloned();
+        stalled.filter(|_| failure == TIMED_OUT).map(StreamLease)
+    }
+
     #[cold]
     async fn lease_new(
         &self,
         pools: &Rc<UpstreamPools>,
         node: &Rc<NodePool>,
+        wait_max: Duration,
         deadline: Option<Instant>,
     ) -> Result<StreamLease, ConnectError> {
-        let short_time =
-            deadline.map(|at| at - Instant::now()).filter(|time| *time <= node.limits().connect_timeout);
+        let (began, limits) = (Instant::now(), node.limits());
+        let short_time = deadline.map(|at| at - began).filter(|time| *time <= limits.connect_timeout);
+        // The node's pool repeats its last failure for a while, although the network may work again.
+        let patience = (2 * limits.connect_timeout + limits.refusal_pause_max)
+            .min(deadline.map_or(wait_max, |at| wait_max.min(at - began)) / 2);
         loop {
             if !self.is_opening.replace(true) {
                 tokio::task::spawn_local(Self::open(Rc::clone(pools), Rc::clone(node)));
             }
-            let has_timed_out = self.failure.get().is_some_and(|(error, at)| {
-                error == ConnectError::Other(Reason::UpstreamConnectTimeout) && at.elapsed() < TIMEOUT_MEMORY
-            });
+            let has_timed_out = self
+                .failure
+                .get()
+                .is_some_and(|(error, at)| error == TIMED_OUT && at.elapsed() < TIMEOUT_MEMORY);
             match short_time.filter(|_| has_timed_out) {
                 Some(time) => _ = timeout(time / 10, self.opening_ended.notified()).await,
                 None => self.opening_ended.notified().await,
             }
             match (self.lease(), self.failure.get()) {
                 (Some(lease), _) => return Ok(lease),
-                (None, Some((failure, _))) => return Err(failure),
+                (None, Some((failure, _))) => match self.lease_stalled(failure) {
+                    Some(_) if node.is_unreachable() && began.elapsed() < patience => {
+                        sleep(OPENING_PAUSE).await
+                    }
+                    stalled => return stalled.ok_or(failure),
+                },
                 (None, None) => {}
             }
         }
@@ -130,5 +149,71 @@ impl SharedConnections {
 impl Drop for SharedConnections {
     fn drop(&mut self) {
         self.open.get_mut().iter().for_each(|connection| connection.retire());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringway_net::upstream::PoolLimits;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::*;
+    use crate::http2::frame::PREFACE;
+    use crate::tls::HTTP2;
+
+    const LONG: Duration = Duration::from_secs(120);
+    const ACK: &[u8] = b"\0\0\0\x04\x01\0\0\0\0";
+
+    async fn greet(listener: &TcpListener) -> TcpStream {
+        loop {
+            let mut socket = listener.accept().await.unwrap().0;
+            if socket.read_exact(&mut [0; PREFACE.len()]).await.is_ok() {
+                socket.write_all(&[b"\0\0\0\x04\0\0\0\0\0", ACK].concat()).await.unwrap();
+                return socket;
+            }
+        }
+    }
+
+    async fn wait_for_room(lease: &StreamLease, has_room: bool) {
+        while lease.0.has_room() != has_room {
+            sleep(OPENING_PAUSE).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn after_an_outage_a_stalled_connection_gets_no_stream_until_its_probe_is_acknowledged() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let limits = PoolLimits {
+            connect_timeout: Duration::from_secs(5),
+            idle_timeout: LONG,
+            idle_per_node_max: 9,
+            connections_per_node_max: 9,
+            connections_max: 9,
+            refusal_pause: |_, _| Duration::from_secs(1),
+            refusal_pause_max: LONG,
+        };
+        let pools = Rc::new(UpstreamPools::new(limits, HTTP2));
+        let node = pools.add("a", listener.local_addr().unwrap(), None, Default::default());
+        let lease = async || StreamLease::new(&pools, &node, LONG, None).await.unwrap();
+        let outage = async {
+            let (old, mut socket) = tokio::join!(lease(), greet(&listener));
+            wait_for_room(&old, false).await;
+            socket.write_all(b"\0\0\x08\x06\0\0\0\0\0any ping").await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"any ping") {
+                received.push(socket.read_u8().await.unwrap());
+            }
+            assert!(!old.0.has_room());
+            // A full backlog drops packets, like an outage.
+            while pools.lease(&node).await.is_ok() {}
+            let new = async { assert!(!Rc::ptr_eq(&old.0, &lease().await.0)) };
+            tokio::join!(new, greet(&listener));
+            socket.write_all(ACK).await.unwrap();
+            wait_for_room(&old, true).await;
+        };
+        tokio::task::LocalSet::new().run_until(timeout(LONG, outage)).await.unwrap();
     }
 }

@@ -68,8 +68,11 @@ pub(super) struct ClientSession {
     receive_window: ReceiveWindow,
     /// The connection takes no new streams.
     pub(super) is_retired: bool,
-    /// Number of pings since the last frame of a response.
-    pub(super) pings: u32,
+    /// Number of bytes that the socket has taken, and of those that the backend is known to have read.
+    written: u64,
+    confirmed: u64,
+    /// The position in the output of the SETTINGS that the backend has not acknowledged yet.
+    probe: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -77,6 +80,8 @@ pub(super) struct Stream {
     pub(super) response: IncomingResponse,
     /// The stream has ended by a reset, or with its connection. A complete response stays valid.
     pub(super) error: Option<StreamError>,
+    /// The position of its head in the output.
+    position: u64,
     send_window: i64,
     receive_window: ReceiveWindow,
     is_request_complete: bool,
@@ -136,6 +141,7 @@ impl ClientSession {
         let stream = Stream {
             response: IncomingResponse::new(is_head_request),
             error: None,
+            position: self.position(),
             send_window: self.initial_send_window,
             receive_window: ReceiveWindow::new(STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES),
             is_request_complete: ends_stream,
@@ -251,7 +257,9 @@ impl ClientSession {
             initial_send_window: WINDOW_BYTES.into(),
             receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             is_retired: false,
-            pings: 0,
+            written: 0,
+            confirmed: 0,
+            probe: Some(0),
         }
     }
 
@@ -276,14 +284,29 @@ impl ClientSession {
 
     /// Removes the bytes that the socket has taken.
     pub(super) fn advance_output(&mut self, bytes: usize) {
+        self.written += bytes as u64;
         self.out.advance(bytes);
         self.out.release_if_empty();
         self.wake_waiting();
     }
 
-    pub(super) fn put_ping(&mut self) {
-        self.pings += 1;
-        self.out.put_frame(kind::PING, 0, 0, b"there???");
+    fn position(&self) -> u64 {
+        self.written + self.out.len() as u64
+    }
+
+    /// Asks for a sign of life. Returns the number of bytes that the backend may have to read first.
+    ///
+    /// The probe is an empty SETTINGS frame, because gRPC servers close a connection after a few pings.
+    pub(super) fn put_probe(&mut self) -> u64 {
+        if self.probe.is_none() {
+            self.probe = Some(self.position());
+            self.out.put_frame(kind::SETTINGS, 0, 0, &[]);
+        }
+        self.position().saturating_sub(self.confirmed)
+    }
+
+    pub(super) fn is_probe_unread(&self) -> bool {
+        self.probe.is_some_and(|position| position >= self.confirmed)
     }
 
     /// Fails all streams, because the connection has ended. Nothing more may be written.
@@ -332,7 +355,10 @@ impl ClientSession {
                     self.fields(&block)?;
                 }
             }
-            kind::SETTINGS | kind::PING if head.has(flag::ACK) => {}
+            kind::SETTINGS if head.has(flag::ACK) => {
+                self.confirmed = self.confirmed.max(self.probe.take().unwrap_or(0))
+            }
+            kind::PING if head.has(flag::ACK) => {}
             kind::SETTINGS | kind::PING if self.out.len() >= OUT_BYTES_MAX => {
                 return Err(fault(Http2ErrorCode::EnhanceYourCalm, "the backend does not read its replies"));
             }
@@ -396,10 +422,10 @@ impl ClientSession {
         id: u32,
         add: impl FnOnce(&mut Stream, &mut OutputBuffer) -> Result<(), Http2ErrorCode>,
     ) {
-        self.pings = 0;
         if let Some(stream) =
             self.streams.get_mut(&id).filter(|it| it.error.is_none() && !it.response.is_complete)
         {
+            self.confirmed = self.confirmed.max(stream.position);
             if let Err(code) = add(stream, &mut self.out) {
                 stream.reset(id, code, &mut self.out);
             }

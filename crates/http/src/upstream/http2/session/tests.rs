@@ -301,3 +301,20 @@ fn connection_takes_no_new_streams_after_most_were_cancelled() {
         assert_eq!((session.is_retired, session.end_of(1)), (is_retired, Poll::Pending));
     }
 }
+
+#[test]
+fn probe_is_sent_once_and_counts_the_bytes_that_no_reply_has_confirmed() {
+    let (mut session, ack) = (session(false), frame(kind::SETTINGS, flag::ACK, 0, b""));
+    session.feed(&ack);
+    for (bytes, has_later_response) in [(1_000, false), (20_000, true), (9_000, false), (0, false)] {
+        assert!(session.put_data(1, &mut vec![0; bytes].into(), false));
+        let later = session.open(b"\x82", true, false);
+        session.sent();
+        session.feed(&fields(later, &[OK], true).repeat(has_later_response.into()));
+        let least = if has_later_response { 0 } else { bytes as u64 };
+        (0..3).for_each(|_| assert!((least..least + 200).contains(&session.put_probe())));
+        assert_eq!(session.offer_output(), frame(kind::SETTINGS, 0, 0, b""));
+        session.sent();
+        session.feed(&ack);
+    }
+}

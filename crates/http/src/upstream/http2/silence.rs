@@ -1,0 +1,99 @@
+//! Judges a connection by the silence of its backend, without a socket or a clock.
+//!
+//! A cancelled stream leaves its connection open, so one that a balancer has forgotten would get requests for ever. After an
+//! outage of the network, a connection also stalls until TCP's next retransmission, while a new one works at once.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long a backend may be silent after a write before it is probed.
+const PROBE_DELAY: Duration = Duration::from_secs(2);
+/// Time for the reply to a probe, and between two later checks.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// How long a connection may be silent after a request that was given up. It is closed after as much time again.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A probe waits behind uploads. They get the time of a link with this rate, up to a limit.
+const UPLOAD_BYTES_PER_SECOND: u64 = 8_000;
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What has happened on a connection since its last bytes arrived.
+#[derive(Debug, Default)]
+pub(super) struct Silence {
+    /// `None` until the first write.
+    pub(super) next_check: Option<Instant>,
+    /// The time for the bytes before the probe. `None` until the probe.
+    upload_time: Option<Duration>,
+    /// The probe has no reply, so new streams prefer another connection.
+    pub(super) is_stalled: bool,
+    /// The start of a stream that was given up.
+    pub(super) unanswered_since: Option<Instant>,
+    closes_at: Option<Instant>,
+}
+
+impl Silence {
+    pub(super) fn handle_write(&mut self, now: Instant) {
+        self.next_check.get_or_insert(now + PROBE_DELAY);
+    }
+
+    /// Each direction recovers from an outage by itself, so other bytes than the reply to the probe end no stall.
+    pub(super) fn handle_read(&mut self, is_probe_unread: bool) {
+        *self = Self { is_stalled: self.is_stalled && is_probe_unread, ..Self::default() };
+    }
+
+    /// Whether the connection gets no new stream, even if no other one can be opened.
+    pub(super) fn is_given_up(&self, now: Instant) -> bool {
+        self.is_stalled && self.unanswered_since.is_some_and(|since| now >= since + SILENCE_MAX)
+    }
+
+    /// Returns whether the connection is dead. `probe` sends a probe, and returns the number of bytes before it.
+    pub(super) fn check(&mut self, now: Instant, probe: impl FnOnce() -> u64) -> bool {
+        if self.next_check.is_none_or(|due| now < due) {
+            return false;
+        }
+        self.next_check = Some(now + CHECK_PAUSE);
+        let Some(upload_time) = self.upload_time else {
+            self.upload_time =
+                Some(Duration::from_secs(probe() / UPLOAD_BYTES_PER_SECOND).min(UPLOAD_TIME_MAX));
+            return false;
+        };
+        self.is_stalled = true;
+        self.is_given_up(now) && now >= *self.closes_at.get_or_insert(now + SILENCE_MAX + upload_time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds of the probe, the stall and the close, with a write in each second.
+    fn course(given_up_at: Option<u64>, bytes: u64) -> [Option<u64>; 3] {
+        let (start, mut silence) = (Instant::now(), Silence::default());
+        let [mut probed, mut stalled] = [None; 2];
+        let closed = (0..1_000).find(|second| {
+            let now = start + Duration::from_secs(*second);
+            silence.handle_write(now);
+            if given_up_at == Some(*second) {
+                silence.unanswered_since = Some(start);
+            }
+            let is_dead = silence.check(now, || {
+                assert_eq!(probed.replace(*second), None, "one probe");
+                bytes
+            });
+            stalled = stalled.or(silence.is_stalled.then_some(*second));
+            is_dead
+        });
+        [probed, stalled, closed]
+    }
+
+    #[test]
+    fn silent_connection_is_closed_only_after_a_request_was_given_up_and_uploads_have_had_their_time() {
+        for (bytes, upload_seconds) in [(100, 0), (80_000, 10), (400_000, 50), (u64::MAX, 60)] {
+            assert_eq!(course(None, bytes), [Some(2), Some(3), None]);
+            for given_up_at in 0..100 {
+                let closed = given_up_at.max(5) + 5 + upload_seconds;
+                assert_eq!(course(Some(given_up_at), bytes), [2, 3, closed].map(Some));
+            }
+        }
+    }
+}
