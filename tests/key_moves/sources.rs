@@ -246,7 +246,7 @@ fn restore_of_etcd_undoes_no_row_although_other_writes_have_raised_its_revision(
         } else {
             proxy.relay.mend()
         }
-        proxy.wait_for_status("write the later rows again, and then restart");
+        proxy.wait_for_status("write the later rows again with etcdctl, and then restart");
         assert_eq!(proxy.server_of(row), "south");
         eventually("the proxy registers again", || (registry(&firms)["count"] == "1").then_some(()));
         // Neither a later write nor a compaction shows that all rows are right.
@@ -259,7 +259,42 @@ fn restore_of_etcd_undoes_no_row_although_other_writes_have_raised_its_revision(
 }
 
 #[test]
+fn proxy_refuses_another_write_at_the_revision_of_its_last_one_and_follows_the_right_data_again() {
+    let (firms, key) = (Firms::in_etcd(), format!("/firms/{FIRM}"));
+    let put = |key: &str, pool: &str| firms.etcd().change(&[(key.to_owned(), Some(pool.to_owned()))]);
+    let proxy = firms.proxy("one");
+    proxy.wait_for_server(FIRM, "north");
+    for others in
+        [&[("/other", "")][..], &[("/other", ""), (&*key, "north")], &[(&*key, "south"), (&*key, "south")]]
+    {
+        firms.etcd().copy_data("etcd", "backup");
+        put("/other", "");
+        put(&key, "south");
+        proxy.wait_for_server(FIRM, "south");
+        proxy.relay.cut();
+        firms.etcd().copy_data("etcd", "right");
+        firms.etcd().copy_data("backup", "etcd");
+        others.iter().for_each(|(key, pool)| put(key, pool));
+        proxy.relay.mend();
+        proxy.wait_for_status("has lost rows");
+        assert_eq!(proxy.server_of(FIRM), "south");
+        firms.etcd().copy_data("right", "etcd");
+        put(&key, "north");
+        proxy.wait_for_server(FIRM, "north");
+    }
+}
+
+#[test]
 fn proxy_with_silent_watches_registers_again_at_a_restored_etcd_with_a_lower_revision() {
+    register_after_restore(20);
+}
+
+#[test]
+fn proxy_with_silent_watches_registers_again_at_a_restored_etcd_with_a_higher_revision() {
+    register_after_restore(120);
+}
+
+fn register_after_restore(later_writes: usize) {
     let firms = Firms::in_etcd();
     let put =
         |count| (0..count).for_each(|_| firms.etcd().change(&[("/other".to_owned(), Some(String::new()))]));
@@ -274,7 +309,7 @@ fn proxy_with_silent_watches_registers_again_at_a_restored_etcd_with_a_lower_rev
     (0..50).for_each(|_| pause());
     two.relay.freeze();
     firms.etcd().copy_data("backup", "etcd");
-    put(20);
+    put(later_writes);
     two.relay.thaw();
     eventually("both records", || (registry(&firms)["count"] == "2").then_some(()));
 }

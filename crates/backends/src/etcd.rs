@@ -28,7 +28,7 @@ use crate::resolver::ResolverOptions;
 mod gateway;
 mod keys;
 
-pub use gateway::{Gateway, KeyChange, Watch, WatchMessage, WriteError};
+pub use gateway::{Gateway, KeyChange, KeyWrite, Watch, WatchMessage, WriteError};
 use keys::Keys;
 
 /// Most keys, because no list may have more backends.

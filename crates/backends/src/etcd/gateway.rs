@@ -46,6 +46,10 @@ pub struct KeyChange {
     pub value: Option<Vec<u8>>,
 }
 
+/// One write of a key. After a restore, another write can have the same revision.
+#[derive(Clone)]
+pub struct KeyWrite(Pair);
+
 /// Why a write has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteError {
@@ -103,7 +107,7 @@ struct Header {
     revision: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, PartialEq, Eq, Deserialize)]
 struct Pair {
     key: String,
     #[serde(default)]
@@ -185,21 +189,22 @@ impl Gateway {
         &mut self,
         prefix: &str,
         page_keys: usize,
-        mut each: impl FnMut(&[u8], &[u8]),
+        each: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, String> {
-        self.read_pages_with_revisions(prefix, page_keys, |key, value, _| each(key, value)).await
+        Ok(self.read_pages_and_last_write(prefix, page_keys, each).await?.0)
     }
 
-    /// [`Self::read_pages`], with the revision of each key's last change.
-    pub async fn read_pages_with_revisions(
+    /// [`Self::read_pages`], and the newest write among these keys.
+    pub async fn read_pages_and_last_write(
         &mut self,
         prefix: &str,
         page_keys: usize,
-        mut each: impl FnMut(&[u8], &[u8], u64),
-    ) -> Result<u64, String> {
+        mut each: impl FnMut(&[u8], &[u8]),
+    ) -> Result<(u64, Option<KeyWrite>), String> {
         let (mut key, end) = range_of(prefix);
         // 0 asks for the newest revision.
         let mut revision = 0;
+        let (mut newest, mut last_write) = (0, None);
         loop {
             let (limit, at) = (page_keys.to_string(), revision.to_string());
             let message = json!({ "key": key, "range_end": end, "limit": limit, "revision": at });
@@ -208,9 +213,15 @@ impl Gateway {
                 revision = self.number(&range.header.revision)?;
             }
             for pair in &range.kvs {
-                each(&self.bytes(&pair.key)?, &self.bytes(&pair.value)?, self.number(&pair.mod_revision)?);
+                each(&self.bytes(&pair.key)?, &self.bytes(&pair.value)?);
+                let written = self.number(&pair.mod_revision)?;
+                if written > newest {
+                    (newest, last_write) = (written, Some(KeyWrite(pair.clone())));
+                }
             }
-            let Some(last) = range.kvs.last().filter(|_| range.more) else { return Ok(revision) };
+            let Some(last) = range.kvs.last().filter(|_| range.more) else {
+                return Ok((revision, last_write));
+            };
             key = BASE64_STANDARD.encode([self.bytes(&last.key)?, vec![0]].concat());
         }
     }
@@ -231,19 +242,19 @@ impl Gateway {
         Ok((range.kvs.is_empty() && has_count && present >= revision).then_some(present))
     }
 
-    /// Whether etcd lacks a write of a key that it once had at `revision`, as after the restore of a backup.
-    pub async fn has_lost_write(&mut self, key: &[u8], revision: u64) -> Result<bool, String> {
-        let key = BASE64_STANDARD.encode(key);
-        let message = |at: u64| json!({ "key": key, "revision": at.to_string(), "keys_only": true });
-        let (range, has_history): (Range, _) = match self.call("/v3/kv/range", &message(revision)).await {
-            Err(problem) if problem.contains(FUTURE_REVISION) => return Ok(true),
-            Err(problem) if problem.contains(COMPACTED) => {
-                (self.call("/v3/kv/range", &message(0)).await?, false)
-            }
-            range => (range?, true),
-        };
-        // Only the history tells a key that was deleted from one that was never written.
-        range.kvs.first().map_or(Ok(has_history), |pair| Ok(self.number(&pair.mod_revision)? < revision))
+    /// Whether etcd lacks a write that it once had, as after the restore of a backup. `None`: the key has changed since, and
+    /// its history is compacted.
+    pub async fn has_lost_write(&mut self, KeyWrite(write): &KeyWrite) -> Result<Option<bool>, String> {
+        let message = |at: &str| json!({ "key": write.key, "revision": at });
+        match self.call::<Range>("/v3/kv/range", &message(&write.mod_revision)).await {
+            Err(problem) if problem.contains(FUTURE_REVISION) => return Ok(Some(true)),
+            Err(problem) if problem.contains(COMPACTED) => {}
+            range => return Ok(Some(range?.kvs.first() != Some(write))),
+        }
+        let range: Range = self.call("/v3/kv/range", &message("0")).await?;
+        let Some(present) = range.kvs.first() else { return Ok(None) };
+        Ok((self.number(&present.mod_revision)? <= self.number(&write.mod_revision)?)
+            .then(|| present != write))
     }
 
     /// The value of a key, and the revision of its last change.
@@ -293,7 +304,7 @@ impl Gateway {
             json!({ "key": key, "revision": revision.saturating_sub(1).to_string(), "count_only": true });
         let read = self.call::<Range>("/v3/kv/range", &before).await;
         let lacks_revision = match read {
-            Err(problem) if problem.contains(COMPACTED) || problem.contains(FUTURE_REVISION) => true,
+            Err(problem) if is_about_revision(&problem) => true,
             Err(problem) => return Err(problem),
             Ok(_) => false,
         };
@@ -320,21 +331,21 @@ impl Gateway {
     /// Sends a request, and returns a response with status 200. Logs in first if the cluster needs a login. If etcd
     /// refuses a reused token, the request is repeated after another login.
     async fn send(&mut self, path: &str, message: &serde_json::Value) -> Result<Response<Incoming>, String> {
+        let has_valid_token =
+            |result: &Result<_, String>| result.as_ref().err().is_none_or(|it| is_about_revision(it));
         if self.token.is_some() {
-            let response = self.exchange(path, message).await;
-            if response.as_ref().is_ok_and(|response| response.status() == StatusCode::OK) {
-                return response;
+            // A restored etcd does not respond to a token that is newer than its backup.
+            let response = self.exchange(path, message).await.inspect_err(|_| self.token = None)?;
+            let result = self.accept(response).await;
+            if has_valid_token(&result) {
+                return result;
             }
-            // Also without a response: a restored etcd lets a token wait that is newer than its backup.
             self.token = None;
-            response?;
         }
         self.token = self.log_in().await?;
-        let response = self.successful(path, message).await;
-        if response.is_err() {
-            self.token = None;
-        }
-        response
+        let result = self.successful(path, message).await;
+        self.token.take_if(|_| !has_valid_token(&result));
+        result
     }
 
     /// A new token. `None` if there is no login, or etcd has its authentication off: clients get their passwords before it is
@@ -404,7 +415,7 @@ pub struct Watch<'a> {
     gateway: &'a Gateway,
     lines: Lines,
     added_keys: isize,
-    last_put: Option<(u64, Vec<u8>)>,
+    last_put: Option<KeyWrite>,
     lacks_revision: bool,
 }
 
@@ -415,9 +426,9 @@ impl Watch<'_> {
         self.added_keys
     }
 
-    /// The revision and the key of the last change so far that was no deletion.
+    /// The last change so far that was no deletion.
     #[must_use]
-    pub fn last_put(&self) -> Option<&(u64, Vec<u8>)> {
+    pub fn last_put(&self) -> Option<&KeyWrite> {
         self.last_put.as_ref()
     }
 
@@ -455,7 +466,7 @@ impl Watch<'_> {
         let Some(last) = result.events.last() else { return Ok(WatchMessage::Nothing) };
         let revision = self.gateway.number(&last.kv.mod_revision)?;
         if let Some(Event { kv, .. }) = result.events.iter().rfind(|event| event.kind != "DELETE") {
-            self.last_put = Some((self.gateway.number(&kv.mod_revision)?, self.gateway.bytes(&kv.key)?));
+            self.last_put = Some(KeyWrite(kv.clone()));
         }
         let added =
             |event: &Event| if event.kind == "DELETE" { -1 } else { isize::from(event.kv.version == "1") };
@@ -467,6 +478,11 @@ impl Watch<'_> {
         };
         Ok(WatchMessage::Changes(result.events.iter().map(change).collect::<Result<_, String>>()?, revision))
     }
+}
+
+/// Whether etcd has refused a request only because it lacks the revision.
+fn is_about_revision(problem: &str) -> bool {
+    problem.contains(COMPACTED) || problem.contains(FUTURE_REVISION)
 }
 
 /// The next step after a refusal that etcd's own message does not explain. `has_tls`: the endpoint uses TLS.

@@ -232,6 +232,19 @@ async fn etcd_with_authentication_needs_the_right_login() {
     let right = EtcdOptions { login: login("secret"), ..options(vec![server.endpoint()]) };
     assert!(!format!("{right:?}").contains("secret"));
     Reports::of(|to| Source::Etcd(right).run(to)).list("web-1 127.0.0.1:80").await;
+    let mut gateway = Gateway::new(server.endpoint(), ClientTls::default(), login("secret"));
+    let logins = || {
+        let metrics = ureq::get(format!("http://127.0.0.1:{}/metrics", server.port)).call().unwrap();
+        let text = metrics.into_body().read_to_string().unwrap();
+        let line =
+            text.lines().find(|it| it.starts_with("grpc_server_started") && it.contains("\"Authenticate\""));
+        line.unwrap().rsplit(' ').next().unwrap().parse::<u32>().unwrap()
+    };
+    let before = logins();
+    for missing_revision in 1_000..1_010 {
+        gateway.watch("/web/", missing_revision).await.unwrap();
+    }
+    assert_eq!(logins(), before + 1);
     let with_tls = EtcdOptions { login: login("secret"), ..server.tls_options() };
     Reports::of(|to| Source::Etcd(with_tls).run(to)).failure("use a certificate without a common name").await;
 }

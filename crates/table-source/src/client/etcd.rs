@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_backends::etcd::{Gateway, KeyChange, WatchMessage, WriteError};
+use ringway_backends::etcd::{Gateway, KeyChange, KeyWrite, WatchMessage, WriteError};
 use ringway_backends::{Endpoint, EtcdOptions};
 use ringway_table::Version;
 use ringway_table::row_move::WriteOutcome;
@@ -27,8 +27,8 @@ pub(super) struct EtcdRows {
 /// The newest write that any member has reported. A backup that lacks any write lacks this one.
 #[derive(Default)]
 pub(super) struct LastWrite {
-    revision_and_key: RefCell<Option<(u64, Vec<u8>)>>,
-    /// Stays set, because no later write shows that all rows are right again.
+    write: RefCell<Option<KeyWrite>>,
+    /// Stays set until etcd has this very write again. No later write shows that all rows are right.
     is_lost: Cell<bool>,
 }
 
@@ -63,33 +63,30 @@ impl EtcdRows {
 
     pub(super) async fn read_all(&mut self, mut add: impl FnMut(&[u8], &[u8])) -> Result<Version, String> {
         self.check_last_write().await?;
-        let (start, mut count, mut newest) = (self.prefix.len(), 0, None);
-        let add = |key: &[u8], value: &[u8], revision| {
+        let (start, mut count) = (self.prefix.len(), 0);
+        let add = |key: &[u8], value: &[u8]| {
             count += 1;
-            if newest.as_ref().is_none_or(|(newest, _)| revision > *newest) {
-                newest = Some((revision, key.to_vec()));
-            }
             add(key.get(start..).unwrap_or_default(), value);
         };
-        let revision = self.gateway.read_pages_with_revisions(&self.prefix, PAGE_ROWS, add).await?;
-        self.last_write.revision_and_key.replace(newest);
+        let (revision, newest) = self.gateway.read_pages_and_last_write(&self.prefix, PAGE_ROWS, add).await?;
+        self.last_write.write.replace(newest);
         self.known = Some(KnownRows { version: Version(revision, 0), count, revision });
         Ok(Version(revision, 0))
     }
 
     /// Fails if etcd was restored to older rows. Its revision does not tell, because writes of other keys raise it.
     async fn check_last_write(&mut self) -> Result<(), String> {
-        let LastWrite { revision_and_key, is_lost } = &*self.last_write;
-        let write = revision_and_key.borrow().clone().filter(|_| self.part == Part::Table && !is_lost.get());
-        if let Some((revision, key)) = write {
-            is_lost.set(self.gateway.has_lost_write(&key, revision).await?);
+        let LastWrite { write, is_lost } = &*self.last_write;
+        let write = write.borrow().clone().filter(|_| self.part == Part::Table);
+        if let Some(write) = write {
+            is_lost.set(self.gateway.has_lost_write(&write).await?.unwrap_or(is_lost.get()));
         }
         if !is_lost.get() {
             return Ok(());
         }
         Err(format!(
-            "etcd {} has lost rows of this proxy, as in the restore of a backup; write the later rows again, and then \
-             restart all proxies",
+            "etcd {} has lost rows of this proxy, as in the restore of a backup; write the later rows again with \
+             etcdctl, and then restart all proxies",
             self.prefix
         ))
     }
@@ -129,7 +126,7 @@ impl EtcdRows {
                         key.drain(..self.prefix.len().min(key.len()));
                     }
                     if let Some(put) = watch.last_put() {
-                        self.last_write.revision_and_key.replace(Some(put.clone()));
+                        self.last_write.write.replace(Some(put.clone()));
                     }
                     let (version, count) =
                         (Version(revision, 0), count.wrapping_add_signed(watch.added_keys()));
