@@ -477,7 +477,7 @@ impl MoveRefusal {
                         "the move was given up after {limit:?}, and {row} stays where it is: {}",
                         states.join("; ")
                     ),
-                    "try again when the old server has responded, or allow more time; a route for long polls by POST needs \
+                    "try again when these requests have ended, or allow more time; a route for long polls by POST needs \
                      `access: read`, and bodies within `upstream.replay_bytes`",
                 )
             }
@@ -490,8 +490,8 @@ fn busy_state(proxy: &str, open: Option<OpenRequestCount>) -> String {
     match open {
         None => format!("the proxy {proxy} has not reported the hold"),
         Some(OpenRequestCount { waiting, abandoned }) => format!(
-            "the old pool has not responded to the proxy {proxy} (open requests: {waiting}, writes that timed out or \
-             lost their client: {abandoned})"
+            "the proxy {proxy} waits for the old pool, or for a client to read (open requests: {waiting}, writes that \
+             timed out or lost their client: {abandoned})"
         ),
     }
 }
