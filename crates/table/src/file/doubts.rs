@@ -86,7 +86,7 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         _ if ["…", "...", " +"].iter().any(|mark| key.ends_with(mark)) => {
             ("ends like a text that a program has shortened or wrapped", "export the table as CSV")
         }
-        _ if key.ends_with([':', '=', ',', ';', '|']) || key.starts_with("- ") => {
+        _ if key.ends_with([':', '=', ',', ';', '|']) => {
             ("has punctuation as a part of it", "write each row as `KEY,POOL`")
         }
         _ if has_pool_field(key, pools) => {
@@ -100,6 +100,9 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         }
         _ if key.starts_with("//") || key.starts_with("-- ") => {
             ("is a key, and no comment", "begin a comment with `# `")
+        }
+        _ if has_mark(key) => {
+            ("has an arrow, a bullet or punctuation as a part of it", "write each row as `KEY,POOL`")
         }
         _ => return None,
     })
@@ -192,13 +195,25 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
         header.ends_with_notes() && (header.key, header.target, header.names.len()) == (0, 1, 3);
     let has_gap =
         words.windows(2).take(last_used).any(|it| it[1].start > it[0].end + 1) || words.first()?.start > 0;
+    let gap = |spans: &[Range<usize>], at: usize| {
+        Some(spans.get(at)?.start - spans[..at].last().map_or(0, |it| it.end))
+    };
+    let lacks_only_note = header.ends_with_notes()
+        && words.len() + 1 == names.len()
+        && (0..words.len()).all(|at| gap(&words, at) == gap(&names, at));
     let may_lack_cell = has_gap
+        && !lacks_only_note
         && !is_note_next
         && (has_tabs || used().any(|(word, name)| word.start != name.start && word.end != name.end))
         && layout.cells(&line.text).is_some_and(|cells| cells.len() < header.names.len());
     let has_empty_cell = (line.text.split('\t').zip(header_text.split('\t')).take(last_used + 1))
         .any(|(cell, name)| cell.trim().is_empty() && !name.trim().is_empty());
-    (is_shifted || may_lack_cell || has_empty_cell).then(|| {
+    let has_split_cell = has_tabs
+        && (line.text.split('\t').filter(|cell| !cell.is_empty()))
+            .zip(header_text.split('\t').filter(|name| !name.is_empty()))
+            .take(last_used + 1)
+            .any(|(cell, name)| spans(name).len() == 1 && spans(cell).len() > 1 && !cell.starts_with('"'));
+    (is_shifted || may_lack_cell || has_empty_cell || has_split_cell).then(|| {
         let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
         Doubt::new(line.number, cause, "separate the columns by commas or tabs")
     })
@@ -417,6 +432,16 @@ pub(super) fn of_pool_column(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<St
     let remedy = "give the name `pool` to the right column, and to no other";
     let risk = if layout.passed_over.is_some() { RewriteRisk::PoolColumn } else { RewriteRisk::UnusedText };
     Some(Doubt { risk, ..Doubt::new(header.line, cause, remedy) })
+}
+
+/// Whether a key begins or ends with a mark of a list, as in `• acme`, `acme->` or `acme -`.
+fn has_mark(key: &str) -> bool {
+    let is_symbol =
+        |c| matches!(c, '·' | '–' | '—' | '•' | '‣' | '←'..='⇿' | '■'..='◿' | '➔'..='➾' | '⟵'..='⟿');
+    let outer_words = [key.split_once(' ').map(|it| it.0), key.rsplit_once(' ').map(|it| it.1)];
+    key.trim_matches(is_symbol) != key
+        || ["->", "=>"].iter().any(|arrow| key.ends_with(arrow))
+        || outer_words.into_iter().flatten().any(|word| word.bytes().all(|byte| byte.is_ascii_punctuation()))
 }
 
 /// `Store #12` is a usual name, and `acme #big` is not.
