@@ -280,7 +280,7 @@ pub fn within_limits<T>(
 /// How long an attempt waits before it watches the map. Calls on shared connections often have short deadlines of their own.
 #[inline]
 fn watch_delay(request: &RoutedRequest<'_>, target: &AttemptTarget) -> Duration {
-    let has_time = request.limits.total > 2 * HEALTH_WATCH_DELAY && !target.node.pool.is_multiplexed();
+    let has_time = request.limits.total >= 10 * HEALTH_WATCH_DELAY && !target.node.pool.is_multiplexed();
     if has_time && !target.claimed { HEALTH_WATCH_DELAY } else { MAP_WATCH_DELAY }
 }
 
