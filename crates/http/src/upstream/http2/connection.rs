@@ -33,7 +33,8 @@ use crate::upstream::{ConnectionLease, NodePool};
 /// Longest time for the GOAWAY of an unused connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long sent bytes may wait for the backend's machine. Unlike HTTP/1.1, a backend that is well always reads its socket.
-const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(25);
+/// On a fast link, Linux retransmits after some 13 s and 27 s. A shorter limit would make an outage of 14 s fatal.
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(30);
 /// After this many reads in a row, the other tasks run.
 const READS_PER_POLL_MAX: u32 = 8;
 

@@ -64,7 +64,9 @@ impl StreamLease {
             // Boxed: few requests need this future.
             None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, wait_max, deadline)))
                 .await
-                .unwrap_or(Err(ConnectError::Other(Reason::Overloaded))),
+                .unwrap_or_else(|_| {
+                    shared.lease_stalled(TIMED_OUT).ok_or(ConnectError::Other(Reason::Overloaded))
+                }),
         }
     }
 }
@@ -168,8 +170,9 @@ mod tests {
     async fn greet(listener: &TcpListener) -> TcpStream {
         loop {
             let mut socket = listener.accept().await.unwrap().0;
-            if socket.read_exact(&mut [0; PREFACE.len()]).await.is_ok() {
-                socket.write_all(&[b"\0\0\0\x04\0\0\0\0\0", ACK].concat()).await.unwrap();
+            if socket.read_exact(&mut [0; PREFACE.len()]).await.is_ok()
+                && socket.write_all(&[b"\0\0\0\x04\0\0\0\0\0", ACK].concat()).await.is_ok()
+            {
                 return socket;
             }
         }
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_an_outage_a_stalled_connection_gets_no_stream_until_its_probe_is_acknowledged() {
+    async fn after_an_outage_a_stalled_connection_is_the_last_choice_until_its_probe_is_acknowledged() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(1).unwrap();
@@ -207,6 +210,8 @@ mod tests {
                 received.push(socket.read_u8().await.unwrap());
             }
             assert!(!old.0.has_room());
+            let impatient = StreamLease::new(&pools, &node, OPENING_PAUSE, None).await.unwrap();
+            assert!(Rc::ptr_eq(&old.0, &impatient.0), "the server may only pause");
             // A full backlog drops packets, like an outage.
             while pools.lease(&node).await.is_ok() {}
             let new = async { assert!(!Rc::ptr_eq(&old.0, &lease().await.0)) };
