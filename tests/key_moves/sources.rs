@@ -277,11 +277,34 @@ fn proxy_refuses_another_write_at_the_revision_of_its_last_one_and_follows_the_r
         others.iter().for_each(|(key, pool)| put(key, pool));
         proxy.relay.mend();
         proxy.wait_for_status("has lost rows");
+        for (call, query) in [("set", "key=new&to=north"), ("remove", &format!("key={NEIGHBOUR}"))] {
+            assert!(proxy.call(call, query).text().contains("has lost rows"));
+        }
         assert_eq!(proxy.server_of(FIRM), "south");
         firms.etcd().copy_data("right", "etcd");
         put(&key, "north");
         proxy.wait_for_server(FIRM, "north");
     }
+}
+
+#[test]
+fn proxy_that_has_started_on_a_backup_reads_all_rows_when_the_right_data_returns() {
+    let firms = Firms::in_etcd();
+    let put = |key: &str| firms.etcd().change(&[(key.to_owned(), Some("south".to_owned()))]);
+    firms.etcd().copy_data("etcd", "backup");
+    [FIRM, "new"].iter().for_each(|row| put(&format!("/firms/{row}")));
+    (0..20).for_each(|_| put("/other"));
+    firms.etcd().copy_data("etcd", "right");
+    firms.etcd().copy_data("backup", "etcd");
+    (0..5).for_each(|_| put("/other"));
+    let proxy = firms.proxy("one");
+    proxy.wait_for_server(FIRM, "north");
+    (0..50).for_each(|_| pause());
+    proxy.relay.freeze();
+    firms.etcd().copy_data("right", "etcd");
+    put("/other");
+    proxy.relay.thaw();
+    [FIRM, "new"].iter().for_each(|row| proxy.wait_for_server(row, "south"));
 }
 
 #[test]

@@ -15,6 +15,8 @@ use super::{Part, REGISTRY_ENDING, WatchEnd};
 const PAGE_ROWS: usize = 2_500;
 /// After this time without a change, a watch is opened anew, because its connection may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// In the problem of an etcd that has other data than before.
+pub(crate) const LOST_ROWS: &str = "has lost rows of this proxy";
 
 pub(super) struct EtcdRows {
     gateway: Gateway,
@@ -85,7 +87,7 @@ impl EtcdRows {
             return Ok(());
         }
         Err(format!(
-            "etcd {} has lost rows of this proxy, as in the restore of a backup; write the later rows again with \
+            "etcd {} {LOST_ROWS}, as in the restore of a backup; write the later rows again with \
              etcdctl, and then restart all proxies",
             self.prefix
         ))

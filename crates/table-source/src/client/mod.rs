@@ -18,6 +18,7 @@ use crate::options::SharedSource;
 use etcd::EtcdRows;
 use store::StoreRows;
 
+pub(crate) use etcd::LOST_ROWS;
 pub(crate) use store::ABSENT;
 
 /// The name of the registry is that of the table with this ending. It is outside the table, so that a program that replaces

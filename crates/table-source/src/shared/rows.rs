@@ -47,7 +47,7 @@ impl RowsState {
         self.follow_problem().is_none()
     }
 
-    fn follow_problem(&self) -> Option<&String> {
+    pub(super) fn follow_problem(&self) -> Option<&String> {
         let of_watch = self.watch_failures.as_ref().filter(|(count, _)| *count >= WATCH_FAILURES_REPORTED);
         self.source_problem.as_ref().or(of_watch.map(|(_, problem)| problem)).or(self.table_problem.as_ref())
     }
@@ -77,6 +77,10 @@ impl Follower {
                 FollowerStep::ReadNewest => self.read_rows(&mut client).await,
                 FollowerStep::Watch => tokio::select! {
                     result = self.watch_rows(&mut client) => result,
+                    () = self.registry.record_lost.notified() => {
+                        self.rows.borrow_mut().follower.handle_interruption();
+                        continue;
+                    }
                     never = self.forget_watch_failures() => match never {},
                 },
             };
