@@ -115,6 +115,7 @@ fn read(
             }
             doubts::of_row(&row, line, &layout, pools)
                 .or_else(|| doubts::of_alignment(line, &layout, sample))
+                .or_else(|| doubts::of_tab_stops(line, &layout, sample))
                 .into_iter()
                 .for_each(on_doubt);
         }

@@ -212,11 +212,35 @@ pub(super) fn of_alignment(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
         && (line.text.split('\t').filter(|cell| !cell.is_empty()))
             .zip(header_text.split('\t').filter(|name| !name.is_empty()))
             .take(last_used + 1)
-            .any(|(cell, name)| spans(name).len() == 1 && spans(cell).len() > 1 && !cell.starts_with('"'));
-    (is_shifted || may_lack_cell || has_empty_cell || has_split_cell).then(|| {
-        let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
-        Doubt::new(line.number, cause, "separate the columns by commas or tabs")
-    })
+            .any(|(cell, name)| {
+                (spans(name).len() == 1 || name.starts_with(&header.names[last_used]))
+                    && spans(cell).len() > 1
+                    && !cell.starts_with('"')
+            });
+    (is_shifted || may_lack_cell || has_empty_cell || has_split_cell).then(|| misaligned(line))
+}
+
+/// In columns that several tabs align, only the tab stops show an empty cell.
+pub(super) fn of_tab_stops(line: &Line<'_>, layout: &Layout, sample: Sample<'_>) -> Option<Doubt> {
+    fn starts(text: &str, width: usize) -> Vec<usize> {
+        let cells = text.split('\t').scan(0, |at, cell| {
+            Some((std::mem::replace(at, ((*at + cell.chars().count()) / width + 1) * width), cell))
+        });
+        cells.filter(|(_, cell)| !cell.trim().is_empty()).map(|(start, _)| start).collect()
+    }
+    let header = layout.header.as_ref().filter(|_| line.text.contains("\t\t"))?;
+    let names = &sample.lines.iter().find(|it| it.number == header.line && it.text.contains("\t\t"))?.text;
+    let last_used = header.key.max(header.target);
+    let columns = [4, 8].map(|width| {
+        let (names, cells) = (starts(names, width), starts(&line.text, width));
+        names.binary_search(cells.get(last_used).filter(|_| cells.len() < names.len())?).ok()
+    });
+    (columns.into_iter().flatten().min()? > last_used).then(|| misaligned(line))
+}
+
+fn misaligned(line: &Line<'_>) -> Doubt {
+    let cause = "the fields of the row do not stand under the names by which they are read".to_owned();
+    Doubt::new(line.number, cause, "separate the columns by commas or single tabs")
 }
 
 /// How the fields of a row differ from those that the header announces.
@@ -436,12 +460,13 @@ pub(super) fn of_pool_column(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<St
 
 /// Whether a key begins or ends with a mark of a list, as in `• acme`, `acme->` or `acme -`.
 fn has_mark(key: &str) -> bool {
-    let is_symbol =
-        |c| matches!(c, '·' | '–' | '—' | '•' | '‣' | '←'..='⇿' | '■'..='◿' | '➔'..='➾' | '⟵'..='⟿');
+    // Word's bullets are private characters. Emoji are usual in names.
+    let is_symbol = |c| matches!(c, '·' | '»' | '–' | '—' | '•' | '‣' | '›' | '⁃' | '・' | '←'..='⋿' | '─'..='◿' | '➔'..='⬑' | '⮕' | '\u{f000}'..='\u{f0ff}');
+    let key = key.trim_end_matches('\u{fe0f}');
     let outer_words = [key.split_once(' ').map(|it| it.0), key.rsplit_once(' ').map(|it| it.1)];
     key.trim_matches(is_symbol) != key
         || ["->", "=>"].iter().any(|arrow| key.ends_with(arrow))
-        || outer_words.into_iter().flatten().any(|word| word.bytes().all(|byte| byte.is_ascii_punctuation()))
+        || outer_words.into_iter().flatten().any(|word| word.chars().all(|c| "-+<>=~".contains(c)))
 }
 
 /// `Store #12` is a usual name, and `acme #big` is not.
