@@ -4,10 +4,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::thread::sleep;
 use std::time::Duration;
 
-use super::peers::{Channel, GrpcServer};
+use super::peers::{Channel, GrpcServer, sleep};
 use super::{BY_ROOM, Front, HTTP2, list};
 use crate::support::plain::Server;
 use crate::support::relay::Relay;

@@ -27,6 +27,11 @@ fn wait<T>(future: impl Future<Output = T>) -> T {
     RUNTIME.block_on(async { tokio::time::timeout(TIMEOUT, future).await }).expect("an end")
 }
 
+/// Lets a timer of the proxy expire.
+pub(super) fn sleep(time: Duration) {
+    wait(async { tokio::time::sleep(time).await });
+}
+
 fn message(text: &[u8]) -> Bytes {
     [&[0][..], &(text.len() as u32).to_be_bytes(), text].concat().into()
 }

@@ -46,8 +46,6 @@ pub(super) struct RegistryState {
     written: RefCell<Option<(String, Version)>>,
     writing: Mutex<()>,
     pub(super) record_changed: Notify,
-    /// The source lacks a record that this proxy has written, so it may have other rows, too.
-    pub(super) record_lost: Notify,
 }
 
 impl RegistryState {
@@ -144,11 +142,8 @@ impl Follower {
         let written_before = self.registry.written.borrow().clone();
         let (mut version, all) = read_registry(client).await?;
         // A restored source may lack the record at any version.
-        let is_unchanged = |written: &mut _| Some(&*written) == written_before.as_ref();
-        if !all.contains_key(&self.proxy)
-            && self.registry.written.borrow_mut().take_if(is_unchanged).is_some()
-        {
-            self.registry.record_lost.notify_one();
+        if !all.contains_key(&self.proxy) {
+            self.registry.written.borrow_mut().take_if(|written| Some(&*written) == written_before.as_ref());
         }
         self.registry.seen.replace(all);
         self.handle_registry(version);
@@ -177,7 +172,6 @@ impl Follower {
         // A registry without any record may be a new one with a lower version.
         let is_newer = |(_, at): &mut (String, Version)| *at < version || seen.is_empty();
         if !seen.contains_key(&self.proxy) && written.borrow_mut().take_if(is_newer).is_some() {
-            self.registry.record_lost.notify_one();
             tracing::debug!(
                 table = self.name,
                 proxy = self.proxy,

@@ -51,7 +51,8 @@ impl StreamLease {
     /// request's client gives up.
     ///
     /// # Errors
-    /// [`ConnectError`]. The reason is [`Reason::Overloaded`] if no room has become free within `wait_max`.
+    /// [`ConnectError`]. The reason is [`Reason::Overloaded`] if the backend is at its limit of connections, and no room has
+    /// become free within `wait_max`.
     pub async fn new(
         pools: &Rc<UpstreamPools>,
         node: &Rc<NodePool>,
@@ -65,7 +66,9 @@ impl StreamLease {
             None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, wait_max, deadline)))
                 .await
                 .unwrap_or_else(|_| {
-                    shared.lease_stalled(TIMED_OUT).ok_or(ConnectError::Other(Reason::Overloaded))
+                    let error =
+                        if node.is_full() { ConnectError::Other(Reason::Overloaded) } else { TIMED_OUT };
+                    shared.lease_stalled(TIMED_OUT).ok_or(error)
                 }),
         }
     }
@@ -105,11 +108,17 @@ impl SharedConnections {
                 .failure
                 .get()
                 .is_some_and(|(error, at)| error == TIMED_OUT && at.elapsed() < TIMEOUT_MEMORY);
-            match short_time.filter(|_| has_timed_out) {
-                Some(time) => _ = timeout(time / 10, self.opening_ended.notified()).await,
-                None => self.opening_ended.notified().await,
-            }
-            match (self.lease(), self.failure.get()) {
+            let opening = async {
+                match short_time.filter(|_| has_timed_out) {
+                    Some(time) => _ = timeout(time / 10, self.opening_ended.notified()).await,
+                    None => self.opening_ended.notified().await,
+                }
+            };
+            let failure = match select(pin!(opening), pin!(self.room_freed.notified())).await {
+                Either::Left(_) => self.failure.get(),
+                Either::Right(_) => None,
+            };
+            match (self.lease(), failure) {
                 (Some(lease), _) => return Ok(lease),
                 (None, Some((failure, _))) => match self.lease_stalled(failure) {
                     Some(_) if node.is_unreachable() && began.elapsed() < patience => {
@@ -178,12 +187,6 @@ mod tests {
         }
     }
 
-    async fn wait_for_room(lease: &StreamLease, has_room: bool) {
-        while lease.0.has_room() != has_room {
-            sleep(OPENING_PAUSE).await;
-        }
-    }
-
     #[tokio::test]
     async fn after_an_outage_a_stalled_connection_is_the_last_choice_until_its_probe_is_acknowledged() {
         let socket = TcpSocket::new_v4().unwrap();
@@ -203,7 +206,9 @@ mod tests {
         let lease = async || StreamLease::new(&pools, &node, LONG, None).await.unwrap();
         let outage = async {
             let (old, mut socket) = tokio::join!(lease(), greet(&listener));
-            wait_for_room(&old, false).await;
+            while old.0.has_room() {
+                sleep(OPENING_PAUSE).await;
+            }
             socket.write_all(b"\0\0\x08\x06\0\0\0\0\0any ping").await.unwrap();
             let mut received = Vec::new();
             while !received.ends_with(b"any ping") {
@@ -214,10 +219,19 @@ mod tests {
             assert!(Rc::ptr_eq(&old.0, &impatient.0), "the server may only pause");
             // A full backlog drops packets, like an outage.
             while pools.lease(&node).await.is_ok() {}
-            let new = async { assert!(!Rc::ptr_eq(&old.0, &lease().await.0)) };
-            tokio::join!(new, greet(&listener));
-            socket.write_all(ACK).await.unwrap();
-            wait_for_room(&old, true).await;
+            let is_opening = &node.shared_connections::<SharedConnections>().is_opening;
+            while is_opening.get() {
+                sleep(OPENING_PAUSE).await;
+            }
+            let (new, _socket) = tokio::join!(lease(), greet(&listener));
+            assert!(!Rc::ptr_eq(&old.0, &new.0));
+            new.0.retire();
+            // An opening that never ends.
+            is_opening.set(true);
+            let (last, written) = tokio::join!(lease(), socket.write_all(ACK));
+            assert!(written.is_ok() && Rc::ptr_eq(&old.0, &last.0) && last.0.has_room());
+            old.0.retire();
+            assert_eq!(StreamLease::new(&pools, &node, OPENING_PAUSE, None).await.unwrap_err(), TIMED_OUT);
         };
         tokio::task::LocalSet::new().run_until(timeout(LONG, outage)).await.unwrap();
     }
