@@ -276,8 +276,11 @@ fn proxy_refuses_another_write_at_the_revision_of_its_last_one_and_follows_the_r
         firms.etcd().copy_data("backup", "etcd");
         others.iter().for_each(|(key, pool)| put(key, pool));
         proxy.relay.mend();
+        assert_ne!(proxy.call("set", "key=early&to=north").status, 200);
         proxy.wait_for_status("has lost rows");
-        for (call, query) in [("set", "key=new&to=north"), ("remove", &format!("key={NEIGHBOUR}"))] {
+        for (call, query) in
+            [("set", "key=new&to=north"), ("remove", "key=new"), ("switch", "key=new&mover=m")]
+        {
             assert!(proxy.call(call, query).text().contains("has lost rows"));
         }
         assert_eq!(proxy.server_of(FIRM), "south");
@@ -289,6 +292,15 @@ fn proxy_refuses_another_write_at_the_revision_of_its_last_one_and_follows_the_r
 
 #[test]
 fn proxy_that_has_started_on_a_backup_reads_all_rows_when_the_right_data_returns() {
+    start_on_backup(false);
+}
+
+#[test]
+fn proxy_that_has_started_on_a_backup_also_reads_all_rows_if_an_order_writes_its_record() {
+    start_on_backup(true);
+}
+
+fn start_on_backup(has_order: bool) {
     let firms = Firms::in_etcd();
     let put = |key: &str| firms.etcd().change(&[(key.to_owned(), Some("south".to_owned()))]);
     firms.etcd().copy_data("etcd", "backup");
@@ -304,6 +316,9 @@ fn proxy_that_has_started_on_a_backup_reads_all_rows_when_the_right_data_returns
     firms.etcd().copy_data("right", "etcd");
     put("/other");
     proxy.relay.thaw();
+    if has_order {
+        proxy.call("remove", "key=unused");
+    }
     [FIRM, "new"].iter().for_each(|row| proxy.wait_for_server(row, "south"));
 }
 

@@ -15,8 +15,6 @@ use super::{Part, REGISTRY_ENDING, WatchEnd};
 const PAGE_ROWS: usize = 2_500;
 /// After this time without a change, a watch is opened anew, because its connection may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// In the problem of an etcd that has other data than before.
-pub(crate) const LOST_ROWS: &str = "has lost rows of this proxy";
 
 pub(super) struct EtcdRows {
     gateway: Gateway,
@@ -28,7 +26,7 @@ pub(super) struct EtcdRows {
 
 /// The newest write that any member has reported. A backup that lacks any write lacks this one.
 #[derive(Default)]
-pub(super) struct LastWrite {
+pub(crate) struct LastWrite {
     write: RefCell<Option<KeyWrite>>,
     /// Stays set until etcd has this very write again. No later write shows that all rows are right.
     is_lost: Cell<bool>,
@@ -87,13 +85,15 @@ impl EtcdRows {
             return Ok(());
         }
         Err(format!(
-            "etcd {} {LOST_ROWS}, as in the restore of a backup; write the later rows again with \
+            "etcd {} has lost rows of this proxy, as in the restore of a backup; write the later rows again with \
              etcdctl, and then restart all proxies",
             self.prefix
         ))
     }
 
     pub(super) async fn read(&mut self, key: &str) -> Result<(Option<String>, Version), String> {
+        // Each write follows such a read. The return of the former data would undo it.
+        self.check_last_write().await?;
         Ok(match self.gateway.read_key(&format!("{}{key}", self.prefix)).await? {
             Some((value, revision)) => {
                 (Some(String::from_utf8_lossy(&value).trim().to_owned()), Version(revision, 0))

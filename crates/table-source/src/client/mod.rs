@@ -18,7 +18,7 @@ use crate::options::SharedSource;
 use etcd::EtcdRows;
 use store::StoreRows;
 
-pub(crate) use etcd::LOST_ROWS;
+pub(crate) use etcd::LastWrite;
 pub(crate) use store::ABSENT;
 
 /// The name of the registry is that of the table with this ending. It is outside the table, so that a program that replaces
@@ -62,10 +62,15 @@ enum Member {
 }
 
 impl RowClient {
-    pub(crate) fn new(source: &SharedSource, part: Part, current: CurrentMember) -> Self {
+    pub(crate) fn new(
+        source: &SharedSource,
+        part: Part,
+        current: CurrentMember,
+        last_write: &Rc<LastWrite>,
+    ) -> Self {
         let members = match source {
             SharedSource::Etcd(etcd) => {
-                let last_write = Rc::default();
+                let last_write = if part == Part::Table { Rc::clone(last_write) } else { Rc::default() };
                 etcd.endpoints
                     .iter()
                     .map(|at| Member::Etcd(EtcdRows::new(etcd, at, part, &last_write)))

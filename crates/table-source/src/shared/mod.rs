@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{CurrentMember, Part, RowClient};
+use crate::client::{CurrentMember, LastWrite, Part, RowClient};
 use crate::options::SharedSource;
 use crate::{TableStatus, spawn_table_thread};
 use registry::RegistryState;
@@ -143,6 +143,7 @@ impl SharedTable {
                 status: status_sender,
                 started: Instant::now(),
                 member: CurrentMember::default(),
+                last_write: Rc::default(),
                 successor: RefCell::default(),
                 idle_clients: RefCell::default(),
                 rows: RefCell::default(),
@@ -293,6 +294,7 @@ struct Follower {
     status: watch::Sender<TableStatus>,
     started: Instant,
     member: CurrentMember,
+    last_write: Rc<LastWrite>,
     /// The source of the table that a reload has put in the place of this one.
     successor: RefCell<Option<SharedSource>>,
     idle_clients: RefCell<Vec<(Part, RowClient)>>,
@@ -325,7 +327,7 @@ impl Follower {
     }
 
     fn new_client(&self, part: Part) -> RowClient {
-        RowClient::new(&self.origin, part, self.member.clone())
+        RowClient::new(&self.origin, part, self.member.clone(), &self.last_write)
     }
 
     /// A watch at a frozen member reports nothing. A read notices that, and makes all clients use the next member.

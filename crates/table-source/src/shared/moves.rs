@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::registry::read_registry;
 use super::{Follower, HeldMove, MoveOrder, RETRY_PAUSE, random};
-use crate::client::{ABSENT, LOST_ROWS, Part, RowClient};
+use crate::client::{ABSENT, Part, RowClient};
 
 /// Longest time for an order that changes one row.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -253,10 +253,6 @@ impl Follower {
 
     pub(super) async fn set_row(&self, row: &str, target: Option<Target>) -> Result<(), MoveRefusal> {
         self.check_change(row, target.as_ref())?;
-        // The return of the former data would undo the change.
-        if let Some(problem) = self.rows.borrow().follow_problem().filter(|it| it.contains(LOST_ROWS)) {
-            return Err(MoveRefusal::of_source(problem));
-        }
         let text = target.as_ref().map(Target::to_string);
         let failed = |problem: String| MoveRefusal::of_source(&problem);
         let write = async |client: &mut RowClient| loop {

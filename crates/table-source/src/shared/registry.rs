@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
 use ringway_proxy::HeldRow;
-use ringway_table::row_move::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome};
+use ringway_table::row_move::{
+    FollowerStep, OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome,
+};
 use ringway_table::{RemovedRows, Table, Version};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;
@@ -46,6 +48,8 @@ pub(super) struct RegistryState {
     written: RefCell<Option<(String, Version)>>,
     writing: Mutex<()>,
     pub(super) record_changed: Notify,
+    /// The source lacks a record that this proxy has written, so it may have other rows, too.
+    pub(super) record_lost: Notify,
 }
 
 impl RegistryState {
@@ -124,7 +128,7 @@ impl Follower {
         proxy: &str,
         text: Option<&str>,
     ) -> Result<Option<Version>, String> {
-        self.with_client(Part::Registry, async |client| replace_at(client, proxy, text).await).await
+        self.with_client(Part::Registry, async |client| self.replace_at(client, proxy, text).await).await
     }
 
     pub(super) async fn follow_registry(self: &Rc<Self>) -> Infallible {
@@ -239,25 +243,32 @@ impl Follower {
     /// `false`: the successor does not have the record, or does not answer.
     async fn leave_through_successor(&self) -> bool {
         let Some(source) = self.successor.take() else { return false };
-        let mut client = RowClient::new(&source, Part::Registry, CurrentMember::default());
-        matches!(timeout(LEAVE_TIMEOUT, replace_at(&mut client, &self.proxy, None)).await, Ok(Ok(Some(_))))
+        let mut client = RowClient::new(&source, Part::Registry, CurrentMember::default(), &Rc::default());
+        matches!(
+            timeout(LEAVE_TIMEOUT, self.replace_at(&mut client, &self.proxy, None)).await,
+            Ok(Ok(Some(_)))
+        )
     }
-}
 
-async fn replace_at(
-    client: &mut RowClient,
-    proxy: &str,
-    text: Option<&str>,
-) -> Result<Option<Version>, String> {
-    loop {
-        let (stored, version) = client.read(&BTreeSet::new(), proxy).await?;
-        if stored.as_deref() == text {
-            return Ok(stored.map(|_| version));
+    async fn replace_at(
+        &self,
+        client: &mut RowClient,
+        proxy: &str,
+        text: Option<&str>,
+    ) -> Result<Option<Version>, String> {
+        loop {
+            let (stored, version) = client.read(&BTreeSet::new(), proxy).await?;
+            if stored.as_deref() == text {
+                return Ok(stored.map(|_| version));
+            }
+            if stored.is_none() && self.rows.borrow().follower.step() != FollowerStep::Register {
+                self.registry.record_lost.notify_one();
+            }
+            if let WriteOutcome::Written(version) = client.write(proxy, text, version).await? {
+                return Ok(Some(version));
+            }
+            sleep(CONFLICT_PAUSE_MAX.mul_f64(random().unwrap_or(0) as f64 / u64::MAX as f64)).await;
         }
-        if let WriteOutcome::Written(version) = client.write(proxy, text, version).await? {
-            return Ok(Some(version));
-        }
-        sleep(CONFLICT_PAUSE_MAX.mul_f64(random().unwrap_or(0) as f64 / u64::MAX as f64)).await;
     }
 }
 

@@ -47,7 +47,7 @@ impl RowsState {
         self.follow_problem().is_none()
     }
 
-    pub(super) fn follow_problem(&self) -> Option<&String> {
+    fn follow_problem(&self) -> Option<&String> {
         let of_watch = self.watch_failures.as_ref().filter(|(count, _)| *count >= WATCH_FAILURES_REPORTED);
         self.source_problem.as_ref().or(of_watch.map(|(_, problem)| problem)).or(self.table_problem.as_ref())
     }
