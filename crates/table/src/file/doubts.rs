@@ -461,12 +461,14 @@ pub(super) fn of_pool_column(row: &Row<'_>, layout: &Layout, pools: &BTreeSet<St
 /// Whether a key begins or ends with a mark of a list, as in `• acme`, `acme->` or `acme -`.
 fn has_mark(key: &str) -> bool {
     // Word's bullets are private characters. Emoji are usual in names.
-    let is_symbol = |c| matches!(c, '·' | '»' | '–' | '—' | '•' | '‣' | '›' | '⁃' | '・' | '←'..='⋿' | '─'..='◿' | '➔'..='⬑' | '⮕' | '\u{f000}'..='\u{f0ff}');
+    let is_symbol = |c| {
+        "·–—•‣⁃・⮕".contains(c) || matches!(c, '←'..='⋿' | '─'..='◿' | '➔'..='⬑' | '\u{f000}'..='\u{f0ff}')
+    };
     let key = key.trim_end_matches('\u{fe0f}');
     let outer_words = [key.split_once(' ').map(|it| it.0), key.rsplit_once(' ').map(|it| it.1)];
     key.trim_matches(is_symbol) != key
         || ["->", "=>"].iter().any(|arrow| key.ends_with(arrow))
-        || outer_words.into_iter().flatten().any(|word| word.chars().all(|c| "-+<>=~".contains(c)))
+        || outer_words.into_iter().flatten().any(|word| word.chars().all(|c| "-+<>=~»›".contains(c)))
 }
 
 /// `Store #12` is a usual name, and `acme #big` is not.
