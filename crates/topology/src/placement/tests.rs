@@ -53,6 +53,42 @@ fn any_params() -> impl Strategy<Value = PlacementParams> {
     )
 }
 
+/// Number of partitions that no choice among their owners gives a primary within its cap, by a maximum matching.
+fn partitions_beyond_caps(placement: &Placement) -> u32 {
+    type Seat = (usize, Option<usize>);
+    fn seat(
+        partition: usize,
+        rows: &[&[NodeIndex]],
+        seats: &mut [Seat],
+        tried: &mut BTreeSet<usize>,
+    ) -> bool {
+        let found = (0..seats.len()).find(|at| {
+            let (node, holder) = seats[*at];
+            rows[partition].contains(&NodeIndex(node as u16))
+                && tried.insert(*at)
+                && holder.is_none_or(|other| seat(other, rows, seats, tried))
+        });
+        found.inspect(|at| seats[*at].1 = Some(partition)).is_some()
+    }
+    let rows: Vec<_> = placement.owners.chunks(placement.shares.copies).collect();
+    let caps = placement.shares.primaries_cap.iter().enumerate();
+    let mut seats: Vec<Seat> = caps.flat_map(|(node, cap)| vec![(node, None); *cap as usize]).collect();
+    (0..rows.len()).filter(|partition| !seat(*partition, &rows, &mut seats, &mut BTreeSet::new())).count()
+        as u32
+}
+
+#[test]
+fn copies_of_very_few_partitions_can_leave_no_primary_within_its_cap() {
+    let nodes = [(14, 1, 519), (15, 2, 436), (11, 0, 379), (12, 0, 69), (27, 0, 872)];
+    let membership = Membership::new(nodes.map(|(name, zone, weight)| node(name, zone, weight)));
+    for (partitions, expected) in [(4, 1), (64, 0)] {
+        let params =
+            PlacementParams { epsilon_ppm: 95_724, algorithm: Algorithm::Tokens(4), ..params(partitions, 2) };
+        let placement = Placement::whole(params, &membership);
+        assert_eq!((placement.overflows(), partitions_beyond_caps(&placement)), (expected, expected));
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -94,11 +130,12 @@ proptest! {
     #[test]
     fn no_node_exceeds_its_cap_of_copies_or_primaries(params in any_params(), nodes in any_nodes()) {
         let placement = Placement::whole(params, &Membership::new(nodes));
-        prop_assert_eq!(placement.overflows(), 0);
+        let unavoidable = if placement.overflows() == 0 { 0 } else { partitions_beyond_caps(&placement) };
+        prop_assert_eq!(placement.overflows(), unavoidable);
         let whole = u64::from(params.partitions.get()) * 1_000_000;
         let loads = placement.loads();
         for load in &loads {
-            prop_assert!(load.copies <= load.copies_cap && load.primaries <= load.primaries_cap, "{load:?}");
+            prop_assert!(load.copies <= load.copies_cap && load.primaries <= load.primaries_cap + unavoidable, "{load:?}");
             // A cap is the weighted share times (1 + ε), rounded up. The share itself is shown rounded down to a
             // millionth.
             for (cap, fair) in [
