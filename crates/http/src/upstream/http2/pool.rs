@@ -51,8 +51,7 @@ impl StreamLease {
     /// request's client gives up.
     ///
     /// # Errors
-    /// [`ConnectError`]. The reason is [`Reason::Overloaded`] if the backend is at its limit of connections, and no room has
-    /// become free within `wait_max`.
+    /// [`ConnectError`]. The reason is [`Reason::Overloaded`] if no room has become free within `wait_max`.
     pub async fn new(
         pools: &Rc<UpstreamPools>,
         node: &Rc<NodePool>,
@@ -66,9 +65,7 @@ impl StreamLease {
             None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, wait_max, deadline)))
                 .await
                 .unwrap_or_else(|_| {
-                    let error =
-                        if node.is_full() { ConnectError::Other(Reason::Overloaded) } else { TIMED_OUT };
-                    shared.lease_stalled(TIMED_OUT).ok_or(error)
+                    shared.lease_stalled(TIMED_OUT).ok_or(ConnectError::Other(Reason::Overloaded))
                 }),
         }
     }
@@ -230,8 +227,6 @@ mod tests {
             is_opening.set(true);
             let (last, written) = tokio::join!(lease(), socket.write_all(ACK));
             assert!(written.is_ok() && Rc::ptr_eq(&old.0, &last.0) && last.0.has_room());
-            old.0.retire();
-            assert_eq!(StreamLease::new(&pools, &node, OPENING_PAUSE, None).await.unwrap_err(), TIMED_OUT);
         };
         tokio::task::LocalSet::new().run_until(timeout(LONG, outage)).await.unwrap();
     }
