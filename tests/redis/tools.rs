@@ -185,5 +185,7 @@ fn explain_with_a_pool_of_redis_asks_no_table() {
     );
     let file = config(&servers, "", &more).replace("listen: { admin", "listen: { data: '127.0.0.1:0', admin");
     let explained = RedisProxy::start(&file).operate(&["explain", "--pool", "main", "user:7"]);
-    assert!(explained.contains("r1") && !explained.contains("404"), "{explained}");
+    // A digest or a port may have these digits.
+    let is_unlisted = explained.split(|c: char| !c.is_alphanumeric()).any(|word| word == "404");
+    assert!(explained.contains("r1") && !is_unlisted, "{explained}");
 }

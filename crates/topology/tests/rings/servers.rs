@@ -83,23 +83,18 @@ pub(crate) fn choose_servers(proxy: &Running, protocol: Protocol, keys: &[Vec<u8
     })
 }
 
-/// Pipelines the requests: sends them without waiting for the answers.
+/// Sends one request at a time. Envoy closes a connection whose pipelined responses are read too slowly.
 fn choose_on_connection(proxy: &Running, protocol: Protocol, keys: &[Vec<u8>]) -> Vec<usize> {
-    let stream = proxy.connect();
-    let mut requests = stream.try_clone().unwrap();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            for key in keys {
-                let (before, after) = match protocol {
-                    Protocol::Http => ("GET / HTTP/1.1\r\nHost: h\r\nX-Key: ".to_owned(), "\r\n\r\n"),
-                    Protocol::Redis => (format!("*2\r\n$3\r\nGET\r\n${}\r\n", key.len()), "\r\n"),
-                };
-                requests.write_all(&[before.as_bytes(), key, after.as_bytes()].concat()).unwrap();
-            }
-        });
-        let mut responses = BufReader::new(stream);
-        keys.iter().map(|key| position(&mut responses, protocol, key)).collect()
-    })
+    let mut stream = BufReader::new(proxy.connect());
+    let choose = |key: &Vec<u8>| {
+        let (before, after) = match protocol {
+            Protocol::Http => ("GET / HTTP/1.1\r\nHost: h\r\nX-Key: ".to_owned(), "\r\n\r\n"),
+            Protocol::Redis => (format!("*2\r\n$3\r\nGET\r\n${}\r\n", key.len()), "\r\n"),
+        };
+        stream.get_mut().write_all(&[before.as_bytes(), key, after.as_bytes()].concat()).unwrap();
+        position(&mut stream, protocol, key)
+    };
+    keys.iter().map(choose).collect()
 }
 
 /// Reads one answer and returns the digit in it.
