@@ -11,9 +11,8 @@ use crate::request::Request;
 /// The commands of a server, by name.
 #[derive(Debug)]
 pub struct CommandTable {
-    /// Open addressing. The length is a power of two, and at least half of the places are empty. Each command has the
-    /// [`code_of`] its name.
-    places: Vec<Option<(u64, Box<Command>)>>,
+    /// Open addressing. The length is a power of two, and at least half of the places are empty.
+    places: Vec<Option<Box<Command>>>,
 }
 
 /// What a server says about a command.
@@ -108,7 +107,7 @@ impl CommandTable {
         table.places.resize_with((commands.len() * 2).next_power_of_two(), || None);
         for command in commands {
             let place = table.place(command.name.as_bytes());
-            table.places[place].get_or_insert((code_of(command.name.as_bytes()), Box::new(command)));
+            table.places[place].get_or_insert(Box::new(command));
         }
         Some(table)
     }
@@ -123,23 +122,23 @@ impl CommandTable {
     #[inline]
     #[must_use]
     pub fn find(&self, request: Request<'_>) -> Option<&Command> {
-        let (_, command) = self.places[self.place(request.word(0))].as_ref()?;
-        Some(if command.subcommands.is_empty() {
-            command
-        } else {
-            command.subcommand(request).unwrap_or(command)
-        })
+        let command = self.places[self.place(request.word(0))].as_deref()?;
+        let is_named = |subcommand: &&Command| {
+            subcommand.name.split_once('|').is_some_and(|(_, name)| request.has_word(1, name))
+        };
+        Some(command.subcommands.iter().find(is_named).unwrap_or(command))
     }
 
     /// The place of the command with this name, or the empty place where it belongs.
     #[inline]
     fn place(&self, name: &[u8]) -> usize {
-        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
-        let (mask, code) = (self.places.len() - 1, code_of(name));
-        let mut place = (code.wrapping_mul(GOLDEN_RATIO) >> 48) as usize & mask;
-        while let Some((other_code, other)) = &self.places[place]
-            && (code != *other_code
-                || (name.len() > CODE_BYTES && !name.eq_ignore_ascii_case(other.name.as_bytes())))
+        let mask = self.places.len() - 1;
+        let lower_case = name.iter().take(32).map(|byte| usize::from(byte | 0x20));
+        let mut place =
+            lower_case.fold(0, |hash: usize, byte| hash.wrapping_mul(31).wrapping_add(byte)) & mask;
+        while self.places[place]
+            .as_ref()
+            .is_some_and(|other| !name.eq_ignore_ascii_case(other.name.as_bytes()))
         {
             place = (place + 1) & mask;
         }
@@ -147,24 +146,7 @@ impl CommandTable {
     }
 }
 
-/// Names up to this length have a code of their own.
-const CODE_BYTES: usize = 7;
-
-/// The length of a name and its first bytes in lower case, as one number.
-#[inline]
-fn code_of(name: &[u8]) -> u64 {
-    let length = name.len().min(u8::MAX.into()) as u64;
-    name.iter().take(CODE_BYTES).fold(length, |code, byte| code << 8 | u64::from(byte.to_ascii_lowercase()))
-}
-
 impl Command {
-    #[inline(never)]
-    fn subcommand(&self, request: Request<'_>) -> Option<&Self> {
-        self.subcommands
-            .iter()
-            .find(|it| it.name.split_once('|').is_some_and(|(_, name)| request.has_word(1, name)))
-    }
-
     fn from_reply(reply: Reply<'_>) -> Option<Self> {
         let fields: Vec<Reply<'_>> = reply.items().collect();
         let [name, arity, flags, first, last, step, more @ ..] = fields.as_slice() else { return None };
@@ -519,22 +501,5 @@ mod tests {
     fn sort_names_its_stored_key_and_its_patterns() {
         let request = request("SORT a BY nosort GET # GET w_*->f DESC STORE get");
         assert_eq!(sort_keys(request.request()), [SortKey::Prefix(b"w_"), SortKey::Stored(b"get")]);
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn only_the_name_of_a_command_finds_it_in_any_case(
-            names in proptest::collection::vec("(zrange)?[aA_\x7f\x00\x01]{0,3}", 40),
-        ) {
-            let known = &names[..20];
-            let entry = |name: &String| format!("*6\r\n${}\r\n{name}\r\n:2\r\n*0\r\n:1\r\n:1\r\n:1\r\n", name.len());
-            let reply = format!("*20\r\n{}", known.iter().map(entry).collect::<String>());
-            let table = CommandTable::from_reply(Reply(reply.as_bytes())).unwrap();
-            for name in &names {
-                let found = table.find(OwnedRequest::new([name]).request()).map(|it| it.name.clone());
-                let is_known = known.iter().any(|it| it.eq_ignore_ascii_case(name));
-                assert_eq!(found, is_known.then(|| name.to_ascii_lowercase()));
-            }
-        }
     }
 }

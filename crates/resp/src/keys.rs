@@ -72,12 +72,11 @@ impl KeyRules {
     #[inline]
     #[must_use]
     pub fn shared_text<'a>(&'a self, key: &'a [u8]) -> Option<&'a [u8]> {
-        let group = if self.together.is_empty() { None } else { self.group_of(key) };
-        group.or_else(|| hash_tag(key))
+        self.group_of(key).or_else(|| hash_tag(key))
     }
 
     /// The first pattern of the group in `together` that a key belongs to.
-    #[inline(never)]
+    #[inline]
     #[must_use]
     pub fn group_of(&self, key: &[u8]) -> Option<&[u8]> {
         let has_key = |group: &&Vec<String>| group.iter().any(|pattern| matches(pattern.as_bytes(), key));
