@@ -134,8 +134,10 @@ proptest! {
         prop_assert_eq!(placement.overflows(), unavoidable);
         let whole = u64::from(params.partitions.get()) * 1_000_000;
         let loads = placement.loads();
+        let excess: u32 = loads.iter().map(|load| load.primaries.saturating_sub(load.primaries_cap)).sum();
+        prop_assert_eq!(excess, unavoidable);
         for load in &loads {
-            prop_assert!(load.copies <= load.copies_cap && load.primaries <= load.primaries_cap + unavoidable, "{load:?}");
+            prop_assert!(load.copies <= load.copies_cap, "{load:?}");
             // A cap is the weighted share times (1 + ε), rounded up. The share itself is shown rounded down to a
             // millionth.
             for (cap, fair) in [

@@ -299,13 +299,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_timeout_begins_after_the_time_for_reading() {
+    async fn idle_timeout_begins_after_the_time_for_reading_and_pings_do_not_delay_it() {
         let (client, server) = duplex(1 << 16);
         let call = async {
-            let (mut client, connection) = h2::client::handshake(client).await.unwrap();
+            let (mut client, mut connection) = h2::client::handshake(client).await.unwrap();
             let _open =
                 client.send_request(Request::get("http://h/bytes?40000").body(()).unwrap(), true).unwrap();
-            let _ = tokio::time::timeout(Duration::from_secs(1_000), connection).await;
+            let give_up = Instant::now() + Duration::from_secs(1_000);
+            let mut pings = connection.ping_pong().unwrap();
+            while tokio::time::timeout(Duration::from_secs(19), &mut connection).await.is_err()
+                && Instant::now() < give_up
+            {
+                let _ = pings.poll_pong(&mut Context::from_waker(std::task::Waker::noop()));
+                pings.send_ping(h2::Ping::opaque()).unwrap();
+            }
         };
         let options = EdgeOptions { body_idle_timeout: Duration::from_secs(3_600), ..EdgeOptions::default() };
         let expected = options.idle_timeout + Duration::from_secs(5);
