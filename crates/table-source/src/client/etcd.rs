@@ -92,7 +92,7 @@ impl EtcdRows {
     }
 
     pub(super) async fn read(&mut self, key: &str) -> Result<(Option<String>, Version), String> {
-        // Each write follows such a read. The return of the former data would undo it.
+        // Each write follows this read, so an etcd that has lost rows gets no write.
         self.check_last_write().await?;
         Ok(match self.gateway.read_key(&format!("{}{key}", self.prefix)).await? {
             Some((value, revision)) => {

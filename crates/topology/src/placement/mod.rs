@@ -207,7 +207,7 @@ impl Placement {
 
     /// The number of caps that were exceeded because no exchange of copies could keep them.
     ///
-    /// It is zero except with extreme settings, such as ε = 0 with very different weights.
+    /// It is zero except with extreme settings, such as ε = 0 with very different weights, or very few partitions.
     #[must_use]
     pub fn overflows(&self) -> u32 {
         self.overflows

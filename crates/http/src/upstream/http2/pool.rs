@@ -78,7 +78,7 @@ impl SharedConnections {
         open.iter().find(|connection| connection.has_room()).cloned().map(StreamLease)
     }
 
-    /// Any failure but a timeout shows that the backend does not merely pause.
+    /// A lease on a stalled connection, but only after a connect timeout, which a paused backend causes, too.
     fn lease_stalled(&self, failure: ConnectError) -> Option<StreamLease> {
         let stalled = self.open.borrow().iter().find(|connection| connection.is_last_resort()).cloned();
         stalled.filter(|_| failure == TIMED_OUT).map(StreamLease)

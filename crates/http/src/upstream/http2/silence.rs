@@ -17,7 +17,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const UPLOAD_BYTES_PER_SECOND: u64 = 8_000;
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What has happened on a connection since its last bytes arrived.
+/// The liveness state of a connection to a backend. Each read resets its timers.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     /// `None` until the first write.
