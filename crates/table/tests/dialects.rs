@@ -160,6 +160,9 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("acme: north\n", "punctuation"),
         ("acme =>\tnorth\n", "an arrow"),
         ("acme-> north\n", "an arrow"),
+        ("caf\\303\\251,north\n", "an escape"),
+        ("caf\\xc3\\xa9,north\n", "an escape"),
+        ("caf\\u00e9,north\n", "an escape"),
         ("acme →,north\n", "an arrow"),
         ("• acme, north\n", "a bullet"),
         ("+ acme;north\n", "a bullet"),
@@ -681,5 +684,27 @@ fn shard_numbers_beside_a_column_of_bounds_are_doubted_in_every_kind_of_table() 
         read_rows_with_doubts(text.as_bytes(), &pools(), |_, _, _| Ok(()), |doubt| doubts.push(doubt))
             .unwrap();
         assert_eq!(doubts.iter().any(|doubt| !doubt.is_about_numbers), is_doubted, "{column}");
+    }
+}
+
+#[test]
+fn empty_pool_between_aligning_tabs_is_never_silently_misread() {
+    let headers = [&["tenant", "pool", "old"][..], &["tenant_name", "pool", "previous", "note"]];
+    for (header, tab) in headers.into_iter().flat_map(|header| [2, 4, 8].map(|tab| (header, tab))) {
+        for (first_width, width) in [(16, 8), (16, 16), (24, 8), (32, 16)] {
+            let line = |cells: &[&str]| {
+                let widths = [first_width, width, 16, 8];
+                let padded = |(cell, width): (&&str, usize)| {
+                    (*cell).to_owned() + &"\t".repeat((width - cell.len()).div_ceil(tab))
+                };
+                cells.iter().zip(widths).map(padded).collect::<String>().trim_end().to_owned() + "\n"
+            };
+            for key in (1..first_width).map(|length| "k".repeat(length)) {
+                let text = [header, &["acme", "north", "south", "big"][..header.len()], &[&key, "", "south"]]
+                    .map(line)
+                    .concat();
+                assert!(load(&text).is_err() || !doubts(&text).is_empty(), "{text:?}");
+            }
+        }
     }
 }

@@ -229,13 +229,27 @@ pub(super) fn of_tab_stops(line: &Line<'_>, layout: &Layout, sample: Sample<'_>)
         cells.filter(|(_, cell)| !cell.trim().is_empty()).map(|(start, _)| start).collect()
     }
     let header = layout.header.as_ref().filter(|_| line.text.contains("\t\t"))?;
-    let names = &sample.lines.iter().find(|it| it.number == header.line && it.text.contains("\t\t"))?.text;
+    let names = &sample.lines.iter().find(|it| it.number == header.line)?.text;
     let last_used = header.key.max(header.target);
-    let columns = [4, 8].map(|width| {
-        let (names, cells) = (starts(names, width), starts(&line.text, width));
-        names.binary_search(cells.get(last_used).filter(|_| cells.len() < names.len())?).ok()
-    });
-    (columns.into_iter().flatten().min()? > last_used).then(|| misaligned(line))
+    let filled = |text: &str| {
+        Vec::from_iter((0..).zip(text.split('\t')).filter(|it| !it.1.trim().is_empty()).map(|it| it.0))
+    };
+    let (name_tabs, cell_tabs): (Vec<usize>, _) = (filled(names), filled(&line.text));
+    let is_aligned = names.contains("\t\t") || cell_tabs.last() > name_tabs.last();
+    if !is_aligned || cell_tabs.len() >= name_tabs.len() || *cell_tabs.get(last_used)? == last_used {
+        return None;
+    }
+    // The column of the last used cell, by each usual width of a tab that puts it under a name.
+    let columns = [2, 4, 8]
+        .into_iter()
+        .filter_map(|width| starts(names, width).binary_search(&starts(&line.text, width)[last_used]).ok());
+    // Many rows have no note, and a note is rarely the name of a pool.
+    let is_note_next =
+        header.ends_with_notes() && header.key < header.target && header.target + 2 == header.names.len();
+    let column = if is_note_next { Some(columns.min()?) } else { columns.max() };
+    column
+        .map_or(cell_tabs[last_used] > name_tabs[last_used], |column| column > last_used)
+        .then(|| misaligned(line))
 }
 
 fn misaligned(line: &Line<'_>) -> Doubt {
@@ -476,14 +490,21 @@ fn has_word_comment(key: &str) -> bool {
     key.split(" #").skip(1).any(|rest| rest.starts_with(char::is_alphabetic))
 }
 
-/// A single backslash before a letter is usual in a key, as in `CORP\nora`.
+/// A single backslash before a letter is usual in a key, as in `CORP\nora`. Codes like `\303` and `\u00e9` are not.
 fn has_escape(key: &str) -> bool {
+    let is_code = |rest: &str| match rest.as_bytes() {
+        [b'0' | b'2' | b'3', b'0'..=b'7', b'0'..=b'7', next @ ..] => {
+            !next.first().is_some_and(u8::is_ascii_digit)
+        }
+        [b'x', digits @ ..] => digits.get(..2).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit)),
+        [b'u', digits @ ..] => digits.get(..4).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit)),
+        _ => false,
+    };
     key.starts_with('\\')
         || key.contains("](")
-        || key
-            .split('\\')
-            .skip(1)
-            .any(|rest| matches!(rest, "n" | "r" | "t") || !rest.starts_with(char::is_alphanumeric))
+        || key.split('\\').skip(1).any(|rest| {
+            matches!(rest, "n" | "r" | "t") || is_code(rest) || !rest.starts_with(char::is_alphanumeric)
+        })
 }
 
 fn is_invisible(c: char) -> bool {
