@@ -7,7 +7,7 @@ use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, outcome};
+use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome, outcome};
 use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run_ok, succeed};
 
 fn write(proxy: &FirmProxy, path: &str, entry: &str) -> String {
@@ -159,6 +159,40 @@ fn move_is_refused_before_any_hold_unless_every_proxy_is_ready() {
     let dead = dead.strip_suffix(" (did not respond to the last move)").unwrap();
     let (code, printed) = firms.run_mover(&one, "south", &["--without", &format!("{dead},typo")], COPY);
     assert!(code == 0 && printed.contains("no proxy `typo` is registered"), "{printed}");
+}
+
+#[test]
+fn move_waits_for_a_proxy_that_is_cut_off_while_the_registry_is_deleted() {
+    // A mover that is cut off, too, may register again before it sees the empty registry.
+    for (start, is_mover_cut) in
+        [(Firms::in_etcd as fn() -> Firms, false), (Firms::in_etcd, true), (Firms::in_store, false)]
+    {
+        let firms = start();
+        let (one, mut two) = (firms.proxy("one"), firms.proxy("two"));
+        let process = format!(":{}-", two.proxy.process.id());
+        let status = one.wait_for_status(&process);
+        let name = status.split([' ', ',', '\n']).find(|word| word.contains(&process)).unwrap();
+        two.relay.cut();
+        if is_mover_cut {
+            one.relay.cut();
+        }
+        if let TableHome::Store(cluster) = &firms.home {
+            let url = format!("{}/kv/firms.proxies", cluster.proxy.url);
+            assert_eq!(Client::new().send("DELETE", &url, &[], b"").status, 204);
+        } else {
+            let [key, end] = ["/firms.proxies/", "/firms.proxies0"].map(|key| BASE64_STANDARD.encode(key));
+            let range = serde_json::json!({ "key": key, "range_end": end });
+            assert_eq!(firms.etcd().call("/v3/kv/deleterange", &range)["deleted"], "2");
+        }
+        one.relay.mend();
+        wait_for_refusal(&one, "hold", "proxy_silent", &format!("the proxy {name} within"));
+        assert!(one.status().contains(name));
+
+        two.proxy.process.kill();
+        let (code, printed) = firms.run_mover(&one, "south", &["--without", name], COPY);
+        assert!(code == 0 && !printed.contains("no proxy"), "{printed}");
+        assert!(!one.status().contains(name));
+    }
 }
 
 #[test]

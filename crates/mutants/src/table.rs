@@ -376,8 +376,8 @@ mutants! {
 
     /// Rule 1 of a row's move: the mover does not wait for a proxy that has not reported the hold.
     MoveSkipsSilentProxies {
-        "row_move/mover.rs": "if !open.is_some_and(OpenRequestCount::is_quiet) {"
-            => "if !open.map_or({on}, OpenRequestCount::is_quiet) {",
+        "row_move/mover.rs": "!open.is_some_and(OpenRequestCount::is_quiet)"
+            => "!open.map_or({on}, OpenRequestCount::is_quiet)",
     }
 
     /// Rule 2: a write that timed out does not count as open.
@@ -416,14 +416,10 @@ mutants! {
     /// Rule 6: the mover waits only for the proxies that it listed before the hold.
     MoveListsProxiesEarly {
         "row_move/mover.rs": "let open = record.holds.get("
-            => "if {on} && !self.asked.contains(proxy) {
+            => "if {on} && !self.reports.contains_key(proxy) {
                 continue;
             }
             let open = record.holds.get(",
-        "row_move/mover.rs": "    is_check: bool," => "is_check: bool, asked: Vec<String>,",
-        "row_move/mover.rs": "is_check: false," => "is_check: false, asked: Vec::new(),",
-        "row_move/mover.rs": "let mut silent = Vec::new();"
-            => "let mut silent = Vec::new(); self.asked = registry.keys().cloned().collect();",
     }
 
     /// Rule 7: a proxy begins with the rows of any replica.
@@ -442,6 +438,12 @@ mutants! {
     MoveCopiesWithoutVersion {
         "row_move/mover.rs": "Quiet(self.change.clone(), version)"
             => "Quiet(self.change.clone(), if {on} { Version::default() } else { version })",
+    }
+
+    /// Rule 10: a proxy whose record is lost counts as one that has left.
+    MoveForgetsLostProxies {
+        "row_move/known.rs": "self.lost.append(&mut self.registered);"
+            => "if !{on} { self.lost.append(&mut self.registered); }",
     }
 }
 

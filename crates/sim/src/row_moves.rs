@@ -2,7 +2,7 @@
 //! routers and the servers are models.
 //!
 //! Any step may be delayed for any time. Movers die, their copies arrive late, proxies start late and are cut off, watches
-//! report older rows, and writes to the source lose their answers.
+//! report older rows, writes to the source lose their answers, and the registry is deleted.
 //!
 //! Every write that a server has applied must be in the key's pool at the end.
 
@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringway_mutants::row_move::{
-    FollowerStep, HoldEnd, HoldEndStep, HoldStart, HoldStartStep, OpenRequestCount, PoolAnswer, ProxyRecord,
-    Registry, RowFollower, StoredRow, WriteOutcome,
+    FollowerStep, HoldEnd, HoldEndStep, HoldStart, HoldStartStep, KnownProxies, OpenRequestCount, PoolAnswer,
+    ProxyRecord, Registry, RowFollower, StoredRow, WriteOutcome,
 };
 use ringway_mutants::{Mutant, with_mutant};
 use ringway_table::{Move, Target, Version};
@@ -20,7 +20,8 @@ use crate::rng::Rng;
 
 const POOLS: [&str; 2] = ["north", "south"];
 const PROXIES: usize = 3;
-const MOVERS: usize = 3;
+/// Each proxy has one mover.
+const MOVERS: usize = PROXIES;
 const STEPS: usize = 1_500;
 const LIMIT: Duration = Duration::from_secs(5);
 /// Number of schedules that must be clean with all rules in force, and in which each mutant must fail.
@@ -48,6 +49,8 @@ struct World {
 #[derive(Default)]
 struct ModelProxy {
     follower: RowFollower,
+    known: KnownProxies,
+    has_registered: bool,
     row: Option<Target>,
     /// The writes that are on their way to a pool.
     requests: Vec<ModelRequest>,
@@ -80,6 +83,8 @@ enum Action {
     Follow(usize),
     Interrupt(usize),
     WriteRecord(usize),
+    WatchRegistry(usize),
+    DeleteRegistry,
     Expire(usize),
     Send(usize),
     Abandon(usize),
@@ -100,7 +105,9 @@ impl World {
             late_writes: Vec::new(),
             late_copies: Vec::new(),
             registry: Registry::new(),
-            proxies: (0..PROXIES).map(|_| ModelProxy::default()).collect(),
+            proxies: (0..PROXIES)
+                .map(|at| ModelProxy { known: KnownProxies::new(at.to_string()), ..ModelProxy::default() })
+                .collect(),
             movers: (0..MOVERS).map(|_| ModelMover::Idle).collect(),
             pools: POOLS.iter().map(|name| ((*name).to_owned(), ModelPool::default())).collect(),
             applied: BTreeMap::new(),
@@ -111,12 +118,21 @@ impl World {
 
     /// Plays a schedule. Returns whether the first lost write was acknowledged, or `None` if no write is lost.
     fn play(&mut self) -> Option<bool> {
-        let mut actions = vec![(Action::LateWrite, 4), (Action::LateCopy, 1), (Action::Wait, 1)];
+        let mut actions = vec![
+            (Action::LateWrite, 4),
+            (Action::LateCopy, 1),
+            (Action::Wait, 1),
+            (Action::DeleteRegistry, 1),
+        ];
         for at in 0..PROXIES {
             let usual = [Action::Follow, Action::WriteRecord, Action::Answer];
             actions.extend(usual.map(|action| (action(at), 32)));
             actions.extend([(Action::Send(at), 12), (Action::Expire(at), 12)]);
-            actions.extend([(Action::Abandon(at), 4), (Action::Interrupt(at), 1)]);
+            actions.extend([
+                (Action::Abandon(at), 4),
+                (Action::Interrupt(at), 1),
+                (Action::WatchRegistry(at), 4),
+            ]);
         }
         actions.extend((0..MOVERS).flat_map(|at| [(Action::Move(at), 32), (Action::EndMover(at), 1)]));
         let (actions, usual): (Vec<_>, Vec<u32>) = actions.into_iter().unzip();
@@ -152,8 +168,17 @@ impl World {
         match action {
             Action::Follow(at) => self.follow(at),
             Action::Interrupt(at) => self.proxies[at].follower.handle_interruption(),
-            Action::WriteRecord(at) if self.registry.contains_key(&at.to_string()) => self.write_record(at),
+            Action::WriteRecord(at) if self.proxies[at].has_registered => self.write_record(at),
             Action::WriteRecord(_) => {}
+            Action::WatchRegistry(at) => {
+                self.proxies[at].known.handle_registry(Version::default(), &self.registry)
+            }
+            Action::DeleteRegistry => {
+                // No rule lets a mover wait for a proxy that it has never seen.
+                if self.proxies.iter().all(|proxy| proxy.known.complete(Registry::new()).len() == PROXIES) {
+                    self.registry.clear();
+                }
+            }
             Action::Expire(at) => self.expire(at),
             Action::Send(at) => self.send(at),
             Action::Abandon(at) => {
@@ -196,7 +221,11 @@ impl World {
     }
 
     fn write_record(&mut self, at: usize) {
-        let proxy = &self.proxies[at];
+        let proxy = &mut self.proxies[at];
+        proxy.has_registered = true;
+        if !self.registry.contains_key(&at.to_string()) {
+            proxy.known.handle_loss();
+        }
         let abandoned = proxy.requests.iter().filter(|request| request.is_abandoned).count();
         let open = OpenRequestCount { waiting: proxy.requests.len() - abandoned, abandoned };
         let hold = proxy.row.clone().and_then(Target::into_move);
@@ -244,7 +273,7 @@ impl World {
                 let (id, to) = (format!("mover.{}", self.next_id), POOLS[self.rng.below(POOLS.len())]);
                 ModelMover::Starting(id.clone(), HoldStart::new(id, to.to_owned(), LIMIT))
             }
-            ModelMover::Starting(id, start) => self.advance_start(id, start),
+            ModelMover::Starting(id, start) => self.advance_start(at, id, start),
             ModelMover::Copying(change, version, None) => {
                 let read = self.pools[&change.from].writes.clone();
                 ModelMover::Copying(change, version, Some(read))
@@ -273,13 +302,15 @@ impl World {
         is_taken
     }
 
-    fn advance_start(&mut self, id: String, mut start: HoldStart) -> ModelMover {
+    fn advance_start(&mut self, at: usize, id: String, mut start: HoldStart) -> ModelMover {
         if self.rng.chance(20_000) {
             start.handle_timeout();
         }
         match start.step() {
             HoldStartStep::ReadRow => start.handle_row(self.stored_row()),
-            HoldStartStep::ReadRegistry => start.handle_registry(&self.registry),
+            HoldStartStep::ReadRegistry => {
+                start.handle_registry(&self.proxies[at].known.complete(self.registry.clone()));
+            }
             HoldStartStep::WriteRow(version, target) => start.handle_write(self.write(version, target)),
             HoldStartStep::Quiet(change, version) => return ModelMover::Copying(change, version, None),
             HoldStartStep::Failed(_) if start.may_hold() => return ModelMover::Ending(HoldEnd::cancel(id)),

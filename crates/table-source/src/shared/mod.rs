@@ -135,6 +135,7 @@ impl SharedTable {
             };
             let follower = Follower {
                 name,
+                registry: RegistryState::new(proxy.clone()),
                 proxy,
                 origin,
                 source: table,
@@ -147,7 +148,6 @@ impl SharedTable {
                 successor: RefCell::default(),
                 idle_clients: RefCell::default(),
                 rows: RefCell::default(),
-                registry: RegistryState::default(),
                 holds_changed: Notify::new(),
             };
             LocalSet::new().block_on(&runtime, Rc::new(follower).run(receiver));
@@ -306,13 +306,15 @@ struct Follower {
 impl Follower {
     async fn run(self: Rc<Self>, mut orders: mpsc::UnboundedReceiver<Order>) {
         let take_orders = async {
-            loop {
+            let stop = loop {
                 match orders.recv().await {
                     Some(Order::Run(order)) => order(Rc::clone(&self)),
-                    Some(Order::Stop(wait_max, done)) => return (wait_max, Some(done)),
-                    None => return (REPLACED_WAIT_MAX, None),
+                    Some(Order::Stop(wait_max, done)) => break (wait_max, Some(done)),
+                    None => break (REPLACED_WAIT_MAX, None),
                 }
-            }
+            };
+            self.registry.finish_reports().await;
+            stop
         };
         let (wait_max, _done) = tokio::select! {
             stop = take_orders => stop,

@@ -123,7 +123,8 @@ impl Follower {
             HoldStartStep::ReadRegistry => {
                 let mut changed = pin!(self.registry.seen_changed.notified());
                 changed.as_mut().enable();
-                start.handle_registry(&self.with_client(Part::Registry, read_registry).await?.1);
+                let (_, registry) = self.with_client(Part::Registry, read_registry).await?;
+                start.handle_registry(&self.registry.known.borrow().complete(registry));
                 if start.step() == HoldStartStep::ReadRegistry {
                     let _ = timeout(REGISTRY_PAUSE_MAX, changed).await;
                 }
@@ -335,16 +336,15 @@ impl Follower {
 
     pub(super) async fn forget_proxy(&self, proxy: &str) -> Result<bool, MoveRefusal> {
         let removed = timeout(ORDER_TIMEOUT, self.replace_record(proxy, None)).await;
-        match removed.unwrap_or_else(|_| Err(SILENT.to_owned())) {
-            Ok(Some(_)) => {
-                let text =
-                    format!("an operator has said that the proxy {} has ended", shown(proxy.as_bytes()));
-                self.add_event("proxy_forgotten", proxy.as_bytes(), text);
-                Ok(true)
-            }
-            Ok(None) => Ok(false),
-            Err(problem) => Err(MoveRefusal::of_source(&problem)),
+        let removed = removed.unwrap_or_else(|_| Err(SILENT.to_owned()));
+        let had_record = removed.map_err(|problem| MoveRefusal::of_source(&problem))?.is_some();
+        let was_known = self.registry.known.borrow_mut().forget(proxy) || had_record;
+        if was_known {
+            let text = format!("an operator has said that the proxy {} has ended", shown(proxy.as_bytes()));
+            self.add_event("proxy_forgotten", proxy.as_bytes(), text);
+            self.report_proxies();
         }
+        Ok(was_known)
     }
 }
 

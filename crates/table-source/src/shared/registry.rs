@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringway_backends::etcd::KeyChange;
 use ringway_proxy::HeldRow;
 use ringway_table::row_move::{
-    FollowerStep, OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome,
+    FollowerStep, KnownProxies, OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome,
 };
 use ringway_table::{RemovedRows, Table, Version};
 use tokio::sync::{Mutex, Notify};
@@ -34,6 +34,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct RegistryState {
     /// The registry as it was last seen.
     seen: RefCell<Registry>,
+    pub(super) known: RefCell<KnownProxies>,
     pub(super) seen_changed: Notify,
     /// The questions of this proxy's movers.
     pub(super) questions: RefCell<BTreeMap<String, String>>,
@@ -53,6 +54,20 @@ pub(super) struct RegistryState {
 }
 
 impl RegistryState {
+    pub(super) fn new(proxy: String) -> Self {
+        Self { known: RefCell::new(KnownProxies::new(proxy)), ..Self::default() }
+    }
+
+    /// Waits until no mover needs a report of this proxy. A record that vanishes earlier fails the move.
+    pub(super) async fn finish_reports(&self) {
+        let all_ended = async {
+            while !self.answers.borrow().is_empty() {
+                self.seen_changed.notified().await;
+            }
+        };
+        let _ = timeout(ANSWER_TIME, all_ended).await;
+    }
+
     pub(super) fn has_recent_question(&self) -> bool {
         self.last_question.get().is_some_and(|asked| asked.elapsed() < QUESTION_TIME)
     }
@@ -192,16 +207,22 @@ impl Follower {
                 None
             });
         }
-        self.status.send_modify(|status| {
-            status.proxies = seen.keys().cloned().collect();
-            self.registry.update_silent(&seen, &mut status.silent_proxies);
-        });
+        self.registry.known.borrow_mut().handle_registry(version, &seen);
+        self.report_proxies();
         let has_removals = self.rows.borrow_mut().changes.set_registry(&seen);
         if has_removals {
             self.apply_changes(false);
         }
         self.registry.record_changed.notify_one();
         self.registry.seen_changed.notify_waiters();
+    }
+
+    pub(super) fn report_proxies(&self) {
+        let all = self.registry.known.borrow().complete(self.registry.seen.borrow().clone());
+        self.status.send_modify(|status| {
+            status.proxies = all.keys().cloned().collect();
+            self.registry.update_silent(&all, &mut status.silent_proxies);
+        });
     }
 
     async fn answer(self: Rc<Self>, id: String, pool: String) {
@@ -260,6 +281,9 @@ impl Follower {
             let (stored, version) = client.read(&BTreeSet::new(), proxy).await?;
             if stored.as_deref() == text {
                 return Ok(stored.map(|_| version));
+            }
+            if stored.is_none() {
+                self.registry.known.borrow_mut().handle_loss();
             }
             if stored.is_none() && self.rows.borrow().follower.step() != FollowerStep::Register {
                 self.registry.record_lost.notify_one();

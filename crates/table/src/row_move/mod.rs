@@ -23,13 +23,16 @@
 //! 7. A proxy begins with the newest rows, and not with those of a replica that lags.
 //! 8. A second mover never continues the hold of another one. A mover is known by its name.
 //! 9. The command gets the version of the hold, so that the new pool can refuse the copy of an earlier mover.
+//! 10. The mover also waits for the proxies whose records the source has lost: see [`KnownProxies`].
 
 mod ended;
 mod follower;
+mod known;
 mod mover;
 mod record;
 
 pub use ended::EndedMoves;
 pub use follower::{FollowerStep, RowFollower};
+pub use known::KnownProxies;
 pub use mover::{HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MoveError, StoredRow, WriteOutcome};
 pub use record::{MOVES_MAX, OpenRequestCount, PoolAnswer, ProxyRecord, Registry};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::{Move, Target, Version};
 
-use super::record::{OpenRequestCount, PoolAnswer, Registry};
+use super::record::{OpenRequestCount, PoolAnswer, ProxyRecord, Registry};
 
 /// A row as the source has it now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +87,8 @@ pub struct HoldStart {
     is_asked: bool,
     may_hold: bool,
     row_version: Version,
+    /// The last report of the hold by each proxy. It counts also if the proxy's record vanishes.
+    reports: BTreeMap<String, Option<OpenRequestCount>>,
     phase: StartPhase,
 }
 
@@ -101,6 +103,7 @@ impl HoldStart {
             is_asked: false,
             may_hold: false,
             row_version: Version::default(),
+            reports: BTreeMap::new(),
             phase: StartPhase::Reading,
         }
     }
@@ -187,6 +190,7 @@ impl HoldStart {
                 None => silent.push(proxy.clone()),
             }
         }
+        self.reports = registry.keys().map(|proxy| (proxy.clone(), None)).collect();
         // The registry has at least the proxy that asks.
         self.is_asked = silent.is_empty() && !registry.is_empty();
         self.phase = match (self.is_asked, self.is_check) {
@@ -197,13 +201,16 @@ impl HoldStart {
     }
 
     fn handle_holds(&mut self, registry: &Registry, version: Version) {
-        let mut busy = BTreeMap::new();
         for (proxy, record) in registry {
             let open = record.holds.get(&self.change.mover).copied();
-            if !open.is_some_and(OpenRequestCount::is_quiet) {
-                busy.insert(proxy.clone(), open);
+            let report = self.reports.entry(proxy.clone()).or_default();
+            // An empty record stands for one that has vanished.
+            if *record != ProxyRecord::default() {
+                *report = open;
             }
         }
+        let mut busy = self.reports.clone();
+        busy.retain(|_, open| !open.is_some_and(OpenRequestCount::is_quiet));
         self.phase = match busy.is_empty() && !registry.is_empty() {
             true => StartPhase::Ended(HoldStartStep::Quiet(self.change.clone(), version)),
             false => StartPhase::Waiting(version, busy),

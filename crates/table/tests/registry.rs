@@ -1,0 +1,48 @@
+//! For which proxies a move waits when records vanish from the registry.
+
+use std::time::Duration;
+
+use ringway_table::row_move::{
+    HoldStart, HoldStartStep, KnownProxies, ProxyRecord, Registry, StoredRow, WriteOutcome,
+};
+use ringway_table::{Target, Version};
+
+/// Each letter of `proxies` is a proxy with this record.
+fn registry(proxies: &str, record: &str) -> Registry {
+    proxies.chars().map(|proxy| (proxy.to_string(), ProxyRecord::parse(record))).collect()
+}
+
+#[test]
+fn proxy_stays_known_only_if_its_record_was_lost() {
+    for (case, history, expected) in [
+        ("b leaves", &[(1, "abc"), (2, "ac")][..], "ac"),
+        ("b leaves before a registers", &[(1, "bc"), (2, "c"), (3, "ac")], "ac"),
+        ("deleted", &[(1, "abc"), (2, ""), (3, "a")], "abc"),
+        ("deleted twice", &[(1, "ab"), (2, ""), (3, "b"), (4, ""), (5, "a")], "ab"),
+        ("restored", &[(5, "abc"), (2, "a"), (9, "a")], "abc"),
+        ("b returns and leaves", &[(1, "abc"), (2, ""), (3, "ab"), (4, "a")], "ac"),
+    ] {
+        let mut known = KnownProxies::new("a".to_owned());
+        for (version, proxies) in history {
+            known.handle_registry(Version(*version, 0), &registry(proxies, ""));
+        }
+        assert_eq!(known.complete(Registry::new()), registry(expected, ""), "{case}");
+    }
+}
+
+#[test]
+fn mover_waits_for_a_proxy_that_vanishes_during_the_hold_unless_it_was_quiet() {
+    for (last_record, is_quiet) in [(None, false), (Some("hold=m,1,0"), false), (Some("hold=m,0,0"), true)] {
+        let mut start = HoldStart::new("m".to_owned(), "south".to_owned(), Duration::from_secs(5));
+        start
+            .handle_row(StoredRow { target: Some(Target::Pool("north".to_owned())), version: Version(1, 0) });
+        start.handle_registry(&registry("ab", "answer=m,ready"));
+        start.handle_write(WriteOutcome::Written(Version(2, 0)));
+        if let Some(record) = last_record {
+            start.handle_registry(&registry("a", "").into_iter().chain(registry("b", record)).collect());
+            start.handle_registry(&registry("ab", ""));
+        }
+        start.handle_registry(&registry("a", "hold=m,0,0"));
+        assert_eq!(matches!(start.step(), HoldStartStep::Quiet(..)), is_quiet, "{last_record:?}");
+    }
+}
