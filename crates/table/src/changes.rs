@@ -9,8 +9,6 @@ use crate::row_move::Registry;
 use crate::rows::{Key, KeyedRows, Row, SAME_AS, hash_of};
 use crate::{KEY_BYTES_MAX, LoadCounts, Lookup, Move, Rows, Table, TableProblem, Target, Update, Version};
 
-/// Largest number of wrong rows that are remembered. Messages name only the first one.
-const INVALID_ROWS_MAX: usize = 1_000;
 /// Largest number of [`RemovedRows`].
 const REMOVED_MAX: usize = 64;
 
@@ -26,7 +24,7 @@ impl SourceRows {
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         let added = text_of(value).and_then(|text| self.rows.add(key, text).map_err(cause_of));
         if let Err(problem) = added {
-            remember_invalid(&mut self.invalid, key, problem);
+            self.invalid.insert(key.into(), problem);
         }
     }
 }
@@ -137,7 +135,7 @@ impl TableChanges {
         };
         match value.map(parse).transpose() {
             Ok(target) => drop(self.pending.insert(key.into(), target)),
-            Err(problem) => remember_invalid(&mut self.invalid, key, problem),
+            Err(problem) => drop(self.invalid.insert(key.into(), problem)),
         }
     }
 
@@ -255,12 +253,6 @@ fn cause_of(problem: TableProblem) -> String {
     }
 }
 
-fn remember_invalid(invalid: &mut BTreeMap<Key, String>, key: &[u8], problem: String) {
-    if invalid.len() < INVALID_ROWS_MAX {
-        invalid.insert(key.into(), problem);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -331,6 +323,21 @@ mod tests {
     #[test]
     fn key_with_an_invalid_first_row_is_on_hold_and_not_unlisted() {
         assert_eq!(Follower::new(Lookup::Key, "a,no rth;b,south").rows(), "a,hold;b,south");
+    }
+
+    #[test]
+    fn no_number_of_invalid_rows_makes_a_key_unlisted() {
+        for (invalid, value) in [(1_001, ""), (1_400, "no rth"), (3_000, "=")] {
+            let rows = |value| {
+                let row = |n| format!("{n:04},{}", if n < invalid { value } else { "x" });
+                (0..3_000).map(row).collect::<Vec<_>>().join(";")
+            };
+            assert!(Follower::new(Lookup::Key, &rows(value)).rows() == rows("hold"), "{invalid}");
+            let mut follower = Follower::new(Lookup::Key, &rows("x"));
+            assert_eq!(follower.read(&rows(value)), Ok(0));
+            (1..invalid).for_each(|n| follower.changes.add(format!("{:04}", n - 1).as_bytes(), Some(b"x")));
+            assert!(follower.changes.invalid_row().is_some());
+        }
     }
 
     #[test]
