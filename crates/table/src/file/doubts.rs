@@ -78,6 +78,9 @@ pub fn doubt_of_key(key: &str, pools: &BTreeSet<String>) -> Option<(&'static str
         _ if key.chars().any(is_invisible) || key.starts_with("ï»¿") => {
             ("has an invisible character, such as a byte order mark", "type the key again")
         }
+        _ if is_encoded_twice(key) => {
+            ("looks like UTF-8 that was read as Latin-1", "open the export as UTF-8")
+        }
         _ if key.trim() != key => ("begins or ends with a space", "remove the space"),
         _ if is_quoted => ("has quotes or markup as a part of it", "remove them; only `\"` quotes a field"),
         _ if has_escape(key) => {
@@ -368,7 +371,7 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     }
     let is_named =
         |at: &usize, names: &[&str]| names.contains(&header.names[*at].to_ascii_lowercase().as_str());
-    let likely = header.further_columns().find(|at| is_key_name(&header.names[*at]));
+    let likely = likely_key_column(header);
     // pandas gives a column of keys such a name, too, if the keys were once the index.
     let further_index = || {
         let is_column =
@@ -412,6 +415,15 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
         names_shards(header.key) && bounds.is_none() && !header.further_columns().any(names_shards);
     let is_about_numbers = numbers.is_some() && (has_only_notes || has_shards);
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
+}
+
+/// A further column whose name suggests keys. A name like `account` does so only beside one like `region`.
+fn likely_key_column(header: &Header) -> Option<usize> {
+    let first = &header.names[header.key];
+    let is_plausible = is_column_name(first) || names_keys(first) || names_bounds(first);
+    let find = |suggests: fn(&str) -> bool| header.further_columns().find(|at| suggests(&header.names[*at]));
+    let names_subject = |name: &str| names_keys(name) && !SHARD_NAMES.contains(&&*subject(name));
+    find(is_key_name).or_else(|| find(names_subject).filter(|_| !is_plausible))
 }
 
 /// Whether a column's name is like `range_start`, `minKey` or `key`.
@@ -498,6 +510,7 @@ fn has_escape(key: &str) -> bool {
         }
         [b'x', digits @ ..] => digits.get(..2).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit)),
         [b'u', digits @ ..] => digits.get(..4).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit)),
+        [b'U', b'0', b'0', b'0', ..] => true,
         _ => false,
     };
     key.starts_with('\\')
@@ -528,4 +541,11 @@ fn is_formatted_number(key: &str) -> bool {
     let has_exponent =
         rest.split_once(['E', 'e']).is_some_and(|(fraction, power)| is_digits(fraction) && is_digits(power));
     (is_digits(rest) && rest.bytes().all(|digit| digit == b'0')) || has_groups || has_exponent
+}
+
+/// Whether the key has a Latin letter as two characters, like `Ã©` for `é`.
+fn is_encoded_twice(key: &str) -> bool {
+    key.split(['Ã', 'Ä', 'Å'])
+        .skip(1)
+        .any(|rest| matches!(rest.chars().next(), Some('\u{80}'..='¿' | 'Ÿ' | 'œ')))
 }
