@@ -1,14 +1,19 @@
 //! What each step of a move does when something fails.
 
+use std::cell::Cell;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome, outcome};
-use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run_ok, succeed};
+use crate::support::plain::{Gate, Server};
+use crate::support::relay::Relay;
+use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run, run_ok, succeed};
 
 fn write(proxy: &FirmProxy, path: &str, entry: &str) -> String {
     let url = format!("{}{path}", proxy.proxy.url);
@@ -24,6 +29,14 @@ fn wait_for_refusal(proxy: &FirmProxy, verb: &str, reason: &str, detail: &str) -
         Some(answer.text()).filter(|text| answer.reason() == reason && text.contains(detail))
     };
     eventually(reason, refusal).0
+}
+
+/// Lets the proxy `one` reach its table at another address.
+fn reload_with_address(firms: &Firms, one: &FirmProxy, address: SocketAddr) {
+    let file = firms.dir.path().join("one/proxy.yaml");
+    let [old, new] = [one.relay.address, address].map(|address| format!("//{address}"));
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old, &new)).unwrap();
+    eventually("the reload", || run(&["reload", "--admin", &one.proxy.admin]).status.success().then_some(()));
 }
 
 #[test]
@@ -188,11 +201,51 @@ fn move_waits_for_a_proxy_that_is_cut_off_while_the_registry_is_deleted() {
         wait_for_refusal(&one, "hold", "proxy_silent", &format!("the proxy {name} within"));
         assert!(one.status().contains(name));
 
+        let other_path = Relay::start(one.relay.address);
+        reload_with_address(&firms, &one, other_path.address);
+        wait_for_refusal(&one, "hold", "proxy_silent", &format!("the proxy {name} within"));
+
         two.proxy.process.kill();
         let (code, printed) = firms.run_mover(&one, "south", &["--without", name], COPY);
         assert!(code == 0 && !printed.contains("no proxy"), "{printed}");
         assert!(!one.status().contains(name));
     }
+}
+
+#[test]
+fn late_read_of_a_deleted_registry_does_not_make_a_move_forget_a_proxy() {
+    // The server has a thread for each connection.
+    thread_local!(static IS_WATCH: Cell<bool> = const { Cell::new(false) });
+    let firms = Firms::in_store();
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    let (store, gate, is_next_late) = (one.relay.address, Gate::default(), Arc::new(AtomicBool::new(false)));
+    let (late_reads, is_late) = (gate.clone(), Arc::clone(&is_next_late));
+    let forward = move |request: &str| {
+        const CLOSE: &str = "\r\nConnection: close\r\n";
+        let mut stream = TcpStream::connect(store).unwrap();
+        stream.write_all(request.replacen("\r\n", CLOSE, 1).as_bytes()).unwrap();
+        let response = std::io::read_to_string(stream).unwrap();
+        IS_WATCH.set(IS_WATCH.get() || request.starts_with("HEAD /kv/firms.proxies"));
+        if IS_WATCH.get() && request.starts_with("GET") && is_late.swap(false, Ordering::SeqCst) {
+            late_reads.wait();
+        }
+        response.replacen(CLOSE, "\r\n", 1)
+    };
+    let path = Server::answering("path", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(forward));
+    reload_with_address(&firms, &one, path.address);
+    let name = format!(":{}-", two.proxy.process.id());
+    one.wait_for_status(&name);
+    two.relay.cut();
+    let expect_refusal = || wait_for_refusal(&one, "check", "proxy_silent", &name);
+
+    // Each check changes the registry.
+    is_next_late.store(true, Ordering::SeqCst);
+    eventually("a late read", || Some(expect_refusal()).filter(|_| gate.waiting() == 1));
+    let url = format!("http://{store}/kv/firms.proxies");
+    assert_eq!(Client::new().send("DELETE", &url, &[], b"").status, 204);
+    expect_refusal();
+    gate.open();
+    expect_refusal();
 }
 
 #[test]

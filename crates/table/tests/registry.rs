@@ -31,6 +31,29 @@ fn proxy_stays_known_only_if_its_record_was_lost() {
 }
 
 #[test]
+fn proxy_of_a_replaced_source_stays_known_until_its_process_registers_in_the_new_one() {
+    let of = |names: &str| -> Registry {
+        names.split_whitespace().map(|name| (name.to_owned(), ProxyRecord::default())).collect()
+    };
+    for (case, [old, new, later], expected) in [
+        ("another source", ["a-1 b-1", "a-2", "a-2"], "a-2 b-1"),
+        ("not read before the reload", ["a-1 b-1", "", "a-2"], "a-2 b-1"),
+        ("b follows", ["a-1 b-1", "a-2", "a-2 b-2"], "a-2 b-2"),
+        ("b was first, and leaves", ["a-1 b-1", "a-2 b-2", "a-2"], "a-2"),
+        ("the same source, which b has left", ["a-1 b-1", "a-1 a-2", "a-2"], "a-2"),
+        ("the same source, which has lost b", ["", "a-1 a-2", "a-2"], "a-2 b-1"),
+    ] {
+        let [mut earlier, mut known] = ["a-1", "a-2"].map(|name| KnownProxies::new(name.to_owned()));
+        earlier.handle_registry(Version(1, 0), &of("a-1 b-1"));
+        earlier.handle_registry(Version(2, 0), &of(old));
+        known.handle_registry(Version(3, 0), &of(new));
+        known.inherit(earlier);
+        known.handle_registry(Version(4, 0), &of(later));
+        assert_eq!(known.complete(Registry::new()), of(expected), "{case}");
+    }
+}
+
+#[test]
 fn mover_waits_for_a_proxy_that_vanishes_during_the_hold_unless_it_was_quiet() {
     for (last_record, is_quiet) in [(None, false), (Some("hold=m,1,0"), false), (Some("hold=m,0,0"), true)] {
         let mut start = HoldStart::new("m".to_owned(), "south".to_owned(), Duration::from_secs(5));

@@ -193,6 +193,20 @@ impl SharedTable {
         });
     }
 
+    /// Lets the moves of the table that replaces this one wait for the proxies that its registry lacks.
+    pub fn pass_known_proxies(&self, successor: Self) {
+        if self.orders.same_channel(&successor.orders) {
+            return;
+        }
+        self.send(move |follower| {
+            let known = follower.registry.known.borrow().clone();
+            successor.send(move |follower| {
+                follower.registry.known.borrow_mut().inherit(known);
+                follower.report_proxies();
+            });
+        });
+    }
+
     /// Removes the rows whose removal waits under this digest. `false`: no such removal waits.
     pub async fn commit(&self, digest: String) -> bool {
         let commit = async move |follower: Rc<Follower>| {

@@ -36,6 +36,8 @@ pub(super) struct RegistryState {
     seen: RefCell<Registry>,
     pub(super) known: RefCell<KnownProxies>,
     pub(super) seen_changed: Notify,
+    /// An open read of the registry may be from before a loss.
+    read_outdated: Notify,
     /// The questions of this proxy's movers.
     pub(super) questions: RefCell<BTreeMap<String, String>>,
     /// `None` while the pool is being checked.
@@ -149,7 +151,15 @@ impl Follower {
     pub(super) async fn follow_registry(self: &Rc<Self>) -> Infallible {
         let mut client = self.new_client(Part::Registry);
         loop {
-            if let Err(problem) = self.watch_registry(&mut client).await {
+            let result = tokio::select! {
+                biased;
+                () = self.registry.read_outdated.notified() => {
+                    client = self.new_client(Part::Registry);
+                    continue;
+                }
+                result = self.watch_registry(&mut client) => result,
+            };
+            if let Err(problem) = result {
                 tracing::debug!(table = self.name, problem, "the registry of proxies was not read");
                 sleep(RETRY_PAUSE).await;
             }
@@ -282,8 +292,8 @@ impl Follower {
             if stored.as_deref() == text {
                 return Ok(stored.map(|_| version));
             }
-            if stored.is_none() {
-                self.registry.known.borrow_mut().handle_loss();
+            if stored.is_none() && self.registry.known.borrow_mut().handle_loss() {
+                self.registry.read_outdated.notify_one();
             }
             if stored.is_none() && self.rows.borrow().follower.step() != FollowerStep::Register {
                 self.registry.record_lost.notify_one();

@@ -10,7 +10,7 @@ use super::record::Registry;
 ///
 /// A proxy that leaves removes only its own record. A registry that is deleted or restored also lacks the record of the
 /// observer, or has a lower version. The proxies that vanish then stay known.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct KnownProxies {
     observer: String,
     version: Version,
@@ -18,6 +18,8 @@ pub struct KnownProxies {
     registered: BTreeSet<String>,
     /// The proxies that have not registered again since a loss.
     lost: BTreeSet<String>,
+    /// The proxies of an earlier source whose processes have not registered in this one.
+    inherited: BTreeSet<String>,
 }
 
 impl KnownProxies {
@@ -34,27 +36,50 @@ impl KnownProxies {
         }
         self.lost.retain(|proxy| !registry.contains_key(proxy));
         (self.version, self.registered) = (version, registry.keys().cloned().collect());
+        self.forget_arrived();
     }
 
-    /// The source lacks the record of the observer.
-    pub fn handle_loss(&mut self) {
-        // Otherwise the observer has not registered yet.
-        if self.registered.contains(&self.observer) || self.lost.contains(&self.observer) {
+    /// The source lacks the record of the observer. Returns whether it has had that record. The caller must then drop
+    /// the reads of the registry that have begun: a late one would show the lost proxies as registered again.
+    pub fn handle_loss(&mut self) -> bool {
+        let had_record = self.registered.contains(&self.observer) || self.lost.contains(&self.observer);
+        if had_record {
             self.lost.append(&mut self.registered);
         }
+        had_record
+    }
+
+    /// Takes over from the table that a reload replaces. If the new source lacks the observer's old record, it is another
+    /// source, and all other proxies may still follow the old one.
+    pub fn inherit(&mut self, mut earlier: Self) {
+        if !self.registered.contains(&earlier.observer) {
+            earlier.handle_loss();
+        }
+        self.inherited.extend(earlier.lost.into_iter().chain(earlier.inherited));
+        self.forget_arrived();
+    }
+
+    fn forget_arrived(&mut self) {
+        let arrived: BTreeSet<_> = self.registered.iter().map(|proxy| process_of(proxy)).collect();
+        self.inherited.retain(|proxy| !arrived.contains(process_of(proxy)));
     }
 
     /// An operator says that a proxy has ended. Returns whether its record was lost.
     pub fn forget(&mut self, proxy: &str) -> bool {
-        self.lost.remove(proxy)
+        self.lost.remove(proxy) || self.inherited.remove(proxy)
     }
 
     /// Adds an empty record for each known proxy that the registry lacks. A mover waits for such a proxy.
     #[must_use]
     pub fn complete(&self, mut registry: Registry) -> Registry {
-        for proxy in self.registered.union(&self.lost) {
+        for proxy in self.registered.union(&self.lost).chain(&self.inherited) {
             registry.entry(proxy.clone()).or_default();
         }
         registry
     }
+}
+
+/// A proxy's name without the ending, which changes with the source.
+fn process_of(proxy: &str) -> &str {
+    proxy.rsplit_once('-').map_or(proxy, |(process, _)| process)
 }

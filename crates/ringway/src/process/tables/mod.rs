@@ -158,8 +158,11 @@ impl Tables {
                 (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
                 (TableFollower::File(_), _) => {}
             }
-            if let (Some(in_use), RowSource::Shared(source)) = (self.shared(name), &settings.rows) {
+            if let (Some(in_use), RowSource::Shared(source), TableFollower::Shared(table)) =
+                (self.shared(name), &settings.rows, follower)
+            {
                 in_use.set_successor(source.clone());
+                in_use.pass_known_proxies(table.clone());
             }
         }
         *self.running() = tables;
