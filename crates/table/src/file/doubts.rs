@@ -417,13 +417,14 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
-/// A further column whose name suggests keys. A name like `account` does so only beside one like `region`.
+/// A further column whose name suggests keys. A name like `account` does so only between one like `region` and the pool.
 fn likely_key_column(header: &Header) -> Option<usize> {
     let first = &header.names[header.key];
-    let is_plausible = is_column_name(first) || names_keys(first) || names_bounds(first);
+    let is_plausible =
+        is_column_name(first) || first.split(['_', '-', ' ']).any(names_keys) || names_bounds(first);
     let find = |suggests: fn(&str) -> bool| header.further_columns().find(|at| suggests(&header.names[*at]));
     let names_subject = |name: &str| names_keys(name) && !SHARD_NAMES.contains(&&*subject(name));
-    find(is_key_name).or_else(|| find(names_subject).filter(|_| !is_plausible))
+    find(is_key_name).or_else(|| find(names_subject).filter(|at| !is_plausible && *at < header.target))
 }
 
 /// Whether a column's name is like `range_start`, `minKey` or `key`.
@@ -543,9 +544,9 @@ fn is_formatted_number(key: &str) -> bool {
     (is_digits(rest) && rest.bytes().all(|digit| digit == b'0')) || has_groups || has_exponent
 }
 
-/// Whether the key has a Latin letter as two characters, like `Ã©` for `é`.
+/// Whether the key has the UTF-8 bytes of a Latin letter or of punctuation as characters, like `Ã©` for `é`.
 fn is_encoded_twice(key: &str) -> bool {
-    key.split(['Ã', 'Ä', 'Å'])
-        .skip(1)
-        .any(|rest| matches!(rest.chars().next(), Some('\u{80}'..='¿' | 'Ÿ' | 'œ')))
+    // The second part is what Windows-1252 has in place of control characters.
+    let is_second_byte = |c| matches!(c, '\u{80}'..='¿') || "€‚ƒ„…†‡ˆ‰‹Œ‘’“”•–—˜™›œŸ".contains(c);
+    key.contains("â€") || key.split(['Ã', 'Ä', 'Å']).skip(1).any(|rest| rest.starts_with(is_second_byte))
 }
