@@ -40,14 +40,15 @@ fn proxy_of_a_replaced_source_stays_known_until_its_process_registers_in_the_new
         ("not read before the reload", ["a-1 b-1", "", "a-2"], "a-2 b-1"),
         ("b follows", ["a-1 b-1", "a-2", "a-2 b-2"], "a-2 b-2"),
         ("b was first, and leaves", ["a-1 b-1", "a-2 b-2", "a-2"], "a-2"),
-        ("the same source, which b has left", ["a-1 b-1", "a-1 a-2", "a-2"], "a-2"),
+        ("the same source, which b has left", ["a-1", "a-1 a-2", "a-2"], "a-2"),
+        ("a copy from before b started", ["a-1 b-1", "a-1 a-2", "a-2"], "a-2 b-1"),
         ("the same source, which has lost b", ["", "a-1 a-2", "a-2"], "a-2 b-1"),
     ] {
         let [mut earlier, mut known] = ["a-1", "a-2"].map(|name| KnownProxies::new(name.to_owned()));
         earlier.handle_registry(Version(1, 0), &of("a-1 b-1"));
         earlier.handle_registry(Version(2, 0), &of(old));
         known.handle_registry(Version(3, 0), &of(new));
-        known.inherit(earlier);
+        known.inherit(&earlier);
         known.handle_registry(Version(4, 0), &of(later));
         assert_eq!(known.complete(Registry::new()), of(expected), "{case}");
     }

@@ -201,7 +201,7 @@ impl SharedTable {
         self.send(move |follower| {
             let known = follower.registry.known.borrow().clone();
             successor.send(move |follower| {
-                follower.registry.known.borrow_mut().inherit(known);
+                follower.registry.known.borrow_mut().inherit(&known);
                 follower.report_proxies();
             });
         });

@@ -46,6 +46,8 @@ pub(super) struct RegistryState {
     unanswered: RefCell<BTreeMap<String, (Instant, BTreeSet<String>)>>,
     /// The rows that this proxy has removed by an order.
     pub(super) removed: RefCell<RemovedRows>,
+    /// New questions get no answer, so their holds begin after this proxy has left.
+    is_leaving: Cell<bool>,
     last_question: Cell<Option<Instant>>,
     /// The own record in the source, and a version of the registry that has it.
     written: RefCell<Option<(String, Version)>>,
@@ -62,6 +64,7 @@ impl RegistryState {
 
     /// Waits until no mover needs a report of this proxy. A record that vanishes earlier fails the move.
     pub(super) async fn finish_reports(&self) {
+        self.is_leaving.set(true);
         let all_ended = async {
             while !self.answers.borrow().is_empty() {
                 self.seen_changed.notified().await;
@@ -210,7 +213,7 @@ impl Follower {
         let questions: BTreeMap<_, _> = seen.values().flat_map(|record| &record.questions).collect();
         let mut answers = answers.borrow_mut();
         answers.retain(|id, _| questions.contains_key(id));
-        for (id, pool) in questions {
+        for (id, pool) in questions.into_iter().filter(|_| !self.registry.is_leaving.get()) {
             answers.entry(id.clone()).or_insert_with(|| {
                 self.registry.note_question();
                 spawn_local(Rc::clone(self).answer(id.clone(), pool.clone()));

@@ -49,13 +49,9 @@ impl KnownProxies {
         had_record
     }
 
-    /// Takes over from the table that a reload replaces. If the new source lacks the observer's old record, it is another
-    /// source, and all other proxies may still follow the old one.
-    pub fn inherit(&mut self, mut earlier: Self) {
-        if !self.registered.contains(&earlier.observer) {
-            earlier.handle_loss();
-        }
-        self.inherited.extend(earlier.lost.into_iter().chain(earlier.inherited));
+    /// Takes over from the table that a reload replaces. The proxies that the new source lacks may still follow the old one.
+    pub fn inherit(&mut self, earlier: &Self) {
+        self.inherited.extend(earlier.complete(Registry::new()).into_keys());
         self.forget_arrived();
     }
 
