@@ -25,7 +25,7 @@ const NO_LATE_INLINING: [&str; 1] = ["-Cllvm-args=-inline-threshold=0 -inlinehin
 
 /// `cargo xtask dist`: builds the program, and prints its path.
 ///
-/// *Cost*: half an hour of CPU time, and the tools once.
+/// *Cost*: 30 to 55 minutes of CPU time, and the tools once.
 pub(crate) fn run() -> Result<()> {
     println!("{}", build()?.display());
     Ok(())
