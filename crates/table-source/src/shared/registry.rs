@@ -73,6 +73,20 @@ impl RegistryState {
         let _ = timeout(ANSWER_TIME, all_ended).await;
     }
 
+    /// Forgets the questions that have ended. Returns the new ones that this proxy answers, each with its pool.
+    fn accept_questions(&self, seen: &Registry) -> BTreeMap<String, String> {
+        let mut questions: BTreeMap<_, _> =
+            seen.values().flat_map(|record| record.questions.clone()).collect();
+        let mut answers = self.answers.borrow_mut();
+        answers.retain(|id, _| questions.contains_key(id));
+        questions.retain(|id, _| !self.is_leaving.get() && !answers.contains_key(id));
+        for id in questions.keys() {
+            answers.insert(id.clone(), None);
+            self.note_question();
+        }
+        questions
+    }
+
     pub(super) fn has_recent_question(&self) -> bool {
         self.last_question.get().is_some_and(|asked| asked.elapsed() < QUESTION_TIME)
     }
@@ -199,7 +213,7 @@ impl Follower {
     }
 
     fn handle_registry(self: &Rc<Self>, version: Version) {
-        let RegistryState { seen, answers, written, .. } = &self.registry;
+        let RegistryState { seen, written, .. } = &self.registry;
         let seen = seen.borrow();
         // A registry without any record may be a new one with a lower version.
         let is_newer = |(_, at): &mut (String, Version)| *at < version || seen.is_empty();
@@ -210,15 +224,8 @@ impl Follower {
                 "the registry lacks this proxy, which registers again"
             );
         }
-        let questions: BTreeMap<_, _> = seen.values().flat_map(|record| &record.questions).collect();
-        let mut answers = answers.borrow_mut();
-        answers.retain(|id, _| questions.contains_key(id));
-        for (id, pool) in questions.into_iter().filter(|_| !self.registry.is_leaving.get()) {
-            answers.entry(id.clone()).or_insert_with(|| {
-                self.registry.note_question();
-                spawn_local(Rc::clone(self).answer(id.clone(), pool.clone()));
-                None
-            });
+        for (id, pool) in self.registry.accept_questions(&seen) {
+            spawn_local(Rc::clone(self).answer(id, pool));
         }
         self.registry.known.borrow_mut().handle_registry(version, &seen);
         self.report_proxies();
@@ -324,4 +331,41 @@ fn add_record(registry: &mut Registry, proxy: &[u8], text: &[u8]) {
 fn count_of(row: &HeldRow) -> OpenRequestCount {
     let (waiting, abandoned) = row.open_requests();
     OpenRequestCount { waiting, abandoned }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    /// Shows the proxy a registry with these questions. Returns those that it accepts.
+    fn ask(state: &RegistryState, ids: &[&str]) -> Vec<String> {
+        let questions = ids.iter().map(|id| ((*id).to_owned(), "south".to_owned())).collect();
+        let seen =
+            Registry::from([("mover".to_owned(), ProxyRecord { questions, ..ProxyRecord::default() })]);
+        let accepted = state.accept_questions(&seen);
+        state.seen_changed.notify_waiters();
+        accepted.into_keys().collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stopping_proxy_stays_for_the_moves_that_it_has_accepted_and_accepts_no_others() {
+        let state = RegistryState::default();
+        assert_eq!(ask(&state, &["first"]), ["first"]);
+        assert_eq!(ask(&state, &["first", "second"]), ["second"]);
+        let mut stop = pin!(state.finish_reports());
+        for open in [&["first", "second", "late"][..], &["second", "late"], &["late"]] {
+            assert!(timeout(ANSWER_TIME / 10, &mut stop).await.is_err(), "left before {open:?}");
+            assert_eq!(ask(&state, open), [""; 0]);
+        }
+        assert!(timeout(Duration::ZERO, stop).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn question_of_a_dead_mover_does_not_keep_a_proxy_from_stopping() {
+        let state = RegistryState::default();
+        ask(&state, &["never ends"]);
+        assert!(timeout(ANSWER_TIME * 2, state.finish_reports()).await.is_ok());
+    }
 }
