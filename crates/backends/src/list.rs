@@ -100,7 +100,11 @@ impl FromStr for BackendAddress {
             port.parse().ok().filter(|port| *port != 0).ok_or("its port is not a number from 1 to 65535")?;
         let is_valid_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
         let is_name = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_valid_byte);
-        if is_name {
+        if has_octal_part(host) {
+            Err(
+                "a number with a leading zero would be read as octal; write the IP address without such zeros",
+            )
+        } else if is_name {
             Ok(Self::Host(host.to_owned(), port))
         } else if host.parse::<Ipv6Addr>().is_ok() {
             Err("an IPv6 address is written in brackets, and its port after them: `[::1]:8080`")
@@ -108,6 +112,13 @@ impl FromStr for BackendAddress {
             Err("its host is no name and no IP address")
         }
     }
+}
+
+/// Whether the system's resolver reads another address than people do: `10.0.0.010` is `10.0.0.8` there.
+fn has_octal_part(host: &str) -> bool {
+    let is_octal =
+        |part: &str| part.starts_with('0') && u32::from_str_radix(part, 8).is_ok_and(|number| number >= 8);
+    host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && host.split('.').any(is_octal)
 }
 
 impl fmt::Display for BackendAddress {
@@ -135,6 +146,18 @@ pub fn ipv4_twins<'b>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn padded_ip_address_is_refused_only_if_it_would_lead_to_another_host() {
+        for (text, is_refused) in [
+            ("10.0.0.010:80", true),
+            ("010.0.0.1:80", true),
+            ("10.000.000.007:80", false),
+            ("010.example:80", false),
+        ] {
+            assert_eq!(text.parse::<BackendAddress>().is_err(), is_refused, "{text}");
+        }
+    }
 
     #[test]
     fn backend_address_is_a_host_or_ip_with_a_port() {
