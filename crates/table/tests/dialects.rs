@@ -47,6 +47,17 @@ fn doubts(text: &str) -> Vec<String> {
 }
 
 #[test]
+fn letters_of_usual_scripts_give_a_doubt_only_if_they_are_encoded_twice() {
+    let letters = ['À'..='ț', 'α'..='ω', 'А'..='я', 'א'..='ת', 'Ạ'..='ỹ', '一'..='丿', '가'..='갿'];
+    let words = ["CAFÉ®", "VÝŠKA", "JOSÉ’S", "SÃO-JOÃO", "größe"].map(str::to_owned);
+    for key in letters.into_iter().flatten().map(|letter| format!("a{letter}z")).chain(words) {
+        assert_eq!(doubt_of_key(&key, &pools()), None, "{key}");
+        let twice: String = key.bytes().map(char::from).collect();
+        assert!(doubt_of_key(&twice, &pools()).is_some(), "{key}");
+    }
+}
+
+#[test]
 fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
     for text in [
         "tenant_id,shard_id\nacme,north\nglobex,south\n",
@@ -57,6 +68,7 @@ fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
         "tenant\tnote\tpool\tprevious\nacme\t\tnorth\tsouth\nglobex\tbig\tsouth\tnorth\n",
         "acme|north\nglobex|south\n",
         "tenant_slug,tenant_name,pool\nacme,Acme,north\nglobex,Globex,south\n",
+        "tenant,pool,company_name\nacme,north,Acme\nglobex,south,Globex\n",
         "hotel,pool,company\nacme,north,Acme\nglobex,south,Globex\n",
         "pool  host  plan  note\nnorth  acme  gold  big\nsouth  globex  gold  \n",
         "\ttenant pool since note\n\tacme north 2024 big\n\tglobex south 2024\n",
@@ -168,11 +180,21 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("x\\U0001f600,north\n", "an escape"),
         ("Ã„rzte,north\n", "Latin-1"),
         ("oâ€™neil,north\n", "Latin-1"),
+        ("MÄšSTO,north\n", "Latin-1"),
+        ("braÈ™ov,north\n", "Latin-1"),
+        ("viá»‡t,north\n", "Latin-1"),
+        ("Acmeâ„¢,north\n", "Latin-1"),
+        ("Ð¼Ð¸Ñ€,north\n", "Latin-1"),
+        ("í•œ,north\n", "Latin-1"),
         ("cafÃ©,north\n", "Latin-1"),
         ("straÃŸe,north\n", "Latin-1"),
         ("Å¡koda,north\n", "Latin-1"),
         ("region,tenant_name,pool\neu,acme,north\n", "not from `tenant_name`"),
         ("created_at,account,pool\n2024-01-02,acme,north\n", "not from `account`"),
+        ("pool,region,account\nnorth,eu,acme\n", "not from `account`"),
+        ("plan;pool;ShopId\ngold;north;17\n", "not from `ShopId`"),
+        ("tenant_region,tenant_slug,pool\neu,acme,north\n", "not from `tenant_slug`"),
+        ("created_at,workspace_id,pool\n2024-01-02,acme,north\n", "not from `workspace_id`"),
         ("plan;ShopId;pool\ngold;17;north\n", "not from `ShopId`"),
         ("acme →,north\n", "an arrow"),
         ("• acme, north\n", "a bullet"),

@@ -417,14 +417,26 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
     Some(Doubt { is_about_numbers, ..Doubt::new(header.line, cause, NAME_THE_KEYS) })
 }
 
-/// A further column whose name suggests keys. A name like `account` does so only between one like `region` and the pool.
+/// A further column whose name suggests keys. A name like `account` does so only beside one like `region`.
 fn likely_key_column(header: &Header) -> Option<usize> {
     let first = &header.names[header.key];
+    let last_word = first.rsplit(['_', '-', ' ']).next().unwrap_or(first);
     let is_plausible =
-        is_column_name(first) || first.split(['_', '-', ' ']).any(names_keys) || names_bounds(first);
-    let find = |suggests: fn(&str) -> bool| header.further_columns().find(|at| suggests(&header.names[*at]));
-    let names_subject = |name: &str| names_keys(name) && !SHARD_NAMES.contains(&&*subject(name));
-    find(is_key_name).or_else(|| find(names_subject).filter(|at| !is_plausible && *at < header.target))
+        is_column_name(first) || names_keys(first) || names_keys(last_word) || names_bounds(first);
+    let is_likelier = |at: &usize| {
+        let (name, subject) = (&header.names[*at], subject(&header.names[*at]));
+        // In `hotel,pool,company`, the last column describes the row.
+        let is_remark = (header.key..*at).contains(&header.target) && name.eq_ignore_ascii_case(&subject);
+        !is_plausible && names_keys(name) && !SHARD_NAMES.contains(&&*subject) && !is_remark
+    };
+    let has_times = ["at", "date", "since", "time"].iter().any(|word| last_word.eq_ignore_ascii_case(word));
+    (header.further_columns().find(|at| is_key_name(&header.names[*at])))
+        .or_else(|| header.further_columns().find(is_likelier))
+        .or_else(|| {
+            header
+                .further_columns()
+                .find(|at| has_times && !is_plausible && is_column_name(&header.names[*at]))
+        })
 }
 
 /// Whether a column's name is like `range_start`, `minKey` or `key`.
@@ -441,7 +453,8 @@ fn names_bounds(column: &str) -> bool {
 /// A column's name in lower case, without separators and without an end like `id`.
 fn subject(column: &str) -> String {
     let name = column.to_ascii_lowercase().replace(['_', '-', ' '], "");
-    let stems = ["code", "id", "key", "name", "no", "nr", "number"].map(|end| name.strip_suffix(end));
+    let stems =
+        ["code", "uuid", "id", "key", "name", "no", "nr", "number", "slug"].map(|end| name.strip_suffix(end));
     stems.into_iter().flatten().next().unwrap_or(&name).to_owned()
 }
 
@@ -544,9 +557,20 @@ fn is_formatted_number(key: &str) -> bool {
     (is_digits(rest) && rest.bytes().all(|digit| digit == b'0')) || has_groups || has_exponent
 }
 
-/// Whether the key has the UTF-8 bytes of a Latin letter or of punctuation as characters, like `Ã©` for `é`.
+/// Whether the key is UTF-8 that was read as Latin-1 or Windows-1252, like `Ã©` for `é`.
 fn is_encoded_twice(key: &str) -> bool {
-    // The second part is what Windows-1252 has in place of control characters.
-    let is_second_byte = |c| matches!(c, '\u{80}'..='¿') || "€‚ƒ„…†‡ˆ‰‹Œ‘’“”•–—˜™›œŸ".contains(c);
-    key.contains("â€") || key.split(['Ã', 'Ä', 'Å']).skip(1).any(|rest| rest.starts_with(is_second_byte))
+    /// The characters of Windows-1252 from 0x80 on, with a space for each gap.
+    const WINDOWS: &str = "€ ‚ƒ„…†‡ˆ‰Š‹Œ Ž  ‘’“”•–—˜™š›œ žŸ";
+    if key.is_ascii() {
+        return false;
+    }
+    let byte_of =
+        |c: char| u8::try_from(c).ok().or_else(|| Some(WINDOWS.chars().zip(0x80..).find(|it| it.0 == c)?.1));
+    let bytes: Vec<u8> = key.chars().map_while(byte_of).collect();
+    // Right keys like `CAFÉ®` and `VÝŠKA` are UTF-8 by chance, of rare letters.
+    let is_usual = |c| {
+        matches!(c, '\u{a0}'..='\u{21f}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}')
+            || matches!(c, '\u{5d0}'..='\u{64a}' | '\u{900}'..)
+    };
+    key.contains("â€") || bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_usual))
 }
