@@ -33,9 +33,13 @@ fn wait_for_refusal(proxy: &FirmProxy, verb: &str, reason: &str, detail: &str) -
 
 /// Lets the proxy `one` reach its table at another address.
 fn reload_with_address(firms: &Firms, one: &FirmProxy, address: SocketAddr) {
+    reload_with(firms, one, &format!("//{}", one.relay.address), &format!("//{address}"));
+}
+
+/// Replaces a text in the file of the proxy `one`.
+fn reload_with(firms: &Firms, one: &FirmProxy, old: &str, new: &str) {
     let file = firms.dir.path().join("one/proxy.yaml");
-    let [old, new] = [one.relay.address, address].map(|address| format!("//{address}"));
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old, &new)).unwrap();
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
     eventually("the reload", || run(&["reload", "--admin", &one.proxy.admin]).status.success().then_some(()));
 }
 
@@ -420,6 +424,48 @@ fn switch_is_refused_while_a_write_is_open_at_the_old_pool() {
         hold.join().unwrap();
     });
     proxy.call_ok("switch", TO_SOUTH);
+}
+
+#[test]
+fn move_waits_for_a_write_from_before_reloads_to_other_sources() {
+    let firms = Firms::in_etcd();
+    let one = firms.proxy("one");
+    std::thread::scope(|scope| {
+        let open = scope.spawn(|| write(&one, "/poll", "entry"));
+        eventually("the write", || (firms.north.gate.waiting() > 0).then_some(()));
+        for (old, new) in [("/firms/", "/second/"), ("/second/", "/third/")] {
+            firms
+                .etcd()
+                .change(&[FIRM, NEIGHBOUR].map(|firm| (format!("{new}{firm}"), Some("north".to_owned()))));
+            reload_with(&firms, &one, old, new);
+            wait_for_refusal(&one, "hold", "not_quiet", "open requests: 1");
+        }
+        firms.north.gate.open();
+        assert_eq!(open.join().unwrap(), "north");
+    });
+    assert_eq!(firms.run_mover(&one, "south", &[], COPY).0, 0);
+    assert_eq!(firms.south.entries(FIRM), ["entry"]);
+}
+
+#[test]
+fn move_waits_until_no_earlier_table_sends_the_key_to_the_old_pool() {
+    let firms = Firms::in_etcd();
+    let (one, two) = (firms.proxy("one"), firms.proxy("two"));
+    let pins = firms.dir.path().join("pins.csv");
+    fs::write(&pins, format!("{FIRM},north\n{NEIGHBOUR},south\na,north\n")).unwrap();
+    let table = format!("tables: {{ pins: {{ file: '{}', unlisted: {{ table: firms }} }},", pins.display());
+    reload_with(&firms, &one, "tables: {", &table);
+    reload_with(&firms, &one, "table: firms }]", "table: pins }]");
+    wait_for_refusal(&two, "hold", "not_quiet", "an earlier table");
+    two.call_ok("hold", &TO_SOUTH.replace(FIRM, NEIGHBOUR));
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| firms.run_mover(&two, "south", &[], COPY));
+        one.wait_for_status("baker-17 is on hold for at most 120s");
+        assert_eq!(write(&one, "/", "entry"), "north");
+        fs::write(&pins, format!("{NEIGHBOUR},south\na,north\n")).unwrap();
+        assert_eq!(mover.join().unwrap().0, 0);
+    });
+    assert_eq!(firms.south.entries(FIRM), ["entry"]);
 }
 
 #[test]

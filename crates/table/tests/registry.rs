@@ -12,6 +12,10 @@ fn registry(proxies: &str, record: &str) -> Registry {
     proxies.chars().map(|proxy| (proxy.to_string(), ProxyRecord::parse(record))).collect()
 }
 
+fn of(names: &str) -> Registry {
+    names.split_whitespace().map(|name| (name.to_owned(), ProxyRecord::default())).collect()
+}
+
 #[test]
 fn proxy_stays_known_only_if_its_record_was_lost() {
     for (case, history, expected) in [
@@ -32,9 +36,6 @@ fn proxy_stays_known_only_if_its_record_was_lost() {
 
 #[test]
 fn proxy_of_a_replaced_source_stays_known_until_its_process_registers_in_the_new_one() {
-    let of = |names: &str| -> Registry {
-        names.split_whitespace().map(|name| (name.to_owned(), ProxyRecord::default())).collect()
-    };
     for (case, [old, new, later], expected) in [
         ("another source", ["a-1 b-1", "a-2", "a-2"], "a-2 b-1"),
         ("not read before the reload", ["a-1 b-1", "", "a-2"], "a-2 b-1"),
@@ -51,6 +52,32 @@ fn proxy_of_a_replaced_source_stays_known_until_its_process_registers_in_the_new
         known.inherit(&earlier);
         known.handle_registry(Version(4, 0), &of(later));
         assert_eq!(known.complete(Registry::new()), of(expected), "{case}");
+    }
+}
+
+#[test]
+fn lost_proxy_stays_known_whichever_registries_were_read_around_a_reload() {
+    let history = ["a-1 b-1", "a-1 a-2 b-1", "a-2 b-1", ""];
+    let mut earlier = KnownProxies::new("a-1".to_owned());
+    earlier.handle_registry(Version(1, 0), &of(history[0]));
+    for reads in 0..1 << history.len() {
+        for reload in 0..history.len() {
+            let mut known = KnownProxies::new("a-2".to_owned());
+            for (at, names) in history.iter().enumerate() {
+                if at == reload {
+                    known.inherit(&earlier);
+                }
+                if reads >> at & 1 == 1 {
+                    known.handle_registry(Version(at as u64 + 1, 0), &of(names));
+                }
+            }
+            known.handle_loss();
+            known.handle_registry(Version(9, 0), &of("a-2"));
+            assert!(
+                known.complete(Registry::new()).contains_key("b-1"),
+                "reads {reads:04b}, reload {reload}"
+            );
+        }
     }
 }
 

@@ -48,11 +48,15 @@ impl WorkerLists {
         lists.push((Arc::downgrade(list), tables_before));
     }
 
+    /// The lists that a worker or a request still uses.
+    pub(super) fn in_use(&self) -> Vec<(Arc<OpenRequests>, TablesBefore)> {
+        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, before.clone()))).collect()
+    }
+
     pub(super) fn hold(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
-        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let row = HeldRow::default();
-        for (list, tables_before) in lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, before)))
-        {
+        for (list, tables_before) in &self.in_use() {
             let count = list.slots().all.len();
             for first in (0..count).step_by(SEARCH_STEP) {
                 let mut slots = list.slots();

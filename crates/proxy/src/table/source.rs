@@ -96,6 +96,13 @@ impl TableSource {
     pub fn hold_requests(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
         self.0.open_requests.as_ref().map(|lists| lists.hold(is_chosen)).unwrap_or_default()
     }
+
+    /// Lets the holds of this table also wait for the open requests of the table that it replaces.
+    pub fn inherit_requests(&self, replaced: &Self) {
+        if let (Some(lists), Some(inherited)) = (&self.0.open_requests, &replaced.0.open_requests) {
+            inherited.in_use().into_iter().for_each(|(list, tables_before)| lists.add(&list, tables_before));
+        }
+    }
 }
 
 impl fmt::Debug for TableSource {

@@ -185,6 +185,11 @@ impl SharedTable {
         });
     }
 
+    /// Names the tables that are asked before this one.
+    pub fn set_earlier_tables(&self, tables: Vec<TableSource>) {
+        self.send(move |follower| follower.rows.borrow_mut().earlier_tables = tables);
+    }
+
     /// Names the source that replaces this one. It may be the same with other addresses or another password, and then only it
     /// can take this table's record out of the registry.
     pub fn set_successor(&self, source: SharedSource) {
@@ -193,11 +198,13 @@ impl SharedTable {
         });
     }
 
-    /// Lets the moves of the table that replaces this one wait for the proxies that its registry lacks.
-    pub fn pass_known_proxies(&self, successor: Self) {
+    /// Lets the moves of the table that replaces this one wait for this one's open requests, and for the proxies that its
+    /// registry lacks.
+    pub fn hand_over(&self, successor: Self) {
         if self.orders.same_channel(&successor.orders) {
             return;
         }
+        successor.source.inherit_requests(&self.source);
         self.send(move |follower| {
             let known = follower.registry.known.borrow().clone();
             successor.send(move |follower| {

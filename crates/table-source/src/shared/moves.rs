@@ -488,7 +488,9 @@ impl MoveRefusal {
 
 fn busy_state(proxy: &str, open: Option<OpenRequestCount>) -> String {
     match open {
-        None => format!("the proxy {proxy} has not reported the hold"),
+        None => format!(
+            "the proxy {proxy} has not reported the hold: it is late, or an earlier table there has the key"
+        ),
         Some(OpenRequestCount { waiting, abandoned }) => format!(
             "the proxy {proxy} waits for the old pool, or for a client to read (open requests: {waiting}, writes that \
              timed out or lost their client: {abandoned})"

@@ -118,6 +118,7 @@ impl Follower {
     /// Writes the record whenever it changes.
     pub(super) async fn keep_record(&self) -> Infallible {
         loop {
+            let are_all_counted = self.count_open_requests(&mut self.rows.borrow_mut());
             let record = self.record();
             let is_written =
                 self.registry.written.borrow().as_ref().is_some_and(|(text, _)| *text == record.to_string());
@@ -127,7 +128,7 @@ impl Follower {
                     tracing::debug!(table = self.name, problem, "the record of this proxy was not written");
                     sleep(RETRY_PAUSE).await;
                 }
-            } else if record.holds.values().all(|open| open.is_quiet()) {
+            } else if are_all_counted && record.holds.values().all(|open| open.is_quiet()) {
                 self.registry.record_changed.notified().await;
             } else {
                 sleep(QUIET_CHECK_PAUSE).await;
@@ -137,10 +138,11 @@ impl Follower {
 
     fn record(&self) -> ProxyRecord {
         let (answers, rows) = (self.registry.answers.borrow(), self.rows.borrow());
+        let counted = rows.held.values().filter_map(|(change, row)| Some((&change.mover, row.as_ref()?)));
         ProxyRecord {
             questions: self.registry.questions.borrow().clone(),
             answers: answers.iter().filter_map(|(id, answer)| Some((id.clone(), (*answer)?))).collect(),
-            holds: rows.held.values().map(|(change, row)| (change.mover.clone(), count_of(row))).collect(),
+            holds: counted.map(|(mover, row)| (mover.clone(), count_of(row))).collect(),
             removed: self.registry.removed.borrow().clone(),
         }
     }

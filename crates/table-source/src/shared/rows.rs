@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
-use ringway_proxy::HeldRow;
+use ringway_proxy::{HeldRow, TableSource};
 use ringway_table::file::{DOUBTS_SHOWN_MAX, doubt_of_key};
 use ringway_table::row_move::{EndedMoves, FollowerStep, RowFollower};
 use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
@@ -27,8 +27,10 @@ const NAME_CHECK_PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct RowsState {
     pub(super) follower: RowFollower,
     pub(super) changes: TableChanges,
-    /// The holds in use, and the requests that each waits for.
-    pub(super) held: BTreeMap<Key, (Move, HeldRow)>,
+    /// The holds in use, and the requests that each waits for. `None` while requests can bypass the hold.
+    pub(super) held: BTreeMap<Key, (Move, Option<HeldRow>)>,
+    /// No hold stops the requests that these tables route.
+    pub(super) earlier_tables: Vec<TableSource>,
     pub(super) ended: EndedMoves,
     doubts: DoubtLog,
     /// A row with `=KEY` that leads to no pool.
@@ -215,12 +217,30 @@ impl Follower {
         for (row, change) in holds {
             rows.held.entry(row.clone()).or_insert_with(|| {
                 self.add_event("row_held", row, describe_hold(row, change));
-                let is_of_row = |key: &[u8]| table.find(key).is_some_and(|found| found.row == &**row);
-                (change.clone(), self.source.hold_requests(is_of_row))
+                (change.clone(), None)
             });
         }
+        self.count_open_requests(rows);
         self.holds_changed.notify_one();
         self.registry.record_changed.notify_one();
+    }
+
+    /// Starts to count the open requests of each hold, once no earlier table sends its key to the old pool. Returns
+    /// whether all holds have a count.
+    pub(super) fn count_open_requests(&self, rows: &mut RowsState) -> bool {
+        let table = self.source.table();
+        for (row, (change, open)) in rows.held.iter_mut().filter(|(_, (_, open))| open.is_none()) {
+            let may_use_old_pool = |target: &Target| target.pool().is_none_or(|pool| pool == change.from);
+            let bypasses = |earlier: &TableSource| {
+                earlier.table().find(row).is_some_and(|it| may_use_old_pool(it.target))
+            };
+            // The exceptions to a row of shards or of a range are meant to stay.
+            if table.lookup() != Lookup::Key || !rows.earlier_tables.iter().any(bypasses) {
+                let is_of_row = |key: &[u8]| table.find(key).is_some_and(|found| found.row == &**row);
+                *open = Some(self.source.hold_requests(is_of_row));
+            }
+        }
+        rows.held.values().all(|(_, open)| open.is_some())
     }
 
     /// Returns whether the key has moved.

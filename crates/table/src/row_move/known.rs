@@ -56,6 +56,10 @@ impl KnownProxies {
     }
 
     fn forget_arrived(&mut self) {
+        // The loss of a registry without the observer would go unnoticed.
+        if !self.registered.contains(&self.observer) {
+            return;
+        }
         let arrived: BTreeSet<_> = self.registered.iter().map(|proxy| process_of(proxy)).collect();
         self.inherited.retain(|proxy| !arrived.contains(process_of(proxy)));
     }

@@ -154,7 +154,10 @@ impl Tables {
                 (TableFollower::File(table), RowSource::File(path)) => {
                     table.configure(settings.of_file(path), Arc::clone(&pools));
                 }
-                (TableFollower::Shared(table), _) => table.configure(rules(settings, &pools)),
+                (TableFollower::Shared(table), _) => {
+                    table.configure(rules(settings, &pools));
+                    table.set_earlier_tables(tables_before(name, &tables));
+                }
                 (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
                 (TableFollower::File(_), _) => {}
             }
@@ -162,7 +165,7 @@ impl Tables {
                 (self.shared(name), &settings.rows, follower)
             {
                 in_use.set_successor(source.clone());
-                in_use.pass_known_proxies(table.clone());
+                in_use.hand_over(table.clone());
             }
         }
         *self.running() = tables;
@@ -213,6 +216,17 @@ impl TableSet for Tables {
         let RowSource::File(path) = &table.settings.rows else { return None };
         Some(file::lines(&table.settings.of_file(path), &table.source().table(), rows))
     }
+}
+
+/// The tables whose unlisted keys lead to this one.
+fn tables_before(name: &str, tables: &BTreeMap<String, RunningTable>) -> Vec<TableSource> {
+    let next = |name: &&String| match &tables.get(*name)?.settings.unlisted {
+        Unlisted::Table(next) => Some(next),
+        _ => None,
+    };
+    let leads_here =
+        |first| std::iter::successors(next(&first), next).take(tables.len()).any(|it| it == name);
+    tables.iter().filter(|(first, _)| leads_here(*first)).map(|(_, table)| table.source().clone()).collect()
 }
 
 fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>) -> TableRules {
