@@ -56,6 +56,7 @@ impl FromStr for Endpoint {
         let authority =
             uri.authority().filter(|authority| authority.port_u16().is_some_and(|port| port != 0));
         let authority = authority.ok_or("it has no port")?.as_str();
+        ringway_member::lookup::refuse_octal(authority)?;
         if authority.contains('@') {
             return Err("it holds a password; there are options for that");
         }
@@ -209,6 +210,7 @@ mod tests {
         assert_eq!(read("http://[::1]:8500"), Ok("http://[::1]:8500".to_owned()));
         assert_eq!(read("https://etcd:2379"), Ok("https://etcd:2379".to_owned()));
         assert!(read("http://root:secret@etcd:2379").unwrap_err().contains("password"));
+        assert!(read("http://127.0.0.010:2379").unwrap_err().contains("octal"));
         for bad in ["etcd:2379", "http://etcd", "http://etcd:0", "http://etcd:2379/v3", "", "http://"] {
             assert!(read(bad).is_err(), "{bad}");
         }

@@ -6,6 +6,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use ringway_control::backends::Backend;
+use ringway_member::lookup::refuse_octal;
 use ringway_topology::{NodeId, Weight, ZoneName};
 
 use crate::names::node_id;
@@ -100,11 +101,8 @@ impl FromStr for BackendAddress {
             port.parse().ok().filter(|port| *port != 0).ok_or("its port is not a number from 1 to 65535")?;
         let is_valid_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
         let is_name = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_valid_byte);
-        if has_octal_part(host) {
-            Err(
-                "a number with a leading zero would be read as octal; write the IP address without such zeros",
-            )
-        } else if is_name {
+        refuse_octal(text)?;
+        if is_name {
             Ok(Self::Host(host.to_owned(), port))
         } else if host.parse::<Ipv6Addr>().is_ok() {
             Err("an IPv6 address is written in brackets, and its port after them: `[::1]:8080`")
@@ -112,13 +110,6 @@ impl FromStr for BackendAddress {
             Err("its host is no name and no IP address")
         }
     }
-}
-
-/// Whether the system's resolver reads another address than people do: `10.0.0.010` is `10.0.0.8` there.
-fn has_octal_part(host: &str) -> bool {
-    let is_octal =
-        |part: &str| part.starts_with('0') && u32::from_str_radix(part, 8).is_ok_and(|number| number >= 8);
-    host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && host.split('.').any(is_octal)
 }
 
 impl fmt::Display for BackendAddress {

@@ -31,12 +31,29 @@ pub async fn lookup(target: impl Into<String>) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = target.parse() {
         return Ok(vec![address]);
     }
+    refuse_octal(&target).map_err(io::Error::other)?;
     let found = timeout(LOOKUP_TIMEOUT, lookup_name(target)).await.map_err(|_| {
         let seconds = LOOKUP_TIMEOUT.as_secs();
         io::Error::new(io::ErrorKind::TimedOut, format!("no DNS server responds within {seconds} s"))
     })?;
     let addresses = found.map_err(explain)?;
     if addresses.is_empty() { Err(not_found()) } else { Ok(addresses) }
+}
+
+/// Checks that the system's resolver reads `HOST:PORT` as people do.
+///
+/// # Errors
+/// The host is like `10.0.0.010`, which means `10.0.0.8` there.
+pub fn refuse_octal(target: &str) -> Result<(), &'static str> {
+    let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
+    let is_octal =
+        |part: &str| part.starts_with('0') && u32::from_str_radix(part, 8).is_ok_and(|number| number >= 8);
+    if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && host.split('.').any(is_octal) {
+        return Err(
+            "a number with a leading zero would be read as octal; write the IP address without such zeros",
+        );
+    }
+    Ok(())
 }
 
 async fn lookup_name(target: String) -> io::Result<Vec<SocketAddr>> {
@@ -62,6 +79,11 @@ fn not_found() -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn padded_ip_address_does_not_lead_to_another_host() {
+        assert!(lookup("127.0.0.010:80").await.unwrap_err().to_string().contains("octal"));
+    }
 
     #[tokio::test]
     async fn unknown_host_name_is_distinguished_from_a_failed_dns_lookup() {
