@@ -49,7 +49,7 @@ fn doubts(text: &str) -> Vec<String> {
 #[test]
 fn letters_of_usual_scripts_give_a_doubt_only_if_they_are_encoded_twice() {
     let letters = ['À'..='ț', 'α'..='ω', 'А'..='я', 'א'..='ת', 'Ạ'..='ỹ', '一'..='丿', '가'..='갿'];
-    let words = ["CAFÉ®", "VÝŠKA", "JOSÉ’S", "SÃO-JOÃO", "größe"].map(str::to_owned);
+    let words = ["CAFÉ®", "VÝŠKA", "JOSÉ’S", "SÃO-JOÃO", "größe", "BODØ–OSLO"].map(str::to_owned);
     for key in letters.into_iter().flatten().map(|letter| format!("a{letter}z")).chain(words) {
         assert_eq!(doubt_of_key(&key, &pools()), None, "{key}");
         let twice: String = key.bytes().map(char::from).collect();
@@ -69,6 +69,7 @@ fn usual_exports_and_typed_maps_are_read_without_a_doubt() {
         "acme|north\nglobex|south\n",
         "tenant_slug,tenant_name,pool\nacme,Acme,north\nglobex,Globex,south\n",
         "tenant,pool,company_name\nacme,north,Acme\nglobex,south,Globex\n",
+        "tenant_guid,pool,tenant_name\nacme,north,Acme\nglobex,south,Globex\n",
         "hotel,pool,company\nacme,north,Acme\nglobex,south,Globex\n",
         "pool  host  plan  note\nnorth  acme  gold  big\nsouth  globex  gold  \n",
         "\ttenant pool since note\n\tacme north 2024 big\n\tglobex south 2024\n",
@@ -186,6 +187,8 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("Acmeâ„¢,north\n", "Latin-1"),
         ("Ð¼Ð¸Ñ€,north\n", "Latin-1"),
         ("í•œ,north\n", "Latin-1"),
+        ("cittÃ\u{a0},north\n", "Latin-1"),
+        ("Łódź cafÃ©,north\n", "Latin-1"),
         ("cafÃ©,north\n", "Latin-1"),
         ("straÃŸe,north\n", "Latin-1"),
         ("Å¡koda,north\n", "Latin-1"),
@@ -195,6 +198,7 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("plan;pool;ShopId\ngold;north;17\n", "not from `ShopId`"),
         ("tenant_region,tenant_slug,pool\neu,acme,north\n", "not from `tenant_slug`"),
         ("created_at,workspace_id,pool\n2024-01-02,acme,north\n", "not from `workspace_id`"),
+        ("tenant,pool,,tenant,pool\nacme,north,,globex,north\n", "only one of the columns"),
         ("plan;ShopId;pool\ngold;17;north\n", "not from `ShopId`"),
         ("acme →,north\n", "an arrow"),
         ("• acme, north\n", "a bullet"),

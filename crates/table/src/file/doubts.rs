@@ -15,6 +15,22 @@ const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range",
 /// Words in the names of columns with the first keys of ranges.
 const BOUND_WORDS: [&str; 11] =
     ["begin", "bound", "boundary", "first", "from", "low", "lower", "min", "split", "start", "starting"];
+/// Further last words in the names of columns that can well have the keys.
+const ID_WORDS: [&str; 13] = [
+    "apikey",
+    "email",
+    "fqdn",
+    "guid",
+    "handle",
+    "identifier",
+    "ip",
+    "organization",
+    "project",
+    "ref",
+    "url",
+    "uuid",
+    "workspace",
+];
 const LIKE_HEADER: &str = "looks like a header";
 const NAME_THE_KEYS: &str =
     "make the column of keys the first one and name it `key`, or remove the other columns";
@@ -357,6 +373,12 @@ fn of_spaced_names(layout: &Layout, header: &Header, sample: Sample<'_>) -> Opti
 
 fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option<Doubt> {
     let name = |at: usize| shown(header.names[at].as_bytes());
+    let is_repeated =
+        |at: usize| header.further_columns().any(|other| header.names[other] == header.names[at]);
+    if is_repeated(header.key) && is_repeated(header.target) {
+        let cause = format!("only one of the columns `{}` is read", name(header.key));
+        return Some(Doubt::new(header.line, cause, "put all rows below each other"));
+    }
     if let Some(first) = layout.first_row_number {
         // Ids also begin with 0 or 1, and a column of shards may be named `index`.
         let line = sample.lines.iter().find(|line| line.number == header.line)?;
@@ -421,15 +443,19 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
 fn likely_key_column(header: &Header) -> Option<usize> {
     let first = &header.names[header.key];
     let last_word = first.rsplit(['_', '-', ' ']).next().unwrap_or(first);
-    let is_plausible =
-        is_column_name(first) || names_keys(first) || names_keys(last_word) || names_bounds(first);
+    let is_one_of = |words: &[&str]| words.iter().any(|word| last_word.eq_ignore_ascii_case(word));
+    let is_plausible = is_column_name(first)
+        || names_keys(first)
+        || names_keys(last_word)
+        || is_one_of(&ID_WORDS)
+        || names_bounds(first);
     let is_likelier = |at: &usize| {
         let (name, subject) = (&header.names[*at], subject(&header.names[*at]));
         // In `hotel,pool,company`, the last column describes the row.
         let is_remark = (header.key..*at).contains(&header.target) && name.eq_ignore_ascii_case(&subject);
         !is_plausible && names_keys(name) && !SHARD_NAMES.contains(&&*subject) && !is_remark
     };
-    let has_times = ["at", "date", "since", "time"].iter().any(|word| last_word.eq_ignore_ascii_case(word));
+    let has_times = is_one_of(&["at", "created", "date", "on", "since", "time", "timestamp"]);
     (header.further_columns().find(|at| is_key_name(&header.names[*at])))
         .or_else(|| header.further_columns().find(is_likelier))
         .or_else(|| {
@@ -566,11 +592,13 @@ fn is_encoded_twice(key: &str) -> bool {
     }
     let byte_of =
         |c: char| u8::try_from(c).ok().or_else(|| Some(WINDOWS.chars().zip(0x80..).find(|it| it.0 == c)?.1));
-    let bytes: Vec<u8> = key.chars().map_while(byte_of).collect();
+    let bytes: Vec<u8> = key.chars().map(|c| byte_of(c).unwrap_or(b'?')).collect();
     // Right keys like `CAFÉ®` and `VÝŠKA` are UTF-8 by chance, of rare letters.
     let is_usual = |c| {
         matches!(c, '\u{a0}'..='\u{21f}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}')
-            || matches!(c, '\u{5d0}'..='\u{64a}' | '\u{900}'..)
+            || matches!(c, '\u{5d0}'..='\u{5ea}' | '\u{621}'..='\u{64a}' | '\u{900}'..)
     };
-    key.contains("â€") || bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_usual))
+    // The second byte of `à` is a no-break space, which is trimmed.
+    let is_trimmed = key.strip_suffix(['Â', 'Ã']).is_some_and(|rest| rest.ends_with(char::is_lowercase));
+    is_trimmed || key.contains("â€") || bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_usual))
 }
