@@ -455,17 +455,21 @@ fn move_waits_until_no_earlier_table_sends_the_key_to_the_old_pool() {
     fs::write(&pins, format!("{FIRM},north\n{NEIGHBOUR},south\na,north\n")).unwrap();
     let table = format!("tables: {{ pins: {{ file: '{}', unlisted: {{ table: firms }} }},", pins.display());
     reload_with(&firms, &one, "tables: {", &table);
+    // No route asks that table yet.
+    ["hold", "cancel"].iter().for_each(|verb| two.call_ok(verb, TO_SOUTH));
     reload_with(&firms, &one, "table: firms }]", "table: pins }]");
     wait_for_refusal(&two, "hold", "not_quiet", "an earlier table");
     two.call_ok("hold", &TO_SOUTH.replace(FIRM, NEIGHBOUR));
     std::thread::scope(|scope| {
-        let mover = scope.spawn(|| firms.run_mover(&two, "south", &[], COPY));
-        one.wait_for_status("baker-17 is on hold for at most 120s");
+        let hold = scope.spawn(|| two.call_ok("hold", TO_SOUTH));
+        two.wait_for_status("baker-17 is on hold for at most 300s");
+        assert_eq!(two.call("switch", TO_SOUTH).reason(), "not_quiet");
         assert_eq!(write(&one, "/", "entry"), "north");
         fs::write(&pins, format!("{NEIGHBOUR},south\na,north\n")).unwrap();
-        assert_eq!(mover.join().unwrap().0, 0);
+        hold.join().unwrap();
     });
-    assert_eq!(firms.south.entries(FIRM), ["entry"]);
+    two.call_ok("switch", TO_SOUTH);
+    assert_eq!(write(&one, "/", "entry"), "south");
 }
 
 #[test]

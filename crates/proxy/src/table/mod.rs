@@ -12,6 +12,7 @@ mod streams;
 mod waiting;
 mod worker;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -153,17 +154,31 @@ impl RoutingOptions {
     /// A table that a route needs, and that has not been read yet. A directory is not read in advance.
     #[must_use]
     pub fn unread_table(&self) -> Option<&str> {
-        let named = self.policies.values().filter_map(|policy| match &policy.pool_by_key {
-            Some(PoolByKey::Table(name)) => Some(name),
-            _ => None,
-        });
         let is_unread = |source: &TableSource| {
             source.directory().is_none() && source.table().version() == Version::default()
         };
-        named
+        self.first_tables()
             .flat_map(|name| self.tables_from(name))
             .find(|(_, table)| is_unread(&table.source))
             .map(|(name, _)| name)
+    }
+
+    /// The tables that some route asks before this one.
+    #[must_use]
+    pub fn tables_before(&self, name: &str) -> Vec<TableSource> {
+        let before = self.first_tables().flat_map(|first| {
+            let count = self.tables_from(first).position(|(other, _)| other == name);
+            self.tables_from(first).take(count.unwrap_or(0))
+        });
+        before.collect::<BTreeMap<_, _>>().values().map(|table| table.source.clone()).collect()
+    }
+
+    /// The tables that routes name.
+    fn first_tables(&self) -> impl Iterator<Item = &String> {
+        self.policies.values().filter_map(|policy| match &policy.pool_by_key {
+            Some(PoolByKey::Table(name)) => Some(name),
+            _ => None,
+        })
     }
 
     /// The table with this name and those that are asked after it. *Bound*: one more than there are tables.

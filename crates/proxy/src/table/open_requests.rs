@@ -39,29 +39,37 @@ pub(super) type TablesBefore = Vec<Weak<SourceState>>;
 
 /// The lists of all workers that use a table.
 #[derive(Default)]
-pub(super) struct WorkerLists(Mutex<Vec<(Weak<OpenRequests>, TablesBefore)>>);
+pub(super) struct WorkerLists {
+    lists: Mutex<Vec<(Weak<OpenRequests>, TablesBefore)>>,
+    /// Those of all routes now. A list has those of its own configuration, which a reload may have replaced.
+    tables_before: Mutex<TablesBefore>,
+}
 
 impl WorkerLists {
     pub(super) fn add(&self, list: &Arc<OpenRequests>, tables_before: TablesBefore) {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
         lists.retain(|(list, _)| list.strong_count() > 0);
         lists.push((Arc::downgrade(list), tables_before));
     }
 
+    pub(super) fn tables_before(&self) -> MutexGuard<'_, TablesBefore> {
+        self.tables_before.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The lists that a worker or a request still uses.
     pub(super) fn in_use(&self) -> Vec<(Arc<OpenRequests>, TablesBefore)> {
-        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
         lists.iter().filter_map(|(list, before)| Some((list.upgrade()?, before.clone()))).collect()
     }
 
     pub(super) fn hold(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
-        let row = HeldRow::default();
+        let (row, current) = (HeldRow::default(), self.tables_before().clone());
         for (list, tables_before) in &self.in_use() {
             let count = list.slots().all.len();
             for first in (0..count).step_by(SEARCH_STEP) {
                 let mut slots = list.slots();
                 let step = slots.all[first..].iter_mut().take(SEARCH_STEP);
-                for slot in step.filter(|slot| slot.is_open && !slot.is_overridden(tables_before)) {
+                for slot in step.filter(|slot| slot.is_open && !slot.is_overridden(tables_before, &current)) {
                     let main_name = slot.details.as_ref().and_then(|details| details.main_name.as_deref());
                     if is_chosen(&slot.key) || main_name.is_some_and(&is_chosen) {
                         slot.details().hold(&row);
@@ -119,9 +127,10 @@ impl Slots {
 }
 
 impl Slot {
-    /// Whether an earlier table has named the request's pool, and still has a row for its key.
-    fn is_overridden(&self, tables_before: &TablesBefore) -> bool {
-        let table = tables_before.get(self.tables_passed).and_then(Weak::upgrade);
+    /// Whether an earlier table has named the request's pool, is still asked, and still has a row for its key.
+    fn is_overridden(&self, tables_before: &TablesBefore, current: &TablesBefore) -> bool {
+        let is_asked = |table: &&Weak<SourceState>| current.iter().any(|other| other.ptr_eq(table));
+        let table = tables_before.get(self.tables_passed).filter(is_asked).and_then(Weak::upgrade);
         table.is_some_and(|table| table.cell.load().find(&self.key).is_some())
     }
 
@@ -295,6 +304,8 @@ mod tests {
         lists.add(&list, vec![Arc::downgrade(&earlier.0)]);
         let (_exception, of_shard) = (list.enter(b"4"), list.enter(b"8"));
         of_shard.pass_table();
+        assert_eq!(lists.hold(|_| true).open_requests(), (2, 0), "no route asks that table any more");
+        lists.tables_before().push(Arc::downgrade(&earlier.0));
         assert_eq!(lists.hold(|_| true).open_requests(), (1, 0));
         drop(earlier.publish(Table::new(Lookup::Key)));
         assert_eq!(lists.hold(|_| true).open_requests(), (2, 0));

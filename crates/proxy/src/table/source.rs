@@ -1,7 +1,7 @@
 //! Where the workers find the rows of a table.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use ringway_table::{Lookup, RowSummary, Table, TableCell, TableHistory, Version};
 use tokio::sync::watch;
@@ -95,6 +95,23 @@ impl TableSource {
     #[must_use]
     pub fn hold_requests(&self, is_chosen: impl Fn(&[u8]) -> bool) -> HeldRow {
         self.0.open_requests.as_ref().map(|lists| lists.hold(is_chosen)).unwrap_or_default()
+    }
+
+    /// Takes [`RoutingOptions::tables_before`](crate::RoutingOptions::tables_before) of the options in use. Holds leave
+    /// the requests alone that these tables route.
+    pub fn set_tables_before(&self, tables: &[Self]) {
+        if let Some(lists) = &self.0.open_requests {
+            *lists.tables_before() = tables.iter().map(|table| Arc::downgrade(&table.0)).collect();
+        }
+    }
+
+    /// Whether a table before this one may send the key to this pool.
+    #[must_use]
+    pub fn is_bypassed(&self, key: &[u8], pool: &str) -> bool {
+        let Some(lists) = &self.0.open_requests else { return false };
+        lists.tables_before().iter().filter_map(Weak::upgrade).any(|table| {
+            table.cell.load().find(key).is_some_and(|found| found.target.pool().is_none_or(|it| it == pool))
+        })
     }
 
     /// Lets the holds of this table also wait for the open requests of the table that it replaces.

@@ -140,8 +140,8 @@ pub(crate) async fn start(
     // Last, because a proxy that has registered at a table must leave it again. A table that cannot be read costs its own
     // requests alone, and has logged the problem.
     let followed = Arc::clone(&followed_tables);
-    let tables = tokio::task::spawn_blocking(move || followed.prepare(tables, pool_names)).await?;
-    proxy.routing.tables = tables.options();
+    let mut tables = tokio::task::spawn_blocking(move || followed.prepare(tables, pool_names)).await?;
+    tables.add_to(&mut proxy.routing);
     followed_tables.set(tables);
     let listeners = redis.listeners(&proxy.edge);
     let proxy = match Proxy::start_with(proxy, cluster.feed(hints), &metrics, listeners) {

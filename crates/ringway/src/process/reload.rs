@@ -193,12 +193,12 @@ impl Reloader {
             if let Some(at) = changed.iter().position(|name| name == "routes") {
                 changed.splice(at..=at, routes_changed(&before, &proxy.routing));
             }
-            let tables = self.parts.tables.prepare(tables, names_for_http(&pools));
+            let mut tables = self.parts.tables.prepare(tables, names_for_http(&pools));
             if let Some(first) = tables.problems.first() {
                 let (problems, first_error) = (tables.problems.join("\n"), first.clone());
                 return Err(Refusal { problems, first_error, is_of_tables: true });
             }
-            proxy.routing.tables = tables.options();
+            tables.add_to(&mut proxy.routing);
             // TLS and the list change in one step: requests wait until the servers of the former list are gone.
             holds = self.parts.proxy.hold_for_new_tls(&proxy.routing);
             self.parts

@@ -185,11 +185,6 @@ impl SharedTable {
         });
     }
 
-    /// Names the tables that are asked before this one.
-    pub fn set_earlier_tables(&self, tables: Vec<TableSource>) {
-        self.send(move |follower| follower.rows.borrow_mut().earlier_tables = tables);
-    }
-
     /// Names the source that replaces this one. It may be the same with other addresses or another password, and then only it
     /// can take this table's record out of the registry.
     pub fn set_successor(&self, source: SharedSource) {

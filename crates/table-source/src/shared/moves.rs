@@ -160,8 +160,8 @@ impl Follower {
         check_pool(row, &change.to, to).map(|()| change)
     }
 
-    /// Refuses the switch of a tool that has not waited for the result of its `hold`. A proxy without a report does not count:
-    /// it may have started during the hold.
+    /// Refuses the switch of a tool that has not waited for the result of its `hold`. A proxy without a report counts
+    /// only if it was ready for the move: any other may have started during the hold.
     async fn check_quiet(&self, row: &str, name: &str) -> Result<(), MoveRefusal> {
         let held = self.rows.borrow().held.get(row.as_bytes()).map(|(change, _)| change.clone());
         let Some(Move { mover, .. }) = held.filter(|change| change.mover == name || change.name() == name)
@@ -170,11 +170,9 @@ impl Follower {
         };
         let busy = |registry: &Registry| {
             registry.iter().find_map(|(proxy, record)| {
-                record
-                    .holds
-                    .get(&mover)
-                    .filter(|open| !open.is_quiet())
-                    .map(|open| busy_state(proxy, Some(*open)))
+                let open = record.holds.get(&mover).copied();
+                let was_ready = record.answers.get(&mover) == Some(&PoolAnswer::Ready);
+                open.map_or(was_ready, |open| !open.is_quiet()).then(|| busy_state(proxy, open))
             })
         };
         // A tool that has waited must not fail because of this check.

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ringway_backends::etcd::KeyChange;
-use ringway_proxy::{HeldRow, TableSource};
+use ringway_proxy::HeldRow;
 use ringway_table::file::{DOUBTS_SHOWN_MAX, doubt_of_key};
 use ringway_table::row_move::{EndedMoves, FollowerStep, RowFollower};
 use ringway_table::{Key, LoadCounts, Lookup, Move, SourceRows, Table, TableChanges, Target, Version, shown};
@@ -29,8 +29,6 @@ pub(super) struct RowsState {
     pub(super) changes: TableChanges,
     /// The holds in use, and the requests that each waits for. `None` while requests can bypass the hold.
     pub(super) held: BTreeMap<Key, (Move, Option<HeldRow>)>,
-    /// No hold stops the requests that these tables route.
-    pub(super) earlier_tables: Vec<TableSource>,
     pub(super) ended: EndedMoves,
     doubts: DoubtLog,
     /// A row with `=KEY` that leads to no pool.
@@ -230,12 +228,8 @@ impl Follower {
     pub(super) fn count_open_requests(&self, rows: &mut RowsState) -> bool {
         let table = self.source.table();
         for (row, (change, open)) in rows.held.iter_mut().filter(|(_, (_, open))| open.is_none()) {
-            let may_use_old_pool = |target: &Target| target.pool().is_none_or(|pool| pool == change.from);
-            let bypasses = |earlier: &TableSource| {
-                earlier.table().find(row).is_some_and(|it| may_use_old_pool(it.target))
-            };
             // The exceptions to a row of shards or of a range are meant to stay.
-            if table.lookup() != Lookup::Key || !rows.earlier_tables.iter().any(bypasses) {
+            if table.lookup() != Lookup::Key || !self.source.is_bypassed(row, &change.from) {
                 let is_of_row = |key: &[u8]| table.find(key).is_some_and(|found| found.row == &**row);
                 *open = Some(self.source.hold_requests(is_of_row));
             }

@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, join_all};
 use ringway_admin::TableSet;
 use ringway_admin::api::{FindingView, MissingPoolView, TableView};
 use ringway_config::{RowSource, TableSettings};
-use ringway_proxy::{Directory, TableOptions, TableSource, Unlisted};
+use ringway_proxy::{Directory, RoutingOptions, TableOptions, TableSource, Unlisted};
 use ringway_table::{LoadCounts, Lookup, RowSummary, Table, Version};
 use ringway_table_source::{AskedTable, SharedTable, TableContext, TableRules, TableStatus};
 use tokio::runtime::Handle;
@@ -48,18 +48,21 @@ enum TableFollower {
 pub(super) struct PreparedTables {
     tables: BTreeMap<String, RunningTable>,
     pools: Arc<BTreeSet<String>>,
+    /// For each of `tables`, those that routes ask before it.
+    tables_before: Vec<Vec<TableSource>>,
     /// Why tables cannot be used.
     pub(super) problems: Vec<String>,
 }
 
 impl PreparedTables {
-    /// The options for the data plane.
-    pub(super) fn options(&self) -> BTreeMap<String, TableOptions> {
+    /// Puts the tables into the options of the data plane.
+    pub(super) fn add_to(&mut self, routing: &mut RoutingOptions) {
         let options = self.tables.iter().map(|(name, table)| {
             let (source, unlisted) = (table.source().clone(), table.settings.unlisted.clone());
             (name.clone(), TableOptions { source, unlisted })
         });
-        options.collect()
+        routing.tables = options.collect();
+        self.tables_before = self.tables.keys().map(|name| routing.tables_before(name)).collect();
     }
 }
 
@@ -109,7 +112,7 @@ impl Tables {
             let problem = prepared[&name].problem_as_new(running.get(&name));
             problems.extend(problem.map(|problem| format!("tables.{name}: {problem}")));
         }
-        PreparedTables { tables: prepared, pools, problems }
+        PreparedTables { tables: prepared, pools, tables_before: Vec::new(), problems }
     }
 
     fn start(
@@ -148,16 +151,17 @@ impl Tables {
 
     /// Uses these tables from now on, and closes all others. The data plane must have their options.
     pub(super) fn set(&self, prepared: PreparedTables) {
-        let PreparedTables { tables, pools, .. } = prepared;
+        let PreparedTables { tables, pools, tables_before, .. } = prepared;
+        tables
+            .values()
+            .zip(tables_before)
+            .for_each(|(table, before)| table.source().set_tables_before(&before));
         for (name, RunningTable { settings, follower }) in &tables {
             match (follower, &settings.rows) {
                 (TableFollower::File(table), RowSource::File(path)) => {
                     table.configure(settings.of_file(path), Arc::clone(&pools));
                 }
-                (TableFollower::Shared(table), _) => {
-                    table.configure(rules(settings, &pools));
-                    table.set_earlier_tables(tables_before(name, &tables));
-                }
+                (TableFollower::Shared(table), _) => table.configure(rules(settings, &pools)),
                 (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
                 (TableFollower::File(_), _) => {}
             }
@@ -216,17 +220,6 @@ impl TableSet for Tables {
         let RowSource::File(path) = &table.settings.rows else { return None };
         Some(file::lines(&table.settings.of_file(path), &table.source().table(), rows))
     }
-}
-
-/// The tables whose unlisted keys lead to this one.
-fn tables_before(name: &str, tables: &BTreeMap<String, RunningTable>) -> Vec<TableSource> {
-    let next = |name: &&String| match &tables.get(*name)?.settings.unlisted {
-        Unlisted::Table(next) => Some(next),
-        _ => None,
-    };
-    let leads_here =
-        |first| std::iter::successors(next(&first), next).take(tables.len()).any(|it| it == name);
-    tables.iter().filter(|(first, _)| leads_here(*first)).map(|(_, table)| table.source().clone()).collect()
 }
 
 fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>) -> TableRules {
