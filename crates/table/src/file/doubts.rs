@@ -15,7 +15,7 @@ const SHARD_NAMES: [&str; 8] = ["bucket", "first", "from", "partition", "range",
 /// Words in the names of columns with the first keys of ranges.
 const BOUND_WORDS: [&str; 11] =
     ["begin", "bound", "boundary", "first", "from", "low", "lower", "min", "split", "start", "starting"];
-/// Further last words in the names of columns that can well have the keys.
+/// Further names of columns that can well have the keys, alone or after a word like `tenant`.
 const ID_WORDS: [&str; 13] = [
     "apikey",
     "email",
@@ -442,12 +442,13 @@ fn of_key_column(layout: &Layout, header: &Header, sample: Sample<'_>) -> Option
 /// A further column whose name suggests keys. A name like `account` does so only beside one like `region`.
 fn likely_key_column(header: &Header) -> Option<usize> {
     let first = &header.names[header.key];
+    let first_word = first.split(['_', '-', ' ']).next().unwrap_or(first);
     let last_word = first.rsplit(['_', '-', ' ']).next().unwrap_or(first);
     let is_one_of = |words: &[&str]| words.iter().any(|word| last_word.eq_ignore_ascii_case(word));
     let is_plausible = is_column_name(first)
         || names_keys(first)
         || names_keys(last_word)
-        || is_one_of(&ID_WORDS)
+        || (is_one_of(&ID_WORDS) && (first_word == first || names_keys(first_word)))
         || names_bounds(first);
     let is_likelier = |at: &usize| {
         let (name, subject) = (&header.names[*at], subject(&header.names[*at]));
