@@ -13,7 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome, outcome};
 use crate::support::plain::{Gate, Server};
 use crate::support::relay::Relay;
-use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, run, run_ok, succeed};
+use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, pause, run, run_ok, succeed};
 
 fn write(proxy: &FirmProxy, path: &str, entry: &str) -> String {
     let url = format!("{}{path}", proxy.proxy.url);
@@ -470,6 +470,22 @@ fn move_waits_until_no_earlier_table_sends_the_key_to_the_old_pool() {
     });
     two.call_ok("switch", TO_SOUTH);
     assert_eq!(write(&one, "/", "entry"), "south");
+}
+
+#[test]
+fn repeated_switch_succeeds_at_a_proxy_with_late_rows() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let put = |key: &str, value: &str| firms.etcd().change(&[(key.to_owned(), Some(value.to_owned()))]);
+    let hold: serde_json::Value = serde_json::from_str(&proxy.call("hold", TO_SOUTH).text()).unwrap();
+    put("/firms.proxies/other", &format!("proxy answer={},ready", hold["hold"].as_str().unwrap()));
+    assert_eq!(proxy.call("switch", TO_SOUTH).reason(), "not_quiet");
+    // Another proxy switches, and the watch of this one misses that.
+    proxy.relay.freeze();
+    put(&format!("/firms/{FIRM}"), "south");
+    (0..5).for_each(|_| pause());
+    proxy.relay.thaw();
+    proxy.call_ok("switch", TO_SOUTH);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringway_backends::etcd::WriteError;
 use ringway_table::row_move::{
     HoldEnd, HoldEndStep, HoldStart, HoldStartStep, MOVES_MAX, MoveError, OpenRequestCount, PoolAnswer,
-    Registry, StoredRow, WriteOutcome,
+    StoredRow, WriteOutcome,
 };
 use ringway_table::{Lookup, Move, SourceRows, Table, TableChanges, Target, Update, Version, shown};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -163,21 +163,28 @@ impl Follower {
     /// Refuses the switch of a tool that has not waited for the result of its `hold`. A proxy without a report counts
     /// only if it was ready for the move: any other may have started during the hold.
     async fn check_quiet(&self, row: &str, name: &str) -> Result<(), MoveRefusal> {
-        let held = self.rows.borrow().held.get(row.as_bytes()).map(|(change, _)| change.clone());
-        let Some(Move { mover, .. }) = held.filter(|change| change.mover == name || change.name() == name)
-        else {
-            return Ok(());
-        };
-        let busy = |registry: &Registry| {
+        // A tool that has waited must not fail because of this check.
+        let registry = timeout(QUIET_CHECK_TIMEOUT, self.with_client(Part::Registry, read_registry)).await;
+        let Ok(Ok((_, registry))) = registry else { return Ok(()) };
+        let busy = |mover: &String| {
             registry.iter().find_map(|(proxy, record)| {
-                let open = record.holds.get(&mover).copied();
-                let was_ready = record.answers.get(&mover) == Some(&PoolAnswer::Ready);
+                let open = record.holds.get(mover).copied();
+                let was_ready = record.answers.get(mover) == Some(&PoolAnswer::Ready);
                 open.map_or(was_ready, |open| !open.is_quiet()).then(|| busy_state(proxy, open))
             })
         };
-        // A tool that has waited must not fail because of this check.
-        let registry = timeout(QUIET_CHECK_TIMEOUT, self.with_client(Part::Registry, read_registry)).await;
-        registry.ok().and_then(|read| busy(&read.ok()?.1)).map_or(Ok(()), |state| {
+        let movers = registry.values().flat_map(|record| record.holds.keys().chain(record.answers.keys()));
+        if movers.filter(|mover| mover.starts_with(name)).find_map(busy).is_none() {
+            return Ok(());
+        }
+        // The rows of this proxy may lack the hold, or still have one that has ended.
+        let read = self.with_client(Part::Table, async |client| self.read_row(client, row).await);
+        let held = match timeout(QUIET_CHECK_TIMEOUT, read).await {
+            Ok(Ok(stored)) => stored.target.and_then(Target::into_move),
+            _ => self.rows.borrow().held.get(row.as_bytes()).map(|(change, _)| change.clone()),
+        };
+        let held = held.filter(|change| change.mover == name || change.name() == name);
+        held.and_then(|change| busy(&change.mover)).map_or(Ok(()), |state| {
             Err(MoveRefusal::new(
                 "not_quiet",
                 state,
