@@ -200,6 +200,7 @@ fn line_that_is_probably_misread_gives_a_doubt() {
         ("created_at,workspace_id,pool\n2024-01-02,acme,north\n", "not from `workspace_id`"),
         ("tenant,pool,,tenant,pool\nacme,north,,globex,north\n", "only one of the columns"),
         ("owner_email,account_id,pool\na@b.example,acme,north\n", "not from `account_id`"),
+        ("email,account_id,pool\na@b.example,acme,north\n", "not from `account_id`"),
         ("plan;ShopId;pool\ngold;17;north\n", "not from `ShopId`"),
         ("acme →,north\n", "an arrow"),
         ("• acme, north\n", "a bullet"),

@@ -448,12 +448,13 @@ fn likely_key_column(header: &Header) -> Option<usize> {
     let is_plausible = is_column_name(first)
         || names_keys(first)
         || names_keys(last_word)
-        || (is_one_of(&ID_WORDS) && (first_word == first || names_keys(first_word)))
+        || (is_one_of(&ID_WORDS) && names_keys(first_word))
         || names_bounds(first);
     let is_likelier = |at: &usize| {
         let (name, subject) = (&header.names[*at], subject(&header.names[*at]));
-        // In `hotel,pool,company`, the last column describes the row.
-        let is_remark = (header.key..*at).contains(&header.target) && name.eq_ignore_ascii_case(&subject);
+        // In `hotel,pool,company` and `email,pool,user_id`, the last column describes the row.
+        let is_remark = (header.key..*at).contains(&header.target)
+            && (name.eq_ignore_ascii_case(&subject) || is_one_of(&ID_WORDS));
         !is_plausible && names_keys(name) && !SHARD_NAMES.contains(&&*subject) && !is_remark
     };
     let has_times = is_one_of(&["at", "created", "date", "on", "since", "time", "timestamp"]);
