@@ -107,6 +107,18 @@ fn failed_slow_or_interrupted_command_leaves_the_key_in_its_old_pool() {
 }
 
 #[test]
+fn move_whose_output_cannot_be_written_still_exits_with_success() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    for (pool, options) in [("south", &[][..]), ("north", &["--json"])] {
+        let full = fs::File::create("/dev/full").unwrap();
+        let output = firms.mover(&proxy, pool, options, "true").stdout(full).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        proxy.wait_for_server(FIRM, pool);
+    }
+}
+
+#[test]
 fn mover_that_wakes_after_its_hold_has_expired_changes_nothing() {
     let firms = Firms::in_etcd();
     let proxy = firms.proxy("one");

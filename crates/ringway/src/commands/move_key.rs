@@ -94,7 +94,11 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
     let seconds = (args.hold_max.saturating_sub(remaining) + quiet_at.elapsed()).as_secs_f64();
     let (from, to) = (&held.from, &held.to);
     let text = format!("{row} has moved from {from} to {to}; its requests waited for {seconds:.2} s");
-    report(args, &RowOrderView { hold: None, remaining_ms: None, ..held.clone() }, &text)
+    // Exit code 1 would tell a script that the key is in the old pool.
+    if report(args, &RowOrderView { hold: None, remaining_ms: None, ..held.clone() }, &text).is_err() {
+        let _ = writeln!(io::stderr(), "warning: the output cannot be written; {}", printable(&text));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Sends an order on a new connection, because the listener closes idle ones.
