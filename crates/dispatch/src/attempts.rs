@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use ringway_net::out_of_line;
 use ringway_route::{AttemptOutcome, HealthView, Reason, TriedOwners, Verdict, VerdictContext, verdict};
 use ringway_topology::{Health, Map, Partition};
 use tokio::time::Instant;
@@ -81,8 +82,7 @@ pub fn dispatch<'r>(
         for _ in 0..ATTEMPTS_MAX {
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
                 Ok(target) if release::needs_turn(exchange.request()) => {
-                    // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
-                    Box::pin(release::wait_for_turn(exchange.request(), target.node.addr)).await;
+                    out_of_line(release::wait_for_turn(exchange.request(), target.node.addr)).await;
                     continue;
                 }
                 Ok(mut target) => match exchange.attempt(&target).await {
@@ -142,7 +142,8 @@ pub fn dispatch<'r>(
                 Verdict::Hold { cause } => {
                     request.progress.repeat_cause = Some(cause);
                     let bytes = exchange.upload().held_bytes();
-                    hold_request(dispatcher, exchange.request(), bytes, target.as_ref(), cause).await?;
+                    out_of_line(hold_request(dispatcher, exchange.request(), bytes, target.as_ref(), cause))
+                        .await?;
                 }
                 Verdict::Fail(reason) => return Err(reason),
             }
@@ -244,8 +245,7 @@ pub fn within_limits<T>(
                     continue;
                 }
             } else {
-                // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
-                let mut give_up = Box::pin(async {
+                let mut give_up = out_of_line(async {
                     tokio::select! {
                         biased;
                         reason = wait_until_superseded(request.pool, request.partition, target, upload) => Err(reason),

@@ -21,8 +21,11 @@ pub mod clock;
 pub mod counters;
 pub mod descriptors;
 pub mod edge;
+mod out_of_line;
 pub mod socket;
 mod stream;
 pub mod task_yield;
 pub mod tls;
 pub mod upstream;
+
+pub use out_of_line::out_of_line;

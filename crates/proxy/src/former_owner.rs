@@ -52,6 +52,7 @@ pub(crate) fn is_relevant(exchange: &Exchange<'_>) -> bool {
 }
 
 /// Whether [`follow_up`] may have something to do after the response of `target`.
+#[inline(always)]
 pub(crate) fn has_follow_up(exchange: &Exchange<'_>, target: &AttemptTarget) -> bool {
     let pool = exchange.routed.pool;
     pool.ask_former_owner.is_some() && {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use ringway_dispatch::{Node, NodeRefusal, Pool};
 use ringway_http::body::replayable::ReplayableBody;
+use ringway_http::out_of_line;
 use ringway_http::upstream::{
     OutstandingGuard, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError, UpstreamPools,
     UpstreamResponseError,
@@ -109,8 +110,7 @@ pub(crate) fn forward(
 ) -> impl Future<Output = ForwardOutcome> {
     async move {
         if node.pool.is_multiplexed() {
-            // Boxed: unboxed it would enlarge the future of every request.
-            let result = Box::pin(forward_http2(connections, node, attempt_request, attempt)).await;
+            let result = out_of_line(forward_http2(connections, node, attempt_request, attempt)).await;
             return result
                 .map(|response| *response_slot = Some(response))
                 .err()
@@ -133,8 +133,7 @@ pub(crate) fn forward(
                 None => call.head(attempt.sent).await,
                 Some(open) => {
                     let head;
-                    // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
-                    (call, head) = match Box::pin(watched_head(call, open, attempt.sent)).await {
+                    (call, head) = match out_of_line(watched_head(call, open, attempt.sent)).await {
                         Ok(ended) => ended,
                         Err(error) => return classify_failure(node, attempt, error),
                     };
@@ -149,9 +148,7 @@ pub(crate) fn forward(
                         };
                         let status = response.status();
                         if let Some(response) = response_slot.take() {
-                            // Boxed: few requests need this future, and unboxed it would enlarge the future of every
-                            // request.
-                            Box::pin(drain_refusal(response, attempt.request_body)).await;
+                            out_of_line(drain_refusal(response, attempt.request_body)).await;
                         }
                         return ForwardOutcome::Refused(status, refusal);
                     }

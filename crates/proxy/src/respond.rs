@@ -135,8 +135,10 @@ impl RouterCore {
         let (progress, pool) = (&routed.progress, routed.pool);
         let (identity, options) = (&self.identity, &self.options.headers);
         headers::screen_response(&mut response, identity, options, facts.request_id.as_ref());
-        for (name, value) in session_fields.into_iter().flatten() {
-            response.headers_mut().append(name, value);
+        if let Some(fields) = session_fields {
+            for (name, value) in fields {
+                response.headers_mut().append(name, value);
+            }
         }
         // A tunnel that no key brought to its server stays until the server is no longer listed.
         let has_no_key = progress.is_keyless

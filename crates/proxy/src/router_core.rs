@@ -288,8 +288,14 @@ impl RouterCore {
     #[inline]
     pub(crate) fn start_sweeping(&self) {
         if !self.is_sweeping.replace(true) {
-            tokio::task::spawn_local(sweep(self.worker.clone()));
+            self.spawn_sweep();
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn spawn_sweep(&self) {
+        tokio::task::spawn_local(sweep(self.worker.clone()));
     }
 }
 

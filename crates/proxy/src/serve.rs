@@ -24,6 +24,7 @@ use ringway_http::body::Body;
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
+use ringway_http::out_of_line;
 use ringway_http::upstream::UpstreamBody;
 use ringway_http::{interim, task_yield};
 use ringway_route::{AttemptOutcome, Reason};
@@ -52,9 +53,8 @@ pub(crate) fn serve_request(
             Ok(ref mut exchange) => exchange,
             Err(mut rejected) => return core.respond_to_rejected(&mut rejected),
         };
-        // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
         if exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting)
-            && let Err(reason) = Box::pin(table::wait_for_pool(core, exchange)).await
+            && let Err(reason) = out_of_line(table::wait_for_pool(core, exchange)).await
         {
             return core.respond_with_failure(exchange, reason);
         }
@@ -77,8 +77,7 @@ pub(crate) fn serve_request(
             && exchange.limits.calls.is_none()
             && !exchange.request_body.awaits_continue()
         {
-            // Boxed: few requests need this future, and unboxed it would enlarge the future of every request.
-            Box::pin(exchange.request_body.read_ahead(READ_AHEAD_TIME)).await;
+            out_of_line(exchange.request_body.read_ahead(READ_AHEAD_TIME)).await;
         }
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
@@ -93,7 +92,7 @@ pub(crate) fn serve_request(
                 doubt.inspect(|doubt| table::doubt_pool(core, exchange, *doubt));
             }
             if is_interrupted {
-                if let Err(reason) = Box::pin(table::wait_for_pool(core, exchange)).await {
+                if let Err(reason) = out_of_line(table::wait_for_pool(core, exchange)).await {
                     break Err(reason);
                 }
             } else if exchange.facts.other_server.is_some()
@@ -102,7 +101,7 @@ pub(crate) fn serve_request(
                 continue;
             } else {
                 let Some(doubt) = doubt else { break result };
-                if !Box::pin(table::find_new_pool(core, exchange, doubt)).await {
+                if !out_of_line(table::find_new_pool(core, exchange, doubt)).await {
                     break result;
                 }
             }
@@ -151,7 +150,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             let mut has_waited = false;
             if !exchange.routed.is_safe() && former_owner::is_relevant(exchange) {
                 has_waited = true;
-                match Box::pin(former_owner::prepare_write(core, exchange, target)).await {
+                match out_of_line(former_owner::prepare_write(core, exchange, target)).await {
                     Ok(()) => {}
                     Err(WriteEnd::Answered(answer)) => {
                         **response = Some(*answer);
@@ -238,7 +237,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             }
             if former_owner::has_follow_up(exchange, target) {
                 return ControlFlow::Break(
-                    Box::pin(former_owner::follow_up(core, exchange, target, response)).await,
+                    out_of_line(former_owner::follow_up(core, exchange, target, response)).await,
                 );
             }
             ControlFlow::Break(Ok(()))

@@ -148,8 +148,8 @@ pub(super) fn serve_opened<T: Transport, S: WorkerService>(
     if !info.http2 {
         return Either::Left(serve_http1(stream, sniffed, info, worker, gate, drain));
     }
-    // Boxed, because the future of an HTTP/2 connection is larger and would enlarge that of HTTP/1.1 connections.
-    Either::Right(Box::pin(async move {
+    // The future of an HTTP/2 connection is larger, and would enlarge that of HTTP/1.1 connections.
+    Either::Right(crate::out_of_line(async move {
         let clock = ConnectionClock::new(true);
         let (first, worked) = (sniffed.read(), Rc::clone(&worker));
         let connection = http2::Http2Connection::new(stream, first, info, Rc::clone(&clock), worked, gate);

@@ -23,11 +23,14 @@ pub(crate) fn take_headers() -> HeaderMap {
 /// Takes a header map's memory out of a finished message and puts it into the pool for `take_headers`.
 ///
 /// *Cost*: one load if the map has no memory.
-#[inline]
+#[inline(always)]
 pub fn recycle_headers(headers: &mut HeaderMap) {
-    if headers.capacity() == 0 || headers.capacity() > HEADER_MAP_FIELDS_MAX {
-        return;
+    if (1..=HEADER_MAP_FIELDS_MAX).contains(&headers.capacity()) {
+        return_to_pool(headers);
     }
+}
+
+fn return_to_pool(headers: &mut HeaderMap) {
     let mut headers = std::mem::take(headers);
     headers.clear();
     let _ = HEADER_MAPS.try_with(|pool| {

@@ -86,6 +86,14 @@ impl<T: Transport> Http1WireState<T> {
     /// Writes the queued bytes as far as the client accepts them. The next read reports a broken connection.
     #[inline]
     pub(super) fn poll_interim(&mut self, cx: &mut Context<'_>) {
+        if self.interim.output.is_some() {
+            self.write_interim(cx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn write_interim(&mut self, cx: &mut Context<'_>) {
         let Some(mut output) = self.interim.output.take() else { return };
         while !output.bytes.is_empty() {
             match self.poll_write(cx, &[IoSlice::new(&output.bytes)]) {
