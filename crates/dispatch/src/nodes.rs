@@ -13,7 +13,7 @@ use ringway_route::{Bypass, HealthView, NodeLoads, OutlierDetector, OutlierOptio
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 
 use crate::metrics::worker::EJECTED_FAILING;
-use crate::metrics::{NodeMetrics, StatusClass, WorkerMetrics};
+use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::{PoolSource, PublishedPool, Transport};
 
@@ -109,33 +109,39 @@ impl Nodes {
     /// Makes `map` the current one. Returns its version and the health view derived from it.
     ///
     /// *Cost*: a pointer comparison if the map is unchanged, otherwise a pass over the nodes.
+    #[inline]
     pub(crate) fn set_map(&self, map: &Arc<Map>) -> (u64, HealthView) {
         let mut table = self.table.borrow_mut();
         let table = &mut *table;
         if !Arc::ptr_eq(&table.map, map) {
-            self.owner_history.record_map(map);
-            let before = std::mem::replace(&mut table.map, Arc::clone(map));
-            table.health = HealthView::judge(map, self.outlier.dead_percent_max);
-            table.map_version += 1;
-            table.by_index.clear();
-            table.by_index.resize(map.nodes().len(), None);
-            table.by_id.retain(|id, node| {
-                let is_same = map.node_by_id(id).is_some_and(|(_, entry)| entry.data == node.addr);
-                is_same && map.host_name(id) == node.host.as_deref()
-            });
-            // Their open requests and failures count under the new map, too.
-            for (id, node) in &table.by_id {
-                if let Some((index, entry)) = map.node_by_id(id) {
-                    table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
-                    // Each worker has its own pause, so they would return to a restarted server one after the other.
-                    let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health.is_down());
-                    if self.are_plain && was_dead && entry.health == Health::Alive {
-                        node.outlier.take();
-                    }
+            self.replace_map(table, map);
+        }
+        (table.map_version, table.health)
+    }
+
+    #[cold]
+    fn replace_map(&self, table: &mut NodeTable, map: &Arc<Map>) {
+        self.owner_history.record_map(map);
+        let before = std::mem::replace(&mut table.map, Arc::clone(map));
+        table.health = HealthView::judge(map, self.outlier.dead_percent_max);
+        table.map_version += 1;
+        table.by_index.clear();
+        table.by_index.resize(map.nodes().len(), None);
+        table.by_id.retain(|id, node| {
+            let is_same = map.node_by_id(id).is_some_and(|(_, entry)| entry.data == node.addr);
+            is_same && map.host_name(id) == node.host.as_deref()
+        });
+        // Their open requests and failures count under the new map, too.
+        for (id, node) in &table.by_id {
+            if let Some((index, entry)) = map.node_by_id(id) {
+                table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
+                // Each worker has its own pause, so they would return to a restarted server one after the other.
+                let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health.is_down());
+                if self.are_plain && was_dead && entry.health == Health::Alive {
+                    node.outlier.take();
                 }
             }
         }
-        (table.map_version, table.health)
     }
 
     /// The node at an index of the current map. `None` also for a new server while a reload changes the transport.
@@ -289,7 +295,7 @@ impl Node {
 
     /// Counts a response to a request that only this node can serve, so that it needs no choice and no outliers.
     #[inline]
-    pub fn count_answer(&self, status: StatusClass, elapsed: Duration) {
+    pub fn count_answer(&self, status: StatusClass, elapsed: impl Into<Observation>) {
         self.metrics.answer(status, elapsed);
     }
 

@@ -523,9 +523,15 @@ impl Pool {
     /// Counts a request for the key with this hash.
     #[inline]
     pub fn count_key(&self, hash: u64, metrics: &WorkerMetrics) {
+        self.count_key_with(|| hash, metrics);
+    }
+
+    /// Like [`Self::count_key`]. A named pool calls `hash` only for the requests that it samples.
+    #[inline]
+    pub fn count_key_with(&self, hash: impl FnOnce() -> u64, metrics: &WorkerMetrics) {
         match &self.sampler {
             Some(sampler) => sampler.request(hash),
-            None => metrics.routed(hash),
+            None => metrics.routed(hash()),
         }
     }
 

@@ -202,6 +202,16 @@ impl Facts {
             Some(locator) => locator.hash(database, key),
         }
     }
+
+    /// The partition of [`Self::hash`].
+    #[inline]
+    #[must_use]
+    pub fn partition(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> Partition {
+        hasher.partition_of(match &self.locator {
+            None => self.rules.partition_hash(hasher, database, key),
+            Some(locator) => locator.hash(database, key),
+        })
+    }
 }
 
 impl ServerFacts {

@@ -19,6 +19,7 @@ mod cluster;
 pub mod durability;
 mod facts;
 mod findings;
+mod in_place;
 mod keeper;
 mod layout;
 pub mod link;
@@ -38,6 +39,7 @@ mod watcher;
 
 pub use facts::{Commands, Facts, MoveFacts, RecordFacts, RecordPlace, ServerFacts, Verdict};
 pub use findings::Usage;
+pub use in_place::push_in_place;
 pub use keeper::CommitError;
 pub use login::{DEFAULT_USER, Login, Password, hello};
 pub use mover::{Preview, scripts as mover_scripts};

@@ -2,11 +2,10 @@
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use ringway_dispatch::access_log::WorkerAccessLog;
 use ringway_dispatch::metrics::{
-    Durations, Histogram, RequestClass, RouteMetrics, StatusClass, WorkerMetrics,
+    Durations, Histogram, Observation, RequestClass, RouteMetrics, StatusClass, WorkerMetrics,
 };
 use ringway_net::counters::Counter;
 use ringway_reason::Reason;
@@ -104,12 +103,12 @@ impl Counters {
     }
 
     /// Counts the reply to a command, and returns its class.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reply(
         &self,
         (class, label, origin): (RequestClass, CommandLabel, Origin),
         reply: Reply<'_>,
-        elapsed: Duration,
+        elapsed: Observation,
     ) -> StatusClass {
         let status = if reply.is_error() { self.error(label, origin, reply) } else { StatusClass::Success };
         self.pool.response(class, status, elapsed);

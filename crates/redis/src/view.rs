@@ -310,10 +310,18 @@ impl Keyspace<'_> {
 
     #[inline]
     pub(crate) fn partition(&self, key: &[u8]) -> Partition {
-        self.view.partition_of(self.hash(key))
+        self.facts.partition(&self.view.hasher, self.database, key)
+    }
+
+    /// Counts a command for the search for hot keys.
+    #[inline]
+    pub(crate) fn count(&self, key: &[u8]) {
+        let dispatcher = self.view.dispatcher();
+        dispatcher.pools[self.view.pool_index].count_key_with(|| self.hash(key), &dispatcher.metrics);
     }
 
     /// The index of the server that has a key.
+    #[inline]
     pub(crate) fn server(&self, key: &[u8]) -> usize {
         self.view.owner(self.partition(key))
     }

@@ -8,11 +8,15 @@ use crate::parse_integer;
 use crate::reply::Reply;
 use crate::request::Request;
 
+/// The bytes of a name that fit into a number beside its length.
+const PACKED_BYTES: usize = 7;
+
 /// The commands of a server, by name.
 #[derive(Debug)]
 pub struct CommandTable {
-    /// Open addressing. The length is a power of two, and at least half of the places are empty.
-    places: Vec<Option<Box<Command>>>,
+    /// Open addressing. The length is a power of two, and at least half of the places are empty. Each command stands
+    /// beside its [`packed`] name.
+    places: Vec<Option<(u64, Box<Command>)>>,
 }
 
 /// What a server says about a command.
@@ -107,7 +111,7 @@ impl CommandTable {
         table.places.resize_with((commands.len() * 2).next_power_of_two(), || None);
         for command in commands {
             let place = table.place(command.name.as_bytes());
-            table.places[place].get_or_insert(Box::new(command));
+            table.places[place].get_or_insert((packed(command.name.as_bytes()), Box::new(command)));
         }
         Some(table)
     }
@@ -122,31 +126,45 @@ impl CommandTable {
     #[inline]
     #[must_use]
     pub fn find(&self, request: Request<'_>) -> Option<&Command> {
-        let command = self.places[self.place(request.word(0))].as_deref()?;
-        let is_named = |subcommand: &&Command| {
-            subcommand.name.split_once('|').is_some_and(|(_, name)| request.has_word(1, name))
-        };
-        Some(command.subcommands.iter().find(is_named).unwrap_or(command))
+        let (_, command) = self.places[self.place(request.word(0))].as_ref()?;
+        Some(if command.subcommands.is_empty() { command } else { command.subcommand_or_self(request) })
     }
 
     /// The place of the command with this name, or the empty place where it belongs.
-    #[inline]
+    #[inline(always)]
     fn place(&self, name: &[u8]) -> usize {
-        let mask = self.places.len() - 1;
-        let lower_case = name.iter().take(32).map(|byte| usize::from(byte | 0x20));
-        let mut place =
-            lower_case.fold(0, |hash: usize, byte| hash.wrapping_mul(31).wrapping_add(byte)) & mask;
-        while self.places[place]
-            .as_ref()
-            .is_some_and(|other| !name.eq_ignore_ascii_case(other.name.as_bytes()))
-        {
+        let (mask, wanted) = (self.places.len() - 1, packed(name));
+        // Fibonacci hashing.
+        let mut place = (wanted.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 48) as usize & mask;
+        while let Some((found, command)) = &self.places[place] {
+            if *found == wanted
+                && (name.len() <= PACKED_BYTES || name.eq_ignore_ascii_case(command.name.as_bytes()))
+            {
+                break;
+            }
             place = (place + 1) & mask;
         }
         place
     }
 }
 
+/// A name's length and its last bytes in lower case, as one number. A name of up to [`PACKED_BYTES`] shares it with no
+/// other.
+#[inline(always)]
+fn packed(name: &[u8]) -> u64 {
+    let last = name.iter().rev().take(PACKED_BYTES);
+    last.fold(name.len().min(255) as u64, |packed, byte| packed << 8 | u64::from(byte.to_ascii_lowercase()))
+}
+
 impl Command {
+    #[inline(never)]
+    fn subcommand_or_self(&self, request: Request<'_>) -> &Self {
+        let is_named = |subcommand: &&Self| {
+            subcommand.name.split_once('|').is_some_and(|(_, name)| request.has_word(1, name))
+        };
+        self.subcommands.iter().find(is_named).unwrap_or(self)
+    }
+
     fn from_reply(reply: Reply<'_>) -> Option<Self> {
         let fields: Vec<Reply<'_>> = reply.items().collect();
         let [name, arity, flags, first, last, step, more @ ..] = fields.as_slice() else { return None };
@@ -441,6 +459,21 @@ mod tests {
 
     fn request(line: &str) -> OwnedRequest {
         OwnedRequest::new(line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn name_with_a_changed_or_added_byte_is_found_only_in_another_case() {
+        let table = table();
+        for name in table.places.iter().flatten().map(|(_, command)| command.name.as_bytes()) {
+            for (at, byte) in (0..=name.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                for rest in [at, name.len().min(at + 1)] {
+                    let other = [&name[..at], &[byte], &name[rest..]].concat();
+                    let found =
+                        table.find(OwnedRequest::new([&other]).request()).map(|it| it.name.as_bytes());
+                    assert_eq!(found, other.eq_ignore_ascii_case(name).then_some(name), "{other:?}");
+                }
+            }
+        }
     }
 
     #[test]

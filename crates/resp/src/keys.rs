@@ -88,12 +88,18 @@ impl KeyRules {
     #[must_use]
     pub fn hash(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> u64 {
         const OWN_BITS: u64 = u64::MAX >> PartitionCount::LOG2_MAX;
+        self.partition_hash(hasher, database, key) & !OWN_BITS | xxh3_64(key) & OWN_BITS
+    }
+
+    /// Like [`Self::hash`], but only the bits of the partition have a meaning.
+    #[inline]
+    #[must_use]
+    pub fn partition_hash(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> u64 {
         let hashed = self.hashed(database, key);
-        let place = match self.hash {
+        match self.hash {
             KeyHash::Redis => u64::from(crc16(hashed)) << (u64::BITS - SLOT_BITS),
             KeyHash::Placement => hasher.hash(hashed),
-        };
-        place & !OWN_BITS | xxh3_64(key) & OWN_BITS
+        }
     }
 
     /// Whether the keys of a database are spread over the servers.

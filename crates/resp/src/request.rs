@@ -65,7 +65,8 @@ impl<'a> Request<'a> {
     #[inline]
     #[must_use]
     pub fn word(&self, position: usize) -> &'a [u8] {
-        self.words.get(position).map_or(&[], |word| &self.bytes[word.start as usize..word.end as usize])
+        let Some(word) = self.words.get(position) else { return &[] };
+        &self.bytes[word.start as usize..word.end as usize]
     }
 
     /// Whether the word at a position is this keyword, in any case.

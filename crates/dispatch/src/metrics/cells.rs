@@ -43,16 +43,39 @@ struct Bucket {
     nanos: Counter,
 }
 
+/// A duration with its bucket. One search for the bucket serves several histograms, and all commands of a pipeline.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Observation {
+    nanos: u64,
+    bucket: usize,
+}
+
+impl Observation {
+    /// Whether the duration is at least this long.
+    #[inline]
+    #[must_use]
+    pub fn reaches(self, limit: Duration) -> bool {
+        u128::from(self.nanos) >= limit.as_nanos()
+    }
+}
+
+impl From<Duration> for Observation {
+    #[inline]
+    fn from(elapsed: Duration) -> Self {
+        let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
+        // Most durations are in the first buckets, so a binary search takes longer.
+        let bucket = BUCKET_BOUNDS_NANOS.iter().position(|bound| nanos <= *bound).unwrap_or(BUCKETS - 1);
+        Self { nanos, bucket }
+    }
+}
+
 impl Histogram {
     /// Counts a duration.
     #[inline]
-    pub fn observe(&self, elapsed: Duration) {
-        let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        // Most durations are in the first buckets, so a binary search takes longer.
-        let bucket = &self.buckets
-            [BUCKET_BOUNDS_NANOS.iter().position(|bound| nanos <= *bound).unwrap_or(BUCKETS - 1)];
-        bucket.count.increment();
-        bucket.nanos.add(nanos);
+    pub fn observe(&self, elapsed: impl Into<Observation>) {
+        let Observation { nanos, bucket } = elapsed.into();
+        self.buckets[bucket].count.increment();
+        self.buckets[bucket].nanos.add(nanos);
     }
 
     /// Adds another histogram to this one.

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prometheus::{Registry, TextEncoder};
 
-pub use cells::{Durations, Histogram};
+pub use cells::{Durations, Histogram, Observation};
 pub use control::{ControlSample, Family, Kind, Point};
 pub use declare::{Metric, Series};
 pub use routes::{NO_ROUTE, POOL_ROUTES_LABELLED_MAX};

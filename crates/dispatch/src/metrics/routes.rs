@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use ringway_net::counters::{Counter, Label as _};
 use ringway_reason::advice::INCOMPLETE_RESPONSE;
 
-use super::cells::{Histogram, MetricsTable};
+use super::cells::{Histogram, MetricsTable, Observation};
 use super::named::{NamedCells, NamedHandle};
 use super::worker::{NamedCounters, REASONS_LABELLED_MAX, RequestClass, StatusClass};
 use super::{Metrics, Series};
@@ -62,7 +61,7 @@ pub(crate) struct PoolCells {
 impl RouteCells {
     /// Counts a response. `elapsed`: from the head of the request to the head of the response.
     #[inline]
-    pub fn response(&self, class: RequestClass, status: StatusClass, elapsed: Duration) {
+    pub fn response(&self, class: RequestClass, status: StatusClass, elapsed: impl Into<Observation>) {
         self.requests[class.index()][status.index()].increment();
         self.duration[class.index()].observe(elapsed);
     }

@@ -64,9 +64,9 @@ impl KeySampler {
 
     /// Counts a request for the key with this hash.
     #[inline]
-    pub(crate) fn request(&self, hash: u64) {
+    pub(crate) fn request(&self, hash: impl FnOnce() -> u64) {
         match self.until_next_sample.load(Ordering::Relaxed) {
-            0 => self.record_sample(hash),
+            0 => self.record_sample(hash()),
             left => self.until_next_sample.store(left - 1, Ordering::Relaxed),
         }
     }
@@ -129,7 +129,7 @@ mod tests {
         for second in 0..20_u64 {
             // Two kinds of keys in turn: with constant gaps between samples, one kind would never be sampled.
             for n in 0..8_000_u64 {
-                sampler.request(if n % 2 == 0 { 7 } else { 1_000 + second * 8_000 + n });
+                sampler.request(|| if n % 2 == 0 { 7 } else { 1_000 + second * 8_000 + n });
             }
             tokio::time::advance(Duration::from_secs(1)).await;
         }
@@ -145,7 +145,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn key_sampler_finds_a_hot_key_in_300_requests() {
         let sampler = KeySampler::new();
-        (0..300).for_each(|_| sampler.request(7));
+        (0..300).for_each(|_| sampler.request(|| 7));
         assert!(rates(&sampler)[&7].samples >= 3);
     }
 }

@@ -9,7 +9,7 @@ use ringway_net::counters::{self, Counter, Gauge, Label as _, NodeConnectionCoun
 use ringway_net::label;
 
 use super::ROUTES_LABELLED_MAX;
-use super::cells::{Histogram, MetricsTable};
+use super::cells::{Histogram, MetricsTable, Observation};
 use super::named::{NamedCells, NamedHandle, NamedMetrics};
 use super::routes::{POOL_ROUTES_LABELLED_MAX, PoolCells};
 use super::sampler::KeySampler;
@@ -308,13 +308,13 @@ impl WorkerMetrics {
     /// Counts a forwarded request for the key with this hash.
     #[inline]
     pub fn routed(&self, hash: u64) {
-        self.cells.routed.request(hash);
+        self.cells.routed.request(|| hash);
     }
 
     /// Counts a request for the key with this hash that this storage node serves itself.
     #[inline]
     pub fn served(&self, hash: u64) {
-        self.cells.served.request(hash);
+        self.cells.served.request(|| hash);
     }
 
     /// Counts an error response that this process created itself.
@@ -428,7 +428,7 @@ pub struct NodeMetrics(NamedHandle<NodeCells>);
 impl NodeMetrics {
     /// Counts a response of the node. `elapsed`: from the choice of the node to the head of the response.
     #[inline]
-    pub fn answer(&self, status: impl Into<StatusClass>, elapsed: Duration) {
+    pub fn answer(&self, status: impl Into<StatusClass>, elapsed: impl Into<Observation>) {
         self.0.answers[status.into().index()].increment();
         self.0.duration.observe(elapsed);
     }

@@ -10,6 +10,7 @@ use ringway_resp::write;
 
 use crate::login::is_primary;
 use crate::probe::is_forbidden;
+use crate::push_in_place;
 
 /// How often a command is sent again.
 const REPEATS_MAX: u8 = 3;
@@ -161,8 +162,8 @@ impl<R: Recipient> CommandQueue<R> {
 
     #[inline(always)]
     pub(super) fn put_back(&mut self, waiter: Waiter<R>, command: &[u8]) {
+        push_in_place(&mut self.waiters, Waiter { bytes: command.len(), ..waiter });
         self.bytes.extend_from_slice(command);
-        self.waiters.push_back(Waiter { bytes: command.len(), ..waiter });
     }
 
     /// Queues a harmless command that only the open connection needs.

@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
+use ringway_dispatch::metrics::Observation;
 use ringway_resp::reply::Reply;
 
 use super::Client;
@@ -63,7 +63,7 @@ impl Recipient {
 
     /// Passes a reply on. `elapsed` is the duration of its command.
     #[inline(always)]
-    pub(crate) fn deliver(self, reply: &[u8], elapsed: Duration) {
+    pub(crate) fn deliver(self, reply: &[u8], elapsed: Observation) {
         match self {
             Self::Client(client, place) => client.deliver(place, reply, elapsed),
             Self::Part(gather, part) => gather.deliver(part, reply, elapsed),
@@ -105,7 +105,7 @@ impl Gather {
     }
 
     #[inline(never)]
-    fn deliver(&self, part: usize, reply: &[u8], elapsed: Duration) {
+    fn deliver(&self, part: usize, reply: &[u8], elapsed: Observation) {
         if !self.client.keep(reply.len()) {
             return;
         }

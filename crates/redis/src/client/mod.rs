@@ -14,11 +14,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_dispatch::metrics::{RequestClass, StatusClass};
+use ringway_dispatch::metrics::{Observation, RequestClass, StatusClass};
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::counters::ConnectionEnd;
 use ringway_reason::Reason;
 use ringway_redis_core::durability::Writes;
+use ringway_redis_core::push_in_place;
 use ringway_redis_core::tracking::Repeats;
 use ringway_resp::command::Command;
 use ringway_resp::label::CommandLabel;
@@ -39,6 +40,8 @@ const OPEN_COMMANDS_MAX: usize = 1_024;
 const OPEN_BYTES_MAX: usize = 1 << 20;
 /// Early replies share one buffer up to this length.
 const EARLY_BUFFER_BYTES_MAX: usize = 4 << 10;
+/// A client that has closed its connection has given up on a reply that takes this long.
+const LATE_REPLY_TIME: Duration = Duration::from_secs(1);
 
 /// The part of a client's connection that the connections to servers share with it.
 pub(crate) struct Client {
@@ -206,12 +209,15 @@ impl Client {
     /// Reserves the place for a command's reply.
     #[inline(always)]
     pub(crate) fn open(&self, command: OpenCommand) -> u64 {
-        let mut replies = self.replies.borrow_mut();
+        let OpenCommand { class, label, origin, bytes, logged, .. } = command;
+        let replies = &mut *self.replies.borrow_mut();
         let place = replies.first + replies.places.len() as u64;
-        replies.open_bytes += command.bytes as usize;
-        replies
-            .places
-            .push_back(Place::Open(OpenCommand { is_silent: place < self.silent_until.get(), ..command }));
+        let is_silent = place < self.silent_until.get();
+        replies.open_bytes += bytes as usize;
+        push_in_place(
+            &mut replies.places,
+            Place::Open(OpenCommand { class, label, origin, is_silent, bytes, logged }),
+        );
         place
     }
 
@@ -236,13 +242,35 @@ impl Client {
 
     /// Takes the reply for a place. `elapsed` is the duration of its command.
     #[inline]
-    pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Duration) {
+    pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Observation) {
         let replies = &mut *self.replies.borrow_mut();
         let position = (place - replies.first) as usize;
         // The places of a closed connection are gone.
         let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
         replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
-        let status = if elapsed.as_secs() > 0 && self.is_given_up(command, Reply(reply)) {
+        if Reply(reply).is_error() || elapsed.reaches(LATE_REPLY_TIME) || command.logged.is_some() {
+            self.record_unusual(command, reply, elapsed);
+        } else {
+            self.counters.reply((command.class, command.label, command.origin), Reply(reply), elapsed);
+        }
+        let reply = if command.is_silent { &[] } else { reply };
+        if !self.may_grow(replies, reply.len()) {
+            return;
+        }
+        if position > 0 {
+            return replies.keep_early(position, reply);
+        }
+        replies.write(reply);
+        replies.pop_first();
+        if !self.holds_output(replies) {
+            self.wake_for(replies);
+        }
+    }
+
+    /// Counts and logs a reply that is an error, is late, or belongs in the access log.
+    #[inline(never)]
+    fn record_unusual(&self, command: &mut OpenCommand, reply: &[u8], elapsed: Observation) {
+        let status = if elapsed.reaches(LATE_REPLY_TIME) && self.is_given_up(command, Reply(reply)) {
             self.counters.abandoned(1);
             StatusClass::Success
         } else {
@@ -254,19 +282,6 @@ impl Client {
         }
         if let Some(logged) = command.logged.take() {
             self.log(*logged, status, Reply(reply));
-        }
-        let reply = if command.is_silent { &[] } else { reply };
-        if !self.may_grow(replies, reply.len()) {
-            return;
-        }
-        if position > 0 {
-            replies.places[position] = replies.keep_early(reply);
-            return;
-        }
-        replies.write(reply);
-        replies.pop_first();
-        if !self.holds_output(replies) {
-            self.wake_for(replies);
         }
     }
 
@@ -293,8 +308,9 @@ impl Client {
             return;
         }
         if replies.first < replies.pushes_end {
-            let place = replies.keep_early(message);
-            replies.places.push_back(place);
+            let position = replies.places.len();
+            replies.places.push_back(Place::Early(0..0));
+            replies.keep_early(position, message);
             replies.pushes_end = replies.first + replies.places.len() as u64;
         } else {
             replies.write(message);
@@ -433,17 +449,19 @@ impl Replies {
         append(&mut self.output, reply);
     }
 
-    /// Stores a reply that must wait for earlier ones, and returns its place.
-    #[inline]
-    fn keep_early(&mut self, reply: &[u8]) -> Place {
+    /// Stores a reply that must wait for earlier ones.
+    #[inline(always)]
+    fn keep_early(&mut self, position: usize, reply: &[u8]) {
+        let place = &mut self.places[position];
         self.early_bytes += reply.len();
         let (start, end) = (self.early.len(), self.early.len() + reply.len());
         if end > EARLY_BUFFER_BYTES_MAX {
-            return Place::Apart(reply.into());
+            *place = Place::Apart(reply.into());
+            return;
         }
         append(&mut self.early, reply);
         // An empty reply must not refer to the buffer, which may be emptied before its turn.
-        Place::Early(if reply.is_empty() { 0..0 } else { start as u32..end as u32 })
+        *place = Place::Early(if reply.is_empty() { 0..0 } else { start as u32..end as u32 });
     }
 
     /// Ends the first place, and writes the early replies that follow it.

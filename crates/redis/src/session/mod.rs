@@ -17,8 +17,8 @@ mod wait;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Context;
-use std::time::Duration;
 
+use ringway_dispatch::metrics::Observation;
 use ringway_net::clock;
 use ringway_redis_core::{DEFAULT_USER, record};
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
@@ -285,21 +285,17 @@ impl Session {
     }
 
     /// The short way of most commands. It does what [`Self::forward`] would do.
-    #[inline(always)]
+    #[inline]
     fn forward_simple(&mut self, keys: Keyspace<'_>, command: &Command, request: Request<'_>) {
-        let (view, hash, sending) = (keys.view, keys.hash(request.word(1)), Sending::of(command.effect));
-        view.pool().count_key(hash, &view.dispatcher().metrics);
-        let server = view.owner(view.partition_of(hash));
+        let key = request.word(1);
+        let server = keys.server(key);
+        keys.count(key);
         if !command.is_read {
             self.note_write(keys, server);
         }
         let place = self.client.open(OpenCommand::new(command, request.bytes().len(), None));
-        let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
-        view.servers[server].shared_link(&self.worker, self.dialect).send(
-            request.bytes(),
-            sending,
-            Some(ticket),
-        );
+        let link = keys.view.servers[server].shared_link(&self.worker, self.dialect);
+        link.send_simple(request.bytes(), command.effect, &self.client, place);
     }
 
     #[inline(never)]
@@ -538,7 +534,7 @@ impl Session {
     fn answer_as(&mut self, origin: Origin, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
         let command = call.map(|call| call.command);
         let place = self.client.open(OpenCommand::own(command, origin, self.logged(call, None)));
-        self.client.deliver(place, reply, Duration::ZERO);
+        self.client.deliver(place, reply, Observation::default());
         Progress::Done
     }
 

@@ -4,10 +4,10 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Buf as _;
 use ringway_dispatch::Node;
+use ringway_dispatch::metrics::Observation;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::clock;
 use ringway_net::upstream::ConnectionLease;
@@ -143,7 +143,7 @@ impl<'l> Connection<'l> {
         }
         let (link, mut done) = (self.link, 0);
         // The commands of a pipeline have the same start.
-        let (mut started, mut elapsed) = (None, Duration::ZERO);
+        let (mut started, mut elapsed) = (None, Observation::default());
         while let Some(length) = self.scanner.scan(&self.input[done..]).ok()? {
             let range = done..done + length;
             done += length;
@@ -165,7 +165,7 @@ impl<'l> Connection<'l> {
                 continue;
             }
             if ticket.started != started {
-                (started, elapsed) = (ticket.started, ticket.elapsed(now));
+                (started, elapsed) = (ticket.started, ticket.elapsed(now).into());
             }
             self.node.count_answer(status_of(reply), elapsed);
             ticket.recipient.deliver(reply.0, elapsed);

@@ -6,7 +6,7 @@
 
 mod connection;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -91,7 +91,7 @@ impl Ticket {
 
     pub(crate) fn deliver(self, reply: &[u8]) {
         let elapsed = self.elapsed(Instant::now());
-        self.recipient.deliver(reply, elapsed);
+        self.recipient.deliver(reply, elapsed.into());
     }
 }
 
@@ -141,11 +141,24 @@ impl Link {
     /// Queues a command that names no script. The link must not be closed.
     #[inline(always)]
     pub(crate) fn send(&self, command: &[u8], sending: Sending, ticket: Option<Ticket>) {
-        let mut state = self.state.borrow_mut();
+        self.wake_for_command().push(command, sending, ticket);
+    }
+
+    /// Like [`Self::send`], for a whole command that does not block. The ticket is made last, and so directly in the queue.
+    #[inline(always)]
+    pub(crate) fn send_simple(&self, command: &[u8], effect: Effect, client: &Rc<Client>, place: u64) {
+        let (state, started) = (&mut *self.wake_for_command(), Some(clock::now()));
+        let ticket = Ticket { recipient: Recipient::Client(Rc::clone(client), place), started };
+        state.push(command, Sending::of(effect), Some(ticket));
+    }
+
+    #[inline(always)]
+    fn wake_for_command(&self) -> RefMut<'_, link::Link<Ticket>> {
+        let state = self.state.borrow_mut();
         if state.unwritten().is_empty() {
             self.wake();
         }
-        state.push(command, sending, ticket);
+        state
     }
 
     /// Queues any command or transaction, behind the scripts that the server may lack.
