@@ -1,4 +1,4 @@
-//! Sets `RINGWAY_VERSION`, the text of `ringway --version`.
+//! Sets `RINGWAY_VERSION`, the text of `ringway --version`, and chooses the order of the program's code.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,6 +7,8 @@ use std::process::Command;
 const COMMIT_VARIABLE: &str = "RINGWAY_COMMIT";
 /// The path of this crate in its repository, as git prints it.
 const PATH_IN_REPOSITORY: &str = "crates/ringway/";
+/// The linker script that keeps the request path together.
+const LINKER_SCRIPT: &str = "request-path.ld";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -18,6 +20,25 @@ fn main() {
         commit.or_else(|| if variable("PROFILE") == "release" { commit_of_checkout() } else { None });
     let commit = commit.map_or_else(String::new, |commit| format!(" ({commit})"));
     println!("cargo::rustc-env=RINGWAY_VERSION={}{commit}", variable("CARGO_PKG_VERSION"));
+
+    println!("cargo::rerun-if-changed={LINKER_SCRIPT}");
+    let script = format!("-T{}/{LINKER_SCRIPT}", variable("CARGO_MANIFEST_DIR"));
+    if variable("PROFILE") == "release" && linker_accepts(&script) {
+        println!("cargo::rustc-link-arg-bins={script}");
+    }
+}
+
+/// Whether an empty program links with this argument, and runs. GNU ld and lld take a script that extends their own,
+/// and gold does not.
+fn linker_accepts(argument: &str) -> bool {
+    let [source, program] = ["probe.rs", "probe"].map(|name| Path::new(&variable("OUT_DIR")).join(name));
+    let mut compile = Command::new(variable("RUSTC"));
+    compile.arg(&source).arg("-o").arg(&program).args(["--target", &variable("TARGET")]);
+    compile.args(std::env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    compile.args(variable("CARGO_ENCODED_RUSTFLAGS").split('\x1f').filter(|flag| !flag.is_empty()));
+    compile.arg(format!("-Clink-arg={argument}"));
+    let succeeds = |mut command: Command| command.output().is_ok_and(|output| output.status.success());
+    std::fs::write(source, "fn main() {}").is_ok() && succeeds(compile) && succeeds(Command::new(program))
 }
 
 fn variable(name: &str) -> String {

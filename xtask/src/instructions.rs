@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -16,6 +17,7 @@ use crate::tools;
 
 /// The example program that is counted. It forwards requests.
 pub(crate) const EXAMPLE: &str = "forward_requests";
+const LINKER_SCRIPT: &str = "crates/ringway/request-path.ld";
 /// The kinds of request that the example can run.
 const CASES: [&str; 10] = [
     "get-128",
@@ -86,7 +88,13 @@ pub(crate) fn build() -> Result<PathBuf> {
 }
 
 fn build_example(package: &str, example: &str) -> Result<PathBuf> {
-    check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", package, "--example", example])?;
+    let build = ["rustc", "--locked", "--profile", RELEASE, "--package", package, "--example", example];
+    // The example gets the program's order of code. Cargo notices a changed script only by its changed argument.
+    let script = fs::read(root().join(LINKER_SCRIPT)).context(LINKER_SCRIPT)?;
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&script);
+    let copy = target_dir().join(format!("request-path-{hash:x}.ld"));
+    fs::write(&copy, script).with_context(|| copy.display().to_string())?;
+    check("cargo", &[&build[..], &["--", &format!("-Clink-arg=-T{}", copy.display())]].concat())?;
     Ok(target_dir().join(RELEASE).join("examples").join(example))
 }
 
