@@ -4,6 +4,7 @@
 //! counts: it places the code of a request together, and inlines what requests call. `cargo build --release` makes
 //! the same program without the counts. Its requests cost a tenth to a fifth more.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ const PLAIN_BUILD: [&str; 8] =
     ["rustc", "--profile", SHIPPED, "--locked", "--package", "ringway", "--bin", "ringway"];
 /// Switches off the inlining that follows the counters. LLVM has separate thresholds for the inlining before them.
 const NO_LATE_INLINING: [&str; 1] = ["-Cllvm-args=-inline-threshold=0 -inlinehint-threshold=0"];
+/// The crates that serve or send requests. Only they and their dependencies need counts.
+const COUNTED: [&str; 4] = ["ringway-kv", "ringway-load", "ringway-proxy", "ringway-redis"];
 
 /// `cargo xtask dist`: builds the program, and prints its path.
 ///
@@ -105,13 +108,21 @@ fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
     let (option, for_all, for_link): (_, &[&str], &[&str]) = match stage {
         // The counts fit only if both builds are equal until the compiler adds the counters. Later steps can be skipped.
         Stage::Counting => ("profile-generate", &NO_LATE_INLINING, &["--", "-Copt-level=0"]),
-        // The compiler warns that the counts of `main.rs` do not fit: it was compiled with the options of the link.
-        Stage::Final => ("profile-use", &[], &[]),
+        Stage::Final => ("profile-use", &[], &["--", "-Copt-level=3"]),
     };
     let (dir, host) = (dir(), host()?);
     // With a target, the option does not apply to build scripts and macros, which both builds share.
     let places = ["--target", &host, "--target-dir", &dir.to_string_lossy()];
-    let mut command = run::command("cargo", &[&PLAIN_BUILD[..], &places, for_link].concat());
+    let mut command = run::command("cargo", &[&PLAIN_BUILD[..], &places].concat());
+    let level = if matches!(stage, Stage::Counting) { "0" } else { "'s'" };
+    for package in uncounted()? {
+        command.arg(format!("--config=profile.{SHIPPED}.package.{package}.opt-level={level}"));
+    }
+    command.args(for_link);
+    if matches!(stage, Stage::Counting) {
+        // C code gets no counters.
+        command.env("CFLAGS", format!("{} -O0", std::env::var("CFLAGS").unwrap_or_default()));
+    }
     let inherited = std::env::var("CARGO_ENCODED_RUSTFLAGS").or_else(|_| {
         std::env::var("RUSTFLAGS")
             .map(|flags| flags.split_whitespace().collect::<Vec<_>>().join(FLAG_SEPARATOR))
@@ -122,6 +133,21 @@ fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join(FLAG_SEPARATOR));
     run::check_command(command)?;
     Ok(dir.join(host).join(SHIPPED).join("ringway"))
+}
+
+/// The crates that may differ between the two builds. A dependency of [`COUNTED`] must not: its settings change the names
+/// of functions in all crates above it, and counts are found by these names.
+fn uncounted() -> Result<Vec<String>> {
+    let tree = |roots: &[&str], edges| -> Result<BTreeSet<String>> {
+        let mut words = vec!["tree", "--locked", "--prefix=none", "--edges", edges];
+        words.extend(roots.iter().flat_map(|root| ["--package", root]));
+        let text = run::capture("cargo", &words)?;
+        Ok(text.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+    };
+    let counted = tree(&COUNTED, "normal,build")?;
+    let all = tree(&["ringway"], "normal,no-proc-macro")?;
+    // Requests run the allocator, although their crates do not name it.
+    Ok(all.difference(&counted).filter(|name| !name.contains("mimalloc")).cloned().collect())
 }
 
 /// Merges the counts of all processes. Fails if no process has left any.

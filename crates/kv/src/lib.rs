@@ -46,6 +46,7 @@
 //! |---|---|
 //! | `store`, `writer`, `value` | derived ownership: uploads and lookups, the writer thread, streaming a value |
 //! | `replica` | claimed ownership |
+//! | `node` | starts a node on either store |
 //! | `engine` | the database file: opening, checking and reopening it |
 //! | `disk` | free disk space, the ballast, fsync |
 //! | `record` | the encoding of the tables |
@@ -58,6 +59,7 @@ mod dump;
 mod engine;
 mod former_names;
 mod metrics;
+mod node;
 mod options;
 mod pins;
 mod read_ahead;

@@ -10,6 +10,7 @@ use ringway_admin::events;
 use ringway_admin::{Admin, AdminSources};
 use ringway_config::{KvConfig, NodeSettings};
 use ringway_control::{Binding, Readiness};
+use ringway_kv::{KvStore, ReplicatedStore};
 use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
 use ringway_node::{
     EarlyCrashes, Identity, Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts, Readmission,
@@ -165,7 +166,7 @@ fn serve(
     let (me, metrics) = (me.clone(), metrics.clone());
     match store {
         Store::Plain(store) => {
-            Ok(Node::start(options, NodeParts { store: Arc::clone(store), me, feed, metrics })?)
+            Ok(KvStore::start_node(options, NodeParts { store: Arc::clone(store), me, feed, metrics })?)
         }
         Store::Replicated(store) => {
             let owner = owner_options(config);
@@ -179,7 +180,7 @@ fn serve(
                 early_crashes: early_crashes.count(),
             };
             let parts = NodeParts { store: Arc::clone(store), me, feed, metrics };
-            Ok(Node::start_claimed(options, owner, parts, owner_parts)?)
+            Ok(ReplicatedStore::start_node(options, owner, parts, owner_parts)?)
         }
     }
 }
