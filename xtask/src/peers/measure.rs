@@ -18,6 +18,8 @@ const CONNECTIONS: usize = 5_000;
 /// Number of files that a proxy has open besides its connections.
 const OWN_FILES: u64 = 400;
 
+/// The kernel reports user time in steps of 10 ms. The floor needs this many seconds of load for some 20 steps.
+const USER_TIME_SECONDS_MIN: f64 = 3.0;
 /// Number of rounds with health checks. There are fewer of them, because each takes many seconds.
 const CHECK_ROUNDS: u32 = 5;
 
@@ -90,7 +92,9 @@ fn round(
         shuffler.shuffle(&mut peers);
         for peer in peers {
             let Some(proxy) = running.get(&(peer, row.variant())) else { continue };
-            let sample = load::run(setup, proxy, *row, options.seconds).with_context(|| {
+            let compares_user_time = *row == Row::Pipelines && matches!(peer, Peer::Floor | Peer::Ringway);
+            let seconds = options.seconds.max(if compares_user_time { USER_TIME_SECONDS_MIN } else { 0.0 });
+            let sample = load::run(setup, proxy, *row, seconds).with_context(|| {
                 format!("{} under {}; its log ends:\n{}", peer.name(), row.name(), proxy.running.log_tail())
             })?;
             results.add(*row, peer, sample);
