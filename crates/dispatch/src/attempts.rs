@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use ringway_net::out_of_line;
+use ringway_net::{held, out_of_line};
 use ringway_route::{AttemptOutcome, HealthView, Reason, TriedOwners, Verdict, VerdictContext, verdict};
 use ringway_topology::{Health, Map, Partition};
 use tokio::time::Instant;
@@ -82,7 +82,8 @@ pub fn dispatch<'r>(
         for _ in 0..ATTEMPTS_MAX {
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
                 Ok(target) if release::needs_turn(exchange.request()) => {
-                    out_of_line(release::wait_for_turn(exchange.request(), target.node.addr)).await;
+                    let turn = release::wait_for_turn(exchange.request(), target.node.addr);
+                    out_of_line(held::during(turn)).await;
                     continue;
                 }
                 Ok(mut target) => match exchange.attempt(&target).await {
@@ -142,8 +143,8 @@ pub fn dispatch<'r>(
                 Verdict::Hold { cause } => {
                     request.progress.repeat_cause = Some(cause);
                     let bytes = exchange.upload().held_bytes();
-                    out_of_line(hold_request(dispatcher, exchange.request(), bytes, target.as_ref(), cause))
-                        .await?;
+                    let hold = hold_request(dispatcher, exchange.request(), bytes, target.as_ref(), cause);
+                    out_of_line(held::during(hold)).await?;
                 }
                 Verdict::Fail(reason) => return Err(reason),
             }

@@ -21,6 +21,7 @@ pub mod clock;
 pub mod counters;
 pub mod descriptors;
 pub mod edge;
+pub mod held;
 mod out_of_line;
 pub mod socket;
 mod stream;

@@ -5,8 +5,9 @@ use std::io::{self, BufRead as _};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
@@ -74,6 +75,13 @@ impl<T: TlsStream> Stream<T> {
                 false => stream.socket().poll_read_ready(cx),
             },
         }
+    }
+
+    /// What the runtime has heard of the socket.
+    #[cold]
+    pub(crate) fn readiness(&self) -> Ready {
+        let ready = tokio::task::unconstrained(self.socket().ready(Interest::READABLE | Interest::WRITABLE));
+        ready.now_or_never().and_then(Result::ok).unwrap_or(Ready::EMPTY)
     }
 
     /// [`send_last`]. `None`: the connection is encrypted.

@@ -24,9 +24,8 @@ use ringway_http::body::Body;
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
-use ringway_http::out_of_line;
 use ringway_http::upstream::UpstreamBody;
-use ringway_http::{interim, task_yield};
+use ringway_http::{held, interim, out_of_line, task_yield};
 use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::Instant;
 
@@ -54,7 +53,7 @@ pub(crate) fn serve_request(
             Err(mut rejected) => return core.respond_to_rejected(&mut rejected),
         };
         if exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting)
-            && let Err(reason) = out_of_line(table::wait_for_pool(core, exchange)).await
+            && let Err(reason) = out_of_line(held::during(table::wait_for_pool(core, exchange))).await
         {
             return core.respond_with_failure(exchange, reason);
         }
@@ -92,7 +91,7 @@ pub(crate) fn serve_request(
                 doubt.inspect(|doubt| table::doubt_pool(core, exchange, *doubt));
             }
             if is_interrupted {
-                if let Err(reason) = out_of_line(table::wait_for_pool(core, exchange)).await {
+                if let Err(reason) = out_of_line(held::during(table::wait_for_pool(core, exchange))).await {
                     break Err(reason);
                 }
             } else if exchange.facts.other_server.is_some()
@@ -101,7 +100,7 @@ pub(crate) fn serve_request(
                 continue;
             } else {
                 let Some(doubt) = doubt else { break result };
-                if !out_of_line(table::find_new_pool(core, exchange, doubt)).await {
+                if !out_of_line(held::during(table::find_new_pool(core, exchange, doubt))).await {
                     break result;
                 }
             }

@@ -3,7 +3,7 @@
 use std::io;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -27,6 +27,11 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
 
     /// Makes the stream end if the client's machine has gone, if it supports that.
     fn watch_client(&self) {}
+
+    /// What is known of the stream without a read, such as a close behind unread bytes.
+    fn readiness(&self) -> Ready {
+        Ready::EMPTY
+    }
 }
 
 /// Bytes to and from a client.
@@ -51,6 +56,10 @@ impl Transport for ClientStream {
 
     fn watch_client(&self) {
         self.watch(PeerWatch::CLIENT);
+    }
+
+    fn readiness(&self) -> Ready {
+        Self::readiness(self)
     }
 }
 

@@ -23,6 +23,7 @@ use std::task::{Context, Poll};
 use http::{Method, Request, Response, header};
 use ringway_net::edge::Transport;
 use ringway_net::edge::linger::Linger;
+use ringway_net::held::ClientWatch;
 use ringway_reason::Reason;
 use tokio::time::{Instant, timeout};
 
@@ -247,7 +248,11 @@ fn while_connected<T: Transport>(
     wire: &Http1Wire<T>,
     mut service: AdmittedRequest<impl RequestHandler>,
 ) -> impl Future<Output = Result<Response<Body>, ConnectionEnd>> {
+    let mut watch = ClientWatch::default();
     poll_fn(move |cx| {
+        if wire.has_given_up(&mut watch) {
+            return Poll::Ready(Err(ConnectionEnd::Broken));
+        }
         interim::begin_collecting();
         match Pin::new(&mut service).poll(cx) {
             Poll::Ready(response) => {
@@ -256,6 +261,7 @@ fn while_connected<T: Transport>(
             }
             Poll::Pending => {
                 interim::take_collected().inspect(|responses| wire.queue_interim(responses));
+                watch.follow(cx);
                 if task_yield::has_yielded() {
                     return Poll::Pending;
                 }

@@ -16,7 +16,9 @@ use std::time::Duration;
 use bytes::Buf as _;
 use ringway_net::edge::tasks::register_waker;
 use ringway_net::edge::{SILENT_GRACE, Transport};
+use ringway_net::held::ClientWatch;
 use tokio::io::AsyncReadExt as _;
+use tokio::io::Ready;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::body::Http1Upload;
@@ -221,6 +223,13 @@ impl<T: Transport> Http1Wire<T> {
                 }
             }
         }
+    }
+
+    /// Whether the client has left while its request is held.
+    #[inline(always)]
+    pub(super) fn has_given_up(&self, watch: &mut ClientWatch) -> bool {
+        let socket = || self.state.borrow().stream.as_ref().map_or(Ready::EMPTY, T::readiness);
+        watch.has_given_up(self.policy.abort_on_close, socket)
     }
 
     /// Ready when the client has left while the service works on its request, which makes the response pointless. A
