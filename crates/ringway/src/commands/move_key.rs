@@ -106,7 +106,12 @@ async fn call(args: &MoveArgs, verb: RowVerb, query: &str) -> Result<RowOrderVie
     let path = format!("/v1/tables/{}/{}?{query}", args.table, verb.as_str());
     // The question and the hold may each take the whole time.
     let timeout = TIMEOUT.saturating_add(args.hold_max.saturating_mul(2));
-    AdminClient::connect(&args.admin.admin).await?.change(&path, String::new(), timeout).await
+    let view: RowOrderView =
+        AdminClient::connect(&args.admin.admin).await?.change(&path, String::new(), timeout).await?;
+    if let Some(warning) = &view.warning {
+        let _ = writeln!(io::stderr(), "warning: {}", printable(warning));
+    }
+    Ok(view)
 }
 
 /// Runs the operator's command. The error says why the copy is not complete.
@@ -130,6 +135,7 @@ async fn copy(
     let group = guard.as_ref().map(|guard| Pid::from_child(&guard.0));
     command.args(arguments).envs(variables).stdin(Stdio::null()).process_group(Pid::as_raw(group));
     let mut child = command.spawn().map_err(|error| format!("`{name}` cannot be started: {error}"))?;
+    guard.iter().for_each(|guard| guard.watch(&child));
     let problem = loop {
         match child.try_wait() {
             Ok(Some(status)) if status.success() => return Ok(()),
@@ -148,8 +154,10 @@ async fn copy(
             signal = signals.next() => break format!("`{name}` was ended after {signal}"),
         }
     };
-    // Both fail only if the processes have ended already.
-    let _ = kill_process_group(group.unwrap_or_else(|| Pid::from_child(&child)), Signal::KILL);
+    // A command such as `timeout` leaves the guard's group, and leads its own. A group without processes gives an error.
+    for group in group.into_iter().chain([Pid::from_child(&child)]) {
+        let _ = kill_process_group(group, Signal::KILL);
+    }
     let _ = child.wait();
     Err(problem)
 }
@@ -162,8 +170,16 @@ impl GroupGuard {
     fn start() -> Option<Self> {
         let mut shell = Command::new("/bin/sh");
         // Its input ends with this process.
-        shell.args(["-c", "read -r line; kill -KILL 0"]).stdin(Stdio::piped()).process_group(0);
+        let script = r#"if read -r id; then read -r end; kill -KILL "-$id" 2>/dev/null; fi; kill -KILL 0"#;
+        shell.args(["-c", script]).stdin(Stdio::piped()).process_group(0);
         shell.spawn().ok().map(Self)
+    }
+
+    /// Lets the shell also kill a group that the command makes for itself.
+    fn watch(&self, command: &Child) {
+        if let Some(mut input) = self.0.stdin.as_ref() {
+            let _ = writeln!(input, "{}", command.id());
+        }
     }
 }
 
