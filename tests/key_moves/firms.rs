@@ -18,7 +18,7 @@ pub(super) const NEIGHBOUR: &str = "smith-3";
 /// The query of the calls that move [`FIRM`], with a hold that no test outlasts.
 pub(super) const TO_SOUTH: &str = "key=baker-17&to=south&mover=test&hold_max=5m";
 /// Lets requests wait for as long as a busy machine needs.
-const PATIENT: &str = "hold: { time: 10m }\nupstream: { total_timeout: 10m, head_timeout: 10m }\n";
+pub(super) const PATIENT: &str = "hold: { time: 10m }\nupstream: { total_timeout: 10m, head_timeout: 10m }\n";
 
 /// Copies the entries of a firm. The new server refuses the copy of an earlier hold.
 pub(super) const COPY: &str = r#"eval "from=\$$RINGWAY_MOVE_FROM to=\$$RINGWAY_MOVE_TO"

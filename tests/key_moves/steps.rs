@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, TO_SOUTH, TableHome, outcome};
+use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, PATIENT, TO_SOUTH, TableHome, outcome};
 use crate::support::plain::{Gate, Server};
 use crate::support::relay::Relay;
 use crate::support::{Client, Process, TIMEOUT, addr_of, eventually, finish, pause, run, run_ok, succeed};
@@ -167,6 +167,9 @@ fn move_is_refused_before_any_hold_unless_every_proxy_is_ready() {
         ("key=baker-17&to=south&hold_max=1h", "bad_hold_max"),
         ("key=baker-17&to=south&mover=a%20b", "bad_query"),
         ("key=baker-17&pool=south", "bad_query"),
+        ("key=baker-17&to=north&to=south", "bad_query"),
+        ("key=baker-18&to=south&key=baker-17", "bad_query"),
+        ("key=baker-17&to=north&to=north", "already_there"),
     ] {
         assert_eq!(one.call("check", query).reason(), reason, "{query}");
     }
@@ -338,6 +341,10 @@ fn key_of_a_hashed_shard_moves_with_its_whole_row() {
         ["abc", "16"].map(|row| proxy.call("set", &format!("key={row}&to=south")).reason()),
         ["bad_row"; 2]
     );
+    for number in ["0", "1", "15"] {
+        let checked = proxy.call("check", &TO_SOUTH.replace(FIRM, number)).json();
+        assert_eq!(checked["warning"].is_string(), checked["row"] != number, "{checked}");
+    }
     proxy.call_ok("hold", TO_SOUTH);
     assert_eq!(proxy.call("set", "key=0-15&to=south").reason(), "row_on_hold");
     proxy.call_ok("cancel", TO_SOUTH);
@@ -575,4 +582,76 @@ fn set_and_remove_warn_of_an_overlap_or_a_gap_until_a_range_of_shards_is_split()
     assert!(warning("remove", "key=0-15").contains("no row has shards 8-15"));
     assert_eq!(warning("set", "key=8-15&to=south"), "null");
     proxy.wait_for_server(FIRM, "south");
+}
+
+#[test]
+fn move_takes_the_row_that_the_requests_of_its_key_use_or_is_refused() {
+    for (settings, rows) in
+        [(", key: { hash: murmur2, mod: 8 }", ["0-3", "4-7"]), (", order: bytes", ["0", "n"])]
+    {
+        let mut firms = Firms::in_etcd();
+        firms.table_settings = settings;
+        let north = || Some("north".to_owned());
+        let changes = [(rows[0], north()), (rows[1], north()), (FIRM, None), (NEIGHBOUR, None)];
+        firms.etcd().change(&changes.map(|(row, pool)| (format!("/firms/{row}"), pool)));
+        let proxy = firms.proxy("one");
+        reload_with(&firms, &proxy, "X-Firm", "X-Firm, lower: true, part: { between: ['(', ')'] }");
+        let check = |key: &str| proxy.call("check", &TO_SOUTH.replace(FIRM, key)).json();
+        assert_eq!(rows.map(|row| check(row)["row"].clone()), rows);
+        let spellings: [fn(&str) -> String; 2] = [str::to_uppercase, |key| format!("cart({key})")];
+        for spell in spellings {
+            let refused = ["smith", "baker", "young", "cato", "tanner", "wright"].map(|key| {
+                let checked = check(&spell(key));
+                let is_refused = checked["reason"] == "key_not_as_routed";
+                assert!(is_refused || checked["row"] == check(key)["row"], "{key}: {checked}");
+                is_refused
+            });
+            assert!(refused.contains(&true) && refused.contains(&false), "{settings}: {refused:?}");
+        }
+    }
+}
+
+#[test]
+fn alias_is_refused_if_its_source_would_trim_its_target() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    for space in ["%20", "%C2%A0", "%E3%80%80"] {
+        assert_eq!(proxy.call("set", &format!("key=alias&to=%3D{FIRM}{space}")).reason(), "bad_query");
+    }
+}
+
+#[test]
+fn command_that_leads_a_process_group_of_its_own_ends_with_its_move() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    for (signal, code) in [("INT", Some(1)), ("KILL", None)] {
+        let script =
+            format!("exec timeout 600 sh -c \"sleep 0.2; kill -{signal} $PPID; sleep 5; echo alive\"");
+        // On a busy machine, the hold can end first, or the mover can die before it has named the command to its guard.
+        eventually("the end of the command", || {
+            let output = finish(firms.mover(&proxy, "south", &["--hold-max", "2s"], &script));
+            (output.status.code() == code && output.stdout.is_empty()).then_some(())
+        });
+    }
+}
+
+#[test]
+fn held_write_is_not_sent_after_its_client_has_left() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy_with("one", &format!("{PATIENT}edge: {{ abort_on_close: true }}\n"));
+    proxy.call_ok("hold", TO_SOUTH);
+    for (framing, body) in [
+        ("content-length: 2", "v1"),
+        ("content-length: 30000", &"v".repeat(30_000)),
+        ("transfer-encoding: chunked", "2\r\nv1\r\n0\r\n\r\n"),
+    ] {
+        let mut client = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
+        write!(client, "POST / HTTP/1.1\r\nhost: a\r\nx-firm: {FIRM}\r\n{framing}\r\n\r\n{body}").unwrap();
+        proxy.wait_for_metric("ringway_held_requests 1");
+        drop(client);
+        proxy.wait_for_metric("ringway_held_requests 0");
+    }
+    proxy.call_ok("switch", TO_SOUTH);
+    assert_eq!(write(&proxy, "/", "v2"), "south");
+    assert_eq!(firms.south.entries(FIRM), ["v2"]);
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ringway_table::{KEY_BYTES_MAX, Move, Target};
+use ringway_table::{KEY_BYTES_MAX, Lookup, Move, Table, Target, shown};
 use ringway_table_source::{HeldMove, MoveOrder, MoveRefusal, SharedTable};
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,8 @@ pub struct RowOrderView {
     /// Whether the proxy of a `forget` was registered.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub was_registered: Option<bool>,
-    /// Why the change of a `set` or `remove` is stored, but not in use.
+    /// Why the change of a `set` or `remove` is stored, but not in use; or that a move's key is also the name of another
+    /// row.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub warning: Option<String>,
 }
@@ -66,15 +67,17 @@ pub(super) async fn order(
     match verb {
         RowVerb::Check | RowVerb::Hold => {
             let order = move_order(sources, &table, &query, verb == RowVerb::Check)?;
-            let row = order.row.clone();
+            let (row, key) = (order.row.clone(), query.required("key")?);
+            let routed = (sources.routing)().keys_in_table(name, key);
+            let warning = check_key(&table.source().table(), key, &row, &routed)?;
             let HeldMove { change, version, remaining } = table.hold(order).await?;
             let remaining_ms = Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX));
             let hold = Some(change.mover.clone());
             Ok(match verb {
                 RowVerb::Hold => {
-                    RowOrderView { version: Some(version), hold, remaining_ms, ..view(row, change) }
+                    RowOrderView { version: Some(version), hold, remaining_ms, warning, ..view(row, change) }
                 }
-                _ => view(row, change),
+                _ => RowOrderView { warning, ..view(row, change) },
             })
         }
         RowVerb::Switch | RowVerb::Cancel => {
@@ -133,16 +136,48 @@ fn move_order(
     Ok(MoveOrder { row: row_of(table, query.required("key")?), to, name, limit, is_check })
 }
 
-/// The row that decides about a key. Without one, the key itself.
+/// The row that decides about a key. Without one, or for the name of a row such as `0-511`, the key itself.
 fn row_of(table: &SharedTable, key: &str) -> String {
     let table = table.source().table();
-    table
-        .find(key.as_bytes())
-        .map_or_else(|| key.to_owned(), |found| String::from_utf8_lossy(found.row).into_owned())
+    let is_row = key.contains('-') && table.has_range_named(key.as_bytes());
+    let found = table.find(key.as_bytes()).filter(|_| !is_row);
+    found.map_or_else(|| key.to_owned(), |found| String::from_utf8_lossy(found.row).into_owned())
+}
+
+/// In a table of shards or ranges, nearly every text has a row. So a key in another spelling than the `routed` ones would
+/// move other tenants than the operator copies. Returns a warning if the key may be meant as the name of a row.
+///
+/// *Errors*: no request with this key uses `row`.
+fn check_key(
+    table: &Table,
+    key: &str,
+    row: &str,
+    routed: &[Vec<u8>],
+) -> Result<Option<String>, AdminRefusal> {
+    if table.lookup() == Lookup::Key || key == row {
+        return Ok(None);
+    }
+    let uses_row = |routed: &Vec<u8>| table.find(routed).is_some_and(|found| found.row == row.as_bytes());
+    if let Some(other) = routed.iter().find(|routed| !uses_row(routed)) {
+        let (key, other) = (shown(key.as_bytes()), shown(other));
+        let problem = format!("a route reads `{key}` as `{other}`, which is not in the row `{row}`");
+        return match routed.iter().any(uses_row) {
+            true => Ok(Some(problem)),
+            false => Err(AdminRefusal::conflict(
+                "key_not_as_routed",
+                problem,
+                format!("name the key as `{other}`"),
+            )),
+        };
+    }
+    let warning = || format!("`{key}` counts as a key, so the row `{row}` moves, and not the row `{key}`");
+    Ok(table.has_range_named(key.as_bytes()).then(warning))
 }
 
 fn target(sources: &AdminSources, text: &str) -> Result<Target, AdminRefusal> {
     match text.parse() {
+        // A source's values are trimmed, so the alias would follow another key.
+        Ok(Target::SameAs(_)) if text.trim() != text => Err(bad_query("`to` ends with a space".to_owned())),
         Ok(other @ Target::SameAs(_)) => Ok(other),
         _ => known_pool(sources, text).map(Target::Pool),
     }
@@ -189,7 +224,16 @@ impl OrderQuery {
             Ok((*name, text.ok_or_else(|| format!("`{name}` must be text without control characters"))?))
         };
         let arguments = query.split('&').filter(|pair| !pair.is_empty()).map(argument);
-        arguments.collect::<Result<_, String>>().map(Self).map_err(bad_query)
+        let mut parsed = Self(Vec::new());
+        for argument in arguments {
+            let (name, value) = argument.map_err(bad_query)?;
+            match parsed.get(name) {
+                None => parsed.0.push((name, value)),
+                Some(first) if first == value => {}
+                Some(_) => return Err(bad_query(format!("`{name}` has two values"))),
+            }
+        }
+        Ok(parsed)
     }
 
     fn get(&self, name: &str) -> Option<&str> {

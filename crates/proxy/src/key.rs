@@ -277,6 +277,26 @@ pub(crate) fn without_port(text: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }
 
+impl KeySource {
+    /// A typed key in the spelling that requests get here. A pattern is not applied again, and a join is not taken apart.
+    pub(crate) fn spelling(&self, key: &str) -> String {
+        let host = || without_port(key).unwrap_or(key);
+        match self {
+            Self::Lower(source) => source.spelling(key).to_ascii_lowercase(),
+            Self::Host => host().strip_suffix('.').unwrap_or(host()).to_ascii_lowercase(),
+            Self::Matched(source, _) | Self::AsWritten(source) | Self::AsSent(source)
+                if **source == Self::Host =>
+            {
+                key.to_ascii_lowercase()
+            }
+            Self::Client => {
+                key.parse::<IpAddr>().map_or_else(|_| key.to_owned(), |it| it.to_canonical().to_string())
+            }
+            _ => key.to_owned(),
+        }
+    }
+}
+
 impl RouteOptions {
     /// The part of a key of this route that is hashed.
     #[must_use]
@@ -486,6 +506,21 @@ mod tests {
         ];
         for (headers, expected) in table {
             assert_eq!(key_of(&session, "/", headers), expected.map(<[u8]>::to_vec), "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn typed_key_gets_the_spelling_of_requests() {
+        let lower = || KeySource::Lower(Box::new(KeySource::Target));
+        for (source, typed, expected) in [
+            (KeySource::Host, "Shop.Example.:8080", "shop.example"),
+            (KeySource::Host, "[::A]", "[::a]"),
+            (KeySource::Client, "2001:0DB8::1", "2001:db8::1"),
+            (KeySource::Client, "::ffff:10.0.0.1", "10.0.0.1"),
+            (lower(), "A:1.", "a:1."),
+            (KeySource::Joined(vec![lower(), lower()]), "a%2Fb/c", "a%2Fb/c"),
+        ] {
+            assert_eq!(source.spelling(typed), expected);
         }
     }
 

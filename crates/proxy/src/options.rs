@@ -219,7 +219,7 @@ impl KeySource {
             .and_then(|source| if let Self::Sticky(cookie) = source { Some(cookie) } else { None })
     }
 
-    fn accepts_all(&self) -> bool {
+    pub(crate) fn accepts_all(&self) -> bool {
         matches!(self, Self::Unkeyed | Self::Sticky(_))
     }
 

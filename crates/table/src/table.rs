@@ -284,6 +284,19 @@ impl Table {
         }
     }
 
+    /// Whether a row of shards or of a range is written exactly like this, as in `0-511`.
+    #[must_use]
+    pub fn has_range_named(&self, name: &[u8]) -> bool {
+        let found = match self.lookup {
+            Lookup::Key => None,
+            Lookup::Order => self.find(name),
+            Lookup::Shard(sharding) => {
+                shard_range(name, sharding.count).ok().and_then(|(first, _)| self.find_shard(first))
+            }
+        };
+        found.is_some_and(|found| found.row == name)
+    }
+
     /// The row of a shard.
     pub(crate) fn find_shard(&self, shard: u32) -> Option<Found<'_>> {
         let Index::Shards { rows, positions } = &self.index else { return None };

@@ -173,6 +173,22 @@ impl RoutingOptions {
         before.collect::<BTreeMap<_, _>>().values().map(|table| table.source.clone()).collect()
     }
 
+    /// What the routes look up in this table for a request with this key: another spelling, or a part of it.
+    #[must_use]
+    pub fn keys_in_table(&self, name: &str, key: &str) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        for route in &self.routes {
+            let by_key = self.policies.get(&route.name).and_then(|policy| policy.pool_by_key.as_ref());
+            if let Some(PoolByKey::Table(first)) = by_key
+                && self.tables_from(first).any(|(other, _)| other == name)
+            {
+                let places = route.key.places().iter().filter(|place| !place.accepts_all());
+                keys.extend(places.map(|place| route.hashed(place.spelling(key).as_bytes()).to_vec()));
+            }
+        }
+        keys
+    }
+
     /// The tables that routes name.
     fn first_tables(&self) -> impl Iterator<Item = &String> {
         self.policies.values().filter_map(|policy| match &policy.pool_by_key {
