@@ -227,7 +227,8 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = if body.is_empty() && method != "PUT" {
+        // Without a body, ureq sends these methods chunked. A server that responds before the last chunk closes the connection.
+        let response = if body.is_empty() && !matches!(method, "PUT" | "POST" | "PATCH") {
             self.agent.run(request.body(()).expect("request"))?
         } else {
             self.agent.run(request.body(body).expect("request"))?
