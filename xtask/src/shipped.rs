@@ -28,7 +28,7 @@ const COUNTED: [&str; 4] = ["ringway-kv", "ringway-load", "ringway-proxy", "ring
 
 /// `cargo xtask dist`: builds the program, and prints its path.
 ///
-/// *Cost*: 30 to 55 minutes of CPU time, and the tools once.
+/// *Cost*: half an hour of CPU time or more, and the tools once.
 pub(crate) fn run() -> Result<()> {
     println!("{}", build()?.display());
     Ok(())
