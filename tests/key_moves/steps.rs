@@ -587,7 +587,7 @@ fn set_and_remove_warn_of_an_overlap_or_a_gap_until_a_range_of_shards_is_split()
 #[test]
 fn move_takes_the_row_that_the_requests_of_its_key_use_or_is_refused() {
     for (settings, rows) in
-        [(", key: { hash: murmur2, mod: 8 }", ["0-3", "4-7"]), (", order: bytes", ["0", "n"])]
+        [(", key: { hash: murmur2, mod: 12 }", ["0-3", "4-11"]), (", order: bytes", ["0", "n"])]
     {
         let mut firms = Firms::in_etcd();
         firms.table_settings = settings;
