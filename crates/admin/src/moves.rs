@@ -43,8 +43,7 @@ pub struct RowOrderView {
     /// Whether the proxy of a `forget` was registered.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub was_registered: Option<bool>,
-    /// Why the change of a `set` or `remove` is stored, but not in use; or that a move's key is also the name of another
-    /// row.
+    /// Why the change of a `set` or `remove` is stored, but not in use; or that a move's key may mean another row.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub warning: Option<String>,
 }
