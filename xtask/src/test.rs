@@ -1,5 +1,6 @@
 //! Running the tests and counting them.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
@@ -81,6 +82,8 @@ pub(crate) fn write_configuration_reference() -> Result<()> {
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     lines: Vec<String>,
+    /// The lines that name a failed test. nextest prints each twice.
+    failures: BTreeSet<String>,
     passed: u64,
     failed: u64,
 }
@@ -89,6 +92,9 @@ impl Tally {
     /// Counts a line if it closes a run: `test result: ok. 5 passed; 0 failed; …` of cargo, or
     /// `Summary [0.2s] 6 tests run: 5 passed (1 slow), 1 timed out, …` of nextest.
     pub(crate) fn add_line(&mut self, line: &str) {
+        if names_failed_test(line) {
+            self.failures.insert(line.to_owned());
+        }
         // nextest indents the output of a failed test, which has a `test result` of its own.
         if !line.starts_with("test result: ") && !line.trim_start().starts_with("Summary [") {
             return;
@@ -111,19 +117,38 @@ impl Tally {
         self.passed
     }
 
-    /// Prints the result lines, then the total.
+    /// Prints the failed tests, the result lines, then the total.
     pub(crate) fn print(&self) {
         println!();
-        for line in &self.lines {
+        for line in self.failures.iter().chain(&self.lines) {
             println!("{line}");
         }
         println!("{} passed, {} failed", self.passed, self.failed);
     }
 }
 
+/// Whether a line is like `FAIL [0.5s] NAME` of nextest, or `test NAME ... FAILED` of cargo.
+fn names_failed_test(line: &str) -> bool {
+    let status = line.trim_start().split_once(" [").map_or("", |(status, _)| status);
+    ["FAIL", "TIMEOUT", "SIG"].iter().any(|word| status.starts_with(word))
+        || (line.starts_with("test ") && line.ends_with("... FAILED"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_failed_test_is_named_once() {
+        let failed =
+            ["   FAIL [ 0.5s] (1/9) a b", " SIGABRT [ 1s] a c", " TIMEOUT [600s] a d", "test e ... FAILED"];
+        let others = ["   PASS [ 0.5s] (2/9) a f", "   SLOW [> 60s] a d", "    test b ... FAILED"];
+        let mut tally = Tally::default();
+        for line in failed.iter().chain(&others).chain(&failed) {
+            tally.add_line(line);
+        }
+        assert_eq!(Vec::from_iter(tally.failures), failed);
+    }
 
     #[test]
     fn test_result_lines_are_collected_and_summed() {
