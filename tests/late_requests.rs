@@ -1,10 +1,11 @@
 //! A request that the proxy has given up must not reach its backend later, behind a newer one.
 
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
 
 use crate::support::plain::{Proxy, with_file};
-use crate::support::{Client, addr_of};
+use crate::support::{Client, addr_of, eventually, wait_for};
 
 /// More than the backend's receive buffer, so the rest waits in the proxy's kernel as lost packets do.
 static BODY: [u8; 32 << 10] = [b'x'; 32 << 10];
@@ -62,4 +63,38 @@ fn connection_whose_request_has_a_response_is_closed_in_order() {
         assert_eq!(response.join().unwrap().status, 200);
         connection.read_to_end(&mut Vec::new()).expect("no reset");
     });
+}
+
+/// Whether a write is retried whose backend closes a reused connection, after the client has closed its sending side.
+fn is_retried(body: &str, close_after: Duration) -> bool {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backend, proxy) = stalled_backend(&dir, "3m");
+    let mut client = TcpStream::connect(addr_of(&proxy.url)).expect("a connection");
+    let head = "/ HTTP/1.1\r\nhost: a\r\nx-key: a\r\n";
+    write!(client, "GET {head}\r\nPUT {head}{body}").expect("two requests");
+    let (mut connection, _) = backend.accept().expect("a connection");
+    assert_ne!(connection.read(&mut [0; 999]).expect("the read"), 0);
+    connection.write_all(b"HTTP/1.1 204 OK\r\n\r\n").expect("a response");
+    connection.peek(&mut [0]).expect("the write");
+    wait_for(close_after);
+    client.shutdown(Shutdown::Write).expect("a close");
+    wait_for(Duration::from_millis(400));
+    drop(connection);
+    client.set_nonblocking(true).and(backend.set_nonblocking(true)).expect("open sockets");
+    eventually("a retry or the end", || {
+        let has_ended = client.read_to_end(&mut Vec::new()).is_ok();
+        backend.accept().map_or(has_ended.then_some(false), |_| Some(true))
+    })
+    .0
+}
+
+#[test]
+fn write_is_retried_after_a_prompt_close_of_its_client_but_not_after_a_late_one() {
+    for body in
+        ["\r\n", "content-length: 1\r\n\r\nv", "transfer-encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n"]
+    {
+        // On a busy machine, the proxy can see a close at another time.
+        eventually("a retry", || is_retried(body, Duration::ZERO).then_some(()));
+        eventually("no retry", || (!is_retried(body, Duration::from_millis(400))).then_some(()));
+    }
 }

@@ -80,6 +80,9 @@ pub fn dispatch<'r>(
 ) -> impl Future<Output = Result<(), Reason>> {
     async move {
         for _ in 0..ATTEMPTS_MAX {
+            if exchange.request().progress.attempts > 0 && !exchange.request().is_safe() {
+                out_of_line(held::before_retry()).await;
+            }
             let (verdict, target) = match choose(dispatcher, exchange.request()) {
                 Ok(target) if release::needs_turn(exchange.request()) => {
                     let turn = release::wait_for_turn(exchange.request(), target.node.addr);

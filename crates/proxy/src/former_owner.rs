@@ -24,6 +24,7 @@ use http::{Method, Response, StatusCode};
 use ringway_dispatch::AttemptTarget;
 use ringway_dispatch::metrics::FormerOwner;
 use ringway_dispatch::owner_history::EarlierServers;
+use ringway_http::held;
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::{HealthView, NodeLoads, Reason};
 use ringway_topology::{Health, NodeEntry, NodeId, Phase};
@@ -213,6 +214,7 @@ async fn follow_key(
         if !exchange.request_body.replayable() {
             return Err(Reason::OutcomeUnknown);
         }
+        held::before_retry().await;
         exchange.routed.begin_attempt(&owner);
         let attempt_request = exchange.attempt_request(core, &owner);
         let repeated = send(core, exchange, &owner, attempt_request, exchange.routed.deadline()).await;

@@ -8,6 +8,7 @@ use http::Response;
 use ringway_dispatch::Node;
 use ringway_http::body::Body;
 use ringway_http::clock;
+use ringway_http::held;
 use ringway_http::upstream::{
     ConnectError, Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamPools,
     UpstreamResponseError,
@@ -47,10 +48,13 @@ async fn send_until_processed(
     request: &AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
 ) -> Result<Response<UpstreamBody>, ForwardOutcome> {
-    for pause in PAUSES {
+    for (retries, pause) in PAUSES.into_iter().enumerate() {
         let Some(body) = request.body.restart() else { break };
         if !pause.is_zero() {
             sleep(pause).await;
+        }
+        if retries > 0 && !request.parts.method.is_safe() {
+            held::before_retry().await;
         }
         let lease = StreamLease::new(
             connections,

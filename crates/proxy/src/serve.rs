@@ -176,6 +176,9 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             };
             let mut is_repeated = false;
             let result = loop {
+                if is_repeated && !exchange.routed.is_safe() {
+                    out_of_line(held::before_retry()).await;
+                }
                 let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
                 let attempt_request = exchange.attempt_request(core, target);
                 // Pinned in place: one more move would store the future twice.

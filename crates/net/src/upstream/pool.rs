@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::counters::NodeConnectionCounters;
 use crate::descriptors::DescriptorLimits;
+use crate::held;
 use crate::tls::{HandshakeError, NodeProtocol, NodeTls, TlsFault};
 use crate::upstream::connection::{
     ConnectionLease, IdleConnection, UpstreamConnection, UpstreamConnectionCount,
@@ -190,7 +191,7 @@ impl UpstreamPools {
         match self.pooled(node) {
             Some(lease) => Ok(lease),
             // Boxed: few requests need it, and unboxed it would enlarge the future of every request.
-            None => Box::pin(self.lease_new(node)).await,
+            None => Box::pin(held::during(self.lease_new(node))).await,
         }
     }
 
@@ -388,6 +389,7 @@ impl NodePool {
     }
 
     /// Takes a connection back. Closes it if the pool is full.
+    #[inline(always)]
     pub(super) fn put_back(&self, connection: IdleConnection) {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < self.limits.idle_per_node_max {

@@ -265,7 +265,9 @@ fn while_connected<T: Transport>(
                 if task_yield::has_yielded() {
                     return Poll::Pending;
                 }
-                wire.poll_broken(NextOutput::Head, cx).map(|()| Err(ConnectionEnd::Broken))
+                let broken = wire.poll_broken(NextOutput::Head, cx);
+                wire.report_read(&mut watch);
+                broken.map(|()| Err(ConnectionEnd::Broken))
             }
         }
     })

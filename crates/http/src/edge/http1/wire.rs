@@ -232,6 +232,15 @@ impl<T: Transport> Http1Wire<T> {
         watch.has_given_up(self.policy.abort_on_close, socket)
     }
 
+    /// Tells `watch` what [`Self::poll_broken`] has read.
+    #[inline(always)]
+    pub(super) fn report_read(&self, watch: &mut ClientWatch) {
+        let state = self.state.borrow();
+        if state.upload.is_over() {
+            watch.record_read(state.read_closed);
+        }
+    }
+
     /// Ready when the client has left while the service works on its request, which makes the response pointless. A
     /// client that only closes its sending side may still wait for the response, unless
     /// [`ClientPolicy::abort_on_close`] is set. `next`: what the connection sends next.
@@ -281,7 +290,7 @@ impl<T: Transport> Http1Wire<T> {
         written
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = self.state.borrow_mut().poll_flush(cx);
         self.clock.record_write(&outcome);
@@ -364,6 +373,7 @@ impl<T: Transport> Http1WireState<T> {
     }
 
     /// Takes a whole head off the front of the input, once all of it has arrived.
+    #[inline(always)]
     fn take_head(
         &mut self,
         bounds: HeadBounds,
@@ -390,6 +400,7 @@ impl<T: Transport> Http1WireState<T> {
 
     /// Skips the one empty line that a client may send before a request (RFC 9112 §2.2). `false` when more input is
     /// needed.
+    #[inline(always)]
     fn skip_empty_line(&mut self) -> Result<bool, RequestRefusal> {
         match self.input.first() {
             None => return Ok(false),
@@ -462,6 +473,7 @@ impl<T: Transport> Http1WireState<T> {
         Poll::Ready(if matches!(written, Ok(0)) { Err(io::ErrorKind::WriteZero.into()) } else { written })
     }
 
+    #[inline(always)]
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_flush(cx))
     }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use ringway_net::held;
 use ringway_reason::Reason;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -62,11 +63,13 @@ impl StreamLease {
         match shared.lease() {
             Some(lease) => Ok(lease),
             // Boxed: few requests need this future.
-            None => Box::pin(timeout(wait_max, shared.lease_new(pools, node, wait_max, deadline)))
-                .await
-                .unwrap_or_else(|_| {
-                    shared.lease_stalled(TIMED_OUT).ok_or(ConnectError::Other(Reason::Overloaded))
-                }),
+            None => {
+                Box::pin(timeout(wait_max, held::during(shared.lease_new(pools, node, wait_max, deadline))))
+                    .await
+                    .unwrap_or_else(|_| {
+                        shared.lease_stalled(TIMED_OUT).ok_or(ConnectError::Other(Reason::Overloaded))
+                    })
+            }
         }
     }
 }

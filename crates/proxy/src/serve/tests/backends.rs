@@ -284,3 +284,29 @@ fn truncated_response_is_counted_as_a_failure() {
         assert!(cluster.counted("ringway_upstream_broken_responses_total{node=\"n0\"} 1"));
     });
 }
+
+#[test]
+fn write_gets_no_further_http2_stream_after_its_client_has_given_up() {
+    run(async {
+        for leaves_after in 0..3 {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let cluster = Cluster::derived(&[(listener.local_addr().unwrap(), Alive)]);
+            let mut options = options();
+            options.headers.plain_backends = true;
+            options.upstream.protocol = crate::options::UpstreamProtocol::Http2;
+            let (router, streams) = (cluster.router(options), Cell::new(0));
+            let refuse = async {
+                let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+                while let Some(Ok((_, mut respond))) = connection.accept().await {
+                    streams.set(streams.get() + 1);
+                    respond.send_reset(h2::Reason::REFUSED_STREAM);
+                }
+            };
+            tokio::select! {
+                () = refuse => panic!("the connection has ended"),
+                () = call_and_leave(&router, put("v"), || streams.get() >= leaves_after) => {}
+            }
+            assert_eq!(streams.get(), leaves_after);
+        }
+    });
+}

@@ -297,3 +297,16 @@ fn former_primary_forwards_a_request_to_a_primary_that_the_router_does_not_know(
         });
     }
 }
+
+#[test]
+fn request_can_be_dropped_while_it_connects_and_a_write_before_it_follows_a_421() {
+    run(async {
+        for (request, leaves_after, attempts) in [(put("v"), 0, 0), (put("v"), 1, 1), (get(), 1, 2)] {
+            let node = FakeNode::start([misdirected_to(2, 0)]).await;
+            let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
+            call_and_leave(&cluster.router(options()), request, || node.requests().len() >= leaves_after)
+                .await;
+            assert_eq!(node.requests().len(), attempts);
+        }
+    });
+}

@@ -282,3 +282,23 @@ fn earlier_owner_is_asked_only_for_a_configured_time_after_an_owner_change() {
         assert!(former.requests().is_empty());
     });
 }
+
+#[test]
+fn put_does_not_follow_its_key_after_its_client_has_given_up() {
+    run(async {
+        let (former, next, cluster, router) = pair(&[ABSENT], &[]).await;
+        // Opens both connections.
+        assert_eq!(call(&router, get()).await.0, 200);
+        let has_swapped = Arc::new(Notify::new());
+        let delayed = Act::Parts(String::new(), Arc::clone(&has_swapped), OK.to_owned());
+        former.seen.lock().unwrap().script.push_back(delayed);
+        let has_put = |node| methods(node).contains(&"put".to_owned());
+        let swap = async {
+            eventually(|| has_put(&former)).await;
+            swap_owners(&cluster, [&former, &next]);
+            has_swapped.notify_one();
+        };
+        tokio::join!(call_and_leave(&router, put("v"), || has_put(&former)), swap);
+        assert!(!has_put(&next));
+    });
+}
