@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use futures_util::task::AtomicWaker;
 use tokio::task::coop::has_budget_remaining;
 
 use crate::clock;
@@ -73,7 +72,7 @@ struct RemoteWakes {
     /// Set after a number is queued, and before the runner is woken. So most turns need no lock.
     has_queued: AtomicBool,
     /// Wakes the runtime's task that runs the queue.
-    runner: AtomicWaker,
+    runner: Mutex<Option<Waker>>,
 }
 
 thread_local! {
@@ -92,8 +91,7 @@ struct RunQueue {
     /// Address of the [`RemoteWakes`] of the tasks in the queue; 0 without tasks.
     owner: Cell<usize>,
     queue: RefCell<VecDeque<usize>>,
-    /// Wakes the runtime's task that runs the queue. [`RemoteWakes::runner`] would not do, because another thread may
-    /// be using it at this moment.
+    /// Wakes the runtime's task that runs the queue. Unlike [`RemoteWakes::runner`], it needs no lock.
     runner: RefCell<Option<Waker>>,
     /// The runner is running or has been woken.
     is_runner_woken: Cell<bool>,
@@ -102,6 +100,24 @@ struct RunQueue {
 impl RunQueue {
     fn belongs_to(&self, remote_wakes: &Arc<RemoteWakes>) -> bool {
         self.owner.get() == Arc::as_ptr(remote_wakes).addr()
+    }
+
+    // A function with a name of its own can be placed by the linker script.
+    #[inline(never)]
+    fn push(&self, task: &TaskWaker) -> bool {
+        if !self.belongs_to(&task.remote_wakes) {
+            return false;
+        }
+        if !task.is_queued.load(Ordering::Relaxed) {
+            task.is_queued.store(true, Ordering::Relaxed);
+            self.queue.borrow_mut().push_back(task.number);
+            if !self.is_runner_woken.replace(true)
+                && let Some(runner) = &*self.runner.borrow()
+            {
+                runner.wake_by_ref();
+            }
+        }
+        true
     }
 }
 
@@ -147,7 +163,11 @@ impl Tasks {
     /// exist at a time.
     #[must_use]
     pub fn run(&self) -> TaskLoop {
-        TaskLoop { shared: Rc::clone(&self.shared), polls_left: TURN_POLLS_MAX }
+        TaskLoop {
+            shared: Rc::clone(&self.shared),
+            polls_left: TURN_POLLS_MAX,
+            registered: Waker::noop().clone(),
+        }
     }
 }
 
@@ -171,7 +191,7 @@ impl TaskSetState {
     }
 
     /// Polls a task once.
-    #[inline]
+    #[inline(always)]
     fn poll(&self, number: usize) {
         let slot = Rc::clone(&self.slots.borrow()[number]);
         slot.task_waker.is_queued.store(false, Ordering::Relaxed);
@@ -238,18 +258,21 @@ pub struct TaskLoop {
     shared: Rc<TaskSetState>,
     /// Number of polls left in this turn.
     polls_left: u32,
+    /// The waker that both queues have.
+    registered: Waker,
 }
 
 impl Future for TaskLoop {
     type Output = std::convert::Infallible;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.shared.remote_wakes.runner.register(cx.waker());
+        if !self.registered.will_wake(cx.waker()) {
+            self.register(cx.waker());
+        }
         RUN_QUEUE.with(|run_queue| {
             clock::begin_turn();
             if run_queue.belongs_to(&self.shared.remote_wakes) {
                 run_queue.is_runner_woken.set(true);
-                register_waker(&mut run_queue.runner.borrow_mut(), cx);
                 if self.shared.remote_wakes.has_queued.load(Ordering::SeqCst) {
                     self.shared.take_remote_wakes();
                 }
@@ -264,6 +287,18 @@ impl Future for TaskLoop {
 }
 
 impl TaskLoop {
+    #[cold]
+    fn register(&mut self, waker: &Waker) {
+        self.registered = waker.clone();
+        let remote_wakes = &self.shared.remote_wakes;
+        *remote_wakes.runner.lock().unwrap_or_else(PoisonError::into_inner) = Some(waker.clone());
+        RUN_QUEUE.with(|run_queue| {
+            if run_queue.belongs_to(remote_wakes) {
+                run_queue.runner.replace(Some(waker.clone()));
+            }
+        });
+    }
+
     fn poll_queue(&mut self, run_queue: &RunQueue, cx: &mut Context<'_>) {
         loop {
             let next = run_queue.queue.borrow_mut().pop_front();
@@ -294,39 +329,32 @@ impl Wake for TaskWaker {
         self.wake_by_ref();
     }
 
+    #[inline(always)]
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.enqueue() {
-            if !self.is_woken_remotely.swap(true, Ordering::AcqRel) {
-                self.remote_wakes.queue.lock().unwrap_or_else(PoisonError::into_inner).push(self.number);
-                self.remote_wakes.has_queued.store(true, Ordering::SeqCst);
-            }
-            self.remote_wakes.runner.wake();
+            self.wake_remotely();
         }
     }
 }
 
 impl TaskWaker {
+    #[cold]
+    fn wake_remotely(&self) {
+        let RemoteWakes { queue, has_queued, runner } = &*self.remote_wakes;
+        if !self.is_woken_remotely.swap(true, Ordering::AcqRel) {
+            queue.lock().unwrap_or_else(PoisonError::into_inner).push(self.number);
+            has_queued.store(true, Ordering::SeqCst);
+        }
+        let runner = runner.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        runner.inspect(Waker::wake_by_ref);
+    }
+
     /// Puts the task into the run queue, unless it is already there. `false` when the calling thread's run queue does
     /// not belong to this set of tasks.
-    #[inline]
+    #[inline(always)]
     fn enqueue(&self) -> bool {
-        let enqueued = RUN_QUEUE.try_with(|run_queue| {
-            if !run_queue.belongs_to(&self.remote_wakes) {
-                return false;
-            }
-            if !self.is_queued.load(Ordering::Relaxed) {
-                self.is_queued.store(true, Ordering::Relaxed);
-                run_queue.queue.borrow_mut().push_back(self.number);
-                if !run_queue.is_runner_woken.replace(true)
-                    && let Some(runner) = &*run_queue.runner.borrow()
-                {
-                    runner.wake_by_ref();
-                }
-            }
-            true
-        });
         // A thread that is ending has no run queue.
-        enqueued.unwrap_or(false)
+        RUN_QUEUE.try_with(|run_queue| run_queue.push(self)).unwrap_or(false)
     }
 }
 
