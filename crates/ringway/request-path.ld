@@ -12,37 +12,31 @@ SECTIONS {
       .text.*task?waker*wake_by_ref* .text.*task?raw?schedule* .text.*raw_waker* .text.*register_by_ref*
       .text.*ScheduledIo?wake* .text.*Registration*poll_ready* .text.*poll_read_priv* .text.*TcpStream?try_read*
       .text.*Sleep?reset* .text.*Sleep*Future*poll* .text.*read_buf*ReadBuf*poll*
-      .text.*TaskLoop*poll* .text.*TaskSetState?poll* .text.*TaskWaker*wake_by_ref*
+      .text.*TaskLoop*poll* .text.*RunQueue?push* .text.*TaskWaker*Wake*wake* .text.*Registration?try_io*
 
       /* buffers and parsers */
-      .text.*PooledBuffer?take* .text.*PooledBuffer?ensure* .text.*PooledBuffer?recycle* .text.*buffers?copy*
+      .text.*PooledBuffer?ensure* .text.*PooledBuffer?recycle* .text.*buffers?copy*
       .text.*http1??output_buffer* .text.*static_drop* .text.*shared_v_drop* .text.*shared_v_clone*
       .text.*BytesMut?split_to* .text.*BytesMut*Drop*drop*
       .text.*8httparse* .text.*converts?from_utf8* .text.*io?error*Error?kind*
       .text.*avx2?memchr?One* .text.*memchr_raw?find_avx2* .text.*memchr_aligned*
       .text.*Uri??from_shared* .text.*PathAndQuery??from_shared* .text.*Method??from_bytes*
-      .text.*FieldSorting?classify* .text.*HeadFraming?read* .text.*head??read_fields* .text.*into_lines*
-      .text.*into_piece* .text.*append_fields*
+      .text.*HeadFraming?read* .text.*fields?is_host* .text.*Uri??from_maybe_shared*
+      .text.*Bytes?slice* .text.*Bytes?truncate* .text.*bytes..Bytes*Buf*advance*
 
       /* the edge */
-      .text.*Transport*poll_readable* .text.*Transport*write_last* .text.*ConnectionClock*next_timeout*
-      .text.*Http1Wire*poll_read* .text.*Http1Wire*take_head* .text.*Http1Wire*poll_flush*
-      .text.*Http1Wire*poll_broken* .text.*request?parse_in* .text.*read_target* .text.*ScannedFields*
+      .text.*Transport*write_last* .text.*Http1Wire*poll_read* .text.*Http1Wire*poll_broken* .text.*request?parse_in*
       .text.*RequestGate*enter* .text.*edge?http1?send* .text.*edge?http1?response*
 
       /* the router */
-      .text.*routing_key_of* .text.*hashed_range* .text.*key?matches* .text.*match_segments*
-      .text.*HeaderFindings?of* .text.*method..Inner*eq*
-      .text.*screen_request* .text.*screen_response* .text.*frame_body* .text.*AttemptHeaders*put*
-      .text.*RouterWorker?refresh* .text.*arc_swap*revalidate* .text.*RouterCore*finish* .text.*HeaderMap*3get*
-      .text.*Pool?locate* .text.*Nodes?at* .text.*Nodes*is_spared* .text.*RoutedRequest?open*
-      .text.*ReplayableBody?new* .text.*ringway_http*Body*size_hint*
+      .text.*Exchange?open* .text.*key?matches* .text.*match_segments* .text.*HeaderFindings?of*
+      .text.*method..Inner*eq* .text.*AttemptHeaders*put* .text.*Router*WorkerService*wants*
+      .text.*arc_swap*revalidate* .text.*RouterCore*finish* .text.*HeaderMap*3get* .text.*RoutedRequest?open*
+      .text.*ReplayableBody?new* .text.*ringway_http*Body*size_hint* .text.*OutlierDetector?admits*
 
       /* the connection to the backend */
-      .text.*UpstreamPools?lease* .text.*NodePool?pooled* .text.*NodePool?put_back* .text.*poll_receive*
-      .text.*upstream?stream*is_quiet* .text.*upstream?stream*poll_read*
-      .text.*UpstreamCall?head* .text.*UpstreamCall?complete* .text.*UpstreamBody??poll_frame*
-      .text.*UpstreamHeadReader?read* .text.*send_at_once* .text.*UpstreamUpload?poll*
+      .text.*UpstreamPools?lease* .text.*NodePool?pooled* .text.*ConnectionLease?release*
+      .text.*UpstreamCall?poll_head* .text.*UpstreamBody??poll_frame* .text.*UpstreamHeadReader?read*
 
       /* destructors */
       .text.*drop_in_place????http..* .text.*drop_in_place*header..map..*
@@ -50,11 +44,12 @@ SECTIONS {
       .text.*drop_in_place*ResponseWriter* .text.*drop_in_place*AdmittedRequest* .text.*drop_in_place*..exchange..*
       .text.*drop_in_place*proxy..serve..* .text.*drop_in_place*forward..forward..* .text.*drop_in_place*WriteId*
       .text.*drop_in_place*RoutedRequest* .text.*drop_in_place*PooledTimer* .text.*drop_in_place*IdleConnection*
+      .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..dispatch*
     )
     /* the futures, which are long */
     *(
       .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?dispatch* .text.*Forwarding*7attempt*
-      .text.*forward?forward*
+      .text.*forward?forward* .text.*edge??connection?serve* .text.*Http1Connection*5serve*
     )
   }
 } INSERT BEFORE .text;

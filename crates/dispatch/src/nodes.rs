@@ -145,14 +145,17 @@ impl Nodes {
     }
 
     /// The node at an index of the current map. `None` also for a new server while a reload changes the transport.
-    #[inline]
+    #[inline(always)]
     pub fn at(&self, index: NodeIndex) -> Option<Rc<Node>> {
-        let mut table = self.table.borrow_mut();
-        let table = &mut *table;
+        let known = self.table.borrow().by_index.get(usize::from(index.0))?.clone();
+        known.or_else(|| self.first_at(index))
+    }
+
+    /// [`Self::at`] for the first use of a node in this map.
+    #[cold]
+    fn first_at(&self, index: NodeIndex) -> Option<Rc<Node>> {
+        let table = &mut *self.table.borrow_mut();
         let slot = table.by_index.get_mut(usize::from(index.0))?;
-        if let Some(node) = slot {
-            return Some(Rc::clone(node));
-        }
         let entry = table.map.node(index)?;
         let node = match table.by_id.entry(entry.id.clone()) {
             Entry::Occupied(known) => known.into_mut(),
@@ -268,6 +271,7 @@ impl Nodes {
 
 impl Node {
     /// Whether the node keeps failing, so that requests pass it until its pause is over.
+    #[inline(always)]
     #[must_use]
     pub fn is_spared(&self, now: Duration) -> bool {
         self.outlier.get().is_spared(now)
@@ -346,6 +350,7 @@ impl NodeLoads for Nodes {
         self.read_node(node, true, |node| node.outlier.get().admits(now))
     }
 
+    #[inline(always)]
     fn is_spared(&self, node: NodeIndex, now: Duration) -> bool {
         self.are_plain && self.read_node(node, false, |node| node.is_spared(now))
     }

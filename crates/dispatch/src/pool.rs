@@ -441,7 +441,7 @@ impl Pool {
     }
 
     /// The partition and the hash of a key.
-    #[inline]
+    #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> (Partition, u64) {
         let mut reader = self.reader.borrow_mut();
         let location = reader.load().locate(key);

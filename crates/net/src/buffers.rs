@@ -51,6 +51,7 @@ impl PooledBuffer {
     /// An empty buffer with a capacity of [`BUFFER_BYTES`].
     ///
     /// *Cost*: an allocation only when the pool is empty.
+    #[inline(always)]
     pub fn take() -> Self {
         let pooled = BUFFERS.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
         let bytes = pooled.unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES));

@@ -220,6 +220,7 @@ pub fn check_head<B>(request: &Request<B>) -> Result<(), Reason> {
 /// *Errors*: the head is malformed or not supported. It may be half changed and must not be forwarded.
 ///
 /// *Cost*: work only for what was found in one pass over the headers.
+#[inline(always)]
 pub(crate) fn screen_request(
     parts: &mut request::Parts,
     findings: &HeaderFindings,
@@ -301,6 +302,7 @@ fn check(
 }
 
 /// Whether `Via` names this router as an earlier recipient (RFC 9110 §7.6.3).
+#[inline(never)]
 fn is_loop(headers: &HeaderMap, pseudonym: &str) -> bool {
     headers.get_all(header::VIA).iter().any(|value| {
         value.as_bytes().split(|b| *b == b',').any(|hop| {
@@ -344,6 +346,7 @@ fn strip(headers: &mut HeaderMap, findings: &HeaderFindings, keep: impl Fn(&str)
 /// Returns `true` if the target keeps the host because the head has no `Host`. Then [`AttemptHeaders`] writes `Host`
 /// from the target. This is the case for nearly all requests over HTTP/2, and inserting the field into the map costs
 /// several times as much.
+#[inline(always)]
 fn normalise_target(
     parts: &mut request::Parts,
     findings: &HeaderFindings,
@@ -365,6 +368,7 @@ fn normalise_target(
 }
 
 /// HTTP/2 may split the cookies over several fields; HTTP/1.1 allows only one (RFC 9113 §8.2.3).
+#[inline(never)]
 fn join_cookies(headers: &mut HeaderMap) {
     let crumbs: Vec<_> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
     // Bytes of header values, joined by `; `, make a header value.
@@ -397,6 +401,7 @@ pub(crate) fn put_upgrade(headers: &mut HeaderMap, protocol: &str) {
 }
 
 /// Adds the field that frames a body of a request without `Content-Length`.
+#[inline(always)]
 pub(crate) fn frame_body(headers: &mut HeaderMap, method: &Method, http2: bool, body: &Body) {
     if body.is_end_stream() {
         // An HTTP/2 stream that ends with its head has an empty body. In HTTP/1.1 such a request needs `Content-Length:
@@ -510,6 +515,7 @@ pub(crate) fn served_epoch(headers: &HeaderMap) -> Option<Epoch> {
 
 /// Removes from a response what belongs to the node's hop or is not for clients. Adds `Via` if `options` say so, and
 /// the request's id unless the node sent one.
+#[inline(always)]
 pub(crate) fn screen_response(
     response: &mut Response<Body>,
     identity: &Identity,

@@ -69,7 +69,7 @@ pub fn routing_key<'r>(routes: &[RouteOptions], head: RoutingHead<'r>) -> Result
 ///
 /// # Errors
 /// As [`routing_key`].
-#[inline]
+#[inline(always)]
 pub fn routing_key_of<'r>(
     routes: &[RouteOptions],
     head: RoutingHead<'r>,
@@ -100,6 +100,7 @@ pub fn routing_key_of<'r>(
 }
 
 /// `None` if the route does not match. Otherwise the raw path segment that holds the key, if a segment does.
+#[inline(never)]
 fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r str>> {
     let matching = &route.matching;
     if matching.method.as_ref().is_some_and(|method| method != head.method) {
@@ -306,7 +307,7 @@ impl RouteOptions {
 }
 
 /// The range of the key that is hashed: the whole key if the part is not found or is empty.
-#[inline]
+#[inline(always)]
 fn hashed_range(part: Option<&KeyPart>, key: &[u8]) -> std::ops::Range<usize> {
     let range = match part {
         None => None,

@@ -284,7 +284,7 @@ impl RouterWorker {
     /// Switches to the newest options.
     ///
     /// *Cost*: a load and a comparison if nothing was reloaded.
-    #[inline]
+    #[inline(always)]
     fn refresh(&self) {
         let mut published = self.published.borrow_mut();
         let newest = published.load();

@@ -163,7 +163,7 @@ impl View {
     }
 
     /// The index of the server that owns a partition.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn owner(&self, partition: Partition) -> usize {
         // Only in a Redis Cluster can a slot lack an owner. Then every node answers so.
         self.map.owners(partition).primary().map_or(0, |node| usize::from(node.0))

@@ -88,6 +88,7 @@ impl OutlierDetector {
     }
 
     /// Whether the node is ejected, and has had no success for `time`.
+    #[inline(always)]
     #[must_use]
     pub fn has_failed_for(&self, time: Duration, now: Duration) -> bool {
         !self.admits(now) && self.failing_since.is_some_and(|since| now >= since + time)

@@ -29,7 +29,7 @@ const ROWS: [(Row, f64); 12] = [
     (Row::Calls, 2.0),
     (Row::Streams, 1.0),
     (Row::Commands, 2.0),
-    (Row::Pipelines, 1.0),
+    (Row::Pipelines, 3.0),
 ];
 
 /// How long a proxy checks many backends.

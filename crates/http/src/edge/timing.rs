@@ -101,7 +101,7 @@ impl ConnectionClock {
     }
 
     /// The connection's next deadline, and how the connection ends at it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn next_timeout(&self, limits: &ConnectionTimeouts) -> Option<(Instant, ConnectionEnd)> {
         let request = match self.wait_state.get() {
             WaitState::Idle(since) => {

@@ -214,6 +214,7 @@ impl<'t> HeadText<'t> {
     }
 
     /// A slice that outlives the text. `None`: `piece` is not part of this text.
+    #[inline(always)]
     pub(crate) fn piece(&mut self, piece: &[u8]) -> Option<Bytes> {
         if piece.is_empty() {
             // An empty slice may point anywhere.
@@ -225,7 +226,7 @@ impl<'t> HeadText<'t> {
     }
 
     /// Like [`HeadText::piece`], for the last slice. Copies only `piece` if there was no earlier slice.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn into_piece(self, piece: Range<usize>) -> Bytes {
         let Some(mut copy) = self.copy else { return buffers::copy(&self.text[piece]) };
         copy.truncate(piece.end);
@@ -253,7 +254,7 @@ pub(crate) fn fields_of<'t>(
 /// *Errors*: [`HeadError`]. What follows on the connection cannot be interpreted: respond, then close it.
 ///
 /// *Cost*: a field in the map takes one reference count and some 400 instructions, any other field a tenth of that.
-#[inline]
+#[inline(always)]
 pub(crate) fn read_fields<'t>(
     head_text: &mut HeadText<'_>,
     text: &[u8],

@@ -52,6 +52,7 @@ impl OutputBuffer {
     }
 
     /// Returns the memory to the pool if everything was sent.
+    #[inline(always)]
     pub(crate) fn release_if_empty(&mut self) {
         if self.is_empty() && self.bytes.capacity() > 0 {
             *self = Self::none();
@@ -71,7 +72,7 @@ impl OutputBuffer {
     }
 
     /// Appends one field with its line end.
-    #[inline]
+    #[inline(always)]
     pub fn put_field(&mut self, name: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(b": ");

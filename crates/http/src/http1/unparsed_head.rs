@@ -152,6 +152,7 @@ impl ResponseOpening {
     }
 
     /// Appends the fields in these ranges of `head`.
+    #[inline(always)]
     pub(crate) fn append_fields(&mut self, ranges: &ForwardedRanges, head: &[u8]) {
         for range in ranges.all() {
             self.text.put(&head[range]);
@@ -160,6 +161,7 @@ impl ResponseOpening {
     }
 
     /// Adds a field.
+    #[inline(always)]
     pub fn put_field(&mut self, name: &str, value: &[u8]) {
         self.text.put_field(name.as_bytes(), value);
     }
@@ -262,17 +264,20 @@ impl<'a> FieldSorting<'a> {
     ///
     /// *Cost*: some 20 instructions for most names, because their length alone shows that the router does not inspect
     /// them.
+    #[inline(always)]
     pub(crate) fn classify(self, name: &[u8], value: &[u8]) -> FieldPlace {
         let (names, has_x_forwarded) = match self {
             Self::Map => return FieldPlace::Map,
             Self::Request { names, has_x_forwarded } => (names, has_x_forwarded),
             Self::Answer { .. } => return self.classify_response_field(name),
         };
-        let is_inspected = names.iter().any(|known| name.eq_ignore_ascii_case(known.as_str().as_bytes()))
+        let is_this = |known: &HeaderName| name.eq_ignore_ascii_case(known.as_str().as_bytes());
+        let is_inspected = (!names.is_empty() && names.iter().any(is_this))
             || (has_x_forwarded && is_x_forwarded_field(name));
         if is_inspected { FieldPlace::Map } else { classify_request_field(name, value) }
     }
 
+    #[inline(always)]
     fn classify_response_field(self, name: &[u8]) -> FieldPlace {
         match name.len() {
             2 if is_name(name, b"te") => FieldPlace::Map,
@@ -291,6 +296,7 @@ impl<'a> FieldSorting<'a> {
     }
 }
 
+#[inline(always)]
 fn classify_request_field(name: &[u8], value: &[u8]) -> FieldPlace {
     let is_inspected = match name.len() {
         2 => is_name(name, b"te"),
@@ -328,12 +334,15 @@ fn classify_request_field(name: &[u8], value: &[u8]) -> FieldPlace {
 /// by setting that bit.
 ///
 /// *Cost*: a dozen instructions, because the length is known at compile time.
+#[inline(always)]
 pub(crate) fn is_name<const N: usize>(name: &[u8], known: &[u8; N]) -> bool {
     const CASE: u8 = b'a' ^ b'A';
-    let difference = |name: &[u8; N]| {
-        name.iter().zip(known).fold(0, |difference, (byte, known)| difference | ((byte | CASE) ^ known))
-    };
-    <&[u8; N]>::try_from(name).is_ok_and(|name| difference(name) == 0)
+    let Ok(name) = <&[u8; N]>::try_from(name) else { return false };
+    let mut difference = 0;
+    for at in 0..N {
+        difference |= (name[at] | CASE) ^ known[at];
+    }
+    difference == 0
 }
 
 /// The ranges of a head whose lines are forwarded, in ascending order.
@@ -349,6 +358,7 @@ pub(crate) struct ForwardedRanges {
 
 impl ForwardedRanges {
     /// Appends a line, which must follow the earlier ones.
+    #[inline(always)]
     pub(crate) fn add(&mut self, line: Range<usize>, is_host_or_date: bool) {
         self.has_host_or_date |= is_host_or_date;
         self.count += 1;
@@ -369,7 +379,7 @@ impl ForwardedRanges {
     /// Copies a request's forwarded lines out of its head.
     ///
     /// *Cost*: no further copy when the lines are adjacent and `head` already has its copy.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn into_lines(self, head: HeadText<'_>) -> FieldLines {
         let (count, has_host) = (self.count, self.has_host_or_date);
         if self.earlier.is_empty() {

@@ -89,13 +89,17 @@ impl UpstreamCall {
     /// [`UpstreamCallError`]. Then drop the call, or take the request out of it.
     ///
     /// *Cost*: one system call to send and one to receive for messages of usual size. No buffer is held while waiting.
-    pub async fn head(&mut self, sent: &Cell<bool>) -> Result<UpstreamResponseHead, UpstreamCallError> {
+    #[inline]
+    pub fn head(
+        &mut self,
+        sent: &Cell<bool>,
+    ) -> impl Future<Output = Result<UpstreamResponseHead, UpstreamCallError>> {
         let mut reader = UpstreamHeadReader::new(
             self.upload.is_head_request,
             self.upload.may_forward_lines,
             self.upload.upgrade.clone(),
         );
-        poll_fn(|cx| self.poll_head(cx, &mut reader, sent)).await
+        poll_fn(move |cx| self.poll_head(cx, &mut reader, sent))
     }
 
     /// Waits until the node has answered a request that was given up, or has closed the connection. If the request is
@@ -132,7 +136,7 @@ impl UpstreamCall {
         PreparedRequest(self.upload)
     }
 
-    #[inline]
+    #[inline(never)]
     fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
@@ -171,6 +175,7 @@ impl UpstreamCall {
     }
 
     /// Sends as much of the request as is available.
+    #[inline(always)]
     fn send(&mut self, cx: &mut Context<'_>, sent: &Cell<bool>) -> Result<(), UpstreamCallError> {
         let result = self.upload.poll_send(cx, &mut self.lease);
         sent.set(self.upload.has_sent_bytes());
@@ -259,7 +264,7 @@ impl UpstreamCall {
     ///
     /// Extra bytes after a response belong to no request. The response stays valid and the connection is closed, as it
     /// is when such bytes arrive later.
-    #[inline]
+    #[inline(always)]
     fn complete(mut self, idle_max: Duration) {
         match self.upload.is_done() {
             true if self.input.is_empty() && !idle_max.is_zero() => self.lease.release(idle_max),

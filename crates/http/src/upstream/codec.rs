@@ -112,7 +112,7 @@ pub(super) fn put_head<F: AddedFields>(
             out.put(query.as_bytes());
         }
     }
-    let is_target_divided = out[target_start..].contains(&b' ');
+    let is_target_divided = memchr::memchr(b' ', &out[target_start..]).is_some();
     out.put(b" HTTP/1.1\r\n");
     // The request line and the empty line at the end.
     let mut line_count = 2;

@@ -141,11 +141,12 @@ impl UpstreamUpload {
         connection: &mut ConnectionLease,
     ) -> Poll<Result<(), UploadError>> {
         self.send_at_once(connection);
-        self.poll(cx, connection)
+        if self.stage == UploadStage::Done { Poll::Ready(Ok(())) } else { self.poll(cx, connection) }
     }
 
     /// Sends the whole request with one system call, if all of it is available and the socket takes it. Otherwise
     /// [`UpstreamUpload::poll`] continues and handles errors.
+    #[inline(always)]
     fn send_at_once(&mut self, connection: &ConnectionLease) {
         if self.stage == UploadStage::Flushing
             && self.frame.is_empty()
@@ -154,6 +155,10 @@ impl UpstreamUpload {
         {
             self.has_sent_bytes = true;
             self.out.advance(count);
+            // Such a connection has no TLS, and so nothing to flush.
+            if self.out.is_empty() {
+                (self.out, self.stage) = (OutputBuffer::none(), UploadStage::Done);
+            }
         }
     }
 

@@ -38,6 +38,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
 pub type ClientStream = Stream<TlsStream<TlsSocket<TcpStream>>>;
 
 impl Transport for ClientStream {
+    #[inline(always)]
     fn poll_readable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Self::poll_readable(self, cx)
     }

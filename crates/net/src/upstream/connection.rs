@@ -138,13 +138,13 @@ impl ConnectionLease {
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] when the socket is full. Otherwise the operating system's error.
-    #[inline]
+    #[inline(always)]
     pub fn write_last(&self, piece: &[u8]) -> Option<io::Result<usize>> {
         self.connection.stream.send_last(piece).map(|written| self.count_sent(written))
     }
 
     /// Reads once. Takes a buffer only when there is something to read. Ready with 0 at the end of the connection.
-    #[inline]
+    #[inline(always)]
     pub fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,

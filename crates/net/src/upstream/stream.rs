@@ -23,6 +23,7 @@ impl NodeStream {
     /// Whether the connection is open and the node sent nothing unexpected on it.
     ///
     /// *Cost*: no system call, unless the runtime received an event for the socket since its last use.
+    #[inline(always)]
     pub(super) fn is_quiet(&mut self) -> bool {
         match self {
             Self::Plain(socket) => would_block(&socket.try_read(&mut [0])),
@@ -42,6 +43,7 @@ impl NodeStream {
     }
 
     /// Reads once. Ready with 0 at the end of the connection.
+    #[inline(always)]
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -61,6 +63,7 @@ fn would_block<T>(result: &io::Result<T>) -> bool {
 
 /// Whether an idle TLS connection received nothing but session tickets. TLS 1.3 servers send tickets after the
 /// handshake, often after the first response.
+#[inline(never)]
 fn is_quiet_but_for_tickets(stream: &mut NodeTlsStream) -> bool {
     let (TlsSocket(socket), session) = stream.get_mut();
     for _ in 0..TICKET_READS_MAX {

@@ -174,12 +174,13 @@ fn parse_in<'t>(
     let HeaderSection { headers, forwarded, framing } = fields.map_err(|error| malformed(detail(error)))?;
     let lines = forwarded.map(|ranges| ranges.into_lines(head));
     let extent = extent(&framing);
+    let connect = matches!(method, Method::CONNECT);
     let facts = Http1RequestFacts {
         minor,
-        head_only: method == Method::HEAD,
-        connect: method == Method::CONNECT,
+        head_only: matches!(method, Method::HEAD),
+        connect,
         // The client may send bytes for the tunnel before it sees the refusal.
-        persists: framing.persists(minor) && method != Method::CONNECT,
+        persists: framing.persists(minor) && !connect,
         // HTTP/1.0 has no interim responses (RFC 9110 §10.1.1).
         awaits_continue: scanned.expects_continue && minor > 0 && extent != BodyExtent::Nothing,
         accepts_trailers: scanned.accepts_trailers && minor > 0,
@@ -250,6 +251,7 @@ struct ScannedFields {
 }
 
 impl ScannedFields {
+    #[inline(always)]
     fn by(fields: &[httparse::Header<'_>]) -> Self {
         let mut scanned = Self::default();
         for field in fields {
@@ -291,7 +293,7 @@ const RAW_CHARACTERS: &AsciiSet = &AsciiSet::EMPTY
     .add(b'}');
 
 /// Reads the target in the form that its method requires (RFC 9112 §3.2).
-#[inline]
+#[inline(always)]
 pub(in crate::edge) fn read_target(
     method: &Method,
     target: &str,
@@ -312,7 +314,7 @@ pub(in crate::edge) fn read_target(
             head.piece(target.as_bytes()).map(RawTarget),
         ),
     };
-    let is_allowed_form = if *method == Method::CONNECT {
+    let is_allowed_form = if matches!(*method, Method::CONNECT) {
         uri.scheme().is_none() && uri.authority().is_some() && uri.path_and_query().is_none()
     } else if target == "*" {
         *method == Method::OPTIONS

@@ -206,6 +206,7 @@ impl ResponseWriter {
         Ok(Poll::Ready(()))
     }
 
+    #[inline(always)]
     fn put_frame(&mut self, frame: Frame<Bytes>) -> Result<(), ResponseSendError> {
         let data = match frame.into_data() {
             Ok(data) => data,
@@ -301,6 +302,7 @@ struct ResponseFields {
 }
 
 /// Writes all fields except `Content-Length`, `Connection` and `Transfer-Encoding`, which the caller writes anew.
+#[inline(always)]
 fn put_fields(out: &mut OutputBuffer, headers: &HeaderMap) -> ResponseFields {
     let mut fields = ResponseFields::default();
     for (name, value) in headers {
@@ -347,6 +349,7 @@ pub(in crate::edge) fn is_bodiless(status: &StatusCode) -> bool {
     status.is_informational() || matches!(*status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
 
+#[inline(always)]
 fn put_framing(
     out: &mut OutputBuffer,
     framing: ResponseFraming,
