@@ -54,7 +54,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     }
     tools::install_missing(&[tools::VALGRIND])?;
     crate::redis::install_server()?;
-    let (of_http, of_redis) = (build()?, build_example("ringway-redis", REDIS_EXAMPLE)?);
+    let (of_http, of_redis) =
+        (build_example("ringway-proxy", EXAMPLE)?, build_example("ringway-redis", REDIS_EXAMPLE)?);
     let mut counted = BTreeMap::new();
     // Each run of callgrind uses one core, so two cases run at the same time.
     for pair in CASES.chunks(2).chain([&REDIS_CASES[..]]) {
@@ -82,9 +83,13 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     compare(&counted, &parse(&text)?)
 }
 
-/// Builds [`EXAMPLE`] in the profile that is counted. Returns the path of its program. Fails if it does not compile.
+/// Builds [`EXAMPLE`] without the linker script, for whose section callgrind names no file. Returns the program's path.
 pub(crate) fn build() -> Result<PathBuf> {
-    build_example("ringway-proxy", EXAMPLE)
+    check(
+        "cargo",
+        &["build", "--locked", "--profile", RELEASE, "-p", "ringway-proxy", "--example", EXAMPLE],
+    )?;
+    Ok(target_dir().join(RELEASE).join("examples").join(EXAMPLE))
 }
 
 fn build_example(package: &str, example: &str) -> Result<PathBuf> {

@@ -23,8 +23,8 @@ const OWNERS: [(&str, &str); 14] = [
     ("tokio::runtime::task::", "state and wakers of the connection's task"),
     ("tokio::task::", "the worker's list of tasks"),
     ("alloc::task::raw_waker::", "reference counts of the wakers of the worker's own tasks"),
-    ("futures_core::task::__internal::atomic_waker::", "the worker's own waker, registered once a turn"),
-    ("ringway_net::edge::tasks::", "the worker's tasks that other threads have woken, read once a turn"),
+    ("std::sys::backtrace::", "the runtime's loop, inlined into the start of its thread"),
+    ("ringway_net::edge::tasks::", "reference counts of the wakers of the worker's own tasks"),
     ("tokio::util::", "wakers of the worker's own loop"),
     ("tokio::sync::task::", "wakers of the connection's socket"),
     ("tokio::net::", "the readiness of the connection's socket"),
@@ -79,8 +79,8 @@ pub(crate) fn per_request(program: &Path, case: &str) -> Result<Vec<LockingFunct
         .filter(|locks| locks.count >= RARE)
         .collect();
     found.sort_by(|a, b| b.count.total_cmp(&a.count));
-    if found.is_empty() {
-        bail!("{case}: found no locking instruction, although every request executes some");
+    if !found.iter().any(|locks| locks.function.starts_with("bytes::")) {
+        bail!("{case}: found no locking instruction of `bytes`, although every request executes some");
     }
     Ok(found)
 }
