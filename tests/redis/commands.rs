@@ -120,6 +120,26 @@ fn long_pipeline_over_all_servers_is_answered_in_order() {
 }
 
 #[test]
+fn mixed_pipeline_gets_the_replies_of_a_plain_server_wherever_it_is_cut() {
+    const PIPELINE: &str = "SET a 1;SET b x;INCR a;INCR b;incr a;GET a;GET;GET a b;GETDEL b;GET b;RPUSH l 1 2;\
+        LRANGE l 0 -1;BLPOP l 1;LPOP l;LPOP l;MULTI;INCR a;INCR a;EXEC;GET a;SET a 7 XX EX 900;MGET a b;\
+        SELECT 1;GET a;SELECT 0;GET a";
+    let (servers, plain) = (three_servers(), RedisServer::start());
+    let proxy = RedisProxy::in_front_of(&servers);
+    let (mut client, expected) = (proxy.client(), plain.client().call(PIPELINE));
+    let commands = PIPELINE.split(';').map(|line| write::command(line.split(' ').collect::<Vec<_>>()));
+    let bytes = commands.collect::<Vec<_>>().concat();
+    for cut in 0..bytes.len() {
+        // The reply to `PING` shows that the proxy has read the first piece.
+        client.socket.write_all(&[b"PING\r\n", &bytes[..cut]].concat()).unwrap();
+        assert_eq!(client.read(), "PONG");
+        client.socket.write_all(&bytes[cut..]).unwrap();
+        let replies: Vec<_> = PIPELINE.split(';').map(|_| client.read()).collect();
+        assert_eq!(replies.join("; "), expected, "cut after {cut} bytes");
+    }
+}
+
+#[test]
 fn first_replies_of_a_pipeline_arrive_while_the_server_of_its_last_command_hangs() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);

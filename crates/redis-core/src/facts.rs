@@ -204,7 +204,7 @@ impl Facts {
     }
 
     /// The partition of [`Self::hash`].
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn partition(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> Partition {
         hasher.partition_of(match &self.locator {

@@ -103,7 +103,6 @@ impl Counters {
     }
 
     /// Counts the reply to a command, and returns its class.
-    #[inline(always)]
     pub(crate) fn reply(
         &self,
         (class, label, origin): (RequestClass, CommandLabel, Origin),
@@ -111,9 +110,21 @@ impl Counters {
         elapsed: Observation,
     ) -> StatusClass {
         let status = if reply.is_error() { self.error(label, origin, reply) } else { StatusClass::Success };
+        self.count(class, label, status, elapsed);
+        status
+    }
+
+    /// Counts a command that has ended, without the cause of an error.
+    #[inline(always)]
+    pub(crate) fn count(
+        &self,
+        class: RequestClass,
+        label: CommandLabel,
+        status: StatusClass,
+        elapsed: Observation,
+    ) {
         self.pool.response(class, status, elapsed);
         self.commands[label.index()].duration.observe(elapsed);
-        status
     }
 
     /// Counts commands whose client has left before their replies.

@@ -308,20 +308,13 @@ impl Keyspace<'_> {
         self.facts.hash(&self.view.hasher, self.database, key)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn partition(&self, key: &[u8]) -> Partition {
         self.facts.partition(&self.view.hasher, self.database, key)
     }
 
-    /// Counts a command for the search for hot keys.
-    #[inline]
-    pub(crate) fn count(&self, key: &[u8]) {
-        let dispatcher = self.view.dispatcher();
-        dispatcher.pools[self.view.pool_index].count_key_with(|| self.hash(key), &dispatcher.metrics);
-    }
-
     /// The index of the server that has a key.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn server(&self, key: &[u8]) -> usize {
         self.view.owner(self.partition(key))
     }

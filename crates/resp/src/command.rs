@@ -7,6 +7,7 @@ use crate::modules::{self, Keys};
 use crate::parse_integer;
 use crate::reply::Reply;
 use crate::request::Request;
+use crate::whole::CommandHead;
 
 /// The bytes of a name that fit into a number beside its length.
 const PACKED_BYTES: usize = 7;
@@ -130,6 +131,15 @@ impl CommandTable {
         Some(if command.subcommands.is_empty() { command } else { command.subcommand_or_self(request) })
     }
 
+    /// The command with this head, if it [is simple](Command::is_simple) and has the right number of words.
+    #[inline]
+    #[must_use]
+    pub fn find_simple(&self, head: CommandHead<'_>) -> Option<&Command> {
+        let (_, command) = self.places[self.place(head.name)].as_ref()?;
+        (command.is_simple && command.subcommands.is_empty() && command.takes(head.word_count))
+            .then_some(command)
+    }
+
     /// The place of the command with this name, or the empty place where it belongs.
     #[inline(always)]
     fn place(&self, name: &[u8]) -> usize {
@@ -226,7 +236,12 @@ impl Command {
     #[inline]
     #[must_use]
     pub fn has_arity(&self, request: Request<'_>) -> bool {
-        let count = request.word_count() as i64;
+        self.takes(request.word_count())
+    }
+
+    #[inline]
+    fn takes(&self, word_count: usize) -> bool {
+        let count = word_count as i64;
         count == self.arity || (self.arity < 0 && count >= -self.arity)
     }
 

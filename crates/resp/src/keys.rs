@@ -59,7 +59,6 @@ impl KeyRules {
     /// assert_eq!(rules.hashed(0, b"bull:mail:wait"), b"bull:*");
     /// assert_eq!(rules.hashed(1, b"any"), b"db1");
     /// ```
-    #[inline]
     #[must_use]
     pub fn hashed<'a>(&'a self, database: u8, key: &'a [u8]) -> &'a [u8] {
         if !self.is_spread(database) {
@@ -92,10 +91,11 @@ impl KeyRules {
     }
 
     /// Like [`Self::hash`], but only the bits of the partition have a meaning.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn partition_hash(&self, hasher: &KeyHasher, database: u8, key: &[u8]) -> u64 {
-        let hashed = self.hashed(database, key);
+        let is_plain = self.is_spread(database) && self.together.is_empty() && !has_brace(key);
+        let hashed = if is_plain { key } else { self.hashed(database, key) };
         match self.hash {
             KeyHash::Redis => u64::from(crc16(hashed)) << (u64::BITS - SLOT_BITS),
             KeyHash::Placement => hasher.hash(hashed),
@@ -151,8 +151,20 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
 }
 
+/// Whether a key contains `{`. It compares four bytes at a time.
+#[inline(always)]
+fn has_brace(key: &[u8]) -> bool {
+    let Some(last) = key.last_chunk() else { return key.contains(&b'{') };
+    let is_in = |bytes: &[u8; 4]| {
+        // A brace becomes a zero byte. Only then does the subtraction set a top bit that was clear.
+        let word = u32::from_le_bytes(*bytes) ^ u32::from_le_bytes([b'{'; 4]);
+        word.wrapping_sub(0x0101_0101) & !word & 0x8080_8080 != 0
+    };
+    is_in(last) || key.as_chunks().0.iter().any(is_in)
+}
+
 /// CRC-16/XMODEM. *Source*: the Redis Cluster specification.
-#[inline]
+#[inline(always)]
 fn crc16(text: &[u8]) -> u16 {
     // The checksum of each byte with 0 to 3 zeros behind it. So four bytes need no result of one another.
     static TABLES: [[u16; 256]; 4] = {
@@ -171,7 +183,13 @@ fn crc16(text: &[u8]) -> u16 {
     let crc = words.iter().fold(0_u16, |crc, &[a, b, c, d]| {
         of(3, (crc >> 8) as u8 ^ a) ^ of(2, crc as u8 ^ b) ^ of(1, c) ^ of(0, d)
     });
-    rest.iter().fold(crc, |crc, byte| crc << 8 ^ of(0, (crc >> 8) as u8 ^ byte))
+    let [high, low] = crc.to_be_bytes();
+    match *rest {
+        [a] => crc << 8 ^ of(0, high ^ a),
+        [a, b] => of(1, high ^ a) ^ of(0, low ^ b),
+        [a, b, c] => of(2, high ^ a) ^ of(1, low ^ b) ^ of(0, c),
+        _ => crc,
+    }
 }
 
 /// Whether a key matches a pattern, in which `*` stands for any bytes and `?` for one byte.
@@ -252,6 +270,16 @@ mod tests {
             [(0, "{u}w_", true), (0, "job:w_", true), (1, "", true), (0, "w_", false), (0, "{t}", false)]
         {
             assert_eq!(rules.is_partition_fixed_by(database, prefix.as_bytes()), expected, "{prefix}");
+        }
+    }
+
+    #[test]
+    fn brace_is_found_at_each_position_among_any_other_bytes() {
+        for (length, other) in (0..14).flat_map(|length| (0..=255).map(move |other| (length, other))) {
+            for position in 0..=length {
+                let key: Vec<u8> = (0..length).map(|at| if at == position { b'{' } else { other }).collect();
+                assert_eq!(has_brace(&key), key.contains(&b'{'), "{key:?}");
+            }
         }
     }
 

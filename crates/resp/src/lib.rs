@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`request`] | reads the commands of clients |
 //! | [`reply`] | finds the end of a server's reply, and takes replies apart |
+//! | [`whole`] | reads the usual commands and replies faster, if they have arrived whole |
 //! | [`write`](mod@write) | writes commands and replies |
 //! | [`command`] | knows the commands that the servers have, and where their keys are |
 //! | [`action`] | says what a proxy does with each command |
@@ -16,7 +17,7 @@
 //!
 //! - A server reads each accepted request exactly as [`request::RequestParser`] does. So a request can be forwarded
 //!   unchanged on a connection that clients share.
-//! - Parsers continue where they stopped. Input that arrives in pieces is read once.
+//! - Parsers continue where they stopped. Input that arrives in pieces is read once, and its first piece also by [`whole`].
 
 pub mod action;
 pub mod cluster;
@@ -30,6 +31,7 @@ mod number;
 pub mod reply;
 pub mod request;
 pub mod script;
+pub mod whole;
 pub mod write;
 
 pub use number::parse_integer;

@@ -181,6 +181,13 @@ impl RequestParser {
         Request { bytes, words: &self.words }
     }
 
+    /// Whether a part of a request has been read.
+    #[inline]
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        self.position > 0
+    }
+
     /// Prepares for the next request.
     #[inline]
     pub fn reset(&mut self) {

@@ -279,6 +279,13 @@ impl<R: Recipient> Link<R> {
         self.queue.answer(reply, !self.has_state)
     }
 
+    /// [`Self::answer`] for replies in a row that are no errors. `deliver_success` gives the next one to a recipient, or
+    /// returns `false` if it has none. The row also ends at a command whose reply the link must see.
+    #[inline(always)]
+    pub fn answer_while(&mut self, deliver_success: impl FnMut(&R) -> bool) {
+        self.queue.answer_while(deliver_success);
+    }
+
     /// Takes a reply whose bytes were dropped, because its client is closed.
     ///
     /// # Errors

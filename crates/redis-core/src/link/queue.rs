@@ -127,6 +127,12 @@ impl<R> Waiter<R> {
         Self { recipient: None, sending: Sending::of(Effect::Read), bytes: command.len(), repeats: 0, role }
     }
 
+    /// Whether any reply but an error ends the command, and says nothing about the connection.
+    #[inline(always)]
+    fn ends_with_success(&self) -> bool {
+        self.sending.dropped_replies == 0 && self.sending.effect != Effect::Script
+    }
+
     fn is_read(&self) -> bool {
         self.sending.effect == Effect::Read
     }
@@ -275,13 +281,37 @@ impl<R: Recipient> CommandQueue<R> {
         may_repeat: bool,
     ) -> Result<Option<R>, UnexpectedReply> {
         let first = self.waiters.front().ok_or(UnexpectedReply)?;
-        let Sending { effect, dropped_replies, .. } = first.sending;
-        if reply.is_error() || dropped_replies > 0 || effect == Effect::Script || self.write_end.is_some() {
+        if reply.is_error() || !first.ends_with_success() || self.write_end.is_some() {
             return self.answer_unusual(reply, may_repeat);
         }
         self.written = self.written.checked_sub(first.bytes).ok_or(UnexpectedReply)?;
         self.bytes.advance(first.bytes);
         Ok(self.waiters.pop_front().and_then(|waiter| waiter.recipient))
+    }
+
+    #[inline(always)]
+    pub(super) fn answer_while(&mut self, mut deliver_success: impl FnMut(&R) -> bool) {
+        if self.is_closing() {
+            return;
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for waiter in &self.waiters {
+            let is_due = waiter.ends_with_success() && bytes + waiter.bytes <= self.written;
+            match &waiter.recipient {
+                Some(recipient) if is_due && deliver_success(recipient) => {}
+                _ => break,
+            }
+            (count, bytes) = (count + 1, bytes + waiter.bytes);
+        }
+        self.written -= bytes;
+        if count == self.waiters.len() {
+            // An emptied queue uses the same memory again, which is still in the CPU's cache.
+            self.waiters.clear();
+            self.bytes.clear();
+        } else {
+            self.waiters.drain(..count);
+            self.bytes.advance(bytes);
+        }
     }
 
     #[inline(never)]

@@ -203,7 +203,10 @@ impl ClientConnection {
             self.client.entry.set_active(clock::now());
             let (view, was_answered, mut done) = (self.session.view(), self.client.is_answered(), 0);
             let problem = loop {
-                let rest = &self.input[done..];
+                if !self.parser.has_begun() {
+                    done += self.session.forward_simple(&view, &self.input[done..]);
+                }
+                let rest @ [_, ..] = &self.input[done..] else { break None };
                 let length = match self.parser.parse(rest) {
                     Ok(Some(length)) => length,
                     Ok(None) if rest.len() > LOGIN_BYTES_MAX && !self.session.is_logged_in() => {

@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// Whether a further command may be sent.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_room(&self) -> bool {
         let replies = self.replies.borrow();
         replies.places.len() < OPEN_COMMANDS_MAX && replies.open_bytes < OPEN_BYTES_MAX
@@ -241,17 +241,28 @@ impl Client {
     }
 
     /// Takes the reply for a place. `elapsed` is the duration of its command.
-    #[inline]
     pub(crate) fn deliver(self: &Rc<Self>, place: u64, reply: &[u8], elapsed: Observation) {
+        self.deliver_inline(place, reply, Reply(reply).is_error(), elapsed);
+    }
+
+    /// [`Self::deliver`] for a loop that knows whether its replies are errors.
+    #[inline(always)]
+    pub(crate) fn deliver_inline(
+        self: &Rc<Self>,
+        place: u64,
+        reply: &[u8],
+        is_error: bool,
+        elapsed: Observation,
+    ) {
         let replies = &mut *self.replies.borrow_mut();
         let position = (place - replies.first) as usize;
         // The places of a closed connection are gone.
         let Some(Place::Open(command)) = replies.places.get_mut(position) else { return };
         replies.open_bytes -= std::mem::take(&mut command.bytes) as usize;
-        if Reply(reply).is_error() || elapsed.reaches(LATE_REPLY_TIME) || command.logged.is_some() {
+        if is_error || elapsed.reaches(LATE_REPLY_TIME) || command.logged.is_some() {
             self.record_unusual(command, reply, elapsed);
         } else {
-            self.counters.reply((command.class, command.label, command.origin), Reply(reply), elapsed);
+            self.counters.count(command.class, command.label, StatusClass::Success, elapsed);
         }
         let reply = if command.is_silent { &[] } else { reply };
         if !self.may_grow(replies, reply.len()) {
@@ -371,7 +382,7 @@ impl Client {
     }
 
     /// Counts the client's memory with `more` bytes. `false` if the connection is ending, perhaps for this reason.
-    #[inline]
+    #[inline(always)]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
         let unread = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
         let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
@@ -444,7 +455,7 @@ impl Client {
 }
 
 impl Replies {
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, reply: &[u8]) {
         append(&mut self.output, reply);
     }
@@ -465,7 +476,7 @@ impl Replies {
     }
 
     /// Ends the first place, and writes the early replies that follow it.
-    #[inline]
+    #[inline(always)]
     fn pop_first(&mut self) {
         loop {
             self.places.pop_front();
@@ -484,7 +495,7 @@ impl Replies {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn append(buffer: &mut PooledBuffer, bytes: &[u8]) {
     if buffer.capacity() - buffer.len() < bytes.len() {
         buffer.ensure(bytes.len());

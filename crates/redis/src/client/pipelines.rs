@@ -63,7 +63,7 @@ impl Client {
     }
 
     /// Whether the output waits for further replies.
-    #[inline]
+    #[inline(always)]
     pub(super) fn holds_output(self: &Rc<Self>, replies: &mut Replies) -> bool {
         let holds = replies.first < replies.pipeline.end && replies.output.len() < HELD_BYTES_MAX;
         if holds && !std::mem::replace(&mut replies.pipeline.is_held, true) {

@@ -371,7 +371,13 @@ pub(crate) fn would_get_two_replies(request: Request<'_>) -> bool {
         let count = request.word_count();
         (3..count).any(|at| is_option(at, b"GET")) && (3..count - 1).any(has_bad_digest)
     }
-    request.word_count() >= 6 && request.has_word(0, "SET") && has_get_and_bad_digest(request)
+    may_get_two_replies(request.word(0), request.word_count()) && has_get_and_bad_digest(request)
+}
+
+/// Whether [`would_get_two_replies`] depends on the arguments of a command.
+#[inline(always)]
+pub(crate) fn may_get_two_replies(name: &[u8], word_count: usize) -> bool {
+    word_count >= 6 && name.eq_ignore_ascii_case(b"SET")
 }
 
 /// Whether the command is a `BITFIELD` whose writes can all fail. It creates or pads its key even then, and the server does

@@ -56,12 +56,15 @@ impl LongReplies {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has(&self, command: &[u8]) -> bool {
-        self.has_any.get() && {
-            let (reads, hash) = (self.reads.borrow(), xxh3_64(command));
-            reads.long.contains(&hash) || reads.breaking.contains(&hash)
-        }
+        self.has_any.get() && self.contains(command)
+    }
+
+    #[cold]
+    fn contains(&self, command: &[u8]) -> bool {
+        let (reads, hash) = (self.reads.borrow(), xxh3_64(command));
+        reads.long.contains(&hash) || reads.breaking.contains(&hash)
     }
 
     pub(crate) fn sweep(&self, now: Instant) {

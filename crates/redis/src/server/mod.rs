@@ -116,7 +116,7 @@ impl Server {
     }
 
     /// The connection that all clients with this dialect share.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn shared_link(&self, worker: &Rc<Worker>, dialect: Dialect) -> &Rc<Link> {
         let kind = usize::from(dialect.version == Version::Resp3) + usize::from(dialect.is_tracking);
         let link = &self.shared[usize::from(dialect.database)][kind];

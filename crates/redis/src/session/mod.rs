@@ -9,6 +9,7 @@ mod hold;
 mod pause;
 mod read_only;
 mod redirects;
+mod simple;
 mod subscriptions;
 mod tracking;
 mod transaction;
@@ -20,7 +21,7 @@ use std::task::Context;
 
 use ringway_dispatch::metrics::Observation;
 use ringway_net::clock;
-use ringway_redis_core::{DEFAULT_USER, record};
+use ringway_redis_core::DEFAULT_USER;
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
 use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
 use ringway_resp::request::Request;
@@ -37,10 +38,10 @@ use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::counters::{Failure, Origin};
 use crate::log_line::push_text;
-use crate::plan::{ClusterPort, Part, Plan, Planner, would_get_two_replies};
+use crate::plan::{ClusterPort, Part, Plan, Planner};
 use crate::server::link::{Dialect, Link, Purpose, Sending, Ticket};
 use crate::server::{OwnLink, SHARED_BYTES_MAX};
-use crate::view::{Keyspace, View};
+use crate::view::View;
 use crate::worker::Worker;
 
 /// Memory of a part of a command besides its keys and values, roughly.
@@ -228,7 +229,7 @@ impl Session {
     }
 
     /// Answers a command, or sends it to its servers.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn execute(&mut self, view: &Rc<View>, request: Request<'_>) -> Progress {
         if (self.wait != Wait::Nothing && !self.continues_subscriptions(view, request))
             || !self.client.has_room()
@@ -258,18 +259,7 @@ impl Session {
         let Some(command) = keys.facts.commands.table.find(request) else {
             return self.refuse(None, &unknown_command(request));
         };
-        let is_special = !self.is_logged_in || self.transaction.is_some() || self.subscriptions.is_some();
-        let is_simple = command.is_simple
-            && !(is_special | self.is_read_only | self.dialect.is_tracking)
-            && command.has_arity(request)
-            && !needs_own_link(view, request)
-            && !would_get_two_replies(request)
-            && keys.facts.held_since.is_none()
-            && request.word(1) != record::KEY.as_bytes()
-            && self.client.counters.access_log.is_none()
-            && !self.worker.shared.clients.may_be_paused();
-        if is_simple {
-            self.forward_simple(keys, command, request);
+        if self.forward_if_simple(keys, command, request) {
             return Progress::Done;
         }
         let (version, port) = (self.dialect.version, self.client.entry.local.port());
@@ -281,25 +271,16 @@ impl Session {
             is_replica: self.is_read_only,
             port,
         };
-        self.execute_any(Call { planner, command, request }, is_special)
+        self.execute_any(Call { planner, command, request })
     }
 
-    /// The short way of most commands. It does what [`Self::forward`] would do.
+    /// Whether commands may mean something else than usual.
     #[inline]
-    fn forward_simple(&mut self, keys: Keyspace<'_>, command: &Command, request: Request<'_>) {
-        let key = request.word(1);
-        let server = keys.server(key);
-        keys.count(key);
-        if !command.is_read {
-            self.note_write(keys, server);
-        }
-        let place = self.client.open(OpenCommand::new(command, request.bytes().len(), None));
-        let link = keys.view.servers[server].shared_link(&self.worker, self.dialect);
-        link.send_simple(request.bytes(), command.effect, &self.client, place);
+    fn is_special(&self) -> bool {
+        !self.is_logged_in || self.transaction.is_some() || self.subscriptions.is_some()
     }
 
-    #[inline(never)]
-    fn execute_any(&mut self, call: Call<'_>, is_special: bool) -> Progress {
+    fn execute_any(&mut self, call: Call<'_>) -> Progress {
         if !call.command.has_arity(call.request) {
             return self.refuse_arguments(call);
         }
@@ -309,7 +290,9 @@ impl Session {
         {
             return progress;
         }
-        if is_special && let Some(progress) = self.intercept(call) {
+        if self.is_special()
+            && let Some(progress) = self.intercept(call)
+        {
             return progress;
         }
         if self.worker.shared.clients.may_be_paused() && self.waits_for_pause(call.command) {
@@ -410,7 +393,7 @@ impl Session {
         match command.action {
             Action::Blocking | Action::Servers(ServerCommand::Wait) => Lane::Blocking,
             Action::ReadStreams if has_block_option(request) => Lane::Blocking,
-            _ if needs_own_link(planner.view, request) => Lane::Own,
+            _ if needs_own_link(planner.view, request.bytes()) => Lane::Own,
             // These concern the links of all databases.
             Action::Servers(ServerCommand::FlushAll) => Lane::Alone,
             Action::Servers(ServerCommand::BySubcommand) if request.has_word(1, "FLUSH") => Lane::Alone,
@@ -579,9 +562,9 @@ fn concerns_all_servers(command: &Command) -> bool {
     )
 }
 
-#[inline]
-fn needs_own_link(view: &View, request: Request<'_>) -> bool {
-    request.bytes().len() > SHARED_BYTES_MAX || view.long_replies.has(request.bytes())
+#[inline(always)]
+fn needs_own_link(view: &View, command: &[u8]) -> bool {
+    command.len() > SHARED_BYTES_MAX || view.long_replies.has(command)
 }
 
 /// Clients look for the words `ERR` and `unknown`.

@@ -21,7 +21,7 @@ impl Session {
             let read_only =
                 OwnedRequest::new(Vec::from_iter([name.as_bytes()].into_iter().chain(request.words_from(1))));
             if let Some(command) = planner.keys.facts.commands.table.find(read_only.request()) {
-                return Some(self.execute_any(Call { planner, command, request: read_only.request() }, true));
+                return Some(self.execute_any(Call { planner, command, request: read_only.request() }));
             }
         }
         may_write(call).then(|| self.refuse(Some(call), &write::error(READONLY)))

@@ -217,3 +217,33 @@ fn reply_to_no_command_or_to_half_of_one_is_unexpected() {
     assert!(CommandQueue::<&str>::default().answer(Reply(OK.as_bytes()), true).is_err());
     assert!(queue("w1", 1).answer(Reply(OK.as_bytes()), true).is_err());
 }
+
+#[test]
+fn replies_in_a_row_have_the_effect_of_single_replies() {
+    const KINDS: [&str; 5] = ["r", "w", "s", "m", "d"];
+    for number in 0..KINDS.len().pow(3) {
+        let commands = [0, 1, 2].map(|at| format!("{}{at}", KINDS[number / 5_usize.pow(at) % 5])).join(" ");
+        for (written, replies) in (0..=6).flat_map(|written| (0..=4).map(move |replies| (written, replies))) {
+            for is_closing in [false, true] {
+                let [mut in_a_row, mut single] = [(); 2].map(|()| queue(&commands, written));
+                if is_closing {
+                    in_a_row.close_after_sent();
+                    single.close_after_sent();
+                }
+                let mut count = 0;
+                in_a_row.answer_while(|command| {
+                    count < replies && {
+                        count += 1;
+                        assert_eq!(single.answer(Reply(OK.as_bytes()), true).unwrap(), Some(*command));
+                        true
+                    }
+                });
+                let usual = commands.split(' ').take_while(|it| !is_closing && it.starts_with(['r', 'w']));
+                assert_eq!(count, usual.count().min(replies).min(written / 2), "{commands}");
+                let [in_a_row, single] =
+                    [in_a_row, single].map(|it| (it.bytes, it.written, it.write_end, it.waiters.len()));
+                assert_eq!(in_a_row, single, "{commands}");
+            }
+        }
+    }
+}

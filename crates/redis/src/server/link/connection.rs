@@ -5,16 +5,16 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Buf as _;
 use ringway_dispatch::Node;
-use ringway_dispatch::metrics::Observation;
-use ringway_net::buffers::PooledBuffer;
+use ringway_dispatch::metrics::{Observation, StatusClass};
+use ringway_net::buffers::{PooledBuffer, discard_front};
 use ringway_net::clock;
 use ringway_net::upstream::ConnectionLease;
 use ringway_redis_core::{durability, record};
 use ringway_resp::cluster::Redirect;
 use ringway_resp::command::Effect;
 use ringway_resp::reply::{Reply, ReplyScanner};
+use ringway_resp::whole::scalar_length;
 use ringway_resp::write;
 use ringway_route::Reason;
 use tokio::io::AsyncWrite as _;
@@ -144,7 +144,11 @@ impl<'l> Connection<'l> {
         let (link, mut done) = (self.link, 0);
         // The commands of a pipeline have the same start.
         let (mut started, mut elapsed) = (None, Observation::default());
-        while let Some(length) = self.scanner.scan(&self.input[done..]).ok()? {
+        loop {
+            if self.redirect.is_none() && scalar_length(&self.input[done..]).is_some() {
+                done += self.deliver_scalars(&self.input[done..], now);
+            }
+            let Some(length) = self.scanner.scan(&self.input[done..]).ok()? else { break };
             let range = done..done + length;
             done += length;
             let is_usual =
@@ -170,11 +174,30 @@ impl<'l> Connection<'l> {
             self.node.count_answer(status_of(reply), elapsed);
             ticket.recipient.deliver(reply.0, elapsed);
         }
-        self.input.advance(done);
+        discard_front(&mut self.input, done);
         if self.input.len() > SHARED_BYTES_MAX {
             self.count_long_reply()?;
         }
         Some(())
+    }
+
+    /// The short way of the strings and numbers at the start of `input`. Returns the length of those that it has delivered.
+    #[inline(never)]
+    fn deliver_scalars(&self, input: &[u8], now: Instant) -> usize {
+        let (mut rest, mut started, mut elapsed) = (input, None, Observation::default());
+        self.link.state.borrow_mut().answer_while(|ticket| {
+            let Recipient::Client(client, place) = &ticket.recipient else { return false };
+            let Some(length @ ..=SHARED_BYTES_MAX) = scalar_length(rest) else { return false };
+            let reply;
+            (reply, rest) = rest.split_at(length);
+            if ticket.started != started {
+                (started, elapsed) = (ticket.started, ticket.elapsed(now).into());
+            }
+            self.node.count_answer(StatusClass::Success, elapsed);
+            client.deliver_inline(*place, reply, false, elapsed);
+            true
+        });
+        input.len() - rest.len()
     }
 
     /// Looks at a complete error, message or long reply. Returns whether it answers a command.

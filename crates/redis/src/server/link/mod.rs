@@ -146,8 +146,14 @@ impl Link {
 
     /// Like [`Self::send`], for a whole command that does not block. The ticket is made last, and so directly in the queue.
     #[inline(always)]
-    pub(crate) fn send_simple(&self, command: &[u8], effect: Effect, client: &Rc<Client>, place: u64) {
-        let (state, started) = (&mut *self.wake_for_command(), Some(clock::now()));
+    pub(crate) fn send_simple(
+        &self,
+        command: &[u8],
+        effect: Effect,
+        (client, place): (&Rc<Client>, u64),
+        started: Instant,
+    ) {
+        let (state, started) = (&mut *self.wake_for_command(), Some(started));
         let ticket = Ticket { recipient: Recipient::Client(Rc::clone(client), place), started };
         state.push(command, Sending::of(effect), Some(ticket));
     }
