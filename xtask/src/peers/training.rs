@@ -2,10 +2,12 @@
 //! reads and writes of a cluster of storage nodes.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::install;
 use super::load;
@@ -32,6 +34,12 @@ const ROWS: [(Row, f64); 12] = [
     (Row::Pipelines, 3.0),
 ];
 
+/// The rows send only `GET`. These Redis commands take the other ways: writes, several keys, arrays and transactions.
+const MIXED_COMMANDS: &str = "SET a 1 EX 60;INCR a;GET none;SET lock 1 NX PX 50;HSET {u}h f v g w;HGETALL {u}h;\
+                              MGET a b c;DEL a;MULTI;RPUSH l v;LPOP l;EXEC;PING";
+const MIXED_PIPELINES: usize = 5_000;
+const REPLY_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// How long a proxy checks many backends.
 const CHECKS: Duration = Duration::from_secs(5);
 
@@ -56,6 +64,9 @@ pub(crate) fn train(program: &Path) -> Result<()> {
         println!("load: {}", row.title());
         let proxy = setup.start(Peer::Ringway, row.variant())?;
         load::run(&setup, &proxy, row, seconds).with_context(|| proxy.running.log_tail())?;
+        if row == Row::Pipelines {
+            send_mixed_commands(proxy.address).with_context(|| proxy.running.log_tail())?;
+        }
         end([proxy.running])?;
     }
     println!("load: {}", Row::Checks.title());
@@ -73,6 +84,26 @@ pub(crate) fn train(program: &Path) -> Result<()> {
     let load = ["load", "--target", &target, "--rate", "1500", "--duration", "10s"];
     run::capture(&ringway, &[&load[..], &values].concat())?;
     end(nodes)
+}
+
+fn send_mixed_commands(proxy: SocketAddr) -> Result<()> {
+    let encode = |command: &str| {
+        let words: Vec<_> = command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+        format!("*{}\r\n{}", words.len(), words.concat())
+    };
+    let pipeline: String = MIXED_COMMANDS.split(';').map(encode).collect();
+    let mut socket = TcpStream::connect(proxy)?;
+    socket.set_read_timeout(Some(REPLY_TIME_MAX))?;
+    let mut lines = BufReader::new(socket.try_clone()?).lines();
+    for _ in 0..MIXED_PIPELINES {
+        socket.write_all(pipeline.as_bytes())?;
+        while let line = lines.next().context("the proxy has closed the connection")??
+            && line != "+PONG"
+        {
+            ensure!(!line.starts_with('-'), "a command got {line}");
+        }
+    }
+    Ok(())
 }
 
 /// Starts three empty storage nodes.
