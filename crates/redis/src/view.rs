@@ -314,7 +314,7 @@ impl Keyspace<'_> {
     }
 
     /// The index of the server that has a key.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn server(&self, key: &[u8]) -> usize {
         self.view.owner(self.partition(key))
     }

@@ -45,11 +45,12 @@ impl HeldPipelines {
 
     /// Ends the holds that have lasted too long. One timer serves all clients.
     pub(crate) async fn release_late(self: Rc<Self>) {
+        let mut pipelines = Vec::new();
         loop {
             self.added.notified().await;
-            let pipelines = self.pipelines.take();
+            pipelines = self.pipelines.replace(pipelines);
             sleep(HOLD_TIME).await;
-            pipelines.into_iter().for_each(|(client, end)| client.release_pipeline(end));
+            pipelines.drain(..).for_each(|(client, end)| client.release_pipeline(end));
         }
     }
 }

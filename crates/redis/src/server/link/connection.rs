@@ -148,7 +148,8 @@ impl<'l> Connection<'l> {
             if self.redirect.is_none() && scalar_length(&self.input[done..]).is_some() {
                 done += self.deliver_scalars(&self.input[done..], now);
             }
-            let Some(length) = self.scanner.scan(&self.input[done..]).ok()? else { break };
+            let rest @ [_, ..] = &self.input[done..] else { break };
+            let Some(length) = self.scanner.scan(rest).ok()? else { break };
             let range = done..done + length;
             done += length;
             let is_usual =
