@@ -124,7 +124,7 @@ fn mixed_pipeline_gets_the_replies_of_a_plain_server_wherever_it_is_cut() {
     const PIPELINE: &str = "SET a 1;SET b x;INCR a;INCR b;incr a;GET a;GET;GET a b;GETDEL b;GET b;RPUSH l 1 2;\
         LRANGE l 0 -1;BLPOP l 1;LPOP l;LPOP l;MULTI;INCR a;INCR a;EXEC;GET a;SET a 7 XX EX 900;MGET a b;\
         SELECT 1;GET a;SELECT 0;GET a;DEL b;DEL c;INCR a;INCR b;INCR c;INCR c;INCR a;INCR b;INCR c;INCR c;\
-        INCR a;INCR b;INCR c;INCR c;INCR a;INCR b;INCR c;INCR c;INCR a;GET b";
+        INCR a;INCR b;INCR c;INCR c;INCR a;INCR b;INCR c;INCR c;INCR a;GETDEL c";
     let (servers, plain) = (three_servers(), RedisServer::start());
     let proxy = RedisProxy::in_front_of(&servers);
     let (mut client, expected) = (proxy.client(), plain.client().call(PIPELINE));
