@@ -27,6 +27,7 @@ impl<'a> CommandHead<'a> {
     }
 
     /// The second word and the length of the command at the start of `input`, which begins with this head.
+    /// The caller must bound that length, because the limits of the parser do not apply here.
     #[inline(always)]
     #[must_use]
     pub fn read_arguments<'i>(&self, input: &'i [u8]) -> Option<(&'i [u8], usize)> {
@@ -63,7 +64,7 @@ fn string(input: &[u8]) -> Option<(&[u8], &[u8])> {
 /// The number in a line of this kind, and the input after the line.
 #[inline(always)]
 fn length_line(kind: u8, input: &[u8]) -> Option<(usize, &[u8])> {
-    // No shorter input has anything after the line. One check of the length then serves all short numbers.
+    // Every whole string has at least six bytes. So one check of the length serves all short numbers.
     if input.first_chunk::<6>()?[0] != kind {
         return None;
     }

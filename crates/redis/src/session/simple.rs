@@ -1,6 +1,6 @@
 //! The short way of commands with one key. It does what [`Session::forward`] would do.
 //!
-//! Such commands change nothing in the session. So one look at its state, and at the clock, serves a whole pipeline.
+//! No such command changes how the next one is handled. So one look at the session and the clock serves all of them.
 
 use ringway_dispatch::Pool;
 use ringway_dispatch::metrics::WorkerMetrics;
