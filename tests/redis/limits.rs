@@ -193,3 +193,23 @@ fn read_whose_last_reply_was_long_takes_a_connection_of_its_own() {
     assert_eq!(client.call("GET large").len(), 100_000);
     assert_eq!(readers(), 2);
 }
+
+#[test]
+fn commands_beyond_the_open_ones_of_a_client_wait_behind_those_of_others() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::start(&config(&servers, "", &format!("{PATIENT}\nedge: {{ workers: 1 }}")));
+    let (mut greedy, mut other, mut server) = (proxy.client(), proxy.client(), servers[0].client());
+    for (count, value_bytes, open_max) in [(3_000, 1, 1_024), (48, 32 << 10, 32)] {
+        greedy.call("DEL list");
+        server.call("CLIENT PAUSE 600000 WRITE");
+        greedy.send(&vec![format!("RPUSH list {}", "x".repeat(value_bytes)); count].join(";"));
+        // Each reply takes a turn of the worker, in which it also reads from the greedy client.
+        (0..100).for_each(|_| assert_eq!(other.call("PING"), "PONG"));
+        other.send("PING; LLEN list");
+        assert_eq!(other.read(), "PONG");
+        server.call("CLIENT UNPAUSE");
+        let ahead: usize = other.read().parse().unwrap();
+        assert!(ahead <= open_max, "{ahead} commands of {value_bytes} bytes were open");
+        (1..=count).for_each(|length| assert_eq!(greedy.read(), length.to_string()));
+    }
+}

@@ -88,6 +88,25 @@ fn proxy_that_sleeps_through_a_commit_writes_nothing_by_the_old_record() {
 }
 
 #[test]
+fn commands_with_one_key_and_with_several_fail_alike_while_a_commit_waits_for_a_former_server() {
+    let (servers, former) = ([RedisServer::start()], RedisServer::start());
+    let proxy = RedisProxy::start(&config(&servers, "", IMPATIENT));
+    former.process.signal("STOP");
+    let phase = format!(r#"{{"accepted":{{"sources":{{"r0":"{}"}}}}}}"#, former.address);
+    let steps =
+        [(" 1-", " 2-"), (" serving", " held"), ("\"version\":1", "\"version\":2"), ("\"settled\"", &phase)];
+    let accepted = steps.iter().fold(record_of(&servers[0]), |text, (old, new)| text.replace(old, new));
+    servers[0].client().call(&format!("SET ringway:record '{accepted}'"));
+    let mut client = proxy.client();
+    let (refusal, _) = eventually("the proxy has seen the commit", || {
+        Some(client.call("MGET a b"))
+            .filter(|reply| reply.contains("a commit is under way") && !reply.contains("r1"))
+    });
+    assert_eq!(client.call("SET a 1; GET a"), format!("{refusal}; {refusal}"));
+    assert_eq!(servers[0].client().call("EXISTS a"), "0");
+}
+
+#[test]
 fn server_takes_a_new_name_by_a_commit() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);

@@ -492,6 +492,27 @@ mod tests {
     }
 
     #[test]
+    fn command_is_not_simple_with_other_keys_a_wrong_number_of_words_or_subcommands() {
+        let is_simple = |table: &CommandTable, line: &str| {
+            table.find_simple(CommandHead::read(request(line).request().bytes()).unwrap()).is_some()
+        };
+        assert!(is_simple(&table(), "GeT a"));
+        for line in ["GET a b", "MSET a 1", "BLPOP a 1", "JSON.MGET a b .", "MY.LIST a", "UNKNOWN a"] {
+            assert!(!is_simple(&table(), line), "{line}");
+        }
+        let describe = |name, key, subcommands: &[Vec<u8>]| {
+            let head =
+                [string(name), integer(-2), command(["write"]), integer(key), integer(key), integer(1)];
+            array(&[&head[..], &[&[][..], &[], &[], subcommands].map(array)].concat())
+        };
+        for subcommands in [&[][..], &[describe("my.box|put", 2, &[])]] {
+            let table =
+                CommandTable::from_reply(Reply(&array(&[describe("my.box", 1, subcommands)]))).unwrap();
+            assert_eq!(is_simple(&table, "MY.BOX PUT a"), subcommands.is_empty());
+        }
+    }
+
+    #[test]
     fn keys_are_found_by_position_number_and_keyword() {
         for (line, expected) in [
             ("GeT a", "a"),
