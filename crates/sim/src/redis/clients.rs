@@ -61,7 +61,7 @@ pub(super) struct Presence {
     pub(super) is_dropped: Cell<bool>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Ticket {
     client: usize,
     presence: Rc<Presence>,

@@ -8,6 +8,7 @@ use ringway_reason::Reason;
 use ringway_reason::finding::Finding;
 use ringway_resp::Version;
 use ringway_resp::reply::Reply;
+use ringway_resp::whole::scalar_length;
 use ringway_topology::{KeyHasher, NodeId, Weight};
 
 use super::clients::{Delivery, Ticket};
@@ -562,9 +563,17 @@ impl World {
         if link.checks_replies() {
             self.decide(proxy, id, |link, conditions, _| link.follow(conditions));
         }
-        if let Some((link, Socket::Open(_))) = self.proxies[proxy].links.get_mut(&id)
-            && let Some(ticket) = link.answer(Reply(&reply)).expect("the model answers each command once")
-        {
+        let Some((link, Socket::Open(_))) = self.proxies[proxy].links.get_mut(&id) else { return };
+        let mut answered = None;
+        if scalar_length(&reply).is_some() {
+            link.answer_while(|ticket| {
+                let is_first = answered.is_none();
+                answered.get_or_insert_with(|| ticket.clone());
+                is_first
+            });
+        }
+        let answer = || link.answer(Reply(&reply)).expect("the model answers each command once");
+        if let Some(ticket) = answered.or_else(answer) {
             self.deliver(&ticket, Delivery::Reply(reply));
         }
     }
