@@ -127,7 +127,9 @@ impl Reason {
                 "add the pool and run `ringway reload`, or correct the row",
             ),
             Self::DirectoryFailed => ("the directory gives no valid response", "repair the directory"),
-            Self::NoLiveOwner => ("all servers of their keys are down", "start the servers"),
+            Self::NoLiveOwner => {
+                ("all servers of their keys were down", "start the servers that are still down")
+            }
             Self::HoldExpired | Self::HoldFull => (
                 "their keys stayed unavailable for longer than requests can wait",
                 "end the hold of the row, or start the servers that are down",
@@ -142,8 +144,8 @@ impl Reason {
             ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
             Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
-                "no connection to their servers can be made",
-                "start the servers, or correct their addresses",
+                "no connection to their servers could be made",
+                "if that goes on, start the servers, or correct their addresses",
             ),
             Self::UpstreamCertificate | Self::UpstreamTls => {
                 ("TLS to the servers fails", "renew the servers' certificates, or correct `upstream.tls`")
