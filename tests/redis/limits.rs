@@ -66,6 +66,20 @@ fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients(
     }
 }
 
+#[test]
+fn single_reply_arrives_below_the_limit_of_unread_bytes_and_never_above_it() {
+    let servers = three_servers();
+    let proxy = RedisProxy::start(&config(&servers, "unread_max: 1MiB", PATIENT));
+    for (length, fits) in [((1 << 20) - 100, true), ((1 << 20) + 1, false), (3 << 20, false)] {
+        proxy.client().call(&format!("SETRANGE long {length} x"));
+        for read in ["GET long", "MGET a b c long", "EVAL \"return redis.call('GET', KEYS[1])\" 1 long"] {
+            let mut client = proxy.client();
+            client.send(read);
+            assert_eq!(client.read_bytes().is_some(), fits, "{read} with {length} bytes");
+        }
+    }
+}
+
 /// Resident memory of the proxy: its highest value so far, in MiB.
 pub(super) fn peak_memory(proxy: &RedisProxy) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.id())).unwrap();
@@ -175,9 +189,9 @@ fn transaction_whose_replies_of_the_proxy_exceed_the_memory_closes_its_client_an
     let mut others: [_; 100] = std::array::from_fn(|_| proxy.client());
     others.iter_mut().for_each(|client| assert_eq!(client.call("PING"), "PONG"));
     let mut greedy = proxy.client();
-    greedy.send(&format!("MULTI; SET k v; {}EXEC", "CLIENT LIST; ".repeat(1_000)));
+    greedy.send(&format!("MULTI; SET k v; {}EXEC; SET later v", "CLIENT LIST; ".repeat(1_000)));
     while greedy.read_bytes().is_some() {}
-    assert_eq!(others[0].call("EXISTS k"), "0");
+    assert_eq!(others[0].call("EXISTS k later"), "0");
 }
 
 #[test]

@@ -297,6 +297,22 @@ fn client_reply_drops_replies_and_client_kill_closes_another_client() {
 }
 
 #[test]
+fn client_that_kills_itself_gets_its_replies_and_runs_no_later_command() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    for (kill, replies) in [
+        ("CLIENT KILL #", "OK"),
+        ("CLIENT KILL ADDR # SKIPME no", "1"),
+        ("MULTI; CLIENT KILL #; GET n; EXEC", "OK; QUEUED; QUEUED; [OK 1]"),
+    ] {
+        let mut client = proxy.client();
+        let kill = kill.replace('#', &client.socket.local_addr().unwrap().to_string());
+        assert_eq!(client.call(&format!("INCR n; {kill}; INCR n")), format!("1; {replies}; closed"));
+        assert_eq!(proxy.client().call("GETDEL n"), "1", "{kill}");
+    }
+}
+
+#[test]
 fn client_pause_holds_writes_of_all_clients_until_its_end_or_unpause() {
     let servers = [RedisServer::start()];
     let proxy = RedisProxy::in_front_of(&servers);

@@ -192,6 +192,12 @@ impl Client {
         self.replies.borrow().places.is_empty()
     }
 
+    /// Whether the connection ends without further replies.
+    #[inline(always)]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.entry.end.get().is_some()
+    }
+
     /// Whether a further command may be sent.
     #[inline(always)]
     pub(crate) fn has_room(&self) -> bool {
@@ -341,7 +347,7 @@ impl Client {
 
     /// Takes a command that must go to another node.
     pub(crate) fn redirect(&self, redirected: Redirected) {
-        if self.entry.end.get().is_none() {
+        if !self.is_closed() {
             self.redirected.borrow_mut().push_back(redirected);
             self.entry.wake();
         }
@@ -381,16 +387,16 @@ impl Client {
         self.replies.borrow_mut().early_bytes -= bytes;
     }
 
-    /// Counts the client's memory with `more` bytes. `false` if the connection is ending, perhaps for this reason.
+    /// Counts the client's memory with `more` bytes of replies. `false` if the connection is ending, perhaps for this reason.
     #[inline(always)]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
-        let unread = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
-        let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
-        let bytes = (unread + more + other) / MEMORY_STEP * MEMORY_STEP;
-        if bytes != self.counted_bytes.get() && self.entry.end.get().is_none() {
+        let stored = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
+        let unread = stored + self.arriving_bytes.get() + more;
+        let bytes = (unread + replies.open_bytes + self.input_bytes.get()) / MEMORY_STEP * MEMORY_STEP;
+        if bytes != self.counted_bytes.get() && !self.is_closed() {
             self.count_memory(unread, bytes);
         }
-        self.entry.end.get().is_none()
+        !self.is_closed()
     }
 
     #[cold]

@@ -237,14 +237,21 @@ impl Session {
         Ok(write::OK.to_vec())
     }
 
-    fn kill(&self, request: Request<'_>) -> Answer {
-        let close = |client: &&Arc<ClientEntry>| client.close(ConnectionEnd::Finished);
+    fn kill(&mut self, request: Request<'_>) -> Answer {
         if request.word_count() > 3 {
-            return Ok(write::integer(self.select_clients(request, true)?.iter().filter(close).count()));
+            let clients = self.select_clients(request, true)?;
+            return Ok(write::integer(clients.iter().filter(|client| self.kill_one(client)).count()));
         }
         let clients = self.worker.shared.clients.all();
         let mut named = clients.iter().filter(|client| client.peer.to_string().as_bytes() == request.word(2));
-        named.find(close).map(|_| write::OK.to_vec()).ok_or("ERR No such client")
+        named.find(|client| self.kill_one(client)).map(|_| write::OK.to_vec()).ok_or("ERR No such client")
+    }
+
+    /// Closes another client at once, and this one after its replies. `false` if the client was closed already.
+    fn kill_one(&mut self, client: &ClientEntry) -> bool {
+        let is_own = client.id == self.client.entry.id;
+        self.has_killed_itself |= is_own;
+        is_own || client.close(ConnectionEnd::Finished)
     }
 
     /// The clients that pass the filters of `CLIENT LIST` or `CLIENT KILL`.

@@ -111,6 +111,8 @@ pub(crate) struct Session {
     noted_servers: u64,
     /// The next command waits until the record has changed.
     is_held: bool,
+    /// The client's own `CLIENT KILL` has named it.
+    has_killed_itself: bool,
     /// The blocking command is `WAIT` or `WAITAOF`, which takes nothing from other clients.
     is_waiting_for_copies: bool,
     /// When the connection ends although a server has not ended the blocking command.
@@ -149,6 +151,7 @@ impl Session {
             subscriptions: None,
             noted_servers: 0,
             is_held: false,
+            has_killed_itself: false,
             is_waiting_for_copies: false,
             interruption_deadline: None,
             after_publish: None,
@@ -341,7 +344,7 @@ impl Session {
         if changes_links && self.wait != Wait::Confirmations && !self.client.is_answered() {
             return Progress::Later;
         }
-        match kind {
+        let progress = match kind {
             SessionCommand::Multi => self.multi(call),
             SessionCommand::Exec => self.exec(call),
             SessionCommand::Discard => self.discard(call),
@@ -356,7 +359,9 @@ impl Session {
                 let reply = self.own_reply(kind, call);
                 self.answer(Some(call), &reply)
             }
-        }
+        };
+        // Later commands must not run after a transaction that was dropped with its client.
+        if self.has_killed_itself || self.client.is_closed() { Progress::Quit } else { progress }
     }
 
     #[inline]
