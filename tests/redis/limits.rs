@@ -78,6 +78,12 @@ fn single_reply_arrives_below_the_limit_of_unread_bytes_and_never_above_it() {
             assert_eq!(client.read_bytes().is_some(), fits, "{read} with {length} bytes");
         }
     }
+    let mut client = proxy.client();
+    client.send("CLIENT REPLY SKIP; GET long; PING");
+    assert_eq!(client.read(), "PONG", "a dropped reply has no limit");
+    client.send(&format!("EVAL 'return ARGV[1]' 1 long {}", "x".repeat((1 << 20) + 1)));
+    assert!(client.read_bytes().is_none(), "the reply is as long as its command");
+    assert_eq!(proxy.metric("ringway_requests_abandoned_total{route=\"none\",pool=\"main\"}"), 0.0);
 }
 
 /// Resident memory of the proxy: its highest value so far, in MiB.
@@ -189,6 +195,8 @@ fn transaction_whose_replies_of_the_proxy_exceed_the_memory_closes_its_client_an
     let mut others: [_; 100] = std::array::from_fn(|_| proxy.client());
     others.iter_mut().for_each(|client| assert_eq!(client.call("PING"), "PONG"));
     let mut greedy = proxy.client();
+    // An open link would send the later command at once.
+    assert_eq!(greedy.call("GET k"), "nil");
     greedy.send(&format!("MULTI; SET k v; {}EXEC; SET later v", "CLIENT LIST; ".repeat(1_000)));
     while greedy.read_bytes().is_some() {}
     assert_eq!(others[0].call("EXISTS k later"), "0");

@@ -310,6 +310,7 @@ fn client_that_kills_itself_gets_its_replies_and_runs_no_later_command() {
         assert_eq!(client.call(&format!("INCR n; {kill}; INCR n")), format!("1; {replies}; closed"));
         assert_eq!(proxy.client().call("GETDEL n"), "1", "{kill}");
     }
+    assert_eq!(proxy.client().call("CLIENT KILL TYPE normal SKIPME true; PING"), "-ERR syntax error; PONG");
 }
 
 #[test]

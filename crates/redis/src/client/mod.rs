@@ -192,12 +192,6 @@ impl Client {
         self.replies.borrow().places.is_empty()
     }
 
-    /// Whether the connection ends without further replies.
-    #[inline(always)]
-    pub(crate) fn is_closed(&self) -> bool {
-        self.entry.end.get().is_some()
-    }
-
     /// Whether a further command may be sent.
     #[inline(always)]
     pub(crate) fn has_room(&self) -> bool {
@@ -347,7 +341,7 @@ impl Client {
 
     /// Takes a command that must go to another node.
     pub(crate) fn redirect(&self, redirected: Redirected) {
-        if !self.is_closed() {
+        if self.entry.end.get().is_none() {
             self.redirected.borrow_mut().push_back(redirected);
             self.entry.wake();
         }
@@ -387,16 +381,18 @@ impl Client {
         self.replies.borrow_mut().early_bytes -= bytes;
     }
 
-    /// Counts the client's memory with `more` bytes of replies. `false` if the connection is ending, perhaps for this reason.
+    /// Counts the client's memory with a reply of `more` bytes. `false` if the connection is ending, perhaps for this reason.
     #[inline(always)]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
-        let stored = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
-        let unread = stored + self.arriving_bytes.get() + more;
-        let bytes = (unread + replies.open_bytes + self.input_bytes.get()) / MEMORY_STEP * MEMORY_STEP;
-        if bytes != self.counted_bytes.get() && !self.is_closed() {
-            self.count_memory(unread, bytes);
+        let unread = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
+        let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
+        let bytes = (unread + more + other) / MEMORY_STEP * MEMORY_STEP;
+        // A long reply may replace a command of the same length.
+        if (bytes != self.counted_bytes.get() || more >= MEMORY_STEP) && self.entry.end.get().is_none() {
+            // Not the sum: the client may have had no chance yet to read the earlier reply.
+            self.count_memory(unread.max(more), bytes);
         }
-        !self.is_closed()
+        self.entry.end.get().is_none()
     }
 
     #[cold]
@@ -446,12 +442,12 @@ impl Client {
     /// Frees the memory of a closed connection. Connections to servers may still refer to the client.
     fn end(&self) {
         self.entry.set_has_left();
-        self.entry.close(ConnectionEnd::Finished);
+        let was_closed_by_proxy = !self.entry.close(ConnectionEnd::Finished);
         self.redirected.take();
         self.parts.take();
         let mut replies = self.replies.borrow_mut();
         // Clients end blocking commands by leaving.
-        if !self.entry.is_blocked() {
+        if !self.entry.is_blocked() && !was_closed_by_proxy {
             let is_awaited = |place: &&Place| matches!(place, Place::Open(command) if !command.is_silent);
             self.counters.abandoned(replies.places.iter().filter(is_awaited).count());
         }

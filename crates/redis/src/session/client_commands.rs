@@ -277,7 +277,8 @@ impl Session {
                 b"type" => clients.retain(|client| {
                     value.eq_ignore_ascii_case(if is_subscriber(client) { "pubsub" } else { "normal" })
                 }),
-                b"skipme" => skips_own = value.eq_ignore_ascii_case("yes"),
+                b"skipme" if value.eq_ignore_ascii_case("yes") => skips_own = true,
+                b"skipme" if value.eq_ignore_ascii_case("no") => skips_own = false,
                 _ => return Err(SYNTAX_ERROR),
             }
             position += 2;

@@ -361,7 +361,7 @@ impl Session {
             }
         };
         // Later commands must not run after a transaction that was dropped with its client.
-        if self.has_killed_itself || self.client.is_closed() { Progress::Quit } else { progress }
+        if self.has_killed_itself || self.client.entry.is_ending() { Progress::Quit } else { progress }
     }
 
     #[inline]
