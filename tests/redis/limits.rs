@@ -66,26 +66,6 @@ fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients(
     }
 }
 
-#[test]
-fn single_reply_arrives_below_the_limit_of_unread_bytes_and_never_above_it() {
-    let servers = three_servers();
-    let proxy = RedisProxy::start(&config(&servers, "unread_max: 1MiB", PATIENT));
-    for (length, fits) in [((1 << 20) - 100, true), ((1 << 20) + 1, false), (3 << 20, false)] {
-        proxy.client().call(&format!("SETRANGE long {length} x"));
-        for read in ["GET long", "MGET a b c long", "EVAL \"return redis.call('GET', KEYS[1])\" 1 long"] {
-            let mut client = proxy.client();
-            client.send(read);
-            assert_eq!(client.read_bytes().is_some(), fits, "{read} with {length} bytes");
-        }
-    }
-    let mut client = proxy.client();
-    client.send("CLIENT REPLY SKIP; GET long; PING");
-    assert_eq!(client.read(), "PONG", "a dropped reply has no limit");
-    client.send(&format!("EVAL 'return ARGV[1]' 1 long {}", "x".repeat((1 << 20) + 1)));
-    assert!(client.read_bytes().is_none(), "the reply is as long as its command");
-    assert_eq!(proxy.metric("ringway_requests_abandoned_total{route=\"none\",pool=\"main\"}"), 0.0);
-}
-
 /// Resident memory of the proxy: its highest value so far, in MiB.
 pub(super) fn peak_memory(proxy: &RedisProxy) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.id())).unwrap();
@@ -142,6 +122,7 @@ fn reply_above_the_memory_of_all_clients_closes_its_client_and_is_not_stored() {
     proxy.process.wait_for_output("more memory than `redis.clients_memory_max` allows");
     assert!(peak_memory(&proxy) - before < 50, "{} MiB more", peak_memory(&proxy) - before);
     assert!(!proxy.process.log().contains("broke"), "the connection to the server stays");
+    assert_eq!(proxy.metric("ringway_requests_abandoned_total{route=\"none\",pool=\"main\"}"), 0.0);
 }
 
 #[test]

@@ -381,16 +381,14 @@ impl Client {
         self.replies.borrow_mut().early_bytes -= bytes;
     }
 
-    /// Counts the client's memory with a reply of `more` bytes. `false` if the connection is ending, perhaps for this reason.
+    /// Counts the client's memory with `more` bytes. `false` if the connection is ending, perhaps for this reason.
     #[inline(always)]
     fn may_grow(&self, replies: &Replies, more: usize) -> bool {
         let unread = replies.output.len() + replies.early_bytes + replies.repeats.bytes();
         let other = replies.open_bytes + self.input_bytes.get() + self.arriving_bytes.get();
         let bytes = (unread + more + other) / MEMORY_STEP * MEMORY_STEP;
-        // A long reply may replace a command of the same length.
-        if (bytes != self.counted_bytes.get() || more >= MEMORY_STEP) && self.entry.end.get().is_none() {
-            // Not the sum: the client may have had no chance yet to read the earlier reply.
-            self.count_memory(unread.max(more), bytes);
+        if bytes != self.counted_bytes.get() && self.entry.end.get().is_none() {
+            self.count_memory(unread, bytes);
         }
         self.entry.end.get().is_none()
     }
