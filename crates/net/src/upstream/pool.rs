@@ -483,14 +483,18 @@ impl NodePool {
     }
 
     /// `Ok(true)`: the node refused the last connection, and the caller must probe the node with a new one. Meanwhile
-    /// all other requests get the reason of the last refusal.
+    /// all other requests get the reason of the last refusal. An old refusal says nothing about the node any more, so
+    /// then every request probes, until one has a result.
     fn may_connect(&self) -> Result<bool, Reason> {
         let Some(refusal) = self.refusal.get() else { return Ok(false) };
         let now = Instant::now();
         if now < refusal.until {
             return Err(refusal.reason);
         }
-        self.refusal.set(Some(ConnectRefusal { until: now + self.limits.refusal_pause_max, ..refusal }));
+        let pause_max = self.limits.refusal_pause_max;
+        if now < refusal.until + pause_max {
+            self.refusal.set(Some(ConnectRefusal { until: now + pause_max, ..refusal }));
+        }
         Ok(true)
     }
 
@@ -614,5 +618,20 @@ mod tests {
             node.record_refusal(refused, true);
         }
         assert!((PAUSE_MAX / 2..=PAUSE_MAX).contains(&time_left(node)), "the pause grows");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_refusal_fails_no_request_until_a_probe_confirms_it() {
+        for reason in [Reason::UpstreamRefused, Reason::UpstreamConnectTimeout, Reason::UpstreamTls] {
+            let node = node();
+            node.record_refusal(reason, false);
+            for age in [2 * PAUSE_MAX, Duration::from_secs(5), Duration::from_secs(86_400)] {
+                tokio::time::advance(age).await;
+                assert_eq!([(); 8].map(|()| node.may_connect()), [Ok(true); 8], "{reason} after {age:?}");
+                assert_eq!(node.check_refusal(), Ok(()));
+                node.record_refusal(reason, true);
+                assert_eq!(node.may_connect(), Err(reason));
+            }
+        }
     }
 }
