@@ -92,10 +92,6 @@ struct Failure {
 #[test]
 fn node_crash_fails_only_requests_for_keys_that_the_node_owns() {
     let mut cluster = Cluster::start(4);
-    // On a busy machine, the socket of a killed process can outlast the pause before a single retry.
-    let file = cluster.dir.path().join("proxy.yaml");
-    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + "upstream: { retries: 10 }\n").unwrap();
-    run_ok(&["reload", "--admin", &cluster.proxy.admin]);
     let client = Client::new();
     let keys = keys(400);
     store_all(&client, &cluster.proxy.url, &keys);
