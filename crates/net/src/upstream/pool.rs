@@ -96,7 +96,7 @@ pub struct NodePool {
     capacity_freed: Notify,
 }
 
-/// The node refused the last connection. No request tries again before `until`. After that, one request does.
+/// The node refused the last connection. No request tries again before `until`; see [`NodePool::may_connect`].
 #[derive(Debug, Clone, Copy)]
 struct ConnectRefusal {
     reason: Reason,
