@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringway_reason::Reason;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::counters::NodeConnectionCounters;
 use crate::descriptors::DescriptorLimits;
@@ -20,12 +20,8 @@ use crate::tls::{HandshakeError, NodeProtocol, NodeTls, TlsFault};
 use crate::upstream::connection::{
     ConnectionLease, IdleConnection, UpstreamConnection, UpstreamConnectionCount,
 };
+use crate::upstream::reachability::{ConnectAttempt, ConnectDecision, Reachability};
 use crate::upstream::stream::NodeStream;
-
-/// Maximum number of connections that one worker opens to one node at the same time. When a node comes back, all
-/// requests that waited for it arrive at once. For most of them, an existing connection returns to the pool before a
-/// new one would be open.
-pub const CONNECTS_PER_NODE_MAX: usize = 16;
 
 /// After a search found no idle connection to close, the next search is at least this much later.
 const NO_IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -88,20 +84,12 @@ pub struct NodePool {
     /// Number of requests that wait for a connection.
     waiting_requests: Cell<usize>,
     outstanding: Cell<u32>,
-    refusal: Cell<Option<ConnectRefusal>>,
+    reachability: RefCell<Reachability>,
     /// Notified when a connection succeeds after the node had refused one.
     recovered: Notify,
     /// Wakes requests that wait at one of the node's limits, when a connection was returned or closed or an attempt to
     /// connect ended.
     capacity_freed: Notify,
-}
-
-/// The node refused the last connection. No request tries again before `until`; see [`NodePool::may_connect`].
-#[derive(Debug, Clone, Copy)]
-struct ConnectRefusal {
-    reason: Reason,
-    until: Instant,
-    count: u32,
 }
 
 impl UpstreamPools {
@@ -156,7 +144,7 @@ impl UpstreamPools {
             connecting: Cell::new(0),
             waiting_requests: Cell::new(0),
             outstanding: Cell::new(0),
-            refusal: Cell::new(None),
+            reachability: RefCell::default(),
             recovered: Notify::new(),
             capacity_freed: Notify::new(),
         });
@@ -204,14 +192,16 @@ impl UpstreamPools {
     #[cold]
     async fn lease_new(&self, node: &Rc<NodePool>) -> Result<ConnectionLease, Reason> {
         loop {
-            if !node.is_full() {
-                if node.connecting.get() < CONNECTS_PER_NODE_MAX {
-                    let connection = self.connect(node).await?;
-                    return Ok(ConnectionLease::new(connection, false));
+            match node.decide() {
+                ConnectDecision::Connect(attempt) => {
+                    return Ok(ConnectionLease::new(self.connect(node, attempt).await?, false));
                 }
-                node.check_refusal()?;
+                ConnectDecision::Wait => node.wait_for_capacity().await,
+                ConnectDecision::WaitForProbe { until, reason } => {
+                    timeout_at(until, node.wait_for_capacity()).await.map_err(|_| reason)?;
+                }
+                ConnectDecision::Fail(reason) => return Err(reason),
             }
-            node.wait_for_capacity().await;
             if let Some(lease) = self.pooled(node) {
                 return Ok(lease);
             }
@@ -219,8 +209,11 @@ impl UpstreamPools {
     }
 
     #[cold]
-    async fn connect(&self, node: &Rc<NodePool>) -> Result<UpstreamConnection, Reason> {
-        let probe = node.may_connect()?;
+    async fn connect(
+        &self,
+        node: &Rc<NodePool>,
+        attempt: ConnectAttempt,
+    ) -> Result<UpstreamConnection, Reason> {
         self.close_older_idle();
         // All counters are raised before the first await, so that the limits also hold for connections that are being
         // opened.
@@ -230,10 +223,10 @@ impl UpstreamPools {
         drop(connecting);
         match result {
             Ok(stream) => {
-                node.record_connected();
+                node.record_connected(attempt);
                 Ok(UpstreamConnection::new(stream, count_guard))
             }
-            Err(reason) => Err(node.record_refusal(reason, probe)),
+            Err(reason) => Err(node.record_refusal(attempt, reason)),
         }
     }
 
@@ -324,7 +317,7 @@ impl NodePool {
     #[inline]
     #[must_use]
     pub fn is_unreachable(&self) -> bool {
-        self.refusal.get().is_some()
+        self.reachability.borrow().is_unreachable()
     }
 
     /// Notified when a connection succeeds after the node had refused one.
@@ -482,48 +475,29 @@ impl NodePool {
         }
     }
 
-    /// `Ok(true)`: the node refused the last connection, and the caller must probe the node with a new one. Meanwhile
-    /// all other requests get the reason of the last refusal. An old refusal says nothing about the node any more, so
-    /// then every request probes, until one has a result.
-    fn may_connect(&self) -> Result<bool, Reason> {
-        let Some(refusal) = self.refusal.get() else { return Ok(false) };
-        let now = Instant::now();
-        if now < refusal.until {
-            return Err(refusal.reason);
+    fn decide(&self) -> ConnectDecision {
+        if self.is_full() {
+            return ConnectDecision::Wait;
         }
         let pause_max = self.limits.refusal_pause_max;
-        if now < refusal.until + pause_max {
-            self.refusal.set(Some(ConnectRefusal { until: now + pause_max, ..refusal }));
-        }
-        Ok(true)
-    }
-
-    /// The reason of the last refusal, while no request may try again.
-    fn check_refusal(&self) -> Result<(), Reason> {
-        match self.refusal.get() {
-            Some(refusal) if Instant::now() < refusal.until => Err(refusal.reason),
-            _ => Ok(()),
-        }
+        self.reachability.borrow_mut().decide(Instant::now(), self.connecting.get(), pause_max)
     }
 
     #[cold]
-    fn record_refusal(&self, reason: Reason, probe: bool) -> Reason {
-        let previous = self.refusal.get();
-        // Of several simultaneous refusals only the first counts. The pause grows from probe to probe.
-        if previous.is_none() || probe {
-            let count = previous.map_or(0, |refusal| refusal.count + 1);
+    fn record_refusal(&self, attempt: ConnectAttempt, reason: Reason) -> Reason {
+        self.reachability.borrow_mut().record_failure(attempt, reason, |failed_probes| {
             // The pause before the next probe is random, so that workers and routers do not all probe at the same time.
-            let until = Instant::now() + (self.limits.refusal_pause)(count, getrandom::u64().unwrap_or(0));
-            self.refusal.set(Some(ConnectRefusal { reason, until, count }));
-        }
+            Instant::now() + (self.limits.refusal_pause)(failed_probes, getrandom::u64().unwrap_or(0))
+        });
         // Requests that wait to open a connection fail now, too.
         self.capacity_freed.notify_waiters();
         reason
     }
 
-    fn record_connected(&self) {
-        if self.refusal.take().is_some() {
+    fn record_connected(&self, attempt: ConnectAttempt) {
+        if self.reachability.borrow_mut().record_success(attempt) {
             self.recovered.notify_waiters();
+            self.capacity_freed.notify_waiters();
         }
     }
 }
@@ -564,74 +538,70 @@ impl Drop for ConnectionWait<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+    use tokio::net::TcpListener;
+    use tokio::time::advance;
+
     use super::*;
 
-    const PAUSE_MIN: Duration = Duration::from_millis(2);
-    const PAUSE_MAX: Duration = Duration::from_millis(250);
+    const PAUSE_MAX: Duration = Duration::from_secs(250);
+    const REFUSED: Reason = Reason::UpstreamRefused;
 
-    /// Doubles with each refusal. A random part, at most half, is subtracted.
-    fn pause(count: u32, random: u64) -> Duration {
-        let pause = (PAUSE_MIN * (1 << count.min(16))).min(PAUSE_MAX);
-        pause - (pause / 2).mul_f64(random as f64 / u64::MAX as f64)
+    fn attempt(node: &NodePool) -> ConnectAttempt {
+        let ConnectDecision::Connect(attempt) = node.decide() else { panic!("no attempt is due") };
+        attempt
     }
 
-    fn node() -> Rc<NodePool> {
+    /// A node that has just refused a connection.
+    fn refusing(addr: SocketAddr) -> (UpstreamPools, Rc<NodePool>) {
         let limits = PoolLimits {
-            connect_timeout: Duration::from_secs(1),
-            idle_timeout: Duration::from_secs(20),
-            idle_per_node_max: 1,
-            connections_per_node_max: 1,
-            connections_max: 1,
-            refusal_pause: pause,
+            connect_timeout: 4 * PAUSE_MAX,
+            idle_timeout: PAUSE_MAX,
+            idle_per_node_max: 99,
+            connections_per_node_max: 99,
+            connections_max: 99,
+            refusal_pause: |_, random| if random % 2 == 0 { PAUSE_MAX } else { PAUSE_MAX / 2 },
             refusal_pause_max: PAUSE_MAX,
         };
         let pools = UpstreamPools::new(limits, NodeProtocol { alpn: b"", refusal: "" });
-        pools.add("n0", SocketAddr::from(([127, 0, 0, 1], 1)), None, Arc::default())
-    }
-
-    /// Time left until the next connection attempt.
-    fn time_left(node: &NodePool) -> Duration {
-        node.refusal.get().unwrap().until - Instant::now()
+        let node = pools.add("n0", addr, None, Arc::default());
+        node.record_refusal(attempt(&node), REFUSED);
+        (pools, node)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn node_that_refuses_connections_gets_single_attempts_after_random_pauses() {
-        let refused = Reason::UpstreamRefused;
-        let nodes: Vec<_> = (0..32).map(|_| node()).collect();
-        for node in &nodes {
-            node.record_refusal(refused, false);
-        }
-        let mut pauses: Vec<_> = nodes.iter().map(|node| time_left(node)).collect();
-        assert!(pauses.iter().all(|pause| *pause <= PAUSE_MIN && *pause >= PAUSE_MIN / 2));
-        let node = &nodes[0];
-        node.record_refusal(refused, false);
-        assert_eq!(time_left(node), pauses[0], "another connection of the same moment adds nothing");
-        pauses.sort_unstable();
-        pauses.dedup();
-        assert!(pauses.len() > 1, "workers and routers do not all come back at once");
-
-        assert_eq!(node.may_connect(), Err(refused));
-        tokio::time::advance(PAUSE_MIN).await;
-        assert_eq!(node.may_connect(), Ok(true));
-        assert_eq!(node.may_connect(), Err(refused), "one probe at a time");
-        for _ in 0..8 {
-            node.record_refusal(refused, true);
-        }
-        assert!((PAUSE_MAX / 2..=PAUSE_MAX).contains(&time_left(node)), "the pause grows");
+    async fn workers_do_not_all_probe_at_the_same_time() {
+        let nodes = [(); 64].map(|()| refusing(([127, 0, 0, 1], 1).into()).1);
+        let pausing = || nodes.iter().filter(|node| node.decide() == ConnectDecision::Fail(REFUSED)).count();
+        assert_eq!(pausing(), 64);
+        advance(PAUSE_MAX / 2).await;
+        assert!((1..64).contains(&pausing()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn old_refusal_fails_no_request_until_a_probe_confirms_it() {
-        for reason in [Reason::UpstreamRefused, Reason::UpstreamConnectTimeout, Reason::UpstreamTls] {
-            let node = node();
-            node.record_refusal(reason, false);
-            for age in [2 * PAUSE_MAX, Duration::from_secs(5), Duration::from_secs(86_400)] {
-                tokio::time::advance(age).await;
-                assert_eq!([(); 8].map(|()| node.may_connect()), [Ok(true); 8], "{reason} after {age:?}");
-                assert_eq!(node.check_refusal(), Ok(()));
-                node.record_refusal(reason, true);
-                assert_eq!(node.may_connect(), Err(reason));
-            }
-        }
+    async fn burst_after_an_old_refusal_waits_one_pause_for_a_probe_and_connects_if_it_succeeds() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (pools, node) = refusing(listener.local_addr().unwrap());
+        let burst = || join_all([(); 8].map(|()| pools.lease(&node).map(Result::err)));
+        let _hanging = ConnectingGuard::new(&node);
+
+        advance(3 * PAUSE_MAX).await;
+        attempt(&node);
+        let mut waiting = pin!(burst());
+        assert_eq!((waiting.as_mut().now_or_never(), node.connecting()), (None, 1));
+        tokio::time::sleep(PAUSE_MAX).await;
+        assert_eq!(waiting.now_or_never(), Some(vec![Some(REFUSED); 8]));
+
+        advance(3 * PAUSE_MAX).await;
+        tokio::time::resume();
+        let probe = attempt(&node);
+        let mut waiting = pin!(burst());
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        node.record_connected(probe);
+        assert_eq!((waiting.as_mut().now_or_never(), node.connecting()), (None, 9));
+        assert_eq!(waiting.await, [None; 8]);
     }
 }

@@ -1,0 +1,207 @@
+//! Decides from the results of earlier connects whether a request may connect to a node. No sockets and no clock.
+
+use std::time::Duration;
+
+use ringway_reason::Reason;
+use tokio::time::Instant;
+
+/// Maximum number of connections that one worker opens to one node at the same time. When a node comes back, all
+/// requests that waited for it arrive at once. For most of them, an existing connection returns to the pool before a
+/// new one would be open.
+pub const CONNECTS_PER_NODE_MAX: usize = 16;
+
+/// What one worker knows about connecting to one node.
+#[derive(Debug, Default)]
+pub(super) struct Reachability {
+    refusal: Option<ConnectRefusal>,
+    /// Number of attempts so far.
+    attempts: u64,
+    /// The highest [`ConnectAttempt::number`] that has succeeded.
+    newest_success: u64,
+}
+
+/// The last connect failed. The next probe is due at `until`.
+#[derive(Debug, Clone, Copy)]
+struct ConnectRefusal {
+    reason: Reason,
+    until: Instant,
+    failed_probes: u32,
+    /// The last probe began long after it was due, so `reason` says little about the node.
+    is_stale: bool,
+}
+
+/// Permission to open one connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ConnectAttempt {
+    number: u64,
+    is_probe: bool,
+}
+
+/// What a request without a connection does next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectDecision {
+    Connect(ConnectAttempt),
+    /// Ask again when an attempt ends.
+    Wait,
+    /// Ask again when an attempt ends, or fail at `until`.
+    WaitForProbe {
+        until: Instant,
+        reason: Reason,
+    },
+    Fail(Reason),
+}
+
+impl Reachability {
+    #[inline]
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// `connecting` attempts are in progress. A probe without a result is followed by the next after `pause_max`.
+    pub(super) fn decide(&mut self, now: Instant, connecting: usize, pause_max: Duration) -> ConnectDecision {
+        match &mut self.refusal {
+            &mut Some(ConnectRefusal { reason, until, is_stale, .. }) if now < until => {
+                if !is_stale {
+                    return ConnectDecision::Fail(reason);
+                }
+                if connecting > 0 {
+                    return ConnectDecision::WaitForProbe { until, reason };
+                }
+                // The probe's request was cancelled. This one takes its place.
+            }
+            _ if connecting >= CONNECTS_PER_NODE_MAX => return ConnectDecision::Wait,
+            Some(refusal) => {
+                refusal.is_stale = now >= refusal.until + pause_max;
+                refusal.until = now + pause_max;
+            }
+            None => {}
+        }
+        self.attempts += 1;
+        ConnectDecision::Connect(ConnectAttempt { number: self.attempts, is_probe: self.is_unreachable() })
+    }
+
+    /// Returns whether the node was unreachable.
+    pub(super) fn record_success(&mut self, attempt: ConnectAttempt) -> bool {
+        self.newest_success = self.newest_success.max(attempt.number);
+        self.refusal.take().is_some()
+    }
+
+    /// `next_probe` gets the number of failed probes since the first refusal.
+    pub(super) fn record_failure(
+        &mut self,
+        attempt: ConnectAttempt,
+        reason: Reason,
+        next_probe: impl FnOnce(u32) -> Instant,
+    ) {
+        // A timeout can arrive after the node has returned.
+        let is_outdated = attempt.number < self.newest_success;
+        // Of several simultaneous refusals only the first counts. The pause grows from probe to probe.
+        if is_outdated || (self.is_unreachable() && !attempt.is_probe) {
+            return;
+        }
+        let failed_probes = self.refusal.map_or(0, |refusal| refusal.failed_probes.saturating_add(1));
+        let until = next_probe(failed_probes);
+        self.refusal = Some(ConnectRefusal { reason, until, failed_probes, is_stale: false });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringway_base::Rng;
+
+    use super::ConnectDecision::{Connect, Fail, Wait, WaitForProbe};
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const PAUSE_MAX: Duration = Duration::from_millis(250);
+    const REFUSED: Reason = Reason::UpstreamRefused;
+
+    #[track_caller]
+    fn attempt(node: &mut Reachability, now: Instant) -> ConnectAttempt {
+        match node.decide(now, 0, PAUSE_MAX) {
+            Connect(attempt) => attempt,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn node_that_refuses_connections_gets_single_attempts_after_growing_pauses() {
+        let (mut node, mut now) = (Reachability::default(), Instant::now());
+        let [first, second] = [(); 2].map(|()| attempt(&mut node, now));
+        node.record_failure(first, REFUSED, |_| now + MS);
+        node.record_failure(second, REFUSED, |_| panic!("a connection of the same moment adds nothing"));
+        for pause in 1..9 {
+            now += pause * MS;
+            assert_eq!(node.decide(now - MS, 0, PAUSE_MAX), Fail(REFUSED));
+            let probe = attempt(&mut node, now);
+            assert_eq!(node.decide(now, 1, PAUSE_MAX), Fail(REFUSED), "one probe at a time");
+            node.record_failure(probe, REFUSED, |failed_probes| now + (failed_probes + 1) * MS);
+        }
+    }
+
+    #[test]
+    fn old_refusal_makes_requests_wait_for_one_probe_which_is_replaced_if_cancelled() {
+        for reason in [REFUSED, Reason::UpstreamConnectTimeout, Reason::UpstreamTls] {
+            let (mut node, mut now) = (Reachability::default(), Instant::now());
+            let mut probe = attempt(&mut node, now);
+            for age in [2 * PAUSE_MAX, Duration::from_secs(5), Duration::from_secs(86_400)] {
+                node.record_failure(probe, reason, |_| now + PAUSE_MAX);
+                assert_eq!(node.decide(now, 0, PAUSE_MAX), Fail(reason));
+                now += age;
+                let until = now + PAUSE_MAX;
+                for _ in 0..3 {
+                    probe = attempt(&mut node, now);
+                    assert_eq!(node.decide(now, 1, PAUSE_MAX), WaitForProbe { until, reason });
+                    now += MS;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn in_any_history_a_request_fails_only_on_recent_evidence_and_probes_do_not_pile_up() {
+        let mut seen = [0; 4];
+        for seed in 0..300 {
+            let mut random = Rng::new(seed);
+            let (mut node, mut now) = (Reachability::default(), Instant::now());
+            let mut pending = Vec::new();
+            let (mut newest_success, mut newest_failure) = (0, 0);
+            // The last failure or probe, and the one before it.
+            let mut evidence = [now; 2];
+            // The start of a probe, until an attempt ends.
+            let mut probing_since = None;
+            for _ in 0..500 {
+                now += MS * [0, 0, 0, 1, 5, 40, 240, 600][random.index(8)];
+                if !pending.is_empty() && random.fraction() < 0.3 {
+                    let ended: ConnectAttempt = pending.swap_remove(random.index(pending.len()));
+                    probing_since = None;
+                    if random.fraction() < 0.3 {
+                        node.record_success(ended);
+                        (newest_success, newest_failure) = (ended.number.max(newest_success), 0);
+                    } else {
+                        node.record_failure(ended, REFUSED, |_| now + MS * (1 + random.bits_u32() % 250));
+                        (newest_failure, evidence) = (ended.number.max(newest_failure), [now; 2]);
+                    }
+                }
+                assert_eq!(node.is_unreachable(), newest_failure > newest_success, "seed {seed}");
+                let decision = node.decide(now, pending.len(), PAUSE_MAX);
+                let (kind, is_right) = match decision {
+                    Connect(attempt) => {
+                        let is_due = probing_since.is_none_or(|since| now >= since + PAUSE_MAX);
+                        if node.is_unreachable() {
+                            (probing_since, evidence) = (Some(now), [now, evidence[0]]);
+                        }
+                        pending.push(attempt);
+                        (0, is_due && pending.len() <= CONNECTS_PER_NODE_MAX)
+                    }
+                    Wait => (1, pending.len() == CONNECTS_PER_NODE_MAX),
+                    WaitForProbe { until, .. } => (2, !pending.is_empty() && until <= now + PAUSE_MAX),
+                    Fail(_) => (3, now < evidence[1] + 3 * PAUSE_MAX),
+                };
+                assert!(is_right, "seed {seed}: {decision:?}");
+                seen[kind] += 1;
+            }
+        }
+        assert!(seen.iter().all(|count| *count > 100), "{seen:?}");
+    }
+}
