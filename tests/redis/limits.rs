@@ -47,6 +47,24 @@ fn million_commands_that_are_written_before_any_read_are_all_answered() {
 }
 
 #[test]
+fn client_that_writes_on_after_its_last_command_gets_the_earlier_replies() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    proxy.client().call("SETRANGE large 1000000 x");
+    for (last, reply) in [("QUIT", "OK"), ("CLIENT KILL ID # SKIPME no", "1"), ("*x", "Protocol error")] {
+        let mut client = proxy.client();
+        let last = last.replace('#', &client.call("CLIENT ID"));
+        // Each direction carries more than the sockets hold.
+        let input = format!("{}{last}\r\n{}", "GET large\r\n".repeat(16), "INCR a\r\n".repeat(8_000_000));
+        client.socket.set_write_timeout(client.socket.read_timeout().unwrap()).unwrap();
+        client.socket.write_all(input.as_bytes()).unwrap();
+        assert!((0..16).all(|_| client.read_bytes().unwrap().len() > 1_000_000));
+        assert_has(&client.read(), reply);
+        assert_eq!([client.read(), proxy.client().call("EXISTS a")], ["closed", "0"]);
+    }
+}
+
+#[test]
 fn client_that_never_reads_is_closed_at_its_own_limit_or_at_that_of_all_clients() {
     let servers = [RedisServer::start()];
     for (settings, name) in

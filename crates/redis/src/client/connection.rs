@@ -106,7 +106,7 @@ enum State {
     Stopping(Pin<Box<Sleep>>),
     /// The worker stops, and the client has been told to connect anew. It is served until then, or until the timer ends.
     Moving(Pin<Box<Sleep>>),
-    /// Nothing more is read. The connection ends when the commands that have arrived are answered.
+    /// Further input is ignored. The connection ends when the commands that have arrived are answered.
     Closing(ConnectionEnd),
 }
 
@@ -136,6 +136,9 @@ impl ClientConnection {
             }
         }
         let written = self.write(cx);
+        if written.is_pending() && matches!(self.state, State::Closing(_)) && self.session.is_logged_in() {
+            self.discard_input(cx);
+        }
         self.client.input_bytes.set(self.input.len() + self.session.queued_bytes());
         self.client.may_grow(&self.client.replies.borrow(), 0);
         if let Poll::Ready(Err(_)) = written {
@@ -181,6 +184,13 @@ impl ClientConnection {
             }
         }
         Ok(())
+    }
+
+    /// A client may send its whole pipeline before it reads. Unless the rest is taken, both sides wait for ever.
+    #[cold]
+    fn discard_input(&mut self, cx: &mut Context<'_>) {
+        // The next write reports a broken connection.
+        let _ = pin!(tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).poll(cx);
     }
 
     /// Drops the waiting commands of a client that has given up. They would overwrite what it writes after it has connected
