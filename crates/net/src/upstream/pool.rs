@@ -476,11 +476,9 @@ impl NodePool {
     }
 
     fn decide(&self) -> ConnectDecision {
-        if self.is_full() {
-            return ConnectDecision::Wait;
-        }
+        let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
         let pause_max = self.limits.refusal_pause_max;
-        self.reachability.borrow_mut().decide(Instant::now(), self.connecting.get(), pause_max)
+        self.reachability.borrow_mut().decide(Instant::now(), self.connecting.get(), room, pause_max)
     }
 
     #[cold]

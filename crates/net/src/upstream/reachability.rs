@@ -57,24 +57,32 @@ impl Reachability {
         self.refusal.is_some()
     }
 
-    /// `connecting` attempts are in progress. A probe without a result is followed by the next after `pause_max`.
-    pub(super) fn decide(&mut self, now: Instant, connecting: usize, pause_max: Duration) -> ConnectDecision {
+    /// `connecting` attempts are in progress, and the node's limit leaves `room` for more connections. A probe without
+    /// a result is followed by the next after `pause_max`.
+    pub(super) fn decide(
+        &mut self,
+        now: Instant,
+        connecting: usize,
+        room: usize,
+        pause_max: Duration,
+    ) -> ConnectDecision {
+        let may_connect = room > 0 && connecting < CONNECTS_PER_NODE_MAX;
         match &mut self.refusal {
-            &mut Some(ConnectRefusal { reason, until, is_stale, .. }) if now < until => {
-                if !is_stale {
-                    return ConnectDecision::Fail(reason);
-                }
-                if connecting > 0 {
+            Some(refusal) if may_connect || connecting > 0 => {
+                let ConnectRefusal { reason, until, is_stale, .. } = *refusal;
+                // A probe whose request was cancelled has confirmed nothing.
+                let lacks_probe = is_stale && connecting == 0;
+                if now < until && is_stale && !lacks_probe {
                     return ConnectDecision::WaitForProbe { until, reason };
                 }
-                // The probe's request was cancelled. This one takes its place.
-            }
-            _ if connecting >= CONNECTS_PER_NODE_MAX => return ConnectDecision::Wait,
-            Some(refusal) => {
-                refusal.is_stale = now >= refusal.until + pause_max;
+                if (now < until && !is_stale) || !may_connect {
+                    return ConnectDecision::Fail(reason);
+                }
+                refusal.is_stale = lacks_probe || now >= until + pause_max;
                 refusal.until = now + pause_max;
             }
-            None => {}
+            _ if may_connect => {}
+            _ => return ConnectDecision::Wait,
         }
         self.attempts += 1;
         ConnectDecision::Connect(ConnectAttempt { number: self.attempts, is_probe: self.is_unreachable() })
@@ -118,7 +126,7 @@ mod tests {
 
     #[track_caller]
     fn attempt(node: &mut Reachability, now: Instant) -> ConnectAttempt {
-        match node.decide(now, 0, PAUSE_MAX) {
+        match node.decide(now, 0, 9, PAUSE_MAX) {
             Connect(attempt) => attempt,
             other => panic!("{other:?}"),
         }
@@ -132,9 +140,9 @@ mod tests {
         node.record_failure(second, REFUSED, |_| panic!("a connection of the same moment adds nothing"));
         for pause in 1..9 {
             now += pause * MS;
-            assert_eq!(node.decide(now - MS, 0, PAUSE_MAX), Fail(REFUSED));
+            assert_eq!(node.decide(now - MS, 0, 9, PAUSE_MAX), Fail(REFUSED));
             let probe = attempt(&mut node, now);
-            assert_eq!(node.decide(now, 1, PAUSE_MAX), Fail(REFUSED), "one probe at a time");
+            assert_eq!(node.decide(now, 1, 9, PAUSE_MAX), Fail(REFUSED), "one probe at a time");
             node.record_failure(probe, REFUSED, |failed_probes| now + (failed_probes + 1) * MS);
         }
     }
@@ -146,13 +154,13 @@ mod tests {
             let mut probe = attempt(&mut node, now);
             for age in [2 * PAUSE_MAX, Duration::from_secs(5), Duration::from_secs(86_400)] {
                 node.record_failure(probe, reason, |_| now + PAUSE_MAX);
-                assert_eq!(node.decide(now, 0, PAUSE_MAX), Fail(reason));
+                assert_eq!(node.decide(now, 0, 9, PAUSE_MAX), Fail(reason));
                 now += age;
-                let until = now + PAUSE_MAX;
-                for _ in 0..3 {
+                for delay in [0, 1, 249, 300, 600] {
+                    now += delay * MS;
+                    let until = now + PAUSE_MAX;
                     probe = attempt(&mut node, now);
-                    assert_eq!(node.decide(now, 1, PAUSE_MAX), WaitForProbe { until, reason });
-                    now += MS;
+                    assert_eq!(node.decide(now, 1, 9, PAUSE_MAX), WaitForProbe { until, reason });
                 }
             }
         }
@@ -164,7 +172,7 @@ mod tests {
         for seed in 0..300 {
             let mut random = Rng::new(seed);
             let (mut node, mut now) = (Reachability::default(), Instant::now());
-            let mut pending = Vec::new();
+            let (mut pending, limit) = (Vec::new(), [1, 3, 1024][random.index(3)]);
             let (mut newest_success, mut newest_failure) = (0, 0);
             // The last failure or probe, and the one before it.
             let mut evidence = [now; 2];
@@ -184,7 +192,8 @@ mod tests {
                     }
                 }
                 assert_eq!(node.is_unreachable(), newest_failure > newest_success, "seed {seed}");
-                let decision = node.decide(now, pending.len(), PAUSE_MAX);
+                let decision = node.decide(now, pending.len(), limit - pending.len(), PAUSE_MAX);
+                let is_at_limit = pending.len() == limit.min(CONNECTS_PER_NODE_MAX);
                 let (kind, is_right) = match decision {
                     Connect(attempt) => {
                         let is_due = probing_since.is_none_or(|since| now >= since + PAUSE_MAX);
@@ -192,11 +201,11 @@ mod tests {
                             (probing_since, evidence) = (Some(now), [now, evidence[0]]);
                         }
                         pending.push(attempt);
-                        (0, is_due && pending.len() <= CONNECTS_PER_NODE_MAX)
+                        (0, is_due && !is_at_limit)
                     }
-                    Wait => (1, pending.len() == CONNECTS_PER_NODE_MAX),
+                    Wait => (1, is_at_limit && !node.is_unreachable()),
                     WaitForProbe { until, .. } => (2, !pending.is_empty() && until <= now + PAUSE_MAX),
-                    Fail(_) => (3, now < evidence[1] + 3 * PAUSE_MAX),
+                    Fail(_) => (3, is_at_limit || now < evidence[1] + 3 * PAUSE_MAX),
                 };
                 assert!(is_right, "seed {seed}: {decision:?}");
                 seen[kind] += 1;
