@@ -371,7 +371,9 @@ fn read_is_retried_after_a_lost_response_and_a_write_is_not() {
         for (act, reason) in [(reset(), Reason::UpstreamReset), (garbage(), Reason::UpstreamProtocol)] {
             let node = FakeNode::start([act.clone(), reply(OK), act.clone(), act.clone(), act]).await;
             let router = Cluster::derived(&[(node.addr, Alive)]).router(options());
+            let start = tokio::time::Instant::now();
             assert_eq!(call(&router, get()).await, (200, "ok".to_owned()));
+            assert!(start.elapsed().as_millis() >= 12, "a dying node gets time to close its listener");
             assert_eq!(node.requests().len(), 2);
             assert_eq!(error(&router, put("v")).await, fails(502, reason));
             assert_eq!(node.requests().len(), 3, "the write was sent once");
