@@ -70,16 +70,18 @@ impl Reachability {
         match &mut self.refusal {
             Some(refusal) if may_connect || connecting > 0 => {
                 let ConnectRefusal { reason, until, is_stale, .. } = *refusal;
-                // A probe whose request was cancelled has confirmed nothing.
-                let lacks_probe = is_stale && connecting == 0;
-                if now < until && is_stale && !lacks_probe {
-                    return ConnectDecision::WaitForProbe { until, reason };
-                }
-                if (now < until && !is_stale) || !may_connect {
+                if now < until && is_stale {
+                    if connecting > 0 {
+                        return ConnectDecision::WaitForProbe { until, reason };
+                    }
+                    // This request replaces a cancelled probe. `until` stays, or requests with short deadlines would
+                    // keep each other waiting at a hanging node.
+                } else if now < until || !may_connect {
                     return ConnectDecision::Fail(reason);
+                } else {
+                    refusal.is_stale = now >= until + pause_max;
+                    refusal.until = now + pause_max;
                 }
-                refusal.is_stale = lacks_probe || now >= until + pause_max;
-                refusal.until = now + pause_max;
             }
             _ if may_connect => {}
             _ => return ConnectDecision::Wait,
@@ -156,12 +158,28 @@ mod tests {
                 node.record_failure(probe, reason, |_| now + PAUSE_MAX);
                 assert_eq!(node.decide(now, 0, 9, PAUSE_MAX), Fail(reason));
                 now += age;
-                for delay in [0, 1, 249, 300, 600] {
+                let until = now + PAUSE_MAX;
+                for delay in [0, 1, 248] {
                     now += delay * MS;
-                    let until = now + PAUSE_MAX;
                     probe = attempt(&mut node, now);
                     assert_eq!(node.decide(now, 1, 9, PAUSE_MAX), WaitForProbe { until, reason });
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn steady_requests_stop_waiting_at_a_hanging_node_whenever_their_probes_are_cancelled() {
+        for deadline in (10..1000).step_by(30) {
+            let (mut node, start) = (Reachability::default(), Instant::now());
+            let first = attempt(&mut node, start);
+            node.record_failure(first, REFUSED, |_| start);
+            let mut probe_ends = Vec::new();
+            for time in (1000..5000).step_by(10) {
+                probe_ends.retain(|end| *end > time);
+                let decision = node.decide(start + time * MS, probe_ends.len(), 9, PAUSE_MAX);
+                probe_ends.extend(matches!(decision, Connect(_)).then_some(time + deadline));
+                assert_eq!(decision == Fail(REFUSED), time > 1250 && time % 250 != 0, "{deadline} {time}");
             }
         }
     }
