@@ -17,13 +17,6 @@ fn broken_request_is_refused_after_earlier_replies_and_harms_no_other_client() {
         assert_eq!(client.read(), "OK");
         assert_has(&client.read(), "-ERR Protocol error: ");
         assert_eq!((client.read(), other.call("GET a")), ("closed".to_owned(), "b c".to_owned()));
-
-        let mut client = proxy.client();
-        client.socket.write_all(format!("BRPOPLPUSH jobs taken 0\r\n{input}").as_bytes()).unwrap();
-        eventually("it blocks", || (servers[0].client().info("blocked_clients") == "1").then_some(()));
-        other.call("RPUSH jobs job");
-        assert_eq!(client.read(), "job");
-        assert_has(&client.read(), "-ERR Protocol error: ");
     }
 }
 

@@ -223,12 +223,6 @@ impl ClientConnection {
                         break Some("unauthenticated bulk length".to_owned());
                     }
                     Ok(None) => break None,
-                    // The error would take the place of the blocking command's reply.
-                    Err(_) if self.session.is_blocked() => {
-                        self.parser.reset();
-                        self.is_stalled = true;
-                        break None;
-                    }
                     Err(error) => break Some(error.to_string()),
                 };
                 match self.session.execute(&view, self.parser.request(rest)) {
