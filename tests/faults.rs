@@ -17,8 +17,8 @@ use crate::page::browse;
 use crate::support::alerts::Targets;
 use crate::support::plain::{self, Server, in_front_of};
 use crate::support::{
-    Client, Cluster, Finally, Process, eventually, free_port, keyring_file, ringway, ringway_with_file, run,
-    run_ok, succeed, wait_for,
+    Client, Cluster, Finally, Process, eventually, keyring_file, ringway, ringway_with_file, run, run_ok,
+    succeed, wait_for,
 };
 
 const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
@@ -356,16 +356,6 @@ fn backend_that_never_responds_is_reported() {
     );
     assert_named(admin, &["NOT OK: ", fault, "see whether it hangs"], &[fault, "See whether it hangs"]);
     assert_event(admin, &[fault]);
-}
-
-#[test]
-fn backend_that_refuses_connections_is_not_said_to_hang() {
-    let dir = tempfile::tempdir().unwrap();
-    let backends = format!("  list: {{ web-1: '127.0.0.1:{}' }}\n  health: {{ check: none }}\n", free_port());
-    let proxy = plain::with_backends(dir.path(), &backends);
-    request_keys(&proxy.url, 0..64);
-    let fault = "web-1 refuses connections";
-    assert_named(&proxy.admin, &[fault, "correct its port"], &[fault]);
 }
 
 #[test]

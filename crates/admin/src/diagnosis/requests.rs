@@ -329,13 +329,11 @@ impl<'j> Judge<'j> {
                 format!("{id} sends no valid response to {unanswered}"),
                 "check its log, its port and `upstream.protocol`",
             )
-        } else if unanswered > errors && has_cause(Reason::UpstreamRefused) {
-            (
-                format!("{id} refuses connections, and has failed {unanswered}"),
-                "start it, or correct its port",
-            )
         } else if unanswered > errors {
-            (format!("{id} does not respond to {unanswered}"), "see whether it hangs, and restart it")
+            (
+                format!("{id} does not respond to {unanswered}"),
+                "see whether it hangs or is down, and restart it",
+            )
         } else if incomplete * 2 > *errors {
             (format!("{id} breaks off or stalls its responses to {incomplete}"), "see its log and its disks")
         } else {
