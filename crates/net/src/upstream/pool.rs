@@ -20,7 +20,7 @@ use crate::tls::{HandshakeError, NodeProtocol, NodeTls, TlsFault};
 use crate::upstream::connection::{
     ConnectionLease, IdleConnection, UpstreamConnection, UpstreamConnectionCount,
 };
-use crate::upstream::reachability::{ConnectAttempt, ConnectDecision, Reachability};
+use crate::upstream::reachability::{ConnectAttempt, ConnectDecision, ConnectionUse, Reachability};
 use crate::upstream::stream::NodeStream;
 
 /// After a search found no idle connection to close, the next search is at least this much later.
@@ -476,9 +476,10 @@ impl NodePool {
     }
 
     fn decide(&self) -> ConnectDecision {
-        let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
-        let pause_max = self.limits.refusal_pause_max;
-        self.reachability.borrow_mut().decide(Instant::now(), self.connecting.get(), room, pause_max)
+        let (connecting, limit) = (self.connecting.get(), self.limits.connections_per_node_max);
+        let used =
+            ConnectionUse { open: self.connections.get().saturating_sub(connecting), connecting, limit };
+        self.reachability.borrow_mut().decide(Instant::now(), used, self.limits.refusal_pause_max)
     }
 
     #[cold]
@@ -587,11 +588,12 @@ mod tests {
         let _hanging = ConnectingGuard::new(&node);
 
         advance(3 * PAUSE_MAX).await;
-        attempt(&node);
+        let probe = attempt(&node);
         let mut waiting = pin!(burst());
         assert_eq!((waiting.as_mut().now_or_never(), node.connecting()), (None, 1));
         tokio::time::sleep(PAUSE_MAX).await;
         assert_eq!(waiting.now_or_never(), Some(vec![Some(REFUSED); 8]));
+        node.record_refusal(probe, REFUSED);
 
         advance(3 * PAUSE_MAX).await;
         tokio::time::resume();

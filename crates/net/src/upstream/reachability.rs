@@ -28,6 +28,16 @@ struct ConnectRefusal {
     failed_probes: u32,
     /// The last probe began long after it was due, so `reason` says little about the node.
     is_stale: bool,
+    /// Requests wait for a probe only once after each failure. With short deadlines, no probe ever has a result.
+    may_wait: bool,
+}
+
+/// How a node's limit of connections is used.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConnectionUse {
+    pub(super) open: usize,
+    pub(super) connecting: usize,
+    pub(super) limit: usize,
 }
 
 /// Permission to open one connection.
@@ -41,7 +51,7 @@ pub(super) struct ConnectAttempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectDecision {
     Connect(ConnectAttempt),
-    /// Ask again when an attempt ends.
+    /// Ask again when an attempt ends, or a connection is returned.
     Wait,
     /// Ask again when an attempt ends, or fail at `until`.
     WaitForProbe {
@@ -57,18 +67,20 @@ impl Reachability {
         self.refusal.is_some()
     }
 
-    /// `connecting` attempts are in progress, and the node's limit leaves `room` for more connections. A probe without
-    /// a result is followed by the next after `pause_max`.
+    /// A probe without a result is followed by the next after `pause_max`.
     pub(super) fn decide(
         &mut self,
         now: Instant,
-        connecting: usize,
-        room: usize,
+        used: ConnectionUse,
         pause_max: Duration,
     ) -> ConnectDecision {
-        let may_connect = room > 0 && connecting < CONNECTS_PER_NODE_MAX;
+        let ConnectionUse { open, connecting, limit } = used;
+        let is_full = open + connecting >= limit;
+        let may_connect = !is_full && connecting < CONNECTS_PER_NODE_MAX;
         match &mut self.refusal {
-            Some(refusal) if may_connect || connecting > 0 => {
+            // An open connection will be returned, whatever happens to new ones.
+            _ if is_full && open > 0 => return ConnectDecision::Wait,
+            Some(refusal) => {
                 let ConnectRefusal { reason, until, is_stale, .. } = *refusal;
                 if now < until && is_stale {
                     if connecting > 0 {
@@ -79,7 +91,7 @@ impl Reachability {
                 } else if now < until || !may_connect {
                     return ConnectDecision::Fail(reason);
                 } else {
-                    refusal.is_stale = now >= until + pause_max;
+                    refusal.is_stale = now >= until + pause_max && std::mem::take(&mut refusal.may_wait);
                     refusal.until = now + pause_max;
                 }
             }
@@ -111,7 +123,7 @@ impl Reachability {
         }
         let failed_probes = self.refusal.map_or(0, |refusal| refusal.failed_probes.saturating_add(1));
         let until = next_probe(failed_probes);
-        self.refusal = Some(ConnectRefusal { reason, until, failed_probes, is_stale: false });
+        self.refusal = Some(ConnectRefusal { reason, until, failed_probes, is_stale: false, may_wait: true });
     }
 }
 
@@ -126,9 +138,13 @@ mod tests {
     const PAUSE_MAX: Duration = Duration::from_millis(250);
     const REFUSED: Reason = Reason::UpstreamRefused;
 
+    fn connecting(connecting: usize) -> ConnectionUse {
+        ConnectionUse { open: 0, connecting, limit: 9 }
+    }
+
     #[track_caller]
     fn attempt(node: &mut Reachability, now: Instant) -> ConnectAttempt {
-        match node.decide(now, 0, 9, PAUSE_MAX) {
+        match node.decide(now, connecting(0), PAUSE_MAX) {
             Connect(attempt) => attempt,
             other => panic!("{other:?}"),
         }
@@ -142,9 +158,9 @@ mod tests {
         node.record_failure(second, REFUSED, |_| panic!("a connection of the same moment adds nothing"));
         for pause in 1..9 {
             now += pause * MS;
-            assert_eq!(node.decide(now - MS, 0, 9, PAUSE_MAX), Fail(REFUSED));
+            assert_eq!(node.decide(now - MS, connecting(0), PAUSE_MAX), Fail(REFUSED));
             let probe = attempt(&mut node, now);
-            assert_eq!(node.decide(now, 1, 9, PAUSE_MAX), Fail(REFUSED), "one probe at a time");
+            assert_eq!(node.decide(now, connecting(1), PAUSE_MAX), Fail(REFUSED), "one probe at a time");
             node.record_failure(probe, REFUSED, |failed_probes| now + (failed_probes + 1) * MS);
         }
     }
@@ -156,28 +172,28 @@ mod tests {
             let mut probe = attempt(&mut node, now);
             for age in [2 * PAUSE_MAX, Duration::from_secs(5), Duration::from_secs(86_400)] {
                 node.record_failure(probe, reason, |_| now + PAUSE_MAX);
-                assert_eq!(node.decide(now, 0, 9, PAUSE_MAX), Fail(reason));
+                assert_eq!(node.decide(now, connecting(0), PAUSE_MAX), Fail(reason));
                 now += age;
                 let until = now + PAUSE_MAX;
                 for delay in [0, 1, 248] {
                     now += delay * MS;
                     probe = attempt(&mut node, now);
-                    assert_eq!(node.decide(now, 1, 9, PAUSE_MAX), WaitForProbe { until, reason });
+                    assert_eq!(node.decide(now, connecting(1), PAUSE_MAX), WaitForProbe { until, reason });
                 }
             }
         }
     }
 
     #[test]
-    fn steady_requests_stop_waiting_at_a_hanging_node_whenever_their_probes_are_cancelled() {
+    fn requests_stop_waiting_at_a_hanging_node_whenever_their_probes_are_cancelled() {
         for deadline in (10..1000).step_by(30) {
             let (mut node, start) = (Reachability::default(), Instant::now());
             let first = attempt(&mut node, start);
             node.record_failure(first, REFUSED, |_| start);
             let mut probe_ends = Vec::new();
-            for time in (1000..5000).step_by(10) {
+            for time in (1000..5000).chain(9000..9500).step_by(10) {
                 probe_ends.retain(|end| *end > time);
-                let decision = node.decide(start + time * MS, probe_ends.len(), 9, PAUSE_MAX);
+                let decision = node.decide(start + time * MS, connecting(probe_ends.len()), PAUSE_MAX);
                 probe_ends.extend(matches!(decision, Connect(_)).then_some(time + deadline));
                 assert_eq!(decision == Fail(REFUSED), time > 1250 && time % 250 != 0, "{deadline} {time}");
             }
@@ -185,15 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn in_any_history_a_request_fails_only_on_recent_evidence_and_probes_do_not_pile_up() {
+    fn in_any_history_an_old_failure_alone_fails_no_request_and_probes_do_not_pile_up() {
         let mut seen = [0; 4];
         for seed in 0..300 {
             let mut random = Rng::new(seed);
             let (mut node, mut now) = (Reachability::default(), Instant::now());
             let (mut pending, limit) = (Vec::new(), [1, 3, 1024][random.index(3)]);
             let (mut newest_success, mut newest_failure) = (0, 0);
-            // The last failure or probe, and the one before it.
-            let mut evidence = [now; 2];
+            let (mut failed_at, mut probes_since_failure) = (now, 0);
             // The start of a probe, until an attempt ends.
             let mut probing_since = None;
             for _ in 0..500 {
@@ -205,25 +220,33 @@ mod tests {
                         node.record_success(ended);
                         (newest_success, newest_failure) = (ended.number.max(newest_success), 0);
                     } else {
-                        node.record_failure(ended, REFUSED, |_| now + MS * (1 + random.bits_u32() % 250));
-                        (newest_failure, evidence) = (ended.number.max(newest_failure), [now; 2]);
+                        node.record_failure(ended, REFUSED, |_| {
+                            (failed_at, probes_since_failure) = (now, 0);
+                            now + MS * (1 + random.bits_u32() % 250)
+                        });
+                        newest_failure = ended.number.max(newest_failure);
                     }
                 }
                 assert_eq!(node.is_unreachable(), newest_failure > newest_success, "seed {seed}");
-                let decision = node.decide(now, pending.len(), limit - pending.len(), PAUSE_MAX);
+                let full = ConnectionUse { open: 1, connecting: pending.len(), limit: pending.len() + 1 };
+                assert_eq!(node.decide(now, full, PAUSE_MAX), Wait, "seed {seed}");
+                let decision = node.decide(now, ConnectionUse { open: 0, limit, ..full }, PAUSE_MAX);
                 let is_at_limit = pending.len() == limit.min(CONNECTS_PER_NODE_MAX);
                 let (kind, is_right) = match decision {
                     Connect(attempt) => {
                         let is_due = probing_since.is_none_or(|since| now >= since + PAUSE_MAX);
                         if node.is_unreachable() {
-                            (probing_since, evidence) = (Some(now), [now, evidence[0]]);
+                            probing_since = Some(now);
+                            probes_since_failure += 1;
                         }
                         pending.push(attempt);
                         (0, is_due && !is_at_limit)
                     }
                     Wait => (1, is_at_limit && !node.is_unreachable()),
                     WaitForProbe { until, .. } => (2, !pending.is_empty() && until <= now + PAUSE_MAX),
-                    Fail(_) => (3, is_at_limit || now < evidence[1] + 3 * PAUSE_MAX),
+                    Fail(_) => {
+                        (3, is_at_limit || probes_since_failure > 1 || now < failed_at + 3 * PAUSE_MAX)
+                    }
                 };
                 assert!(is_right, "seed {seed}: {decision:?}");
                 seen[kind] += 1;
