@@ -1,6 +1,7 @@
 //! The listener: logins, TLS, clients of a Redis Cluster, the stop, and what operators see.
 
 use std::fs;
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Command;
 
@@ -82,6 +83,18 @@ fn clients_and_servers_speak_tls() {
         (succeed(cli).trim() == "100000").then_some(())
     });
     assert_eq!(direct.call("STRLEN a"), "100000");
+
+    // A closing client with unread replies breaks its TLS.
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(generated.cert.der().clone()).unwrap();
+    let settings = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let tls = rustls::ClientConnection::new(settings.into(), proxy.addresses[0].ip().into()).unwrap();
+    let mut client = rustls::StreamOwned::new(tls, proxy.client().socket);
+    client.write_all(("GET a\r\n".repeat(300) + "QUIT\r\n").as_bytes()).unwrap();
+    let unread = || proxy.metric("ringway_redis_clients_bytes{pool=\"main\"}");
+    eventually("its replies pile up", || (unread() > 1e7).then_some(()));
+    client.sock.write_all(b"not a record").unwrap();
+    eventually("its replies are dropped", || (unread() == 0.0).then_some(()));
 }
 
 #[test]

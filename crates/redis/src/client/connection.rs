@@ -189,8 +189,12 @@ impl ClientConnection {
     /// A client may send its whole pipeline before it reads. Unless the rest is taken, both sides wait for ever.
     #[cold]
     fn discard_input(&mut self, cx: &mut Context<'_>) {
-        // The next write reports a broken connection.
-        let _ = pin!(tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).poll(cx);
+        let result = pin!(tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).poll(cx);
+        // TLS must not be read again after an error.
+        if matches!(result, Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof) {
+            self.is_broken = true;
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Drops the waiting commands of a client that has given up. They would overwrite what it writes after it has connected
