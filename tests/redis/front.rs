@@ -95,6 +95,7 @@ fn clients_and_servers_speak_tls() {
     eventually("its replies pile up", || (unread() > 1e7).then_some(()));
     client.sock.write_all(b"not a record").unwrap();
     eventually("its replies are dropped", || (unread() == 0.0).then_some(()));
+    assert!(!proxy.process.log().contains("panicked"));
 }
 
 #[test]

@@ -223,7 +223,7 @@ impl UpstreamPools {
         drop(connecting);
         match result {
             Ok(stream) => {
-                node.record_connected(attempt);
+                node.record_connected();
                 Ok(UpstreamConnection::new(stream, count_guard))
             }
             Err(reason) => Err(node.record_refusal(attempt, reason)),
@@ -493,8 +493,8 @@ impl NodePool {
         reason
     }
 
-    fn record_connected(&self, attempt: ConnectAttempt) {
-        if self.reachability.borrow_mut().record_success(attempt) {
+    fn record_connected(&self) {
+        if self.reachability.borrow_mut().record_success() {
             self.recovered.notify_waiters();
             self.capacity_freed.notify_waiters();
         }
@@ -597,10 +597,10 @@ mod tests {
 
         advance(3 * PAUSE_MAX).await;
         tokio::time::resume();
-        let probe = attempt(&node);
+        attempt(&node);
         let mut waiting = pin!(burst());
         assert_eq!(waiting.as_mut().now_or_never(), None);
-        node.record_connected(probe);
+        node.record_connected();
         assert_eq!((waiting.as_mut().now_or_never(), node.connecting()), (None, 9));
         assert_eq!(waiting.await, [None; 8]);
     }

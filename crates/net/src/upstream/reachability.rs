@@ -14,10 +14,6 @@ pub const CONNECTS_PER_NODE_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     refusal: Option<ConnectRefusal>,
-    /// Number of attempts so far.
-    attempts: u64,
-    /// The highest [`ConnectAttempt::number`] that has succeeded.
-    newest_success: u64,
 }
 
 /// The last connect failed. The next probe is due at `until`.
@@ -43,7 +39,6 @@ pub(super) struct ConnectionUse {
 /// Permission to open one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnectAttempt {
-    number: u64,
     is_probe: bool,
 }
 
@@ -98,16 +93,15 @@ impl Reachability {
             _ if may_connect => {}
             _ => return ConnectDecision::Wait,
         }
-        self.attempts += 1;
-        ConnectDecision::Connect(ConnectAttempt { number: self.attempts, is_probe: self.is_unreachable() })
+        ConnectDecision::Connect(ConnectAttempt { is_probe: self.is_unreachable() })
     }
 
     /// Returns whether the node was unreachable.
-    pub(super) fn record_success(&mut self, attempt: ConnectAttempt) -> bool {
-        self.newest_success = self.newest_success.max(attempt.number);
+    pub(super) fn record_success(&mut self) -> bool {
         self.refusal.take().is_some()
     }
 
+    /// A failure also counts if a later attempt has succeeded: an overloaded node accepts only some connections.
     /// `next_probe` gets the number of failed probes since the first refusal.
     pub(super) fn record_failure(
         &mut self,
@@ -115,10 +109,8 @@ impl Reachability {
         reason: Reason,
         next_probe: impl FnOnce(u32) -> Instant,
     ) {
-        // A timeout can arrive after the node has returned.
-        let is_outdated = attempt.number < self.newest_success;
         // Of several simultaneous refusals only the first counts. The pause grows from probe to probe.
-        if is_outdated || (self.is_unreachable() && !attempt.is_probe) {
+        if self.is_unreachable() && !attempt.is_probe {
             return;
         }
         let failed_probes = self.refusal.map_or(0, |refusal| refusal.failed_probes.saturating_add(1));
@@ -207,7 +199,7 @@ mod tests {
             let mut random = Rng::new(seed);
             let (mut node, mut now) = (Reachability::default(), Instant::now());
             let (mut pending, limit) = (Vec::new(), [1, 3, 1024][random.index(3)]);
-            let (mut newest_success, mut newest_failure) = (0, 0);
+            let mut has_failed = false;
             let (mut failed_at, mut probes_since_failure) = (now, 0);
             // The start of a probe, until an attempt ends.
             let mut probing_since = None;
@@ -217,17 +209,17 @@ mod tests {
                     let ended: ConnectAttempt = pending.swap_remove(random.index(pending.len()));
                     probing_since = None;
                     if random.fraction() < 0.3 {
-                        node.record_success(ended);
-                        (newest_success, newest_failure) = (ended.number.max(newest_success), 0);
+                        node.record_success();
+                        has_failed = false;
                     } else {
                         node.record_failure(ended, REFUSED, |_| {
                             (failed_at, probes_since_failure) = (now, 0);
                             now + MS * (1 + random.bits_u32() % 250)
                         });
-                        newest_failure = ended.number.max(newest_failure);
+                        has_failed = true;
                     }
                 }
-                assert_eq!(node.is_unreachable(), newest_failure > newest_success, "seed {seed}");
+                assert_eq!(node.is_unreachable(), has_failed, "seed {seed}");
                 let full = ConnectionUse { open: 1, connecting: pending.len(), limit: pending.len() + 1 };
                 assert_eq!(node.decide(now, full, PAUSE_MAX), Wait, "seed {seed}");
                 let decision = node.decide(now, ConnectionUse { open: 0, limit, ..full }, PAUSE_MAX);
