@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use ringway_net::random::ordered;
 use ringway_net::{held, out_of_line};
 use ringway_route::{AttemptOutcome, HealthView, Reason, TriedOwners, Verdict, VerdictContext, verdict};
 use ringway_topology::{Health, Map, Partition};
@@ -320,7 +321,7 @@ async fn wait_until_superseded(
             if has_stopped() && upload.can_repeat() {
                 break;
             }
-        } else if map_changes.changed().await.is_err() {
+        } else if ordered(map_changes.changed()).await.is_err() {
             // The publisher of maps has ended, so only the timers can end the wait.
             std::future::pending::<()>().await;
         }

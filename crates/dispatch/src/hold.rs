@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringway_net::random::ordered;
 use ringway_route::{HoldCapacity, HoldLimits, Reason, TriedOwners, hold, verdict};
 use ringway_topology::{Epoch, Health, Map, NodeId, Ownership, Partition, StoreId};
 use tokio::sync::{Notify, watch};
@@ -178,7 +179,7 @@ pub async fn wait_for_change<V: PartialEq>(
     };
     let change = async {
         loop {
-            if map_changes.changed().await.is_err() {
+            if ordered(map_changes.changed()).await.is_err() {
                 // The publisher of maps has ended, so only the timers can end the wait.
                 std::future::pending::<()>().await;
             }

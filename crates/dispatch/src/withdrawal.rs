@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_net::random::ordered;
 use ringway_route::HealthView;
 use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition};
 use tokio::time::{Instant, timeout_at};
@@ -105,14 +106,14 @@ impl Pool {
                     NodeState::Replaced => return,
                     NodeState::Serves => {
                         silent_until = None;
-                        map_changes.changed().await
+                        ordered(map_changes.changed()).await
                     }
                     NodeState::Dead => {
                         let until = *silent_until.get_or_insert_with(|| {
                             has_received.set(false);
                             Instant::now() + silence_max
                         });
-                        match timeout_at(until, map_changes.changed()).await {
+                        match timeout_at(until, ordered(map_changes.changed())).await {
                             Ok(change) => change,
                             Err(_) if !has_received.get() => return,
                             Err(_) => {

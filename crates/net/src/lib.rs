@@ -23,6 +23,9 @@ pub mod descriptors;
 pub mod edge;
 pub mod held;
 mod out_of_line;
+pub mod random;
+#[cfg(feature = "sim")]
+pub mod sim;
 pub mod socket;
 mod stream;
 pub mod task_yield;

@@ -33,11 +33,11 @@ pub fn send_last(stream: &TcpStream, piece: &[u8]) -> io::Result<usize> {
 #[derive(Debug, Clone, Copy)]
 pub struct PeerWatch {
     /// Silence after which the kernel probes the peer.
-    idle: Duration,
+    pub(crate) idle: Duration,
     /// Time between two probes.
-    interval: Duration,
+    pub(crate) interval: Duration,
     /// Number of unanswered probes after which the connection ends.
-    probes: u32,
+    pub(crate) probes: u32,
 }
 
 impl PeerWatch {

@@ -19,13 +19,16 @@ pub enum Stream<T> {
     Plain(TcpStream),
     /// With TLS. Boxed, so that connections without TLS stay small.
     Tls(Box<T>),
+    /// In a simulated network.
+    #[cfg(feature = "sim")]
+    Sim(crate::sim::Socket),
 }
 
 impl<T> fmt::Debug for Stream<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Plain(_) => "Plain",
             Self::Tls(_) => "Tls",
+            _ => "Plain",
         })
     }
 }
@@ -69,6 +72,8 @@ impl<T: TlsStream> Stream<T> {
     pub(crate) fn poll_readable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Plain(socket) => socket.poll_read_ready(cx),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => socket.poll_read_ready(cx),
             // Decrypted bytes that rustls still buffers do not make the socket readable. The read returns any error.
             Self::Tls(stream) => match stream.has_decrypted() {
                 true => Poll::Ready(Ok(())),
@@ -80,6 +85,10 @@ impl<T: TlsStream> Stream<T> {
     /// What the runtime has heard of the socket.
     #[cold]
     pub(crate) fn readiness(&self) -> Ready {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.readiness();
+        }
         let ready = tokio::task::unconstrained(self.socket().ready(Interest::READABLE | Interest::WRITABLE));
         ready.now_or_never().and_then(Result::ok).unwrap_or(Ready::EMPTY)
     }
@@ -89,23 +98,37 @@ impl<T: TlsStream> Stream<T> {
     pub(crate) fn send_last(&self, piece: &[u8]) -> Option<io::Result<usize>> {
         match self {
             Self::Plain(socket) => Some(send_last(socket, piece)),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => Some(socket.try_write(piece)),
             Self::Tls(_) => None,
         }
     }
 
     /// Makes the connection end in a reset when it is dropped.
     pub(crate) fn reset(&self) {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.set_zero_linger(true);
+        }
         // This fails only on a socket that is already broken.
         let _ = self.socket().set_zero_linger();
     }
 
     /// Undoes [`Self::reset`].
     pub(crate) fn cancel_reset(&self) {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.set_zero_linger(false);
+        }
         let _ = SockRef::from(self.socket()).set_linger(None);
     }
 
     /// Makes the connection end when the peer has not taken written bytes for this long. Only on Linux.
     pub(crate) fn limit_unacknowledged_time(&self, time: std::time::Duration) {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.set_user_timeout(time);
+        }
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(time));
         #[cfg(not(target_os = "linux"))]
@@ -114,6 +137,10 @@ impl<T: TlsStream> Stream<T> {
 
     /// Makes the connection end if the peer's machine has gone.
     pub(crate) fn watch(&self, peer: PeerWatch) {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.set_keepalive(peer);
+        }
         peer.set(self.socket());
     }
 
@@ -121,6 +148,8 @@ impl<T: TlsStream> Stream<T> {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(stream) => stream.socket(),
+            #[cfg(feature = "sim")]
+            Self::Sim(_) => unreachable!("each caller handles a simulated socket first"),
         }
     }
 }
@@ -134,6 +163,8 @@ impl<T: TlsStream> AsyncRead for Stream<T> {
     ) -> Poll<io::Result<()>> {
         match &mut *self {
             Self::Plain(socket) => Pin::new(socket).poll_read(cx, buf),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => Pin::new(socket).poll_read(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -145,6 +176,8 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *self {
             Self::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => Pin::new(socket).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
@@ -156,6 +189,8 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
     ) -> Poll<io::Result<usize>> {
         match &mut *self {
             Self::Plain(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
@@ -163,6 +198,8 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(socket) => socket.is_write_vectored(),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => socket.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
         }
     }
@@ -170,14 +207,16 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
     #[inline]
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Self::Plain(_) => Poll::Ready(Ok(())),
             Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            _ => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             Self::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => Pin::new(socket).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

@@ -28,8 +28,7 @@ use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
-pub(crate) const DEAD_NODE_SILENCE_MAX: Duration =
-    Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
+pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
 const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";

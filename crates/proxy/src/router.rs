@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,12 +12,12 @@ use arc_swap::{ArcSwap, Cache};
 use http::{Request, Response};
 use ringway_dispatch::{Dispatcher, MapFeed, PoolHold, PoolSource, PublishedPool};
 use ringway_http::body::Body;
-use ringway_http::clock;
 use ringway_http::edge::{ConnectionInfo, WorkerService};
 use ringway_http::http1::unparsed_head::InspectedHeaders;
 use ringway_http::tls::{TlsError, UpstreamTls};
 use ringway_http::upstream::TunnelCapacity;
 use ringway_http::websocket::WEBSOCKET;
+use ringway_http::{clock, random};
 use ringway_route::{HoldCapacity, Reason};
 use ringway_topology::{Health, Map, SnapshotCell};
 use thiserror::Error;
@@ -248,7 +247,7 @@ impl Routers {
                 is_sweeping: false,
             };
             let options = published.load();
-            let random = RandomState::new().hash_one(incarnation) | 1;
+            let random = random::word() | 1;
             let dispatcher =
                 Dispatcher::new(&options.dispatch, metrics.shared, self.open_requests_max, random);
             let core = RouterCore::new(options, resources, dispatcher);
@@ -263,7 +262,7 @@ impl Routers {
 }
 
 fn random_word() -> Result<u64, RouterError> {
-    getrandom::u64().map_err(RouterError::Random)
+    random::system_word().map_err(RouterError::Random)
 }
 
 /// The routing core of one worker. Clones are handles of the same router. It cannot leave its thread.

@@ -5,7 +5,6 @@
 //! same list of servers agree, without shared state.
 
 use std::fmt::Write as _;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -215,7 +214,7 @@ pub struct StickySession {
 impl StickySession {
     /// The session of a new client. Its key says nothing about those of others.
     pub(crate) fn random() -> Self {
-        Self::new(RandomState::new().hash_one(()))
+        Self::new(ringway_http::random::word())
     }
 
     fn new(key: u64) -> Self {

@@ -124,8 +124,8 @@ async fn open<S>(
             let sniffing = timeout(worker.options.header_timeout, sniff(tcp, &mut drain));
             (false, sniffing.await.map_err(|_| ConnectionEnd::HeaderTimeout)??)
         }
-        ClientStream::Plain(_) => (false, (false, SniffedBytes::default())),
         ClientStream::Tls(_) => (true, (stream.alpn() == Some(ALPN_HTTP2), SniffedBytes::default())),
+        _ => (false, (false, SniffedBytes::default())),
     };
     Ok(OpenedConnection {
         stream,

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{Transport, WorkerHandle};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -56,6 +57,37 @@ where
     // A stream's task may still exist.
     tasks.abort();
     end.text()
+}
+
+/// Serves the connections of `accept` as one worker, until the future is dropped. The connections share the worker's
+/// tasks and its concurrency limit. The conditions of [`serve_in_memory`] apply.
+pub async fn serve_worker_in_memory<T: Transport>(
+    mut accept: impl AsyncFnMut() -> (T, ConnectionInfo),
+    options: EdgeOptions,
+    counters: Arc<EdgeCounters>,
+    service: impl WorkerService,
+) {
+    /// The tasks and their worker refer to each other. Aborting the tasks breaks the cycle.
+    struct AbortOnDrop(Tasks);
+
+    impl Drop for AbortOnDrop {
+        fn drop(&mut self) {
+            self.0.abort();
+        }
+    }
+
+    let (service, tasks) = (Rc::new(service), AbortOnDrop(Tasks::counted(&counters.worker)));
+    let gate = gate(Rc::clone(&service), options.concurrency_max);
+    let handle = WorkerHandle { id: WorkerId(0), tasks: tasks.0.clone(), drain: Rc::default() };
+    let worker = Rc::new(ConnectionContext::new(Arc::new(options), counters, &handle, service));
+    tokio::task::spawn_local(tasks.0.run());
+    loop {
+        let (stream, info) = accept().await;
+        let (worker, drain) = (Rc::clone(&worker), handle.drain.watch());
+        tasks.0.spawn(
+            serve_opened(stream, SniffedBytes::default(), info, worker, gate.clone(), drain).map(drop),
+        );
+    }
 }
 
 /// A stream without a readiness signal. It always claims to be readable, so each check costs a read.

@@ -42,7 +42,7 @@ pub use crate::http1::unparsed_head::InspectedHeaders;
 pub use crate::tls::{CertificateFiles, TlsOptions};
 pub use former_names::*;
 #[doc(hidden)]
-pub use memory::serve_in_memory;
+pub use memory::{serve_in_memory, serve_worker_in_memory};
 pub use options::{
     ADDRESSES_MAX, EdgeOptions, HEADER_BYTES_MAX_FLOOR, OptionError, STREAMS_MAX_CEILING, WORKERS_MAX,
 };

@@ -143,8 +143,7 @@ impl OpenTunnel {
                 ready!(self.node.poll_withdrawal(cx));
                 TunnelEnd::Moved
             };
-            let pause =
-                self.node.closing_spread().mul_f64(getrandom::u64().unwrap_or(0) as f64 / u64::MAX as f64);
+            let pause = self.node.closing_spread().mul_f64(crate::random::word() as f64 / u64::MAX as f64);
             self.closing = Some((Box::pin(sleep_until(Instant::now() + pause)), end));
         }
         match &mut self.closing {

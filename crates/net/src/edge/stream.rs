@@ -68,9 +68,7 @@ impl ClientStream {
     /// The protocol that the client chose in the TLS handshake ([`Protocol::ALPN`](super::Protocol::ALPN)).
     #[must_use]
     pub fn alpn(&self) -> Option<&[u8]> {
-        match self {
-            Self::Plain(_) => None,
-            Self::Tls(tls) => tls.get_ref().1.alpn_protocol(),
-        }
+        let Self::Tls(tls) = self else { return None };
+        tls.get_ref().1.alpn_protocol()
     }
 }

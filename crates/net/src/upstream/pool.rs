@@ -9,12 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_reason::Reason;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::counters::NodeConnectionCounters;
-use crate::descriptors::DescriptorLimits;
 use crate::held;
 use crate::tls::{HandshakeError, NodeProtocol, NodeTls, TlsFault};
 use crate::upstream::connection::{
@@ -414,15 +412,12 @@ impl NodePool {
     async fn open_stream(&self, time: Duration) -> Result<NodeStream, Reason> {
         let is_connected = Cell::new(false);
         let connect = async {
-            let socket = TcpStream::connect(self.addr).await.map_err(|error| connect_reason(&error))?;
+            let stream = NodeStream::connect(self.addr).await.map_err(|error| connect_reason(&error))?;
             is_connected.set(true);
-            if DescriptorLimits::of_process().is_exhausted_for_node(&socket) {
-                return Err(Reason::UpstreamUnreachable);
-            }
-            // Small requests must not wait for the acknowledgement of the previous one. If this call fails, requests
-            // are only slower.
-            let _ = socket.set_nodelay(true);
-            let Some(tls) = &self.tls else { return Ok(NodeStream::Plain(socket)) };
+            let (tls, socket) = match (&self.tls, stream) {
+                (Some(tls), NodeStream::Plain(socket)) => (tls, socket),
+                (_, stream) => return Ok(stream),
+            };
             let result = tls.handshake(socket).await;
             result
                 .map(|stream| NodeStream::Tls(Box::new(stream)))
@@ -486,7 +481,7 @@ impl NodePool {
     fn record_refusal(&self, attempt: ConnectAttempt, reason: Reason) -> Reason {
         self.reachability.borrow_mut().record_failure(attempt, reason, |failed_probes| {
             // The pause before the next probe is random, so that workers and routers do not all probe at the same time.
-            Instant::now() + (self.limits.refusal_pause)(failed_probes, getrandom::u64().unwrap_or(0))
+            Instant::now() + (self.limits.refusal_pause)(failed_probes, crate::random::word())
         });
         // Requests that wait to open a connection fail now, too.
         self.capacity_freed.notify_waiters();

@@ -1,6 +1,7 @@
 //! The byte stream of a connection to a node, with or without TLS.
 
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::{Context, Poll};
 
@@ -8,6 +9,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use crate::buffers::PooledBuffer;
+use crate::descriptors::DescriptorLimits;
 use crate::socket::TlsSocket;
 use crate::stream::Stream;
 use crate::tls::{NodeTlsStream, refuses_client};
@@ -20,6 +22,21 @@ const TICKET_READS_MAX: usize = 16;
 pub(super) type NodeStream = Stream<NodeTlsStream>;
 
 impl NodeStream {
+    /// Opens one socket, without TLS.
+    pub(super) async fn connect(addr: SocketAddr) -> io::Result<Self> {
+        #[cfg(feature = "sim")]
+        if crate::sim::is_running() {
+            return crate::sim::Socket::connect(addr).await.map(Self::Sim);
+        }
+        let socket = TcpStream::connect(addr).await?;
+        if DescriptorLimits::of_process().is_exhausted_for_node(&socket) {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
+        // Small requests must not wait for the acknowledgement of the previous one. Without this, they are only slower.
+        let _ = socket.set_nodelay(true);
+        Ok(Self::Plain(socket))
+    }
+
     /// Whether the connection is open and the node sent nothing unexpected on it.
     ///
     /// *Cost*: no system call, unless the runtime received an event for the socket since its last use.
@@ -27,6 +44,8 @@ impl NodeStream {
     pub(super) fn is_quiet(&mut self) -> bool {
         match self {
             Self::Plain(socket) => would_block(&socket.try_read(&mut [0])),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => !socket.readiness().is_readable(),
             Self::Tls(stream) => is_quiet_but_for_tickets(stream),
         }
     }
@@ -52,6 +71,8 @@ impl NodeStream {
         // A new read future each time is fine: it has no state between two polls.
         match self {
             Self::Plain(socket) => pin!(socket.read_buf(&mut **input)).poll(cx),
+            #[cfg(feature = "sim")]
+            Self::Sim(socket) => pin!(socket.read_buf(&mut **input)).poll(cx),
             Self::Tls(stream) => pin!(stream.read_buf(&mut **input)).poll(cx),
         }
     }

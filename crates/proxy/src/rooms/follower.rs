@@ -16,7 +16,7 @@ use crate::router::RouterWorker;
 use crate::router_core::RouterCore;
 
 /// Pause between two rounds. A room is at two servers for about this long.
-const ROUND_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 100 });
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two looks at the answers of a directory, which change without notice.
 const DIRECTORY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause between two connections to a server that rooms wait for.

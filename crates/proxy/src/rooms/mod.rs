@@ -32,7 +32,7 @@ use crate::router_core::RouterCore;
 use crate::table::{KeyDetails, NoPool, PendingPool};
 
 /// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
-pub(crate) const MOVE_SPREAD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 10_000 });
+pub(crate) const MOVE_SPREAD: Duration = Duration::from_secs(10);
 
 /// A WebSocket, an event stream or a gRPC stream at an ordinary server.
 pub(crate) struct LongConnection {

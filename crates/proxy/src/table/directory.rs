@@ -7,6 +7,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use ringway_http::random::ordered;
 use ringway_table::{AnswerCache, AnswerLimits, DirectoryAnswer, Key, TableHistory};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -276,7 +277,7 @@ impl Drop for DirectoryQuestion {
 
 impl PendingAnswer {
     pub(super) async fn wait(mut self, timeout: Duration) -> DirectoryAnswer {
-        let answer = tokio::time::timeout(timeout, self.0.wait_for(Option::is_some)).await;
+        let answer = tokio::time::timeout(timeout, ordered(self.0.wait_for(Option::is_some))).await;
         answer.ok().and_then(|answer| answer.ok()?.clone()).unwrap_or(DirectoryAnswer::Failed)
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use ringway_dispatch::hold::HeldRequest;
+use ringway_http::random::ordered;
 use ringway_route::Reason;
 use ringway_table::DirectoryAnswer;
 use ringway_topology::Partition;
@@ -215,7 +216,8 @@ impl PendingPool {
         match self {
             Self::Row(source, seen, _) => {
                 let mut version = source.0.version.subscribe();
-                let changed = timeout_at(until, version.wait_for(|version| version != seen)).await.is_ok();
+                let changed =
+                    timeout_at(until, ordered(version.wait_for(|version| version != seen))).await.is_ok();
                 changed && Instant::now() < until
             }
             Self::Answer(directory, pending) => {
