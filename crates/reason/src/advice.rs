@@ -95,6 +95,10 @@ impl Reason {
                 "the proxy cannot read or forward them",
                 "check that the clients use the right port and protocol",
             ),
+            Self::ClientClosed => (
+                "their clients closed the connection while the writes waited for a backend",
+                "see the other findings for the cause of the wait",
+            ),
             Self::TlsRequired => ("they came without TLS", "make the clients use TLS"),
             Self::RequestBody | Self::RequestTimeout => {
                 ("their clients broke off or sent too slowly", "look at the clients and their network")

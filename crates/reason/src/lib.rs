@@ -113,6 +113,8 @@ reasons! {
     /// A write was sent, and it is unknown whether it has taken effect or will take effect later.
     OutcomeUnknown: 504, "outcome_unknown", "Whether the write took effect is unknown";
     Internal: 500, "internal", "The router failed";
+    /// The client may have left and written again. The write was not sent, because it could overwrite the later one.
+    ClientClosed: 503, "client_closed", "The client closed its connection while its write waited";
 }
 
 impl Reason {
@@ -160,7 +162,7 @@ impl Reason {
             Self::UpstreamStatus => "destination_unavailable",
             Self::UpgradeUnsupported => "http_upgrade_failed",
             Self::Loop => "proxy_loop_detected",
-            Self::NotReady | Self::Draining => "proxy_internal_response",
+            Self::NotReady | Self::Draining | Self::ClientClosed => "proxy_internal_response",
             Self::NoOwner
             | Self::PoolMissing
             | Self::DirectoryFailed

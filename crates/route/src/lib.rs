@@ -3,10 +3,10 @@
 //!
 //! # Entry points
 //!
-//! The data plane (`crates/proxy/src/serve.rs`) calls them in this order for each attempt:
+//! The data plane (`crates/dispatch/src/attempts.rs`) calls them in this order for each attempt:
 //!
 //! 1. [`pick()`] chooses one of the partition's owners.
-//! 2. [`verdict()`] judges the attempt's outcome: respond, retry, hold or fail.
+//! 2. [`next_step()`] judges the attempt's outcome: respond, retry, hold or fail. It builds on [`verdict()`].
 //! 3. A retry may need a permit from the [`RetryBudget`]. A held request needs [`HoldCapacity`].
 //!
 //! For ordinary servers, [`candidates()`] orders all servers that may get a request, and [`room`] says when long
@@ -45,6 +45,7 @@ pub mod bypass;
 pub mod candidates;
 mod former_names;
 pub mod hold;
+pub mod next_step;
 pub mod outlier;
 pub mod pick;
 pub mod room;
@@ -61,6 +62,7 @@ pub use former_names::{
     verdict::{Outcome, Standing},
 };
 pub use hold::{HoldCapacity, HoldLimits};
+pub use next_step::{Delivery, PoolChange, RetryFacts, StatusRule, Step, next_step};
 pub use outlier::{OutlierDetector, OutlierOptions};
 pub use pick::{
     Access, HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,

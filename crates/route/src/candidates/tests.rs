@@ -6,8 +6,9 @@ use ringway_topology::map::ClaimTable;
 use ringway_topology::{ClusterSettings, Health, NodeEntry, NodeId, PartitionCount, StoreId, Weight};
 
 use super::*;
+use crate::next_step::tests::POST;
 use crate::pick::{Access, PickContext, PickOutcome, TriedOwners, pick};
-use crate::{AttemptOutcome, Reason, Verdict, VerdictContext, verdict};
+use crate::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, VerdictContext, next_step};
 
 const PARTITIONS: usize = 8;
 
@@ -110,42 +111,32 @@ fn attempts(request: &Request, own: &Pool, backup: Option<&Pool>) -> Vec<(Side, 
         let untried =
             list.iter().copied().find(|it| it.0 == side && !made.iter().any(|made| (made.0, made.1) == *it));
         let other = list.iter().copied().find(|it| it.0 != side && !made.iter().any(|made| made.0 == it.0));
-        let context = RepeatContext {
-            reach: request.reach,
-            is_idempotent: request.is_idempotent,
-            is_at_session: order_of(side).preferred == Some(Preferred { node, has_session: true }),
-            has_untried: untried.is_some(),
-            has_retry: retries < request.retries_max,
-            other_pool: other.map(|(side, _)| order_of(side).pool_health()),
-        };
-        let in_pool = untried.or_else(|| list.iter().copied().find(|it| it.0 == side));
-        let (setback, outcome) = match behaviour {
-            Behaviour::Errs if request.has_retry_on => (Setback::Status, AttemptOutcome::Answered),
+        let reached =
+            made.iter().find(|it| it.0 == side && it.2 != Behaviour::Refuses).map(|it| (it.0, it.1));
+        let outcome = match behaviour {
+            Behaviour::Errs if request.has_retry_on => AttemptOutcome::Answered,
             Behaviour::Serves | Behaviour::Errs => break,
-            Behaviour::Refuses => (Setback::NotSent, AttemptOutcome::NotSent(Reason::UpstreamRefused)),
-            Behaviour::BreaksOff => (Setback::NoResponse, AttemptOutcome::Lost(Reason::UpstreamReset)),
+            Behaviour::Refuses => AttemptOutcome::NotSent(Reason::UpstreamRefused),
+            Behaviour::BreaksOff => AttemptOutcome::Lost(Reason::UpstreamReset),
         };
-        let of_verdict = VerdictContext {
-            safe: request.reach == Reach::AllServers && request.is_idempotent,
-            replayable: true,
-            request_id: false,
-            claimed: false,
-            plain: true,
-            owner: Health::Alive,
-            others_left: untried.is_some(),
-            map_changed: false,
-            retries,
-            retries_max: request.retries_max,
-            misdirected: 0,
+        let Request { reach, is_idempotent, retries_max, .. } = *request;
+        let safe = reach == Reach::AllServers && is_idempotent;
+        let facts = RetryFacts {
+            pool: VerdictContext { safe, others_left: untried.is_some(), retries, retries_max, ..POST.pool },
+            status: StatusRule::Retried,
+            is_idempotent,
+            reach,
+            is_at_session: order_of(side).preferred == Some(Preferred { node, has_session: true }),
+            has_reached_backend: reached.is_some(),
+            other_pool: other.map(|(side, _)| order_of(side).pool_health()),
+            ..POST
         };
-        let leaves_pool = untried.is_none() && repeat(Setback::NoResponse, &context).is_some();
-        (next, retries) = match (verdict(outcome, &of_verdict), repeat(setback, &context)) {
-            (Verdict::TryNext { from_budget: false, .. }, _) => (untried, retries),
-            (Verdict::TryNext { .. }, _) if context.is_at_session => (next, retries + 1),
-            (Verdict::TryNext { .. }, _) if !leaves_pool => (in_pool, retries + 1),
-            (_, Some(Repeat::SamePool)) => (in_pool, retries + 1),
-            (_, Some(Repeat::OtherPool)) => (other, 0),
-            (_, None) => (None, retries),
+        (next, retries) = match next_step(outcome, &facts) {
+            Step::NextOwner(_) => (untried.or(reached), retries),
+            Step::Retry(_) if facts.is_at_session => (next, retries + 1),
+            Step::Retry(_) => (untried.or(reached), retries + 1),
+            Step::ChangePool(..) => (other, retries),
+            _ => (None, retries),
         };
     }
     made
