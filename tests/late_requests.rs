@@ -2,10 +2,9 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::Duration;
 
 use crate::support::plain::{Proxy, with_file};
-use crate::support::{Client, addr_of, eventually, wait_for};
+use crate::support::{Client, addr_of};
 
 /// More than the backend's receive buffer, so the rest waits in the proxy's kernel as lost packets do.
 static BODY: [u8; 32 << 10] = [b'x'; 32 << 10];
@@ -65,36 +64,24 @@ fn connection_whose_request_has_a_response_is_closed_in_order() {
     });
 }
 
-/// Whether a write is retried whose backend closes a reused connection, after the client has closed its sending side.
-fn is_retried(body: &str, close_after: Duration) -> bool {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (backend, proxy) = stalled_backend(&dir, "3m");
-    let mut client = TcpStream::connect(addr_of(&proxy.url)).expect("a connection");
-    let head = "/ HTTP/1.1\r\nhost: a\r\nx-key: a\r\n";
-    write!(client, "GET {head}\r\nPUT {head}{body}").expect("two requests");
-    let (mut connection, _) = backend.accept().expect("a connection");
-    assert_ne!(connection.read(&mut [0; 999]).expect("the read"), 0);
-    connection.write_all(b"HTTP/1.1 204 OK\r\n\r\n").expect("a response");
-    connection.peek(&mut [0]).expect("the write");
-    wait_for(close_after);
-    client.shutdown(Shutdown::Write).expect("a close");
-    wait_for(Duration::from_millis(400));
-    drop(connection);
-    client.set_nonblocking(true).and(backend.set_nonblocking(true)).expect("open sockets");
-    eventually("a retry or the end", || {
-        let has_ended = client.read_to_end(&mut Vec::new()).is_ok();
-        backend.accept().map_or(has_ended.then_some(false), |_| Some(true))
-    })
-    .0
-}
-
 #[test]
-fn write_is_retried_after_a_prompt_close_of_its_client_but_not_after_a_late_one() {
+fn write_is_not_resent_after_its_client_has_closed_its_sending_side() {
+    let dir = tempfile::tempdir().unwrap();
+    let (backend, proxy) = stalled_backend(&dir, "3m");
     for body in
         ["\r\n", "content-length: 1\r\n\r\nv", "transfer-encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n"]
     {
-        // On a busy machine, the proxy can see a close at another time.
-        eventually("a retry", || is_retried(body, Duration::ZERO).then_some(()));
-        eventually("no retry", || (!is_retried(body, Duration::from_millis(400))).then_some(()));
+        let mut client = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+        let head = "/ HTTP/1.1\r\nhost: a\r\nx-key: a\r\n";
+        write!(client, "GET {head}\r\nPUT {head}{body}").unwrap();
+        let (mut connection, _) = backend.accept().unwrap();
+        assert_ne!(connection.read(&mut [0; 999]).unwrap(), 0);
+        connection.write_all(b"HTTP/1.1 204 OK\r\n\r\n").unwrap();
+        connection.peek(&mut [0]).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+        drop(connection);
+        let mut responses = String::new();
+        client.read_to_string(&mut responses).unwrap();
+        assert!(responses.contains("HTTP/1.1 504") && responses.contains("outcome_unknown"), "{responses}");
     }
 }

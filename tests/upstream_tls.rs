@@ -161,13 +161,7 @@ fn session_waits_for_a_server_that_pauses_in_the_handshake() {
         let request = scope.spawn(|| {
             Client::new().send("GET", &format!("{}/users/1", front.url), &[("Cookie", cookie)], b"")
         });
-        let (metrics, failure) = (
-            format!("{}/metrics", front.admin),
-            format!("upstream_failures_total{{node=\"{}\"}} 1", first.text()),
-        );
-        eventually("a handshake has timed out", || {
-            Client::new().get(&metrics).text().contains(&failure).then_some(())
-        });
+        front.process.log_with("the TLS handshake took too long");
         paused.process.signal("CONT");
         assert_eq!(request.join().expect("no panic").text(), first.text());
     });

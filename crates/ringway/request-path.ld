@@ -35,7 +35,7 @@ SECTIONS {
       .text.*ReplayableBody?new* .text.*ringway_http*Body*size_hint* .text.*OutlierDetector?admits*
 
       /* the connection to the backend */
-      .text.*UpstreamPools?lease* .text.*NodePool?pooled* .text.*ConnectionLease?release*
+      .text.*UpstreamPools?pooled* .text.*ConnectionLease?release*
       .text.*UpstreamCall?poll_head* .text.*UpstreamBody??poll_frame* .text.*UpstreamHeadReader?read*
 
       /* destructors */
@@ -44,12 +44,13 @@ SECTIONS {
       .text.*drop_in_place*ResponseWriter* .text.*drop_in_place*AdmittedRequest* .text.*drop_in_place*..exchange..*
       .text.*drop_in_place*proxy..serve..* .text.*drop_in_place*forward..forward..* .text.*drop_in_place*WriteId*
       .text.*drop_in_place*RoutedRequest* .text.*drop_in_place*PooledTimer* .text.*drop_in_place*IdleConnection*
-      .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..dispatch*
+      .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..dispatch* .text.*drop_in_place*send..send*
     )
     /* the futures, which are long */
     *(
       .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?dispatch* .text.*Forwarding*7attempt*
-      .text.*forward?forward* .text.*edge??connection?serve* .text.*Http1Connection*5serve*
+      .text.*proxy?send?send* .text.*within_limits* .text.*forward?forward*
+      .text.*edge??connection?serve* .text.*Http1Connection*5serve*
     )
   }
 } INSERT BEFORE .text;

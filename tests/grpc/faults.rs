@@ -275,7 +275,7 @@ fn first_call_after_a_timed_out_handshake_reaches_a_server_that_is_well_again() 
     relay.freeze();
     let front = Front::with_file(&format!(
         "backends: {{ list: {{ a: '{}' }}, health: {{ check: none }} }}\n{BY_ROOM}\n\
-         upstream: {{ protocol: http2, connect_timeout: 20s, total_timeout: 1m, retries: 0 }}\n",
+         upstream: {{ protocol: http2, connect_timeout: 3s, total_timeout: 4s, retries: 0 }}\n",
         relay.address
     ));
     assert_eq!(front.channel.send("Echo", "r", &[]).status(), "14 upstream_connect_timeout");

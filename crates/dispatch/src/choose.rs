@@ -16,7 +16,7 @@ use crate::pool::Pool;
 use crate::request::RoutedRequest;
 
 /// The owner chosen for one attempt.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct AttemptTarget {
     /// The node that gets the request.
     pub node: Rc<Node>,
@@ -127,7 +127,7 @@ impl RoutedRequest<'_> {
     }
 }
 
-/// The first candidate that has not failed the request, or else the first one.
+/// The first candidate that has not failed the request, or else the first one that it has reached.
 #[cold]
 fn pick_candidate(
     dispatcher: &Dispatcher,
@@ -135,7 +135,7 @@ fn pick_candidate(
     map: &Map,
     health: HealthView,
 ) -> PickOutcome {
-    let is_untried = |node| !request.has_failed_at(map, node);
+    let is_untried = |node| request.has_reached(map, node).is_none();
     if request.progress.is_keyless
         && (request.preferred_server.is_none() || !request.failed_servers.is_empty())
         && let Some(node) =
@@ -144,8 +144,8 @@ fn pick_candidate(
         return PickOutcome::Owner { position: 0, node, why: PickReason::Primary };
     }
     let order = request.order(dispatcher, map, health);
-    let candidate = order.servers().find(|it| is_untried(it.node)).or_else(|| order.servers().next());
-    match candidate {
+    let first = |is_reached| order.servers().find(|it| request.has_reached(map, it.node) == is_reached);
+    match [None, Some(true), Some(false)].into_iter().find_map(first) {
         Some(Candidate { node, position, why }) => {
             request.is_at_session = request.has_session && order.preferred.is_some_and(|it| it.node == node);
             PickOutcome::Owner { position, node, why }

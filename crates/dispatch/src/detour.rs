@@ -58,7 +58,7 @@ pub(crate) fn choose(
         request.detour = Detour::ThroughOwner;
     }
     let is_usual = matches!(request.detour, Detour::NotNeeded)
-        && !primary.pool.is_unreachable()
+        && primary.pool.outage().is_none()
         && !primary.bypass.get().is_active(|| dispatcher.now());
     if is_usual { None } else { choose_after_failures(dispatcher, request, primary, health) }
 }

@@ -11,9 +11,9 @@ use ringway_topology::{Epoch, Health, Map, NodeId, Ownership, Partition, StoreId
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::attempts::is_target_outdated;
 use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
+use crate::failover::is_target_outdated;
 use crate::metrics::HoldGuard;
 use crate::request::RoutedRequest;
 

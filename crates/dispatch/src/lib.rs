@@ -9,7 +9,7 @@
 //!  read a request ▶ find its pool and partition ▶ RoutedRequest::open
 //!                                                        │
 //!                    ┌───────────────── dispatch ────────┴──────────────────────────┐
-//!                    │ choose ▶ Exchange::attempt: send, wait, record ▶ judge ▶ hold │ ▶ respond
+//!                    │ choose ▶ Exchange::attempt: send, wait, record ▶ next_step    │ ▶ respond
 //!                    └──────▲────────────────────────────────────────────────┴──────┘
 //! ```
 //!
@@ -41,6 +41,7 @@ pub mod busy;
 mod choose;
 mod detour;
 pub mod dispatcher;
+pub mod failover;
 pub mod feed;
 pub mod hints;
 pub mod hold;
@@ -55,10 +56,11 @@ pub mod record;
 mod release;
 pub mod request;
 pub mod rooms;
+pub mod time_limits;
 mod timer_pool;
 mod withdrawal;
 
-pub use attempts::{Exchange, Upload, dispatch, within_limits};
+pub use attempts::{Exchange, Upload, dispatch};
 pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};
 pub use dispatcher::{Dispatcher, PublishedDispatch};
@@ -71,3 +73,4 @@ pub use protocol::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 pub use recent::RecentMap;
 pub use record::{AttemptFailure, NodeRefusal, record_answer, record_failure, record_open_answer};
 pub use request::{PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
+pub use time_limits::within_limits;

@@ -198,7 +198,7 @@ impl Nodes {
             id: id.clone(),
             addr,
             host: host.map(str::to_owned),
-            pool: self.connections.add_speaking(
+            pool: self.connections.add(
                 &name,
                 addr,
                 tls,
@@ -258,7 +258,7 @@ impl Nodes {
         };
         let alive = indexes.filter(|at| is_alive(&nodes[*at]) && nodes[*at].id != primary.id);
         let reachable =
-            alive.filter_map(|at| self.at(NodeIndex(at as u16))).filter(|node| !node.pool.is_unreachable());
+            alive.filter_map(|at| self.at(NodeIndex(at as u16))).filter(|node| node.pool.outage().is_none());
         reachable.take(DETOUR_CHOICES_MAX).min_by_key(|node| node.has_failed_detour.get())
     }
 
@@ -281,7 +281,7 @@ impl Node {
     /// clock only if the last connection failed.
     #[inline]
     pub(crate) fn is_out_of_reach(&self, now: impl FnOnce() -> Duration) -> bool {
-        self.pool.is_unreachable() && self.outlier.get().has_failed_for(DETOUR_AFTER, now())
+        self.pool.outage().is_some() && self.outlier.get().has_failed_for(DETOUR_AFTER, now())
     }
 
     /// Whether the node may get a request although it looks dead: it still answers, or this request is the only one.

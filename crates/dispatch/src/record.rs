@@ -10,6 +10,7 @@ use crate::detour::{self, Detour};
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
 use crate::metrics::{Misdirected, StatusClass};
+use crate::nodes::Node;
 use crate::request::RoutedRequest;
 
 /// How an attempt ended that brought no response for the client.
@@ -26,13 +27,13 @@ pub enum AttemptFailure {
     NotSent(Reason),
     /// The request may have been processed, and its response is lost.
     Lost(Reason),
+    /// An old connection has ended, or a stream was refused. The node is not blamed if the request is resent.
+    ConnectionFault(Reason),
     /// As `Lost`, but outlier detection ignores it: the client's own deadline has passed, only this request is affected, or
     /// another request has reported the same loss.
     Blameless(Reason),
-    /// The client's fault: its request broke off, paused for too long, or must not be sent.
+    /// No fault of the node: the request broke off, has no time left, or must not be sent.
     RequestFailed(Reason),
-    /// [`within_limits`](crate::attempts::within_limits) ended the attempt.
-    GivenUp(Reason),
 }
 
 /// What a node tells the router instead of responding to the client.
@@ -85,14 +86,10 @@ pub fn record_failure(
     was_sent: bool,
     failure: AttemptFailure,
 ) -> AttemptOutcome {
+    request.is_connection_fault = matches!(failure, AttemptFailure::ConnectionFault(_));
     let has_answered = matches!(failure, AttemptFailure::Refused { .. });
     let elapsed = record_end(dispatcher, request, target, was_sent, has_answered);
-    let (node, nodes) = (&target.node, &request.pool.nodes);
-    let record_lost = |reason: Reason| {
-        node.metrics.failure(elapsed);
-        node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
-        nodes.report(node, || dispatcher.now(), false);
-    };
+    let node = &target.node;
     let outcome = match failure {
         AttemptFailure::Refused { status, refusal } => {
             node.metrics.answer(status, elapsed);
@@ -106,42 +103,63 @@ pub fn record_failure(
                 NodeRefusal::Forgotten => AttemptOutcome::Forgotten,
             }
         }
-        // The client's fault, so it does not count against the node.
         AttemptFailure::RequestFailed(reason) => AttemptOutcome::RequestBody(reason),
-        AttemptFailure::Blameless(reason) => {
-            node.metrics.failure(elapsed);
-            node.metrics.note_failure(reason.label());
-            if reason == Reason::Deadline { AttemptOutcome::Deadline } else { AttemptOutcome::Lost(reason) }
-        }
+        AttemptFailure::ConnectionFault(reason) if was_sent => AttemptOutcome::Lost(reason),
+        AttemptFailure::ConnectionFault(reason) => AttemptOutcome::NotSent(reason),
         AttemptFailure::NotSent(reason) => {
-            record_lost(reason);
+            count_failure(request, node, reason);
+            request.pool.nodes.report(node, || dispatcher.now(), false);
             AttemptOutcome::NotSent(reason)
         }
-        AttemptFailure::Lost(reason) | AttemptFailure::GivenUp(reason) => {
-            let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
-            record_lost(reason);
-            node.silence.set(Some(request.page.filter(|_| is_only_page)));
+        AttemptFailure::Lost(reason) | AttemptFailure::Blameless(reason) => {
+            count_failure(request, node, reason);
+            if matches!(failure, AttemptFailure::Lost(_)) {
+                report_silence(dispatcher, request, node);
+            }
+            request.misdirected_count += u32::from(reason == Reason::Superseded);
             match reason {
                 Reason::Deadline => AttemptOutcome::Deadline,
-                Reason::Superseded => {
-                    request.misdirected_count += 1;
-                    AttemptOutcome::Superseded
-                }
+                Reason::Superseded => AttemptOutcome::Superseded,
                 reason => AttemptOutcome::Lost(reason),
             }
         }
     };
-    let may_have_applied = matches!(
+    let is_unprocessed = matches!(
         outcome,
-        AttemptOutcome::Lost(_)
-            | AttemptOutcome::Unknown
-            | AttemptOutcome::Superseded
-            | AttemptOutcome::Forgotten
-            | AttemptOutcome::Deadline
+        AttemptOutcome::NotSent(_) | AttemptOutcome::Misdirected { .. } | AttemptOutcome::Behind
     );
-    request.progress.is_outcome_unknown |=
-        may_have_applied && was_sent && target.claimed && !request.is_safe();
+    if was_sent && !is_unprocessed && !matches!(outcome, AttemptOutcome::RequestBody(_)) {
+        request.record_delivery();
+    }
     outcome
+}
+
+/// Counts an [`AttemptFailure::ConnectionFault`] after which the request is not resent.
+pub(crate) fn blame_for_connection_fault(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+    outcome: AttemptOutcome,
+) {
+    if let (true, AttemptOutcome::Lost(reason) | AttemptOutcome::NotSent(reason)) =
+        (request.is_connection_fault, outcome)
+    {
+        count_failure(request, &target.node, reason);
+        if outcome == AttemptOutcome::Lost(reason) {
+            report_silence(dispatcher, request, &target.node);
+        }
+    }
+}
+
+fn count_failure(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
+    node.metrics.failure(clock::now().saturating_duration_since(request.progress.attempt_started));
+    node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
+}
+
+fn report_silence(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, node: &Node) {
+    let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
+    request.pool.nodes.report(node, || dispatcher.now(), false);
+    node.silence.set(Some(request.page.filter(|_| is_only_page)));
 }
 
 /// Records what the ends of all attempts have in common. Returns the duration of the attempt.
@@ -154,7 +172,8 @@ fn record_end(
     has_answered: bool,
 ) -> Duration {
     let progress = &request.progress;
-    if let (true, 2.., Some(cause)) = (was_sent, progress.attempts, progress.repeat_cause) {
+    if let (Some(cause), true, 2.., 0) = (progress.repeat_cause, was_sent, progress.attempts, request.resends)
+    {
         dispatcher.metrics.retry(cause.label());
     }
     if progress.pick_reason == Some(PickReason::LooksDead) {

@@ -6,14 +6,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_route::candidates::{PoolOrder, Preferred, Reach};
-use ringway_route::{Access, HealthView, PickReason, Reason, TriedOwners};
+use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Reach};
+use ringway_route::{Access, Delivery, HealthView, PickReason, Reason, TriedOwners};
 use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPLICAS_MAX};
 use tokio::time::Instant;
 
 use crate::choose::AttemptTarget;
 use crate::detour::Detour;
 use crate::dispatcher::Dispatcher;
+use crate::failover::FailedServer;
 use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
 use crate::nodes::{Node, Nodes};
@@ -49,8 +50,12 @@ pub struct RequestProgress {
     pub pick_reason: Option<PickReason>,
     /// Why the latest repeat was necessary.
     pub repeat_cause: Option<Reason>,
-    /// A write was sent, and its node did not report the outcome. So the write may have taken effect.
-    pub is_outcome_unknown: bool,
+    /// Whether a copy of the request may have taken effect.
+    pub delivery: Delivery,
+    /// The node of the last attempt keeps to the contract of `claimed` ownership.
+    pub is_claimed: bool,
+    /// The request has waited for a hold, a queue or a retry, so its client may have left.
+    pub has_waited: bool,
     /// The request had to be sent again and was no longer whole in memory.
     pub is_body_unavailable: bool,
     /// The retry budget did not allow a repeat.
@@ -76,11 +81,20 @@ impl RequestProgress {
             node: None,
             pick_reason: None,
             repeat_cause: None,
-            is_outcome_unknown: false,
+            delivery: Delivery::NotSent,
+            is_claimed: false,
+            has_waited: false,
             is_body_unavailable: false,
             is_retry_denied: false,
             held_since: None,
         }
+    }
+
+    /// Whether a storage node has got a write, and has not reported its outcome.
+    #[inline]
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.delivery == Delivery::MaybeApplied && self.is_claimed
     }
 
     /// The epoch that was last sent to a node.
@@ -118,7 +132,7 @@ impl RequestProgress {
         if self.is_retry_denied {
             text.push_str("; retry denied by the budget");
         }
-        if self.is_outcome_unknown {
+        if self.is_outcome_unknown() {
             text.push_str("; the outcome of the write is unknown");
         }
         text
@@ -132,7 +146,7 @@ impl RequestProgress {
             Self { is_body_unavailable: true, .. } => {
                 Some("the request could not be repeated: its body was not fully buffered")
             }
-            Self { is_outcome_unknown: true, .. } => {
+            _ if self.is_outcome_unknown() => {
                 Some("the write's outcome is unknown: read the key to see whether it took effect")
             }
             _ => None,
@@ -170,13 +184,22 @@ pub struct RoutedRequest<'r> {
     /// A hash of what the request asks for, such as its path. It is set before a failure is recorded, so that one broken page
     /// does not count as a silent server.
     pub page: Option<u32>,
-    /// The request can go on in another pool, which is better than a second attempt at one server.
-    pub has_other_pool: bool,
-    /// The ordinary servers that have failed the request.
-    pub(crate) failed_servers: Vec<NodeId>,
+    /// The state of the route's other pool, if that has a candidate and has not had the request.
+    pub other_pool: Option<PoolHealth>,
+    pub(crate) failed_servers: Vec<FailedServer>,
+    /// The request has no other way left, so it waits for a backend that is down.
+    pub(crate) awaits_redial: Cell<bool>,
+    /// The last failure was that of an old connection or of one stream.
+    pub(crate) is_connection_fault: bool,
+    /// Number of resends within the last attempt.
+    pub resends: u8,
+    /// The time limit of the next attempt.
+    pub attempt_limit: Duration,
     /// The time limits of an attempt and of the request.
-    pub(crate) limits: &'r RequestLimits,
+    pub limits: &'r RequestLimits,
     deadline: Cell<Instant>,
+    /// When the client gives up, if it has said so.
+    pub client_deadline: Option<Instant>,
     pub(crate) tried: TriedOwners,
     /// The newest claim that a refusal named. Only this request follows it.
     claim: Option<LearnedClaim>,
@@ -222,7 +245,12 @@ impl<'r> RoutedRequest<'r> {
             is_at_session: false,
             is_stateful: false,
             page: None,
-            has_other_pool: false,
+            other_pool: None,
+            awaits_redial: Cell::new(false),
+            is_connection_fault: false,
+            resends: 0,
+            attempt_limit: limits.attempt,
+            client_deadline: None,
             failed_servers: Vec::new(),
             limits,
             tried: TriedOwners::default(),
@@ -236,17 +264,21 @@ impl<'r> RoutedRequest<'r> {
         }
     }
 
-    /// Makes this a request for a key in another pool, which is not [open](Self::open) yet. Its time begins anew.
+    /// Makes this a request for a key in another pool, which is not [open](Self::open) yet. After a table's hold, its
+    /// time begins anew.
     #[cold]
     pub fn change_pool(&mut self, pool: &'r Pool, key: &[u8], limits: &'r RequestLimits) {
         let mut progress = std::mem::replace(&mut self.progress, RequestProgress::new(clock::now()));
         let partition;
         (partition, progress.hash) = pool.locate(key);
         progress.partition = Some(partition);
-        let (is_stateful, retries) = (self.is_stateful, self.retries);
+        let kept = (self.is_stateful, self.retries, self.client_deadline);
+        // A route with a backup has one time for both pools: the longer one.
+        let shared_end =
+            self.other_pool.map(|_| self.deadline.get() + limits.total.saturating_sub(self.limits.total));
         *self = Self::new(progress, pool, partition, self.access, limits, None);
-        (self.is_stateful, self.retries) = (is_stateful, retries);
-        self.deadline.set(clock::now() + limits.total);
+        (self.is_stateful, self.retries, self.client_deadline) = kept;
+        self.deadline.set(shared_end.into_iter().fold(clock::now() + limits.total, Instant::min));
     }
 
     /// Counts the request as open until it is dropped, and its key as requested.
@@ -275,12 +307,6 @@ impl<'r> RoutedRequest<'r> {
         (self.preferred_server, self.has_session) = (Some(server), true);
     }
 
-    /// Whether the last attempt went to the server with the client's session or room.
-    #[must_use]
-    pub fn is_at_session(&self) -> bool {
-        self.is_at_session
-    }
-
     /// The ordinary servers that the request may get.
     #[must_use]
     pub fn reach(&self) -> Reach {
@@ -297,17 +323,6 @@ impl<'r> RoutedRequest<'r> {
             _ if self.is_stateful => Reach::Owners,
             _ => Reach::AllServers,
         }
-    }
-
-    /// Records that the ordinary server of the last attempt has failed the request. Returns whether a candidate is left
-    /// that has not.
-    #[cold]
-    pub fn leave_server(&mut self, dispatcher: &Dispatcher) -> bool {
-        self.failed_servers.extend(self.progress.node.as_ref().map(|node| node.id.clone()));
-        self.pool.with_map_and_health(|map, _, health| {
-            let order = self.order(dispatcher, map, health);
-            order.servers().any(|candidate| !self.has_failed_at(map, candidate.node))
-        })
     }
 
     /// The order of the pool's ordinary servers.
@@ -331,18 +346,11 @@ impl<'r> RoutedRequest<'r> {
         PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }
     }
 
-    pub(crate) fn has_failed_at(&self, map: &Map, node: NodeIndex) -> bool {
-        map.node(node).is_some_and(|node| self.failed_servers.contains(&node.id))
-    }
-
-    /// Takes a repeat from the pool's budget, for a request that the protocol dispatches again. `false`: there is none.
-    #[cold]
-    pub fn withdraw_retry(&mut self, dispatcher: &Dispatcher, cause: Reason) -> bool {
-        let is_granted = self.retries < self.pool.retries_max && dispatcher.withdraw_retry(self.pool);
-        if is_granted {
-            (self.retries, self.progress.repeat_cause) = (self.retries + 1, Some(cause));
+    /// Records that a node may have processed the request.
+    pub fn record_delivery(&mut self) {
+        if !self.is_safe() {
+            self.progress.delivery = Delivery::MaybeApplied;
         }
-        is_granted
     }
 
     /// Whether the request changes nothing.
@@ -356,11 +364,17 @@ impl<'r> RoutedRequest<'r> {
     #[inline]
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.deadline.get()
+        self.client_deadline.map_or(self.deadline.get(), |own| own.min(self.deadline.get()))
+    }
+
+    /// The time until [`Self::deadline`].
+    #[must_use]
+    pub fn time_left(&self) -> Duration {
+        self.deadline().saturating_duration_since(clock::now())
     }
 
     /// Moves the deadline, because the client was still sending the request at this time.
-    pub(crate) fn extend_deadline(&self, client_delay_end: Instant) {
+    pub fn extend_deadline(&self, client_delay_end: Instant) {
         self.deadline.set(self.deadline.get().max(client_delay_end + self.limits.total));
     }
 
@@ -372,7 +386,7 @@ impl<'r> RoutedRequest<'r> {
             progress.attempt_started = clock::now();
         }
         progress.attempts += 1;
-        progress.epoch = target.epoch;
+        (progress.epoch, progress.is_claimed) = (target.epoch, target.claimed);
         progress.node = Some(Rc::clone(&target.node));
     }
 

@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use crate::http1::unparsed_head::{FieldLines, ResponseOpening};
 use crate::upstream::{Tunnel, UpstreamBody};
 use client::ClientBody;
+pub use client::{ClientHandle, ClientState};
 
 /// The part of a message's head that is not in its header map.
 #[derive(Debug)]
@@ -138,6 +139,13 @@ impl Body {
             BodyKind::Upstream(body) => body.send_request(cx),
             BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => {}
         }
+    }
+
+    /// The client of a request. Each request of HTTP/1.1 whose method is not safe has one, also without content.
+    #[inline]
+    #[must_use]
+    pub fn client(&self) -> Option<ClientHandle> {
+        if let BodyKind::Client(body) = &self.inner { Some(body.client()) } else { None }
     }
 
     /// Sets how long the client may pause inside a request body.

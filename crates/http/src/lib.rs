@@ -58,4 +58,4 @@ pub mod tls {
 pub mod upstream;
 pub mod websocket;
 
-pub use ringway_net::{clock, held, label, out_of_line, random, task_yield};
+pub use ringway_net::{clock, label, out_of_line, random, task_yield};

@@ -1,9 +1,13 @@
-//! Divided heads for tests, here and in the crates that use this one. Not a part of the interface.
+//! Divided heads and scripted clients for tests, here and in the crates that use this one. Not a part of the interface.
+
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use http_body::Frame;
 
-use crate::body::UnparsedHead;
+use crate::body::client::{BodySource, ClientBody};
+use crate::body::{Body, BoxError, ClientState, UnparsedHead};
 use crate::http1::head::{
     HeadText, HeaderSection, Strictness, field_buffer, fields_of, lines_end_in_crlf, read_fields,
 };
@@ -77,4 +81,33 @@ pub(crate) fn read_sorted(
         }
     });
     Some((headers.unwrap_or_default(), unparsed_head))
+}
+
+/// An empty body whose client has this state.
+pub fn body_of_client(state: impl Fn() -> ClientState + 'static) -> Body {
+    ClientBody::new(std::rc::Rc::new(ScriptedClient(state)), 0, std::time::Duration::MAX).into()
+}
+
+struct ScriptedClient<F>(F);
+
+impl<F: Fn() -> ClientState> BodySource for ScriptedClient<F> {
+    fn poll_body(&self, _: u64, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        Poll::Ready(None)
+    }
+
+    fn remaining_size(&self, _: u64) -> Option<http_body::SizeHint> {
+        None
+    }
+
+    fn awaits_continue(&self, _: u64) -> bool {
+        false
+    }
+
+    fn abandon(&self, _: u64) {}
+
+    fn count_stall(&self) {}
+
+    fn client_state(&self) -> ClientState {
+        self.0()
+    }
 }

@@ -21,7 +21,6 @@ pub mod clock;
 pub mod counters;
 pub mod descriptors;
 pub mod edge;
-pub mod held;
 mod out_of_line;
 pub mod random;
 #[cfg(feature = "sim")]

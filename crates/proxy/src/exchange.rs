@@ -7,7 +7,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
-use ringway_http::body::{Body, UnparsedHead};
+use ringway_http::body::{Body, ClientHandle, UnparsedHead};
 use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::buffers;
@@ -49,6 +49,8 @@ pub(crate) struct Exchange<'r> {
     /// The limits of the request's route.
     pub(crate) limits: &'r RouteLimits,
     pub(crate) request_body: ReplayableBody,
+    /// The client of a write over a network.
+    pub(crate) writer: Option<ClientHandle>,
     /// The head that all attempts share. [`AttemptHeaders`] has what differs between them.
     parts: &'r mut request::Parts,
     /// Header lines that are forwarded unparsed. `None`: all fields are in `parts`.
@@ -89,8 +91,6 @@ pub(crate) struct RequestFacts {
     pub(crate) table_key: Option<Box<TableKey>>,
     /// Counts the request as open, if the row of its key can be moved.
     pub(crate) open_request: Option<OpenRequest>,
-    /// An attempt has brought no response, and its server may have got the request.
-    pub(crate) was_sent: bool,
     pub(crate) screened: ScreeningResult,
     pub(crate) request_id: Option<TraceId>,
     /// What was wrong with the last node's response.
@@ -160,7 +160,6 @@ impl RequestFacts {
             has_removed_row: false,
             table_key: None,
             open_request: None,
-            was_sent: false,
             screened: ScreeningResult::default(),
             request_id: None,
             response_fault: None,
@@ -300,6 +299,8 @@ impl<'r> Exchange<'r> {
         if let Some(pause_max) = client_idle {
             body.set_client_pause_max(pause_max);
         }
+        let safe = parts.method.is_safe() || limits.only_reads;
+        let writer = if safe { None } else { body.client() };
         if let Some(visit) = &facts.visit
             && let Some(route) = facts.route
         {
@@ -309,7 +310,6 @@ impl<'r> Exchange<'r> {
         if !facts.screened.length {
             headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
         }
-        let safe = parts.method.is_safe() || limits.only_reads;
         // A client must not open a second room for a key.
         let is_long = || facts.tunnel.is_some() || accepts_event_stream(parts, lines.as_ref());
         let mut reads = facts
@@ -332,6 +332,7 @@ impl<'r> Exchange<'r> {
             reads,
             limits,
             request_body: ReplayableBody::new(body, core.options.upstream.replay_bytes),
+            writer,
             // Ordinary servers do not get these ids.
             write_id: (!safe && !pool.is_plain).then(|| match given_id {
                 Some(id) => WriteId::given(id),
@@ -464,7 +465,7 @@ impl<'r> Exchange<'r> {
         Ok((LocatedKey { partition, hash, is_keyless }, appended_fields, limits))
     }
 
-    /// Sends the request to the pool of these limits from now on. Its time begins anew.
+    /// Sends the request to the pool of these limits from now on.
     #[cold]
     pub(crate) fn change_pool(&mut self, core: &'r RouterCore, limits: &'r RouteLimits, key: &[u8]) {
         let pool = &core.dispatcher.pools[limits.pool];
@@ -558,40 +559,24 @@ impl<'r> Exchange<'r> {
         Ok(Some(Box::new(TunnelRequest { protocol, permit, handshake })))
     }
 
-    /// Whether the request can be repeated at once, without a verdict, because a second copy does no harm. An
-    /// ordinary backend may get every idempotent request again (RFC 9110 §9.2.2), and gets the first repeat even if
-    /// `upstream.retries` is 0. For a write to a ringway node, the verdict decides.
-    #[cold]
-    pub(crate) fn may_be_repeated(&self) -> bool {
-        let (routed, is_safe) = (&self.routed, self.routed.is_safe());
-        let is_harmless = if routed.pool.is_plain {
-            let has_retry_left = routed.retries < routed.pool.retries_max.max(1);
-            has_retry_left && self.is_idempotent()
-        } else {
-            is_safe
-        };
-        is_harmless && self.request_body.replayable()
-    }
-
     pub(crate) fn method(&self) -> &Method {
         &self.parts.method
     }
 
-    /// The request for one attempt.
+    /// The request for one attempt: the client's, or one that is `derived` from it.
     pub(crate) fn attempt_request<'s>(
         &'s self,
         core: &'s RouterCore,
         target: &AttemptTarget,
+        derived: Option<&'s DerivedRequest>,
     ) -> AttemptRequest<'s> {
-        let upgrade = self.facts.tunnel.as_ref().map(|tunnel| &tunnel.protocol);
-        let (lines, body) = (self.lines.as_ref(), self.request_body.start_attempt());
-        AttemptRequest {
-            parts: self.parts,
-            lines,
-            added_fields: self.attempt_headers(core, target),
-            body,
-            upgrade,
-        }
+        let (parts, lines, body) = match derived {
+            None => (&*self.parts, &self.lines, self.request_body.start_attempt()),
+            Some(it) => (&it.parts, &it.lines, ReplayableBody::new(Body::empty(), 0).start_attempt()),
+        };
+        let upgrade = self.facts.tunnel.as_ref().filter(|_| derived.is_none()).map(|tunnel| &tunnel.protocol);
+        let added_fields = self.attempt_headers(core, target);
+        AttemptRequest { parts, lines: lines.as_ref(), added_fields, body, upgrade }
     }
 
     /// The values that the request must not replace.
@@ -611,25 +596,6 @@ impl<'r> Exchange<'r> {
             parts.headers.keys().filter(|name| describes_value(name.as_str().as_bytes())).cloned().collect();
         removed.iter().for_each(|name| drop(parts.headers.remove(name)));
         DerivedRequest { parts, lines: self.lines.as_ref().map(|lines| lines.without(describes_value)) }
-    }
-
-    /// A derived request for one attempt.
-    #[cold]
-    pub(crate) fn derived_attempt<'s>(
-        &'s self,
-        core: &'s RouterCore,
-        target: &AttemptTarget,
-        request: &'s DerivedRequest,
-    ) -> AttemptRequest<'s> {
-        let (added_fields, body) =
-            (self.attempt_headers(core, target), ReplayableBody::new(Body::empty(), 0).start_attempt());
-        AttemptRequest {
-            parts: &request.parts,
-            lines: request.lines.as_ref(),
-            added_fields,
-            body,
-            upgrade: None,
-        }
     }
 
     fn attempt_headers<'s>(&'s self, core: &'s RouterCore, target: &AttemptTarget) -> AttemptHeaders<'s> {

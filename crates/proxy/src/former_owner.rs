@@ -14,26 +14,20 @@
 //! The last row is the only write that the router makes of its own accord. It deletes a value that was just replaced,
 //! and that a later change of the list would bring back.
 
-use std::cell::Cell;
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
 use ringway_dispatch::AttemptTarget;
 use ringway_dispatch::metrics::FormerOwner;
 use ringway_dispatch::owner_history::EarlierServers;
-use ringway_http::held;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::{HealthView, NodeLoads, Reason};
+use ringway_route::{AttemptOutcome, HealthView, NodeLoads, Reason, RetryFacts, Step, next_step};
 use ringway_topology::{Health, NodeEntry, NodeId, Phase};
 use tokio::time::Instant;
 
-use crate::exchange::{Exchange, is_node_failure};
-use crate::forward::{AttemptState, ForwardOutcome, forward};
-use crate::headers::AttemptRequest;
+use crate::exchange::Exchange;
 use crate::router_core::RouterCore;
+use crate::send::{Purpose, send};
 
 type NodeResponse = Response<UpstreamBody>;
 
@@ -42,7 +36,7 @@ const SERVERS_MAX: usize = 16;
 
 /// How long one request may wait for all of these servers together. A server that hangs must not stop the requests for
 /// keys of other servers.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Whether the owner of the request's key may lack a value that another server has.
 pub(crate) fn is_relevant(exchange: &Exchange<'_>) -> bool {
@@ -63,92 +57,77 @@ pub(crate) fn has_follow_up(exchange: &Exchange<'_>, target: &AttemptTarget) -> 
     }
 }
 
-/// Why a write ends before it is sent to the owner.
-pub(crate) enum WriteEnd {
-    /// The client gets the response of another server.
-    Answered(Box<NodeResponse>),
-    /// Another server did not respond.
-    Unanswered(Reason),
-}
-
 /// Does what has to be done at other servers before a write is sent to `owner`. Another server may become the owner
-/// meanwhile, so the caller must not choose again.
-///
-/// *Errors*: [`WriteEnd`]. The request has not been sent to the owner.
+/// meanwhile, so the caller must not choose again. After a response or an error, the owner does not get the write.
 #[cold]
 pub(crate) async fn prepare_write(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
     owner: &AttemptTarget,
-) -> Result<(), WriteEnd> {
+) -> Result<Option<NodeResponse>, Reason> {
+    let others = |exchange: &Exchange<'_>| servers(core, exchange, Holders::Likely, &owner.node.id);
     match *exchange.method() {
-        Method::DELETE => delete_elsewhere(core, exchange, owner).await,
-        Method::PUT if exchange.if_none_match().is_some() => create_elsewhere(core, exchange, owner).await,
-        _ => Ok(()),
+        Method::DELETE => delete_elsewhere(core, others(exchange), exchange).await,
+        Method::PUT if exchange.if_none_match().is_some() => {
+            create_elsewhere(core, others(exchange), exchange).await
+        }
+        _ => Ok(None),
     }
 }
 
 /// Sends a `DELETE` to the other servers that may have the value, which would be served again otherwise.
 async fn delete_elsewhere(
     core: &RouterCore,
+    others: Vec<AttemptTarget>,
     exchange: &mut Exchange<'_>,
-    owner: &AttemptTarget,
-) -> Result<(), WriteEnd> {
-    let until = wait_end(exchange);
-    for target in servers(core, exchange, Holders::Likely, &owner.node.id) {
-        exchange.routed.begin_attempt(&target);
-        let attempt_request = exchange.attempt_request(core, &target);
-        match send(core, exchange, &target, attempt_request, until).await {
+) -> Result<Option<NodeResponse>, Reason> {
+    let until = Instant::now() + WAIT_MAX;
+    for target in others {
+        match ask(core, exchange, &target, Purpose::Copy, until).await? {
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Removed);
+                exchange.routed.record_delivery();
                 exchange.former_owner_response = Some(Box::new(response));
             }
-            Ok(response) if is_absent(response.status()) => {}
-            Ok(response) => return Err(WriteEnd::Answered(Box::new(response))),
-            Err(SendFailure::Unreachable(_)) => {}
-            Err(SendFailure::Lost(reason)) => return Err(WriteEnd::Unanswered(reason)),
+            Ok(response) if !is_absent(response.status()) => return Ok(Some(response)),
+            Ok(_) | Err(_) => {}
         }
         if !exchange.request_body.replayable() {
-            return Err(WriteEnd::Unanswered(Reason::OutcomeUnknown)); // The owner would get a part of the body.
+            return Err(Reason::OutcomeUnknown); // The owner would get a part of the body.
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// If another server has the value, refuses a `PUT` that must not replace one, or lets that server compare its tags.
 async fn create_elsewhere(
     core: &RouterCore,
+    others: Vec<AttemptTarget>,
     exchange: &mut Exchange<'_>,
-    owner: &AttemptTarget,
-) -> Result<(), WriteEnd> {
-    let until = wait_end(exchange);
-    let read = exchange.derived_request(Method::GET);
-    for target in servers(core, exchange, Holders::Likely, &owner.node.id) {
-        let attempt_request = exchange.derived_attempt(core, &target, &read);
-        match send(core, exchange, &target, attempt_request, until).await {
+) -> Result<Option<NodeResponse>, Reason> {
+    let (until, read) = (Instant::now() + WAIT_MAX, exchange.derived_request(Method::GET));
+    for target in others {
+        match ask(core, exchange, &target, Purpose::Derived(&read), until).await? {
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Found);
-                exchange.routed.begin_attempt(&target);
-                // That server may hand the value over before the `PUT` arrives, and would then accept it.
-                if exchange.if_none_match() == Some(b"*") {
-                    let mut refusal = Response::new(UpstreamBody::empty());
-                    *refusal.status_mut() = StatusCode::PRECONDITION_FAILED;
-                    return Err(WriteEnd::Answered(Box::new(refusal)));
+                if exchange.if_none_match() != Some(b"*") {
+                    drop(response);
+                    return ask(core, exchange, &target, Purpose::Copy, exchange.routed.deadline())
+                        .await?
+                        .map(Some);
                 }
-                let attempt_request = exchange.attempt_request(core, &target);
-                let answer = send(core, exchange, &target, attempt_request, exchange.routed.deadline()).await;
-                return Err(match answer {
-                    Ok(answer) => WriteEnd::Answered(Box::new(answer)),
-                    Err(failure) => WriteEnd::Unanswered(failure.reason()),
-                });
+                // That server may hand the value over before the `PUT` arrives, and would then accept it.
+                exchange.routed.begin_attempt(&target);
+                let mut refusal = Response::new(UpstreamBody::empty());
+                *refusal.status_mut() = StatusCode::PRECONDITION_FAILED;
+                return Ok(Some(refusal));
             }
             Ok(response) if is_absent(response.status()) => count(core, FormerOwner::Absent),
-            Ok(response) => return Err(WriteEnd::Answered(Box::new(response))),
-            Err(SendFailure::Unreachable(_)) => {}
-            Err(SendFailure::Lost(reason)) => return Err(WriteEnd::Unanswered(reason)),
+            Ok(response) => return Ok(Some(response)),
+            Err(_) => {}
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Does what has to be done at other servers after the response to a request. `response` may be replaced with that of
@@ -162,69 +141,53 @@ pub(crate) async fn follow_up(
     target: &AttemptTarget,
     response: &mut Option<NodeResponse>,
 ) -> Result<(), Reason> {
-    let mut successor = None;
-    if matches!(*exchange.method(), Method::PUT | Method::DELETE) {
-        successor = follow_key(core, exchange, target, response).await.inspect_err(|_| *response = None)?;
+    let Some(response) = response else { return Ok(()) };
+    if !exchange.routed.is_safe() {
+        follow_write(core, exchange, target.clone(), response).await?;
     }
-    let target = successor.as_ref().unwrap_or(target);
-    let Some(status) = response.as_ref().map(Response::status) else { return Ok(()) };
-    if exchange.routed.is_safe() {
-        if is_absent(status)
-            && let Some(found) = find_elsewhere(core, exchange, target).await
-        {
-            *response = Some(found);
-        }
-    } else if *exchange.method() == Method::DELETE {
-        if is_absent(status)
-            && let Some(removed) = exchange.former_owner_response.take()
-        {
-            *response = Some(*removed);
-        }
-    } else if status.is_success() {
-        if target.position > 0 {
-            exchange.routed.pool.owner_history().record_failure();
-        }
-        if *exchange.method() == Method::PUT && exchange.if_none_match().is_none() {
-            delete_replaced_value(core, exchange, target).await;
-            // A server that has got the key back meanwhile may have deleted the new value.
-            if !matches!(new_owner(exchange, target), Ok(None)) {
-                return Box::pin(follow_up(core, exchange, target, response)).await;
-            }
-        }
-    }
+    let other = match is_absent(response.status()) {
+        true if exchange.routed.is_safe() => find_elsewhere(core, exchange, target).await,
+        true => exchange.former_owner_response.take().map(|removed| *removed),
+        false => None,
+    };
+    other.into_iter().for_each(|other| *response = other);
     Ok(())
 }
 
-/// Repeats a write at each owner that its key has got while it was under way, and returns the last one. Reads go there
-/// now, and a hand-over may have brought the old value there already.
-async fn follow_key(
+/// Repeats a write at each owner that its key has got while it was under way. Reads go there now, and a hand-over may
+/// have brought the old value there already.
+async fn follow_write(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
-    first: &AttemptTarget,
-    response: &mut Option<NodeResponse>,
-) -> Result<Option<AttemptTarget>, Reason> {
-    let is_delete = *exchange.method() == Method::DELETE;
-    let is_done = |response: &NodeResponse| {
-        response.status().is_success() || (is_delete && is_absent(response.status()))
-    };
-    let mut last = None;
-    while response.as_ref().is_some_and(is_done)
-        && let Some(owner) = new_owner(exchange, last.as_ref().unwrap_or(first))?
-    {
-        if !exchange.request_body.replayable() {
-            return Err(Reason::OutcomeUnknown);
-        }
-        held::before_retry().await;
-        exchange.routed.begin_attempt(&owner);
-        let attempt_request = exchange.attempt_request(core, &owner);
-        let repeated = send(core, exchange, &owner, attempt_request, exchange.routed.deadline()).await;
-        let repeated = repeated.ok().filter(is_done).ok_or(Reason::OutcomeUnknown)?;
-        if repeated.status().is_success() {
-            *response = Some(repeated);
-        }
-        last = Some(owner);
+    mut target: AttemptTarget,
+    response: &mut NodeResponse,
+) -> Result<(), Reason> {
+    let [is_put, is_delete] = [Method::PUT, Method::DELETE].map(|method| method == exchange.method());
+    let is_done = |it: &NodeResponse| it.status().is_success() || (is_delete && is_absent(it.status()));
+    if !is_done(response) {
+        return Ok(());
     }
-    Ok(last)
+    for _ in 0..SERVERS_MAX {
+        if target.position > 0 && !is_delete {
+            exchange.routed.pool.owner_history().record_failure();
+        }
+        if is_put && exchange.if_none_match().is_none() {
+            delete_replaced_value(core, exchange, &target).await;
+        }
+        // This comes second: a server that has got the key back meanwhile may have deleted the new value.
+        target = match if is_put || is_delete { new_owner(exchange, &target)? } else { None } {
+            Some(owner) if exchange.request_body.replayable() => owner,
+            Some(_) => break,
+            None => return Ok(()),
+        };
+        exchange.routed.progress.has_waited = true;
+        let repeated = ask(core, exchange, &target, Purpose::Copy, exchange.routed.deadline()).await;
+        let repeated = repeated.flatten().ok().filter(is_done).ok_or(Reason::OutcomeUnknown)?;
+        if repeated.status().is_success() {
+            *response = repeated;
+        }
+    }
+    Err(Reason::OutcomeUnknown)
 }
 
 /// The server that has taken the place of `target` since that was chosen. *Errors*: no owner is up.
@@ -260,7 +223,7 @@ async fn find_elsewhere(
     exchange: &mut Exchange<'_>,
     owner: &AttemptTarget,
 ) -> Option<NodeResponse> {
-    let until = wait_end(exchange);
+    let until = Instant::now() + WAIT_MAX.min(exchange.routed.time_left());
     let others = servers(core, exchange, Holders::Likely, &owner.node.id);
     // A store that hands its keys over may have moved the value to the owner meanwhile.
     let again = (!others.is_empty()).then_some(owner);
@@ -268,10 +231,7 @@ async fn find_elsewhere(
         if !exchange.request_body.replayable() || Instant::now() >= until {
             break;
         }
-        exchange.routed.begin_attempt(target);
-        let attempt_request = exchange.attempt_request(core, target);
-        let outcome = send(core, exchange, target, attempt_request, until).await;
-        match outcome {
+        match ask(core, exchange, target, Purpose::Copy, until).await.flatten() {
             Ok(response) if shows_value(response.status()) => {
                 count(core, FormerOwner::Found);
                 return Some(response);
@@ -287,22 +247,22 @@ async fn find_elsewhere(
 }
 
 /// Deletes the values that a `PUT` has replaced at the key's earlier owners.
-async fn delete_replaced_value(core: &RouterCore, exchange: &Exchange<'_>, owner: &AttemptTarget) {
+async fn delete_replaced_value(core: &RouterCore, exchange: &mut Exchange<'_>, owner: &AttemptTarget) {
     let deletion = exchange.derived_request(Method::DELETE);
     for target in servers(core, exchange, Holders::Known, &owner.node.id) {
         // The list may have changed during the last `DELETE`, and the new value may be at this server now.
         if !matches!(new_owner(exchange, owner), Ok(None)) {
             return;
         }
-        let attempt_request = exchange.derived_attempt(core, &target, &deletion);
-        let failure = match send(core, exchange, &target, attempt_request, wait_end(exchange)).await {
+        let until = Instant::now() + WAIT_MAX;
+        let failure = match ask(core, exchange, &target, Purpose::Derived(&deletion), until).await.flatten() {
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Removed);
                 continue;
             }
             Ok(response) if is_absent(response.status()) => continue,
             Ok(response) => response.status().to_string(),
-            Err(failure) => failure.reason().to_string(),
+            Err(reason) => reason.to_string(),
         };
         count(core, FormerOwner::Failed);
         tracing::warn!(
@@ -314,72 +274,45 @@ async fn delete_replaced_value(core: &RouterCore, exchange: &Exchange<'_>, owner
     }
 }
 
-fn wait_end(exchange: &Exchange<'_>) -> Instant {
-    exchange.routed.deadline().min(Instant::now() + WAIT_MAX)
-}
-
-/// Why a server gave no response.
-enum SendFailure {
-    /// The request was not sent: the server is down, and treated like one that fails its health checks.
-    Unreachable(Reason),
-    /// The server may have received the request.
-    Lost(Reason),
-}
-
-impl SendFailure {
-    fn reason(self) -> Reason {
-        match self {
-            Self::Unreachable(reason) | Self::Lost(reason) => reason,
-        }
-    }
-}
-
-async fn send(
+/// Sends a request to one server, and to no other. The inner error says why the server is unreachable, which counts like
+/// a failed health check. The outer error is any other failure.
+async fn ask(
     core: &RouterCore,
-    exchange: &Exchange<'_>,
+    exchange: &mut Exchange<'_>,
     target: &AttemptTarget,
-    attempt_request: AttemptRequest<'_>,
+    purpose: Purpose<'_>,
     until: Instant,
-) -> Result<NodeResponse, SendFailure> {
-    let (sent, response_fault) = (Cell::new(false), Cell::new(None));
-    let request_body = exchange.request_body.clone();
-    let attempt = AttemptState {
-        request_body: &request_body,
-        claimed: false,
-        pool: exchange.routed.pool,
-        deadline: None,
-        sent: &sent,
-        response_fault: &response_fault,
-        open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
+) -> Result<Result<NodeResponse, Reason>, Reason> {
+    let (request, now, mut response) = (&mut exchange.routed, Instant::now(), None);
+    if matches!(purpose, Purpose::Copy) {
+        request.begin_attempt(target);
+    }
+    // Each server has its own time and resends. None of these requests is a retry.
+    let kept = (request.attempt_limit, request.retries, request.progress.repeat_cause.take());
+    (request.progress.attempt_started, request.attempt_limit) = (now, until - now);
+    (request.retries, request.resends) = (0, 0);
+    let outcome = loop {
+        let outcome = send(core, exchange, target, purpose, &mut response).await;
+        let facts =
+            exchange.routed.retry_facts(&core.dispatcher, Some(target), exchange.request_body.replayable());
+        let Step::Resend(pause) = next_step(outcome, &RetryFacts { is_idempotent: true, ..facts }) else {
+            break (outcome, facts.is_connection_fault);
+        };
+        exchange.routed.begin_resend(outcome);
+        tokio::time::sleep(pause).await;
     };
-    let mut response = None;
-    let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
-    let outcome = {
-        let (connections, node) = (&core.dispatcher.connections, &target.node);
-        let mut forwarding =
-            pin!(forward(connections, node, outstanding, attempt_request, &attempt, &mut response));
-        let unless_withdrawn = poll_fn(|cx| match !sent.get() && exchange.routed.pool.has_withdrawn(node) {
-            true => Poll::Ready(ForwardOutcome::NotSent(Reason::NoLiveOwner)),
-            false => forwarding.as_mut().poll(cx),
-        });
-        tokio::time::timeout_at(until, unless_withdrawn).await
-    };
-    let result = match outcome {
-        Ok(ForwardOutcome::Answered) => response.ok_or(Reason::Internal),
-        Ok(
-            ForwardOutcome::NotSent(reason)
-            | ForwardOutcome::Lost(reason)
-            | ForwardOutcome::Stale(reason)
-            | ForwardOutcome::Blameless(reason),
+    let request = &mut exchange.routed;
+    ((request.attempt_limit, request.retries, request.progress.repeat_cause), request.resends) = (kept, 0);
+    match outcome {
+        (AttemptOutcome::NotSent(reason), false) => Ok(Err(reason)),
+        (
+            AttemptOutcome::NotSent(reason)
+            | AttemptOutcome::Lost(reason)
+            | AttemptOutcome::RequestBody(reason),
+            _,
         ) => Err(reason),
-        // The client's fault, so it does not count against the server.
-        Ok(ForwardOutcome::RequestBody(reason)) => return Err(SendFailure::Lost(reason)),
-        Ok(ForwardOutcome::Refused(..)) => Err(Reason::Internal),
-        Err(_) => Err(Reason::UpstreamTimeout),
-    };
-    let has_succeeded = result.as_ref().is_ok_and(|response| !is_node_failure(response.status()));
-    exchange.routed.pool.nodes.report(&target.node, || core.dispatcher.now(), has_succeeded);
-    result.map_err(if sent.get() { SendFailure::Lost } else { SendFailure::Unreachable })
+        _ => response.map(Ok).ok_or(Reason::UpstreamTimeout),
+    }
 }
 
 /// Servers that may have a key's value besides its owner.

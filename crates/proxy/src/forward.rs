@@ -1,16 +1,16 @@
-//! One attempt at one node: the only await on an upstream.
+//! One copy of a request on one connection. Only [`send`](crate::send::send) calls this.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_dispatch::{Node, NodeRefusal, Pool};
+use ringway_dispatch::{AttemptFailure, Node, NodeRefusal, Pool};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
-    OutstandingGuard, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError, UpstreamPools,
-    UpstreamResponseError,
+    Fallback, OutstandingGuard, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError,
+    UpstreamPools, UpstreamResponseError,
 };
 use ringway_route::Reason;
 
@@ -25,25 +25,6 @@ const REFUSAL_BODY_BYTES_MAX: u64 = 4_096;
 /// How long reading such a body may delay the next attempt. Most bodies arrive with their head, and a new connection
 /// costs less than a longer wait.
 const REFUSAL_BODY_TIME: Duration = Duration::from_millis(50);
-
-/// The result of an attempt.
-pub(crate) enum ForwardOutcome {
-    /// The node sent a response for the client.
-    Answered,
-    /// The node sent a response for the router. The client never sees it.
-    Refused(StatusCode, NodeRefusal),
-    /// The request provably did not reach the node.
-    NotSent(Reason),
-    /// The request may have been processed, and its response is lost.
-    Lost(Reason),
-    /// [`AttemptFailure::Blameless`](ringway_dispatch::AttemptFailure::Blameless).
-    Blameless(Reason),
-    /// As `Lost`, on a reused connection that had ended or held the rest of an earlier response. Most likely the node
-    /// closed the connection before it saw the request.
-    Stale(Reason),
-    /// The client's body broke off or paused for too long, or the request's head must not be sent.
-    RequestBody(Reason),
-}
 
 /// Recognises a refusal by the head of the response. Only nodes of `claimed` ownership keep to the whole node contract.
 /// From other nodes only a 421 is a refusal, and from an ordinary backend not even that. All other responses go to the
@@ -85,6 +66,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) pool: &'a Pool,
     /// The client's own deadline.
     pub(crate) deadline: Option<&'a Deadline>,
+    /// Asked if the pool has no connection at hand.
+    pub(crate) fallback: &'a dyn Fn() -> Fallback,
     /// At least a part of the request was, or may have been, sent.
     pub(crate) sent: &'a Cell<bool>,
     /// What was wrong with the node's response.
@@ -93,12 +76,9 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) open_write: Option<&'a OpenRequest>,
 }
 
-/// Sends a request to a node and waits for the head of its response. `response_slot` is filled exactly when the result
-/// is [`ForwardOutcome::Answered`].
+/// Sends a request to a node and waits for the head of its response. `response_slot` is filled exactly on success.
 ///
-/// If a pooled connection turns out to be closed before anything was sent on it, another connection replaces it. This
-/// does not count as a further attempt. Dropping the future cancels the request by closing its connection, or by
-/// resetting its stream.
+/// Dropping the future cancels the request by closing its connection, or by resetting its stream.
 #[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
 pub(crate) fn forward(
     connections: &Rc<UpstreamPools>,
@@ -107,103 +87,68 @@ pub(crate) fn forward(
     attempt_request: AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
     response_slot: &mut Option<Response<UpstreamBody>>,
-) -> impl Future<Output = ForwardOutcome> {
+) -> impl Future<Output = Result<(), AttemptFailure>> {
     async move {
         if node.pool.is_multiplexed() {
-            let result = out_of_line(forward_http2(connections, node, attempt_request, attempt)).await;
-            return result
-                .map(|response| *response_slot = Some(response))
-                .err()
-                .unwrap_or(ForwardOutcome::Answered);
+            *response_slot =
+                Some(out_of_line(forward_http2(connections, node, attempt_request, attempt)).await?);
+            return Ok(());
         }
-        let mut lease = match connections.lease(&node.pool).await {
-            Ok(lease) => lease,
-            Err(reason) => return ForwardOutcome::NotSent(reason),
+        let lease = match connections.pooled(&node.pool) {
+            Some(lease) => lease,
+            None => out_of_line(connections.lease(&node.pool, (attempt.fallback)()))
+                .await
+                .map_err(AttemptFailure::NotSent)?,
         };
-        // The request is prepared only after the lease. So a request that waits for a connection takes no buffer and reads
-        // nothing from its client.
-        let mut request = match PreparedRequest::new(attempt_request) {
-            Ok(request) => request,
-            Err(error) => return classify_failure(node, attempt, error),
-        };
-        loop {
-            let reused = lease.reused;
-            let mut call = UpstreamCall::new(lease, request);
-            let head = match attempt.open_write {
-                None => call.head(attempt.sent).await,
-                Some(open) => {
-                    let head;
-                    (call, head) = match out_of_line(watched_head(call, open, attempt.sent)).await {
-                        Ok(ended) => ended,
-                        Err(error) => return classify_failure(node, attempt, error),
-                    };
-                    head
-                }
-            };
-            let error = match head {
-                Ok(head) => match call.begin_response(head, outstanding, response_slot) {
-                    Ok(response) => {
-                        let Some(refusal) = refusal_of(response, attempt) else {
-                            return ForwardOutcome::Answered;
-                        };
-                        let status = response.status();
-                        if let Some(response) = response_slot.take() {
-                            out_of_line(drain_refusal(response, attempt.request_body)).await;
-                        }
-                        return ForwardOutcome::Refused(status, refusal);
-                    }
-                    Err(error) => error,
-                },
-                Err(UpstreamCallError::NotSent) if reused => {
-                    request = call.into_request();
-                    attempt.request_body.stop_waiting();
-                    lease = match connections.lease(&node.pool).await {
-                        Ok(lease) => lease,
-                        Err(reason) => return ForwardOutcome::NotSent(reason),
-                    };
-                    continue;
-                }
-                Err(
-                    error @ (UpstreamCallError::NoResponse
-                    | UpstreamCallError::Protocol(UpstreamResponseError::Beginning)),
-                ) if reused => {
-                    return match classify_failure(node, attempt, error) {
-                        ForwardOutcome::Lost(reason) => ForwardOutcome::Stale(reason),
-                        outcome => outcome,
-                    };
-                }
-                Err(error) => error,
-            };
-            return classify_failure(node, attempt, error);
+        let is_reused = lease.reused;
+        // Prepared after the lease, so a request that waits takes no buffer and reads nothing from its client.
+        let failure = move |error| classify_failure(node, attempt, is_reused, error);
+        let mut call = UpstreamCall::new(lease, PreparedRequest::new(attempt_request).map_err(failure)?);
+        let head;
+        match attempt.open_write {
+            None => head = call.head(attempt.sent).await,
+            Some(open) => {
+                (call, head) = out_of_line(watched_head(call, open, attempt.sent)).await.map_err(failure)?
+            }
         }
-    }
-}
-
-/// The result of an attempt that failed with this error.
-#[cold]
-fn classify_failure(node: &Node, attempt: &AttemptState<'_>, error: UpstreamCallError) -> ForwardOutcome {
-    match (error, attempt.request_body.failure()) {
-        (UpstreamCallError::NotSent, _) => ForwardOutcome::NotSent(Reason::UpstreamReset),
-        (UpstreamCallError::ClientCertificateRefused, _) => {
-            ForwardOutcome::NotSent(node.pool.refused_client())
+        let response =
+            call.begin_response(head.map_err(failure)?, outstanding, response_slot).map_err(failure)?;
+        let Some(refusal) = refusal_of(response, attempt) else { return Ok(()) };
+        let status = response.status().into();
+        if let Some(response) = response_slot.take() {
+            out_of_line(drain_refusal(response, attempt.request_body)).await;
         }
-        (UpstreamCallError::RequestHead, _) => ForwardOutcome::RequestBody(Reason::Internal),
-        (_, Some(reason)) => ForwardOutcome::RequestBody(reason),
-        (UpstreamCallError::RequestBody, None) => ForwardOutcome::RequestBody(Reason::RequestBody),
-        (UpstreamCallError::NoResponse | UpstreamCallError::IncompleteHead, None) => {
-            lost_response(node, Reason::UpstreamReset)
-        }
-        (UpstreamCallError::Protocol(error), None) => {
-            attempt.response_fault.set(Some(error));
-            lost_response(node, Reason::UpstreamProtocol)
-        }
+        Err(AttemptFailure::Refused { status, refusal })
     }
 }
 
 #[cold]
-fn lost_response(node: &Node, reason: Reason) -> ForwardOutcome {
+fn classify_failure(
+    node: &Node,
+    attempt: &AttemptState<'_>,
+    is_reused: bool,
+    error: UpstreamCallError,
+) -> AttemptFailure {
+    use UpstreamCallError as Error;
+    let reason = match (&error, attempt.request_body.failure()) {
+        (Error::NotSent, _) if !is_reused => return AttemptFailure::NotSent(Reason::UpstreamReset),
+        (Error::ClientCertificateRefused, _) => return AttemptFailure::NotSent(node.pool.refused_client()),
+        (Error::RequestHead, _) => return AttemptFailure::RequestFailed(Reason::Internal),
+        (_, Some(reason)) => return AttemptFailure::RequestFailed(reason),
+        (Error::RequestBody, None) => return AttemptFailure::RequestFailed(Reason::RequestBody),
+        (Error::NotSent | Error::NoResponse | Error::IncompleteHead, None) => Reason::UpstreamReset,
+        (Error::Protocol(error), None) => {
+            attempt.response_fault.set(Some(*error));
+            Reason::UpstreamProtocol
+        }
+    };
     node.pool.close_idle();
-    ForwardOutcome::Lost(reason)
+    // The node has most likely closed the connection before it saw the request, or has sent more than its last response.
+    let is_stale = matches!(
+        error,
+        Error::NotSent | Error::NoResponse | Error::Protocol(UpstreamResponseError::Beginning)
+    );
+    if is_reused && is_stale { AttemptFailure::ConnectionFault(reason) } else { AttemptFailure::Lost(reason) }
 }
 
 /// Reads a refusal's body to its end if it is small, so that the connection can be reused.

@@ -1,82 +1,62 @@
 //! One attempt at a backend of HTTP/2.
 
 use std::future::poll_fn;
-use std::rc::Rc;
-use std::time::Duration;
 
 use http::Response;
-use ringway_dispatch::Node;
+use ringway_dispatch::{AttemptFailure, Node};
 use ringway_http::body::Body;
-use ringway_http::clock;
-use ringway_http::held;
 use ringway_http::upstream::{
-    ConnectError, Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamPools,
-    UpstreamResponseError,
+    Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamPools, UpstreamResponseError,
 };
+use ringway_http::{clock, out_of_line};
 use ringway_route::Reason;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout;
 
-use crate::forward::{AttemptState, ForwardOutcome};
+use crate::forward::AttemptState;
 use crate::grpc;
 use crate::headers::AttemptRequest;
+use crate::limits::UNLIMITED;
 use crate::table::{OpenRequest, keep_open_until_end};
-
-/// The pause before each copy of a request. A copy follows only if the backend has not processed the one before. So it is no
-/// retry, and goes to the same backend.
-const PAUSES: [Duration; 4] =
-    [Duration::ZERO, Duration::ZERO, Duration::from_millis(5), Duration::from_millis(50)];
 
 /// [`forward`](crate::forward::forward) over HTTP/2. Dropping the future resets the stream.
 pub(crate) async fn forward_http2(
-    connections: &Rc<UpstreamPools>,
+    connections: &UpstreamPools,
     node: &Node,
     request: AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
-) -> Result<Response<UpstreamBody>, ForwardOutcome> {
-    let sending = std::pin::pin!(send_until_processed(connections, node, &request, attempt));
-    match attempt.deadline {
-        Some(deadline) => {
-            timeout_at(deadline.at, sending).await.unwrap_or(Err(ForwardOutcome::Blameless(Reason::Deadline)))
-        }
-        None => sending.await,
-    }
+) -> Result<Response<UpstreamBody>, AttemptFailure> {
+    let lease = match StreamLease::pooled(&node.pool) {
+        Some(lease) => lease,
+        None => out_of_line(wait_for_lease(connections, node, attempt)).await?,
+    };
+    let head = head(&request, node, attempt).map_err(AttemptFailure::RequestFailed)?;
+    let call = Some(Http2Call::new(lease, head, request.body));
+    let mut waiting = WaitingCall { call, open_write: attempt.open_write };
+    attempt.sent.set(true);
+    poll_fn(|cx| Http2Call::poll_response(&mut waiting.call, cx))
+        .await
+        .map_err(|error| no_response(attempt, error))
 }
 
-async fn send_until_processed(
-    connections: &Rc<UpstreamPools>,
-    node: &Node,
-    request: &AttemptRequest<'_>,
+/// A call may have no time limit, so that of the pool ends its wait.
+async fn wait_for_lease(
+    connections: &UpstreamPools,
+    Node { pool, .. }: &Node,
     attempt: &AttemptState<'_>,
-) -> Result<Response<UpstreamBody>, ForwardOutcome> {
-    for (retries, pause) in PAUSES.into_iter().enumerate() {
-        let Some(body) = request.body.restart() else { break };
-        if !pause.is_zero() {
-            sleep(pause).await;
-        }
-        if retries > 0 && !request.parts.method.is_safe() {
-            held::before_retry().await;
-        }
-        let lease = StreamLease::new(
-            connections,
-            &node.pool,
-            attempt.pool.limits.total,
-            attempt.deadline.map(|it| it.at),
-        )
-        .await;
-        let lease = lease.map_err(|error| not_connected(attempt, error))?;
-        let call =
-            Http2Call::new(lease, head(request, node, attempt).map_err(ForwardOutcome::RequestBody)?, body);
-        let mut waiting = WaitingCall { call: Some(call), open_write: attempt.open_write };
-        attempt.sent.set(true);
-        match poll_fn(|cx| Http2Call::poll_response(&mut waiting.call, cx)).await {
-            Err(StreamError::Unprocessed) => attempt.sent.set(false),
-            result => return result.map_err(|error| no_response(attempt, error)),
-        }
-        if attempt.pool.has_withdrawn(node) {
-            return Err(ForwardOutcome::NotSent(Reason::NoLiveOwner));
-        }
-    }
-    Err(no_response(attempt, StreamError::Unprocessed))
+) -> Result<StreamLease, AttemptFailure> {
+    let time =
+        if attempt.deadline.is_none() || pool.is_full() { attempt.pool.limits.total } else { UNLIMITED };
+    let reason = match timeout(time, StreamLease::wait(connections, pool, (attempt.fallback)())).await {
+        Ok(Ok(lease)) => return Ok(lease),
+        Ok(Err(reason)) => reason,
+        // The limit is this proxy's own, so the key stays at its backend.
+        Err(_) if pool.is_full() => return Err(AttemptFailure::RequestFailed(Reason::Overloaded)),
+        Err(_) => pool.outage().unwrap_or(Reason::UpstreamConnectTimeout),
+    };
+    attempt
+        .response_fault
+        .set((reason == Reason::UpstreamProtocol).then_some(UpstreamResponseError::NotHttp2));
+    Err(AttemptFailure::NotSent(reason))
 }
 
 /// The head of a request, with the time that its deadline leaves.
@@ -91,36 +71,25 @@ fn head(request: &AttemptRequest<'_>, node: &Node, attempt: &AttemptState<'_>) -
 }
 
 #[cold]
-fn not_connected(attempt: &AttemptState<'_>, error: ConnectError) -> ForwardOutcome {
-    match error {
-        ConnectError::NotHttp2 => {
-            attempt.response_fault.set(Some(UpstreamResponseError::NotHttp2));
-            ForwardOutcome::NotSent(Reason::UpstreamProtocol)
-        }
-        // The limit is this proxy's own, so the key stays at its backend.
-        ConnectError::Other(Reason::Overloaded) => ForwardOutcome::RequestBody(Reason::Overloaded),
-        ConnectError::Other(reason) => ForwardOutcome::NotSent(reason),
+fn no_response(attempt: &AttemptState<'_>, error: StreamError) -> AttemptFailure {
+    attempt.sent.set(error != StreamError::Unprocessed);
+    if let Some(open) = attempt.open_write.filter(|_| attempt.sent.get()) {
+        keep_open_until_end(open, std::future::ready(Err(error)));
     }
-}
-
-#[cold]
-fn no_response(attempt: &AttemptState<'_>, error: StreamError) -> ForwardOutcome {
-    attempt.open_write.inspect(|open| keep_open_until_end(open, std::future::ready(Err(error))));
+    attempt.response_fault.set(Some(UpstreamResponseError::Stream(error)));
     match error {
         StreamError::RequestBody => {
-            ForwardOutcome::RequestBody(attempt.request_body.failure().unwrap_or(Reason::RequestBody))
+            AttemptFailure::RequestFailed(attempt.request_body.failure().unwrap_or(Reason::RequestBody))
         }
-        StreamError::ConnectionLost { is_first: true, .. } => ForwardOutcome::Lost(Reason::UpstreamReset),
+        StreamError::ConnectionLost { is_first: true, .. } => AttemptFailure::Lost(Reason::UpstreamReset),
         StreamError::ConnectionLost { is_first: false, .. } => {
-            ForwardOutcome::Blameless(Reason::UpstreamReset)
+            AttemptFailure::Blameless(Reason::UpstreamReset)
         }
         StreamError::Reset(_) if attempt.deadline.is_some_and(|deadline| deadline.is_due(clock::now())) => {
-            ForwardOutcome::Blameless(Reason::Deadline)
+            AttemptFailure::Blameless(Reason::Deadline)
         }
-        StreamError::Unprocessed | StreamError::Reset(_) => {
-            attempt.response_fault.set(Some(UpstreamResponseError::Stream(error)));
-            ForwardOutcome::Blameless(Reason::UpstreamProtocol)
-        }
+        StreamError::Reset(_) => AttemptFailure::Blameless(Reason::UpstreamProtocol),
+        StreamError::Unprocessed => AttemptFailure::ConnectionFault(Reason::UpstreamProtocol),
     }
 }
 

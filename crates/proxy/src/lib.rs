@@ -110,6 +110,7 @@ mod respond;
 mod rooms;
 pub mod router;
 mod router_core;
+mod send;
 mod serve;
 mod session;
 mod sticky;

@@ -14,10 +14,8 @@ use ringway_dispatch::{
 };
 use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::candidates::{
-    PoolHealth, PoolOrder, Preferred, Reach, Repeat, RepeatContext, Setback, Side, repeat,
-};
-use ringway_route::{Access, AttemptOutcome, Reason, candidates};
+use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Side};
+use ringway_route::{Access, candidates};
 use ringway_topology::Partition;
 
 use crate::RoutePolicy;
@@ -34,7 +32,7 @@ type NodeResponse = Response<UpstreamBody>;
 pub(crate) struct OtherServerRules {
     /// With the name of the route.
     busy: Option<(Arc<str>, BusyOptions)>,
-    retry_statuses: Vec<StatusCode>,
+    pub(crate) retry_statuses: Vec<StatusCode>,
     /// The route's limits in its backup pool.
     pub(crate) backup: Option<RouteLimits>,
     has_owner_headers: bool,
@@ -53,10 +51,6 @@ pub(crate) struct OtherServerState {
     /// The fields for the next attempt.
     pub(crate) owner_headers: Option<OwnerHeaders>,
     open: Option<OpenAtServer>,
-    /// The route's other pool, until the request has gone there.
-    other_pool: Option<PoolHealth>,
-    /// Why the last attempt has no response.
-    setback: Option<Setback>,
     /// The last response after which another server was asked, with its server and its pool.
     withheld: Option<(NodeResponse, Option<Rc<Node>>, usize)>,
 }
@@ -97,7 +91,6 @@ impl OtherServerState {
         target: &AttemptTarget,
     ) {
         self.open.iter_mut().for_each(|open| open.move_to(&target.node.id));
-        self.setback = None;
         let is_wanted = limits.other_server.as_ref().is_some_and(|rules| rules.has_owner_headers);
         self.owner_headers =
             (is_wanted && request.pool.is_plain && !request.progress.is_keyless).then(|| OwnerHeaders {
@@ -145,12 +138,10 @@ pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
         let places = [(pool, request.partition), (of_backup, of_backup.locate(&state.key).0)];
         let session = exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server());
         let (first, other_pool) = order_pools(core, request, places, session, is_room_at_backup);
-        state.other_pool = other_pool;
         if first == Side::Backup {
-            change_pool(core, exchange, backup);
+            change_pool(core, exchange);
         }
-        let request = &mut exchange.routed;
-        request.has_other_pool = other_pool == Some(PoolHealth::Up) && request.reach() == Reach::AllServers;
+        exchange.routed.other_pool = other_pool;
     }
     let is_at_backup = exchange.facts.other_server.as_ref().is_some_and(|state| state.is_at_backup);
     match (rules.and_then(|rules| rules.busy.as_ref()), room) {
@@ -176,67 +167,26 @@ fn avoid_silent_page(exchange: &mut Exchange<'_>) {
     }
 }
 
-/// Records an attempt that has brought no response.
+/// Keeps a response for the case that no further attempt brings one.
 #[cold]
-pub(crate) fn note_failure(exchange: &mut Exchange<'_>, outcome: AttemptOutcome) {
-    exchange.routed.is_stateful |= exchange.is_long_connection();
-    if let Some(state) = &mut exchange.facts.other_server {
-        state.setback = match outcome {
-            AttemptOutcome::NotSent(_) => Some(Setback::NotSent),
-            AttemptOutcome::Lost(_) => Some(Setback::NoResponse),
-            _ => None,
-        };
+pub(crate) fn withhold(exchange: &mut Exchange<'_>, response: Option<NodeResponse>) {
+    let (Some(response), Some(state)) = (response, &mut exchange.facts.other_server) else { return };
+    if exchange.routed.pool.is_plain {
+        exchange.routed.record_delivery();
+    }
+    // A response whose request is still being sent cannot wait.
+    if exchange.request_body.has_ended() {
+        state.withheld = Some((response, exchange.routed.progress.node.clone(), exchange.limits.pool));
     }
 }
 
-/// Prepares a further round of attempts after this result. `false`: the client gets the result, which may have become
-/// an earlier response.
+/// The response of [`withhold`]. The request then counts as one of that backend.
 #[cold]
-pub(crate) fn goes_on<'r>(
-    core: &'r RouterCore,
-    exchange: &mut Exchange<'r>,
-    result: &mut Result<(), Reason>,
-    response: &mut Option<NodeResponse>,
-) -> bool {
-    let (limits, state) = (exchange.limits, exchange.facts.other_server.as_ref());
-    let is_retried = |status| limits.other_server.iter().any(|rules| rules.retry_statuses.contains(&status));
-    let (setback, cause) = match (*result, &*response) {
-        (Ok(()), Some(response)) if is_retried(response.status()) => {
-            (Some(Setback::Status), Reason::UpstreamStatus)
-        }
-        (Ok(()), _) => return false,
-        (Err(reason @ Reason::NoLiveOwner), _) => (Some(Setback::NotSent), reason),
-        (Err(reason), _) => (state.and_then(|state| state.setback), reason),
-    };
-    let next = setback
-        .filter(|_| exchange.request_body.replayable())
-        .and_then(|it| next_pool(core, exchange, it, cause));
-    let (Some(state), Some(route)) = (&mut exchange.facts.other_server, exchange.facts.route) else {
-        return false;
-    };
-    let Some(next) = next else {
-        if let Some((earlier, node, pool)) = state.withheld.take().filter(|_| result.is_err()) {
-            (*result, *response) = (Ok(()), Some(earlier));
-            (exchange.routed.progress.node, exchange.facts.pool) = (node, Some(pool));
-            exchange.facts.sticky_session = None;
-        }
-        return false;
-    };
-    // A response whose request is still being sent cannot wait.
-    if let Some(response) = response.take().filter(|_| exchange.request_body.has_ended()) {
-        state.withheld = Some((response, exchange.routed.progress.node.clone(), limits.pool));
-    }
-    if next == Repeat::OtherPool {
-        let own = &core.limits[route];
-        let backup = own.other_server.as_ref().and_then(|rules| rules.backup.as_ref());
-        let other = backup.filter(|_| !state.is_at_backup).unwrap_or(own);
-        state.other_pool = None;
-        change_pool(core, exchange, other);
-        exchange.routed.progress.repeat_cause = Some(cause);
-        *result = exchange.routed.open(&core.dispatcher);
-        return result.is_ok();
-    }
-    true
+pub(crate) fn withheld_response(exchange: &mut Exchange<'_>) -> Option<NodeResponse> {
+    let (response, node, pool) = exchange.facts.other_server.as_mut()?.withheld.take()?;
+    (exchange.routed.progress.node, exchange.facts.pool) = (node, Some(pool));
+    exchange.facts.sticky_session = None;
+    Some(response)
 }
 
 /// Whether a request goes to the server of its key's room. With `misses`, a value must be written at its owner.
@@ -271,34 +221,15 @@ fn order_pools(
     (first, other.servers().next().map(|_| other.pool_health()))
 }
 
-fn next_pool(
-    core: &RouterCore,
-    exchange: &mut Exchange<'_>,
-    setback: Setback,
-    cause: Reason,
-) -> Option<Repeat> {
-    exchange.routed.is_stateful |= exchange.is_long_connection();
-    let (is_idempotent, request) = (exchange.is_idempotent(), &mut exchange.routed);
-    let context = RepeatContext {
-        reach: request.reach(),
-        is_idempotent,
-        is_at_session: request.is_at_session(),
-        has_untried: setback == Setback::Status && request.leave_server(&core.dispatcher),
-        has_retry: true,
-        other_pool: exchange.facts.other_server.as_ref()?.other_pool,
-    };
-    match repeat(setback, &context)? {
-        Repeat::SamePool if !request.withdraw_retry(&core.dispatcher, cause) => {
-            repeat(setback, &RepeatContext { has_retry: false, ..context })
-        }
-        next => Some(next),
-    }
-}
-
 /// Sends a request from the route's own pool to its backup, or back.
-fn change_pool<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>, limits: &'r RouteLimits) {
-    let Some(mut state) = exchange.facts.other_server.take() else { return };
-    (state.is_at_backup, state.open, state.setback) = (!state.is_at_backup, None, None);
+pub(crate) fn change_pool<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
+    let Some((route, mut state)) = exchange.facts.route.zip(exchange.facts.other_server.take()) else {
+        return;
+    };
+    let own = &core.limits[route];
+    let backup = own.other_server.as_ref().and_then(|rules| rules.backup.as_ref());
+    (state.is_at_backup, state.open) = (!state.is_at_backup, None);
+    let limits = backup.filter(|_| state.is_at_backup).unwrap_or(own);
     exchange.change_pool(core, limits, &state.key);
     if let Some(server) =
         exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server())

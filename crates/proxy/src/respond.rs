@@ -107,7 +107,7 @@ impl RouterCore {
         let ends_with_status = exchange.ends_with_status(&node_response);
         let may_be_long =
             exchange.facts.tunnel.is_some() || node_response.body().size_hint().exact().is_none();
-        if exchange.routed.progress.is_outcome_unknown {
+        if exchange.routed.progress.is_outcome_unknown() {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Resolved);
         }
         node_response.body_mut().set_silence_max(exchange.limits.node_idle);
@@ -252,8 +252,11 @@ impl RouterCore {
         let (facts, progress) = (&mut exchange.facts, &exchange.routed.progress);
         let is_client_fault =
             matches!(reason, Reason::RequestBody | Reason::RequestTimeout | Reason::BodyTooLarge);
-        let reason =
-            if progress.is_outcome_unknown && !is_client_fault { Reason::OutcomeUnknown } else { reason };
+        let reason = if progress.is_outcome_unknown() && !is_client_fault {
+            Reason::OutcomeUnknown
+        } else {
+            progress.delivery.error(reason)
+        };
         if reason == Reason::OutcomeUnknown {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }

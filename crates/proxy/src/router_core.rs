@@ -13,7 +13,6 @@ use ringway_http::client::Client;
 use ringway_http::http1::unparsed_head::InspectedHeaders;
 use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
-use ringway_route::hold;
 
 use crate::access_log::HttpAccessLog;
 use crate::exchange::RequestFacts;
@@ -31,10 +30,6 @@ use crate::table::WorkerTable;
 /// Shortest and longest pause between two searches for stale pooled connections, whatever `upstream.idle_timeout` is.
 const SWEEP_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// Number of refusals in a row that lengthen the pause before a node is probed again. The longest pause is 32 ms: servers
-/// that restart one after the other are often up together for only a moment.
-const LENGTHENING_REFUSALS_MAX: u32 = 4;
 
 /// What all workers route by until the next reload.
 #[derive(Debug)]
@@ -321,8 +316,6 @@ fn connection_limits(options: &UpstreamOptions) -> PoolLimits {
         idle_per_node_max: options.idle_per_node_max,
         connections_per_node_max: options.connections_per_node_max,
         connections_max: options.connections_max,
-        refusal_pause: |count, coin| hold::backoff(count.min(LENGTHENING_REFUSALS_MAX), coin),
-        refusal_pause_max: hold::BACKOFF_MAX,
     }
 }
 

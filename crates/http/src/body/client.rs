@@ -30,6 +30,32 @@ pub(crate) trait BodySource {
     fn abandon(&self, request: u64);
     /// Counts a body whose client sent nothing for too long.
     fn count_stall(&self);
+    /// The state of the connection. With HTTP/2, the request of a client that has left is dropped instead.
+    fn client_state(&self) -> ClientState {
+        ClientState::Open
+    }
+}
+
+/// What a connection shows of its client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientState {
+    /// No close has arrived.
+    Open,
+    /// The client has closed its sending side. It has left, or waits for the response like `nc -N`.
+    HalfClosed,
+    /// The client has reset the connection, or `edge.abort_on_close` takes its close for that.
+    Gone,
+}
+
+/// Lets a request look at its client.
+pub struct ClientHandle(Rc<dyn BodySource>);
+
+impl ClientHandle {
+    /// The present state. *Cost*: no system call.
+    #[must_use]
+    pub fn state(&self) -> ClientState {
+        self.0.client_state()
+    }
 }
 
 /// The body of a request. Fails with [`crate::edge::BodyIdle`] when the client stops sending.
@@ -45,6 +71,10 @@ impl ClientBody {
     /// The body of the request with this number on its connection. The longest pause inside the body is `pause_max`.
     pub(crate) fn new(source: Rc<dyn BodySource>, request: u64, pause_max: Duration) -> Self {
         Self { source, request, has_ended: false, pause: BodyIdleTimer::new(pause_max) }
+    }
+
+    pub(crate) fn client(&self) -> ClientHandle {
+        ClientHandle(Rc::clone(&self.source))
     }
 
     pub(crate) fn set_pause_max(&mut self, pause_max: Duration) {

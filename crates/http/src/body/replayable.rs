@@ -244,9 +244,12 @@ impl ReplayableBodyState {
             ClientBodyStage::Flowing => {}
         }
         let polled = Pin::new(&mut self.source).poll_frame(cx);
-        self.awaits_client = polled.is_pending();
+        let has_waited = std::mem::replace(&mut self.awaits_client, polled.is_pending());
         let polled = ready!(polled);
-        self.progress = Some(Instant::now());
+        // A small body that is here at its first read may have arrived long ago.
+        if has_waited || self.progress.is_some() || self.is_start_dropped {
+            self.progress = Some(Instant::now());
+        }
         match &polled {
             Some(Ok(frame)) => {
                 if let Some(data) = frame.data_ref() {
@@ -348,13 +351,6 @@ impl http_body::Body for AttemptBody {
 }
 
 impl AttemptBody {
-    /// The same body from its start, which replaces this one. `None` if the start is no longer buffered.
-    #[must_use]
-    pub fn restart(&self) -> Option<Self> {
-        let body = ReplayableBody { shared: self.shared.clone() };
-        body.replayable().then(|| body.start_attempt())
-    }
-
     /// Whether the client waits for `100 Continue` and the body was not read yet.
     pub(crate) fn awaits_continue(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.borrow().awaits_continue())
@@ -395,7 +391,7 @@ mod tests {
         assert_eq!(all(second).await.unwrap(), "abcd");
         assert!(transfer.has_ended() && transfer.replayable());
         assert_eq!(all(transfer.start_attempt()).await.unwrap(), "abcd");
-        assert!(transfer.client_delay_until().is_some());
+        assert_eq!(transfer.client_delay_until(), None, "the client has delayed nothing");
     }
 
     #[tokio::test]

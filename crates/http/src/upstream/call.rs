@@ -44,8 +44,7 @@ pub struct UpstreamCall {
 /// Why there is no response. The connection must not be used again.
 #[derive(Debug)]
 pub enum UpstreamCallError {
-    /// The connection took no byte of the request. [`UpstreamCall::into_request`] returns the request for another
-    /// connection.
+    /// The connection took no byte of the request.
     NotSent,
     /// The client's body broke off, or its length differs from `Content-Length`.
     RequestBody,
@@ -86,7 +85,7 @@ impl UpstreamCall {
     /// true when the connection takes the first byte.
     ///
     /// # Errors
-    /// [`UpstreamCallError`]. Then drop the call, or take the request out of it.
+    /// [`UpstreamCallError`]. Then drop the call.
     ///
     /// *Cost*: one system call to send and one to receive for messages of usual size. No buffer is held while waiting.
     #[inline]
@@ -128,12 +127,6 @@ impl UpstreamCall {
             drop(lease);
             std::future::pending().await
         }
-    }
-
-    /// Closes the connection and returns the request. Only valid if the connection took no byte of it.
-    #[must_use]
-    pub fn into_request(self) -> PreparedRequest {
-        PreparedRequest(self.upload)
     }
 
     #[inline(never)]

@@ -16,6 +16,6 @@ mod upload;
 
 pub use call::{IncompleteCounter, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError};
 pub use codec::{AddedFields, UpstreamRequest, UpstreamResponseError, UpstreamResponseHead};
-pub use http2::{ConnectError, Http2Call, Http2Head, StreamError, StreamLease};
+pub use http2::{Http2Call, Http2Head, StreamError, StreamLease};
 pub use ringway_net::upstream::*;
 pub use tunnel::{Tunnel, TunnelCapacity, TunnelPermit, TunnelTerms, Withdrawal};

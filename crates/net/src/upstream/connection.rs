@@ -73,6 +73,8 @@ pub(super) struct IdleConnection {
     since: Instant,
     /// How long the connection may stay idle before the node might close it.
     idle_max: Duration,
+    /// The connection comes from its dial.
+    pub(super) is_unused: bool,
 }
 
 impl UpstreamConnection {
@@ -84,9 +86,13 @@ impl UpstreamConnection {
 }
 
 impl IdleConnection {
-    /// The connection, lent to another request.
-    pub(super) fn into_lease(mut self) -> ConnectionLease {
-        ConnectionLease::new(self.connection.take().expect("it is lent once"), true)
+    pub(super) fn unused(connection: UpstreamConnection, idle_max: Duration) -> Self {
+        Self { connection: Some(connection), since: Instant::now(), idle_max, is_unused: true }
+    }
+
+    /// The connection, lent to a request.
+    pub(super) fn into_lease(mut self, reused: bool) -> ConnectionLease {
+        ConnectionLease::new(self.connection.take().expect("it is lent once"), reused)
     }
 
     pub(super) fn is_fresh(&self, now: Instant, idle_timeout: Duration) -> bool {
@@ -113,7 +119,7 @@ impl Drop for IdleConnection {
 #[derive(Debug)]
 pub struct ConnectionLease {
     connection: UpstreamConnection,
-    /// The connection carried requests before, so the node may have closed it in the meantime.
+    /// The connection has been idle, so the node may have closed it in the meantime.
     pub reused: bool,
     /// The last read filled its buffer.
     has_filled_buffer: bool,
@@ -231,7 +237,8 @@ impl ConnectionLease {
     #[inline]
     pub fn release(mut self, idle_max: Duration) {
         let Some(pool) = self.connection.count_guard.pool.upgrade() else { return self.settle() };
-        pool.put_back(IdleConnection { connection: Some(self.connection), since: clock::now(), idle_max });
+        let connection = Some(self.connection);
+        pool.put_back(IdleConnection { connection, since: clock::now(), idle_max, is_unused: false });
     }
 
     #[inline]

@@ -5,14 +5,14 @@
 //! every other case (client gone, error, timeout) the lease is dropped, which closes the connection at once. A protocol
 //! that multiplexes keeps its leases, and drives them itself ([`NodePool::shared_connections`]).
 //!
-//! `pool` opens connections and enforces their limits. `reachability` decides who may open one after a failure.
+//! `pool` opens connections and enforces their limits. `dial` decides when it does, and how long requests wait.
 //! `connection` lends and pools them. `stream` moves their bytes.
 
 mod connection;
+mod dial;
 mod pool;
-mod reachability;
 mod stream;
 
 pub use connection::{ConnectionLease, is_connection_timeout};
-pub use pool::{NodePool, OutstandingGuard, PoolLimits, UpstreamPools};
-pub use reachability::CONNECTS_PER_NODE_MAX;
+pub use dial::{CONNECTS_PER_NODE_MAX, Fallback, LOSS_DELAY};
+pub use pool::{NodePool, OutstandingGuard, PoolLimits, SharedConnections, UpstreamPools};

@@ -132,9 +132,9 @@ impl Probe {
         });
         if is_new || probe.ended_at.get().is_some_and(|at| at.elapsed() >= PROBE_PAUSE) {
             probe.ended_at.set(None);
-            let (probe, connections) = (Rc::clone(probe), Rc::clone(&core.dispatcher.connections));
+            let probe = Rc::clone(probe);
             tokio::task::spawn_local(async move {
-                let is_up = connections.lease(&node.pool).await.is_ok();
+                let is_up = node.pool.accepts_connections().await;
                 probe.up_since.set(is_up.then(|| probe.up_since.get().unwrap_or_else(Instant::now)));
                 probe.ended_at.set(Some(Instant::now()));
             });

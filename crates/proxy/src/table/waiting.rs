@@ -38,11 +38,11 @@ pub(crate) async fn wait_for_pool<'r>(
     core: &'r RouterCore,
     exchange: &mut Exchange<'r>,
 ) -> Result<(), Reason> {
-    let (Some(route), Some(table_key)) = (exchange.facts.route, exchange.facts.table_key.take()) else {
-        return Err(Reason::Internal);
-    };
+    // A read that a move has interrupted is still open.
+    let of_open = exchange.facts.open_request.take().map(|open| open.key());
+    let key = of_open.or(exchange.facts.table_key.take().map(|it| it.key));
+    let (route, key) = exchange.facts.route.zip(key).ok_or(Reason::Internal)?;
     let by_key = core.limits[route].by_key.as_ref().ok_or(Reason::Internal)?;
-    let TableKey { key, .. } = *table_key;
     exchange.routed.progress.partition = None;
     let mut held: Option<HeldRequest> = None;
     loop {
@@ -64,6 +64,8 @@ pub(crate) async fn wait_for_pool<'r>(
                 None => held.insert(HeldRequest::enter(&core.dispatcher, pending.share(), 0)?),
             };
             exchange.routed.progress.held_since = Some(held.since);
+            // A lookup is no wait unless it is slow, like a dial.
+            exchange.routed.progress.has_waited |= matches!(pending, PendingPool::Row(..));
             let is_worthwhile = match exchange.deadline() {
                 Some(deadline) => {
                     timeout_at(deadline.at, pending.wait(held.until)).await.map_err(|_| Reason::Deadline)?
@@ -118,48 +120,16 @@ fn poll_grace(
     Poll::Pending
 }
 
-/// Makes a read that a move has interrupted wait for its pool again.
-#[cold]
-pub(crate) fn leave_pool(exchange: &mut Exchange<'_>) {
-    let key = exchange.facts.open_request.take().map(|open| open.key());
-    exchange.facts.table_key = key.map(|key| Box::new(TableKey { key, is_waiting: true }));
-    exchange.routed.progress.repeat_cause = Some(Reason::Superseded);
-}
-
-/// What a request has found out about the pool that a directory named.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PoolDoubt {
-    /// A server has responded with 421.
-    Misdirected,
-    /// No server has got the request.
-    Unreachable(Reason),
-    /// A server has failed, and may have processed the request.
-    Failing,
-}
-
-impl PoolDoubt {
-    /// `result`: the status of the response, or why there is none.
-    #[inline(never)]
-    pub(crate) fn of(result: Result<Option<StatusCode>, Reason>) -> Option<Self> {
-        match result {
-            Ok(Some(StatusCode::MISDIRECTED_REQUEST)) => Some(Self::Misdirected),
-            Ok(status) => status.is_some_and(is_node_failure).then_some(Self::Failing),
-            Err(
-                reason @ (Reason::UpstreamRefused
-                | Reason::UpstreamConnectTimeout
-                | Reason::NoLiveOwner
-                | Reason::NoOwner),
-            ) => Some(Self::Unreachable(reason)),
-            Err(reason) => (reason.status() >= 500).then_some(Self::Failing),
-        }
-    }
-}
-
-/// Makes the directory look the key up again. A dead pool cannot respond with 421.
-#[cold]
-pub(crate) fn doubt_pool(core: &RouterCore, exchange: &Exchange<'_>, doubt: PoolDoubt) {
-    if let Some((by_key, table_key)) = by_key(core, exchange).zip(exchange.facts.table_key.as_ref())
-        && doubt != PoolDoubt::Misdirected
+/// Makes the directory look the key up again if its pool fails, because a dead pool cannot respond with 421. `result`: the
+/// status of the response, or why there is none.
+#[inline(never)]
+pub(crate) fn doubt_failing_pool(
+    core: &RouterCore,
+    exchange: &Exchange<'_>,
+    result: Result<Option<StatusCode>, Reason>,
+) {
+    if result.map_or_else(|reason| reason.status() >= 500, |status| status.is_some_and(is_node_failure))
+        && let Some((by_key, table_key)) = by_key(core, exchange).zip(exchange.facts.table_key.as_ref())
         && let Some(directory) = by_key.directory(&core.tables, &table_key.key)
     {
         directory.doubt(&table_key.key);
@@ -172,7 +142,7 @@ pub(crate) fn doubt_pool(core: &RouterCore, exchange: &Exchange<'_>, doubt: Pool
 pub(crate) async fn find_new_pool<'r>(
     core: &'r RouterCore,
     exchange: &mut Exchange<'r>,
-    doubt: PoolDoubt,
+    cause: Reason,
 ) -> bool {
     let Some((by_key, table_key)) = by_key(core, exchange).zip(exchange.facts.table_key.take()) else {
         return false;
@@ -182,19 +152,15 @@ pub(crate) async fn find_new_pool<'r>(
     else {
         return false;
     };
-    let may_be_repeated = exchange.routed.is_safe() || !exchange.facts.was_sent;
-    let (answer, cause) = match doubt {
-        // Later requests need the answer, also if this one cannot be repeated.
-        PoolDoubt::Misdirected => (directory.answer_again(&table_key.key, old).await, Reason::Misdirected),
-        PoolDoubt::Unreachable(reason) if may_be_repeated => {
-            (directory.newest_answer(&table_key.key).await, reason)
-        }
-        PoolDoubt::Unreachable(_) | PoolDoubt::Failing => return false,
+    let answer = if cause == Reason::Misdirected {
+        directory.answer_again(&table_key.key, old).await
+    } else {
+        directory.doubt(&table_key.key);
+        directory.newest_answer(&table_key.key).await
     };
     let position = pool_of_answer(&answer, &core.dispatcher.pools).ok().flatten();
     let limits = position.filter(|position| *position != exchange.limits.pool).map(|at| &by_key.limits[at]);
     let Some(limits) = limits.filter(|_| exchange.request_body.replayable()) else { return false };
-    exchange.routed.progress.repeat_cause = Some(cause);
     exchange.change_pool(core, limits, &table_key.key);
     true
 }

@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use super::wire::{Http1Wire, Http1WireState};
 use crate::body::BoxError;
-use crate::body::client::{BodySource, RequestEnded};
+use crate::body::client::{BodySource, ClientState, RequestEnded};
 use crate::counters::{self, BodyStall};
 use crate::http1::buffers::{self, PooledBuffer};
 use crate::http1::chunked::{ChunkError, ChunkedDecoder, DecodedChunk};
@@ -127,6 +127,16 @@ impl<T: Transport> BodySource for Http1Wire<T> {
 
     fn count_stall(&self) {
         counters::count(&self.counters.body_stalls, BodyStall::Request);
+    }
+
+    fn client_state(&self) -> ClientState {
+        let state = self.state.borrow();
+        let Some(socket) = state.stream.as_ref().map(T::readiness) else { return ClientState::Gone };
+        match state.read_closed || socket.is_read_closed() {
+            false => ClientState::Open,
+            true if socket.is_write_closed() || self.policy.abort_on_close => ClientState::Gone,
+            true => ClientState::HalfClosed,
+        }
     }
 }
 

@@ -23,7 +23,6 @@ use std::task::{Context, Poll};
 use http::{Method, Request, Response, header};
 use ringway_net::edge::Transport;
 use ringway_net::edge::linger::Linger;
-use ringway_net::held::ClientWatch;
 use ringway_reason::Reason;
 use tokio::time::{Instant, timeout};
 
@@ -157,8 +156,9 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
         let Http1RequestHead { parts, lines, facts, extent, .. } = head;
         let guard = Http1RequestGuard::begin(&self.worker.counters, &self.wire.clock);
         let body = match extent {
-            BodyExtent::Nothing => Body::empty(),
-            BodyExtent::Length(_) | BodyExtent::Chunked => self.wire.hand_out_body().into(),
+            BodyExtent::Nothing if parts.method.is_safe() => Body::empty(),
+            // A write reaches its client through its body, so it gets an empty one, too.
+            _ => self.wire.hand_out_body().into(),
         };
         let response_source = match health::health_response(&self.worker, &parts.uri) {
             Some(response) => Err(response),
@@ -248,11 +248,7 @@ fn while_connected<T: Transport>(
     wire: &Http1Wire<T>,
     mut service: AdmittedRequest<impl RequestHandler>,
 ) -> impl Future<Output = Result<Response<Body>, ConnectionEnd>> {
-    let mut watch = ClientWatch::default();
     poll_fn(move |cx| {
-        if wire.has_given_up(&mut watch) {
-            return Poll::Ready(Err(ConnectionEnd::Broken));
-        }
         interim::begin_collecting();
         match Pin::new(&mut service).poll(cx) {
             Poll::Ready(response) => {
@@ -261,13 +257,10 @@ fn while_connected<T: Transport>(
             }
             Poll::Pending => {
                 interim::take_collected().inspect(|responses| wire.queue_interim(responses));
-                watch.follow(cx);
                 if task_yield::has_yielded() {
                     return Poll::Pending;
                 }
-                let broken = wire.poll_broken(NextOutput::Head, cx);
-                wire.report_read(&mut watch);
-                broken.map(|()| Err(ConnectionEnd::Broken))
+                wire.poll_broken(NextOutput::Head, cx).map(|()| Err(ConnectionEnd::Broken))
             }
         }
     })

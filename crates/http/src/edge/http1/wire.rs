@@ -16,9 +16,7 @@ use std::time::Duration;
 use bytes::Buf as _;
 use ringway_net::edge::tasks::register_waker;
 use ringway_net::edge::{SILENT_GRACE, Transport};
-use ringway_net::held::ClientWatch;
 use tokio::io::AsyncReadExt as _;
-use tokio::io::Ready;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::body::Http1Upload;
@@ -57,7 +55,7 @@ pub(in crate::edge) struct Http1Wire<T> {
     pub(super) state: RefCell<Http1WireState<T>>,
     pub(super) clock: Rc<ConnectionClock>,
     pub(super) counters: Arc<EdgeCounters>,
-    policy: ClientPolicy,
+    pub(super) policy: ClientPolicy,
     is_finishing: Cell<bool>,
 }
 
@@ -222,22 +220,6 @@ impl<T: Transport> Http1Wire<T> {
                     return Poll::Pending;
                 }
             }
-        }
-    }
-
-    /// Whether the client has left while its request is held.
-    #[inline(always)]
-    pub(super) fn has_given_up(&self, watch: &mut ClientWatch) -> bool {
-        let socket = || self.state.borrow().stream.as_ref().map_or(Ready::EMPTY, T::readiness);
-        watch.has_given_up(self.policy.abort_on_close, socket)
-    }
-
-    /// Tells `watch` what [`Self::poll_broken`] has read.
-    #[inline(always)]
-    pub(super) fn report_read(&self, watch: &mut ClientWatch) {
-        let state = self.state.borrow();
-        if state.upload.is_over() {
-            watch.record_read(state.read_closed);
         }
     }
 

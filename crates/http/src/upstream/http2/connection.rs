@@ -20,7 +20,6 @@ use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::StreamError;
-use super::pool::ConnectError;
 use super::session::ClientSession;
 use super::silence::Silence;
 use crate::clock;
@@ -68,11 +67,7 @@ enum End {
 }
 
 /// Starts HTTP/2 on a new connection. Waits for the backend's SETTINGS, which have its limit of streams.
-pub(super) async fn open(
-    lease: ConnectionLease,
-    node: &NodePool,
-    room_freed: Rc<Notify>,
-) -> Result<Rc<Connection>, ConnectError> {
+pub(super) async fn open(lease: ConnectionLease, node: &NodePool) -> Result<Rc<Connection>, Reason> {
     let connection = Rc::new(Connection {
         session: RefCell::new(ClientSession::new()),
         task: RefCell::default(),
@@ -82,7 +77,7 @@ pub(super) async fn open(
         has_written: Notify::new(),
         is_congested: Cell::default(),
         is_loss_reported: Cell::default(),
-        room_freed,
+        room_freed: Rc::clone(node.changed()),
         counters: Arc::clone(node.counters()),
     });
     lease.watch_peer();
@@ -92,18 +87,17 @@ pub(super) async fn open(
         Poll::Pending if connection.has_room() => Poll::Ready(None),
         end => end.map(Some),
     });
-    Err(ConnectError::Other(match timeout(node.limits().connect_timeout, handshake).await {
-        Ok(None) => {
+    Err(match handshake.await {
+        None => {
             tokio::task::spawn_local(driver.run(node.limits().idle_timeout));
             return Ok(connection);
         }
-        Ok(Some(End::NotHttp2)) => return Err(ConnectError::NotHttp2),
-        Ok(Some(End::Socket(error))) if is_refusal_of_client(&error) => node.refused_client(),
+        Some(End::NotHttp2) => Reason::UpstreamProtocol,
+        Some(End::Socket(error)) if is_refusal_of_client(&error) => node.refused_client(),
         // A backend that stops may greet with GOAWAY.
-        Ok(Some(End::Unused)) => Reason::UpstreamRefused,
-        Ok(Some(_)) => Reason::UpstreamReset,
-        Err(_) => Reason::UpstreamConnectTimeout,
-    }))
+        Some(End::Unused) => Reason::UpstreamRefused,
+        Some(_) => Reason::UpstreamReset,
+    })
 }
 
 /// Moves bytes between the socket and the session.
@@ -147,7 +141,7 @@ impl Driver {
 
     /// Reads first, so that new requests stay unsent if the connection has ended.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        let had_room = self.connection.has_room();
+        let had_room = self.connection.has_room() && !self.connection.silence.borrow().is_doubted;
         if let Err(end) = self.read(cx) {
             return Poll::Ready(end);
         }
@@ -245,16 +239,12 @@ impl Connection {
 
     /// Whether another stream may be opened.
     pub(super) fn has_room(&self) -> bool {
-        !self.silence.borrow().is_stalled && self.takes_output()
+        !self.silence.borrow().is_stalled && !self.is_congested.get() && self.session.borrow().has_room()
     }
 
-    /// [`Self::has_room`] if no other connection can be opened. The backend may only pause.
-    pub(super) fn is_last_resort(&self) -> bool {
-        !self.silence.borrow().is_given_up(Instant::now()) && self.takes_output()
-    }
-
-    fn takes_output(&self) -> bool {
-        !self.is_congested.get() && self.session.borrow().has_room()
+    /// [`Self::has_room`], unless the link may be dead.
+    pub(super) fn takes_call(&self) -> bool {
+        self.has_room() && !self.silence.borrow_mut().doubt(clock::now())
     }
 
     /// Takes no new streams from now on. The connection ends with its last one.
@@ -280,12 +270,9 @@ pub(super) struct StreamHandle {
 impl StreamHandle {
     /// `open` calls [`ClientSession::open`].
     pub(super) fn new(connection: Rc<Connection>, open: impl FnOnce(&mut ClientSession) -> u32) -> Self {
-        Self {
-            id: connection.change(open),
-            opened_at: clock::now(),
-            reads: connection.reads.get(),
-            connection,
-        }
+        let opened_at = clock::now();
+        connection.silence.borrow_mut().handle_call(opened_at);
+        Self { id: connection.change(open), opened_at, reads: connection.reads.get(), connection }
     }
 
     /// Calls `act` with the session and the stream's id.

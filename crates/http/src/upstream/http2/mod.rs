@@ -15,4 +15,4 @@ mod silence;
 pub(super) use call::Http2Body;
 pub use call::{Http2Call, StreamError};
 pub use head::Http2Head;
-pub use pool::{ConnectError, StreamLease};
+pub use pool::StreamLease;

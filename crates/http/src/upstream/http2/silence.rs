@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::upstream::LOSS_DELAY;
+
 /// How long a backend may be silent after a write before it is probed.
 const PROBE_DELAY: Duration = Duration::from_secs(2);
 /// Time for the reply to a probe, and between two later checks.
@@ -20,11 +22,15 @@ const UPLOAD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The liveness state of a connection to a backend. Each read resets its timers.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
+    /// The start of the first call since the last read.
+    called_at: Option<Instant>,
+    /// [`Self::doubt`] has turned a call away, which may wait for the next read.
+    pub(super) is_doubted: bool,
     /// `None` until the first write.
     pub(super) next_check: Option<Instant>,
     /// The time for the bytes before the probe. `None` until the probe.
     upload_time: Option<Duration>,
-    /// The probe has no reply, so new streams prefer another connection.
+    /// The probe has no reply, so the connection gets no new stream.
     pub(super) is_stalled: bool,
     /// The start of a stream that was given up.
     pub(super) unanswered_since: Option<Instant>,
@@ -32,6 +38,16 @@ pub(super) struct Silence {
 }
 
 impl Silence {
+    pub(super) fn handle_call(&mut self, now: Instant) {
+        self.called_at.get_or_insert(now);
+    }
+
+    /// Whether a new call should take another connection, because no byte has followed an earlier call.
+    pub(super) fn doubt(&mut self, now: Instant) -> bool {
+        self.is_doubted = self.called_at.is_some_and(|at| now >= at + LOSS_DELAY);
+        self.is_doubted
+    }
+
     pub(super) fn handle_write(&mut self, now: Instant) {
         self.next_check.get_or_insert(now + PROBE_DELAY);
     }
@@ -39,11 +55,6 @@ impl Silence {
     /// Each direction recovers from an outage by itself, so other bytes than the reply to the probe end no stall.
     pub(super) fn handle_read(&mut self, is_probe_unread: bool) {
         *self = Self { is_stalled: self.is_stalled && is_probe_unread, ..Self::default() };
-    }
-
-    /// Whether the connection gets no new stream, even if no other one can be opened.
-    pub(super) fn is_given_up(&self, now: Instant) -> bool {
-        self.is_stalled && self.unanswered_since.is_some_and(|since| now >= since + SILENCE_MAX)
     }
 
     /// Returns whether the connection is dead. `probe` sends a probe, and returns the number of bytes before it.
@@ -58,7 +69,8 @@ impl Silence {
             return false;
         };
         self.is_stalled = true;
-        self.is_given_up(now) && now >= *self.closes_at.get_or_insert(now + SILENCE_MAX + upload_time)
+        self.unanswered_since.is_some_and(|since| now >= since + SILENCE_MAX)
+            && now >= *self.closes_at.get_or_insert(now + SILENCE_MAX + upload_time)
     }
 }
 
@@ -84,6 +96,27 @@ mod tests {
             is_dead
         });
         [probed, stalled, closed]
+    }
+
+    #[test]
+    fn connection_is_doubted_from_a_while_after_its_first_call_until_any_byte() {
+        let (start, mut silence) = (Instant::now(), Silence::default());
+        silence.handle_write(start);
+        assert!(!silence.doubt(start + SILENCE_MAX), "no call waits");
+        silence.handle_call(start);
+        silence.handle_call(start + LOSS_DELAY / 2);
+        assert_eq!([LOSS_DELAY / 2, LOSS_DELAY].map(|time| silence.doubt(start + time)), [false, true]);
+        silence.handle_read(true);
+        assert!(!silence.doubt(start + SILENCE_MAX));
+    }
+
+    #[test]
+    fn stall_ends_only_with_the_reply_to_the_probe() {
+        let mut silence = Silence { is_stalled: true, ..Silence::default() };
+        silence.handle_read(true);
+        assert!(silence.is_stalled);
+        silence.handle_read(false);
+        assert!(!silence.is_stalled);
     }
 
     #[test]

@@ -288,13 +288,14 @@ fn truncated_response_is_counted_as_a_failure() {
 #[test]
 fn write_gets_no_further_http2_stream_after_its_client_has_given_up() {
     run(async {
-        for leaves_after in 0..3 {
+        for leaves_after in 1..4 {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let cluster = Cluster::derived(&[(listener.local_addr().unwrap(), Alive)]);
             let mut options = options();
             options.headers.plain_backends = true;
             options.upstream.protocol = crate::options::UpstreamProtocol::Http2;
-            let (router, streams) = (cluster.router(options), Cell::new(0));
+            let (router, streams) = (cluster.router(options), Rc::new(Cell::new(0)));
+            let seen = Rc::clone(&streams);
             let refuse = async {
                 let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
                 while let Some(Ok((_, mut respond))) = connection.accept().await {
@@ -304,7 +305,9 @@ fn write_gets_no_further_http2_stream_after_its_client_has_given_up() {
             };
             tokio::select! {
                 () = refuse => panic!("the connection has ended"),
-                () = call_and_leave(&router, put("v"), || streams.get() >= leaves_after) => {}
+                error = put_and_leave(&router, move || seen.get() >= leaves_after) => {
+                    assert_eq!(error, fails(503, Reason::ClientClosed));
+                }
             }
             assert_eq!(streams.get(), leaves_after);
         }

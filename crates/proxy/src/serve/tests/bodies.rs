@@ -212,7 +212,7 @@ fn upload_stops_as_soon_as_a_node_answers_421() {
             second.write_all(OK.as_bytes()).await.unwrap();
             whole.iter().filter(|byte| **byte == b'v').count()
         };
-        let mut upload = pin!(call(&router, put(body)));
+        let mut upload = std::pin::pin!(call(&router, put(body)));
         let arrived = tokio::select! {
             // Polls the router first. So it reads a refusal that has arrived before the client sends more of the
             // body, even if this thread was delayed.

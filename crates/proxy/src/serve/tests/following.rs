@@ -2,8 +2,8 @@
 
 use ringway_topology::Epoch;
 
-use ringway_dispatch::attempts::is_target_outdated;
 use ringway_dispatch::choose;
+use ringway_dispatch::failover::is_target_outdated;
 use ringway_dispatch::request::CLAIM_LAPSE;
 
 use super::harness::*;
@@ -299,14 +299,11 @@ fn former_primary_forwards_a_request_to_a_primary_that_the_router_does_not_know(
 }
 
 #[test]
-fn request_can_be_dropped_while_it_connects_and_a_write_before_it_follows_a_421() {
+fn write_follows_no_421_after_its_client_has_closed() {
     run(async {
-        for (request, leaves_after, attempts) in [(put("v"), 0, 0), (put("v"), 1, 1), (get(), 1, 2)] {
-            let node = FakeNode::start([misdirected_to(2, 0)]).await;
-            let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
-            call_and_leave(&cluster.router(options()), request, || node.requests().len() >= leaves_after)
-                .await;
-            assert_eq!(node.requests().len(), attempts);
-        }
+        let node = Rc::new(FakeNode::start([misdirected_to(2, 0)]).await);
+        let (cluster, seen) = (Cluster::at_epoch_1(&[(node.addr, Alive)]), Rc::clone(&node));
+        let error = put_and_leave(&cluster.router(options()), move || !seen.requests().is_empty()).await;
+        assert_eq!((error, node.requests().len()), (fails(503, Reason::ClientClosed), 1));
     });
 }

@@ -292,13 +292,17 @@ fn put_does_not_follow_its_key_after_its_client_has_given_up() {
         let has_swapped = Arc::new(Notify::new());
         let delayed = Act::Parts(String::new(), Arc::clone(&has_swapped), OK.to_owned());
         former.seen.lock().unwrap().script.push_back(delayed);
+        let has_left = Rc::new(Cell::new(false));
+        let client_has_left = Rc::clone(&has_left);
         let has_put = |node| methods(node).contains(&"put".to_owned());
         let swap = async {
             eventually(|| has_put(&former)).await;
+            has_left.set(true);
             swap_owners(&cluster, [&former, &next]);
             has_swapped.notify_one();
         };
-        tokio::join!(call_and_leave(&router, put("v"), || has_put(&former)), swap);
+        let (error, ()) = tokio::join!(put_and_leave(&router, move || client_has_left.get()), swap);
+        assert_eq!(error, fails(504, Reason::OutcomeUnknown));
         assert!(!has_put(&next));
     });
 }

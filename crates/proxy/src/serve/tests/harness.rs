@@ -310,19 +310,11 @@ pub(super) async fn error(router: &Router, request: Request<Body>) -> (u16, Stri
     (status, reason.unwrap_or_else(|| panic!("no problem document: {body}")).to_owned())
 }
 
-/// [`call`] under the watch of an HTTP/1.1 connection, whose client gives up when `has_left`.
-pub(super) async fn call_and_leave(router: &Router, request: Request<Body>, has_left: impl Fn() -> bool) {
-    use tokio::io::Ready;
-    let (mut response, mut watch) = (pin!(call(router, request)), held::ClientWatch::default());
-    poll_fn(|cx| {
-        let socket = || if has_left() { Ready::READ_CLOSED } else { Ready::EMPTY };
-        if watch.has_given_up(true, socket) || response.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(());
-        }
-        watch.follow(cx);
-        Poll::Pending
-    })
-    .await;
+/// [`call`] for a `PUT` whose client closes its side when `has_left`. Returns the error.
+pub(super) async fn put_and_leave(router: &Router, has_left: impl Fn() -> bool + 'static) -> (u16, String) {
+    use ringway_http::body::ClientState;
+    let state = move || if has_left() { ClientState::HalfClosed } else { ClientState::Open };
+    error(router, put(ringway_http::testing::body_of_client(state))).await
 }
 
 pub(super) fn fails(status: u16, reason: Reason) -> (u16, String) {

@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use ringway_dispatch::Node;
 use ringway_dispatch::nodes::Nodes;
-use ringway_http::body::replayable::AttemptBody;
-use ringway_http::upstream::{CONNECTS_PER_NODE_MAX, PreparedRequest, UpstreamCall, UpstreamPools};
+use ringway_dispatch::{AttemptFailure, Node};
+use ringway_http::body::replayable::{AttemptBody, ReplayableBody};
+use ringway_http::upstream::{CONNECTS_PER_NODE_MAX, Fallback, PreparedRequest, UpstreamCall, UpstreamPools};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::*;
-use crate::headers::{AttemptHeaders, AttemptRequest};
+use crate::forward::{AttemptState, forward};
+use crate::headers::{self, AttemptHeaders, AttemptRequest};
 use crate::options::{RoutingOptions, UpstreamOptions};
 
 /// A request without fields of the router.
@@ -36,6 +37,7 @@ struct Side {
     node: Rc<Node>,
     cluster: Cluster,
     core: Rc<RouterCore>,
+    router: crate::Router,
 }
 
 impl Side {
@@ -50,18 +52,19 @@ impl Side {
     /// As [`Self::with`], for the first of several nodes.
     fn among(nodes: &[(SocketAddr, Health)], options: UpstreamOptions) -> Self {
         let cluster = Cluster::derived(nodes);
-        let core = cluster.router(RoutingOptions { upstream: options, ..RoutingOptions::default() }).core();
+        let router = cluster.router(RoutingOptions { upstream: options, ..brief_hold() });
+        let core = router.core();
         let (nodes, connections) =
             (Rc::clone(&core.unnamed_pool().nodes), Rc::clone(&core.dispatcher.connections));
         let node = nodes.at(NodeIndex(0)).unwrap();
-        Self { nodes, connections, node, cluster, core }
+        Self { nodes, connections, node, cluster, core, router }
     }
 
     /// Makes one attempt. Returns its response or its failure, and whether anything was sent.
     async fn attempt_once(
         &self,
         request: Request<Body>,
-    ) -> (Result<Response<UpstreamBody>, ForwardOutcome>, bool) {
+    ) -> (Result<Response<UpstreamBody>, AttemptFailure>, bool) {
         let (mut parts, body) = request.into_parts();
         if !parts.headers.contains_key("content-length") {
             headers::frame_body(&mut parts.headers, &parts.method, false, &body);
@@ -73,6 +76,7 @@ impl Side {
             claimed: false,
             pool: self.core.unnamed_pool(),
             deadline: None,
+            fallback: &|| Fallback::OwnRule,
             sent: &sent,
             response_fault: &response_fault,
             open_write: None,
@@ -82,8 +86,8 @@ impl Side {
         let mut response = None;
         let outcome =
             forward(&self.connections, &self.node, outstanding, request, &attempt, &mut response).await;
-        assert_eq!(matches!(outcome, ForwardOutcome::Answered), response.is_some());
-        (response.ok_or(outcome), sent.get())
+        assert_eq!(outcome.is_ok(), response.is_some());
+        (outcome.map(|()| response.unwrap()), sent.get())
     }
 
     /// Expects a response. Returns its status, body and trailers, or how the body broke off.
@@ -107,7 +111,7 @@ impl Side {
                 assert!(body.frame().await.is_none(), "an end is an end");
                 Ok((status, String::from_utf8(text).unwrap(), trailers))
             }
-            Err(ForwardOutcome::Lost(reason)) => Err(reason.label().to_owned()),
+            Err(AttemptFailure::Lost(reason)) => Err(reason.label().to_owned()),
             Err(_) => panic!("neither an answer nor a loss"),
         }
     }
@@ -389,7 +393,7 @@ fn connection_reset_by_a_node_during_an_upload_is_reported_as_reset() {
             stream.read_exact(&mut some).await.unwrap();
         };
         let ((result, sent), ()) = tokio::join!(side.attempt_once(put(vec![7; 16 << 20])), reset);
-        assert!(matches!(result, Err(ForwardOutcome::Lost(Reason::UpstreamReset))) && sent);
+        assert!(matches!(result, Err(AttemptFailure::Lost(Reason::UpstreamReset))) && sent);
     });
 }
 
@@ -444,14 +448,13 @@ fn request_counts_as_unsent_if_its_connection_accepted_no_byte() {
             socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
             drop(stream.into_std().unwrap());
             assert!(!side.node.pool.idle_is_closed());
-            let (result, sent) = side.attempt_once(put("value")).await;
             match node {
                 Some(node) => {
-                    assert!(result.is_ok() && sent);
+                    assert_eq!(call(&side.router, put("value")).await.0, 200);
                     assert_eq!(node.requests()[0].1, b"value", "whole, on another connection");
                 }
                 None => {
-                    assert!(matches!(result, Err(ForwardOutcome::NotSent(Reason::UpstreamRefused))) && !sent);
+                    assert_eq!(error(&side.router, put("value")).await, fails(502, Reason::UpstreamRefused))
                 }
             }
         }
@@ -552,7 +555,7 @@ fn upload_with_wrong_content_length_fails_and_closes_its_connection() {
                 String::from_utf8(received).unwrap()
             };
             let ((result, sent), received) = tokio::join!(side.attempt_once(request), node);
-            assert!(matches!(result, Err(ForwardOutcome::RequestBody(Reason::RequestBody))) && sent);
+            assert!(matches!(result, Err(AttemptFailure::RequestFailed(Reason::RequestBody))) && sent);
             let body = received.split("\r\n\r\n").nth(1).unwrap();
             assert!(body.len() <= length.parse().unwrap() && side.node.pool.idle_count() == 0, "{body}");
         }
@@ -604,7 +607,10 @@ fn given_up_write_that_stays_open_is_not_retransmitted_and_counts_as_unanswered(
         headers::frame_body(&mut parts.headers, &parts.method, false, &body);
         let body = ReplayableBody::new(body, 64 << 10);
         let request = PreparedRequest::new(plain_request(&parts, body.start_attempt())).unwrap();
-        let mut call = UpstreamCall::new(side.connections.lease(&side.node.pool).await.unwrap(), request);
+        let mut call = UpstreamCall::new(
+            side.connections.lease(&side.node.pool, Fallback::OwnRule).await.unwrap(),
+            request,
+        );
         let (mut node, sent) = (listener.accept().await.unwrap().0, Cell::new(false));
         let mut first_byte = [0];
         tokio::select! { _ = call.head(&sent) => panic!("answered"), _ = node.peek(&mut first_byte) => {} }
@@ -626,7 +632,7 @@ fn request_counts_as_sent_after_its_first_byte() {
     run(async {
         let side = Side::of(refused_addr().await);
         let (result, sent) = side.attempt_once(put("v")).await;
-        assert!(matches!(result, Err(ForwardOutcome::NotSent(Reason::UpstreamRefused))) && !sent);
+        assert!(matches!(result, Err(AttemptFailure::NotSent(Reason::UpstreamRefused))) && !sent);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let side = Side::of(listener.local_addr().unwrap());
@@ -639,6 +645,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             claimed: false,
             pool: side.core.unnamed_pool(),
             deadline: None,
+            fallback: &|| Fallback::OwnRule,
             sent: &sent,
             response_fault: &malformed,
             open_write: None,
@@ -707,14 +714,15 @@ fn connect_timeout_is_reported_to_all_waiting_requests() {
         // From here on, time advances only when all tasks are idle.
         tokio::time::pause();
         let side = Side::with(addr, UpstreamOptions { connect_timeout: brief, ..UpstreamOptions::default() });
+        let began = Instant::now();
         for (forwarded, sent) in join_all((0..100).map(|_| side.attempt_once(put("v")))).await {
             assert!(
-                matches!(forwarded, Err(ForwardOutcome::NotSent(Reason::UpstreamConnectTimeout))) && !sent
+                matches!(forwarded, Err(AttemptFailure::NotSent(Reason::UpstreamConnectTimeout))) && !sent
             );
         }
-        assert!(side.opened(CONNECTS_PER_NODE_MAX), "the others were told");
+        assert!(began.elapsed() < 2 * brief, "no request waits for a second dial");
         let (result, _) = side.attempt_once(put("v")).await;
-        assert!(matches!(result, Err(ForwardOutcome::NotSent(Reason::UpstreamConnectTimeout))));
+        assert!(matches!(result, Err(AttemptFailure::NotSent(Reason::UpstreamConnectTimeout))));
     });
 }
 

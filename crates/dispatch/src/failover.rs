@@ -1,0 +1,150 @@
+//! What a request remembers of its failed attempts, and the facts that follow from it.
+
+use std::rc::Rc;
+
+use ringway_net::upstream::Fallback;
+use ringway_route::candidates::PoolHealth;
+use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, TriedOwners, VerdictContext};
+use ringway_topology::{Health, Map, NodeIndex};
+
+use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};
+
+/// An ordinary backend that has failed a request.
+pub(crate) struct FailedServer {
+    node: Rc<Node>,
+    /// The request has had a connection to the backend.
+    is_reached: bool,
+}
+
+impl RoutedRequest<'_> {
+    /// What the request does if its attempt gets no connection. `has_directory`: [`RetryFacts::has_directory`].
+    #[cold]
+    pub fn fallback(&self, dispatcher: &Dispatcher, has_directory: bool) -> Fallback {
+        if !self.pool.is_plain {
+            return Fallback::OwnRule;
+        }
+        let has_second =
+            |map: &Map, _, health| self.order(dispatcher, map, health).servers().nth(1).is_some();
+        let has_other_way = has_directory
+            || self.other_pool == Some(PoolHealth::Up)
+            || (self.pool.retries_max > 0 && self.pool.with_map_and_health(has_second));
+        self.awaits_redial.update(|awaits| awaits || !has_other_way);
+        let time_left = self.time_left().min(self.pool.limits.total);
+        match self.awaits_redial.get() {
+            true => Fallback::Fail,
+            false if self.is_at_session => Fallback::LoseSession(time_left),
+            false => Fallback::OtherBackend(time_left),
+        }
+    }
+
+    /// The facts after an attempt at `target`, without those of the protocol. `None`: no node could be chosen.
+    #[cold]
+    pub fn retry_facts(
+        &self,
+        dispatcher: &Dispatcher,
+        target: Option<&AttemptTarget>,
+        replayable: bool,
+    ) -> RetryFacts {
+        let (pool, safe, claimed) = (self.pool, self.is_safe(), target.is_some_and(|it| it.claimed));
+        let has_candidate = |is_reached| {
+            pool.with_map_and_health(|map, _, health| {
+                self.order(dispatcher, map, health)
+                    .servers()
+                    .any(|it| self.has_reached(map, it.node) == is_reached)
+            })
+        };
+        RetryFacts {
+            pool: VerdictContext {
+                safe,
+                replayable,
+                // Every write carries an id, and nodes that keep to the node contract remember it.
+                request_id: claimed && !safe,
+                claimed,
+                plain: pool.is_plain,
+                owner: pool
+                    .with_map(|map| Some(map.node_by_id(&target?.node.id)?.1.health))
+                    .unwrap_or(Health::Left),
+                others_left: target
+                    .is_some_and(|it| if pool.is_plain { has_candidate(None) } else { it.others_left }),
+                map_changed: target.is_some_and(|target| is_target_outdated(self, target)),
+                retries: self.retries,
+                retries_max: pool.retries_max,
+                misdirected: self.misdirected_count,
+            },
+            verdict: None,
+            delivery: self.progress.delivery,
+            time_left: self.time_left(),
+            status: StatusRule::Final,
+            is_idempotent: safe,
+            is_connection_fault: self.is_connection_fault && target.is_some(),
+            resends: self.resends,
+            has_budget: true,
+            reach: self.reach(),
+            is_at_session: self.is_at_session,
+            has_reached_backend: self.failed_servers.iter().any(|it| it.is_reached)
+                && has_candidate(Some(true)),
+            may_await_redial: !self.awaits_redial.get()
+                && self.failed_servers.iter().any(FailedServer::may_return),
+            other_pool: self.other_pool,
+            has_directory: false,
+        }
+    }
+
+    /// Counts a resend. An ordinary backend gets no more copies of a request than `upstream.retries` says.
+    pub fn begin_resend(&mut self, outcome: AttemptOutcome) {
+        self.resends += 1;
+        self.retries += u32::from(self.pool.is_plain && matches!(outcome, AttemptOutcome::Lost(_)));
+        self.progress.has_waited = true;
+    }
+
+    pub(crate) fn leave_server(&mut self, target: Option<&AttemptTarget>, outcome: AttemptOutcome) {
+        if let Some(target) = target.filter(|_| self.pool.is_plain) {
+            let is_reached = self.is_connection_fault || !matches!(outcome, AttemptOutcome::NotSent(_));
+            self.failed_servers.push(FailedServer { node: Rc::clone(&target.node), is_reached });
+        }
+    }
+
+    /// Makes the backends that may return candidates again.
+    pub(crate) fn await_redial(&mut self) {
+        self.awaits_redial.set(true);
+        self.failed_servers.retain(|failed| !failed.is_reached && !failed.may_return());
+        self.tried = TriedOwners::default();
+    }
+
+    /// Whether the last attempt at a backend has reached it. `None`: the backend has not failed at its present address.
+    pub(crate) fn has_reached(&self, map: &Map, node: NodeIndex) -> Option<bool> {
+        let node = map.node(node)?;
+        let failed =
+            self.failed_servers.iter().rfind(|it| it.node.id == node.id && it.node.addr == node.data)?;
+        Some(failed.is_reached)
+    }
+}
+
+impl FailedServer {
+    fn may_return(&self) -> bool {
+        !self.is_reached && self.node.pool.is_worth_waiting()
+    }
+}
+
+/// Whether the partition has got a newer claim, or the owner a new address, since the target was chosen.
+#[cold]
+#[must_use]
+pub fn is_target_outdated(request: &RoutedRequest<'_>, target: &AttemptTarget) -> bool {
+    request.pool.with_map_and_health(|map, stamp, _| {
+        if stamp == target.map_stamp {
+            return false;
+        }
+        let epoch = map.epoch(request.partition);
+        if epoch != target.epoch {
+            // If the map's epoch is lower, the target's claim came with a refusal, and the map does not have that claim
+            // yet.
+            return epoch > target.epoch;
+        }
+        if target.is_detour {
+            return false;
+        }
+        let row = map.owners(request.partition);
+        let owner = row.as_slice().get(usize::from(target.position)).and_then(|index| map.node(*index));
+        owner.is_none_or(|owner| owner.id != target.node.id || owner.data != target.node.addr)
+    })
+}

@@ -1,0 +1,156 @@
+//! When an attempt without a response is given up.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use ringway_net::out_of_line;
+use ringway_net::random::ordered;
+use ringway_route::{HealthView, Reason};
+use ringway_topology::{Health, Map, Partition};
+
+use crate::{AttemptTarget, Dispatcher, Pool, RoutedRequest, Upload, detour};
+
+/// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
+/// much earlier, so the map need not be watched for them. A takeover takes much longer.
+pub const MAP_WATCH_DELAY: Duration = Duration::from_millis(25);
+/// The same without claims, where it takes seconds until a node counts as dead. A timer that is always near costs a
+/// worker at low load 3 to 6 % more CPU time.
+pub const HEALTH_WATCH_DELAY: Duration = Duration::from_millis(500);
+
+/// A stopped server has this long to finish a read, before the next owner gets it. Health checks need about as long.
+const STOPPED_SERVER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Pause between two checks whether the node of an attempt can still be reached.
+const REACH_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Waits until an attempt ends, its time is over, the request's deadline is over, the map shows that another owner is
+/// the better choice, or the node cannot be reached any more.
+///
+/// # Errors
+/// [`Reason::Deadline`]; [`Reason::UpstreamTimeout`] if only the attempt's time is over or the node cannot be reached;
+/// [`Reason::Superseded`] if the partition has a newer claim.
+#[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
+pub fn within_limits<T>(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+    upload: &impl Upload,
+    mut attempt: Pin<&mut impl Future<Output = T>>,
+) -> impl Future<Output = Result<T, Reason>> {
+    async move {
+        let attempt_started = request.progress.attempt_started;
+        let mut attempt_end = attempt_started + request.attempt_limit;
+        // Most attempts end before the delay and never watch the map.
+        let is_watched = target.claimed || (request.is_safe() && target.others_left);
+        let mut watch_map_at = is_watched.then(|| attempt_started + watch_delay(request, target));
+        loop {
+            let limit = request.deadline().min(attempt_end);
+            if !is_watched || watch_map_at.is_some() {
+                let until = watch_map_at.map_or(limit, |watch_map_at| watch_map_at.min(limit));
+                let mut timer = dispatcher.timers.set(until);
+                let outcome = poll_fn(|cx| match attempt.as_mut().poll(cx) {
+                    Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+                    Poll::Pending => timer.poll(cx).map(|()| None),
+                });
+                if let Some(outcome) = outcome.await {
+                    return Ok(outcome);
+                }
+                if watch_map_at.take().is_some() {
+                    continue;
+                }
+            } else {
+                let mut give_up = out_of_line(async {
+                    tokio::select! {
+                        biased;
+                        reason = wait_until_superseded(request.pool, request.partition, target, upload) => Err(reason),
+                        () = wait_until_out_of_reach(dispatcher, request, target, upload), if target.claimed => {
+                            Err(Reason::UpstreamTimeout)
+                        }
+                        () = tokio::time::sleep_until(limit) => Ok(None),
+                    }
+                });
+                let result = poll_fn(|cx| match attempt.as_mut().poll(cx) {
+                    Poll::Ready(outcome) => Poll::Ready(Ok(Some(outcome))),
+                    Poll::Pending => give_up.as_mut().poll(cx),
+                });
+                if let Some(outcome) = result.await? {
+                    return Ok(outcome);
+                }
+            }
+            // While the client is still sending, the node's time to respond has not begun.
+            if let Some(client_delay_end) = upload.client_delay_until() {
+                request.extend_deadline(client_delay_end);
+                attempt_end = attempt_end.max(client_delay_end + request.attempt_limit);
+            }
+            let deadline = request.deadline();
+            if deadline.min(attempt_end) <= limit {
+                let is_request_deadline = deadline <= attempt_end;
+                return Err(if is_request_deadline { Reason::Deadline } else { Reason::UpstreamTimeout });
+            }
+        }
+    }
+}
+
+/// How long an attempt waits before it watches the map. Calls on shared connections often have short deadlines of their own.
+#[inline]
+fn watch_delay(request: &RoutedRequest<'_>, target: &AttemptTarget) -> Duration {
+    let has_time = request.limits.total >= 10 * HEALTH_WATCH_DELAY && !target.node.pool.is_multiplexed();
+    if has_time && !target.claimed { HEALTH_WATCH_DELAY } else { MAP_WATCH_DELAY }
+}
+
+/// Waits until another owner is the better choice and the request can be sent again. The target may be stopped or cut
+/// off: then it neither responds nor closes the connection.
+///
+/// Returns [`Reason::Superseded`] if the partition has a newer claim. In `derived` ownership it returns
+/// [`Reason::UpstreamTimeout`] if the target is dead, or has stopped a while ago.
+async fn wait_until_superseded(
+    pool: &Pool,
+    partition: Partition,
+    target: &AttemptTarget,
+    upload: &impl Upload,
+) -> Reason {
+    let reason = if target.claimed { Reason::Superseded } else { Reason::UpstreamTimeout };
+    let is_lost = |map: &Map, health| match target.claimed {
+        true => map.epoch(partition) > target.epoch,
+        false => {
+            let node = map.node_by_id(&target.node.id).map(|(_, node)| node.health);
+            node == Some(Health::Dead) && health == HealthView::Trusted
+        }
+    };
+    let has_stopped = || {
+        let health = pool.with_map(|map| map.node_by_id(&target.node.id).map(|(_, node)| node.health));
+        pool.is_plain && health == Some(Health::Left)
+    };
+    let mut map_changes = pool.map_changes.clone();
+    // Must come before the map is read. Otherwise a change in between would be missed.
+    map_changes.mark_unchanged();
+    while !(pool.with_map_and_health(|map, _, health| is_lost(map, health)) && upload.can_repeat()) {
+        if has_stopped() {
+            tokio::time::sleep(STOPPED_SERVER_PATIENCE).await;
+            if has_stopped() && upload.can_repeat() {
+                break;
+            }
+        } else if ordered(map_changes.changed()).await.is_err() {
+            // The publisher of maps has ended, so only the timers can end the wait.
+            std::future::pending::<()>().await;
+        }
+    }
+    reason
+}
+
+/// Waits until the target cannot be reached any more, and the request can be sent again. The path to the target may be
+/// broken: then a connection that was open before stays silent, and new connections fail or lose large packets.
+async fn wait_until_out_of_reach(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+    upload: &impl Upload,
+) {
+    let is_out_of_reach =
+        || target.node.is_out_of_reach(|| dispatcher.now()) || detour::is_due(request, target, upload);
+    while !(is_out_of_reach() && upload.can_repeat()) {
+        tokio::time::sleep(REACH_CHECK_PAUSE).await;
+    }
+}

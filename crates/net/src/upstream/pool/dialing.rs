@@ -1,0 +1,143 @@
+//! The tasks that open a pool's connections. A request that ends cancels no dial, so the pool learns every result.
+
+use std::cell::Cell;
+use std::io::ErrorKind;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use ringway_reason::Reason;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::NodePool;
+use crate::random;
+use crate::tls::HandshakeError;
+use crate::upstream::connection::{
+    ConnectionLease, IdleConnection, UpstreamConnection, UpstreamConnectionCount,
+};
+use crate::upstream::dial::{Dial, LOSS_DELAY};
+use crate::upstream::stream::NodeStream;
+
+/// Maximum number of sockets of one dial at a time.
+const SOCKETS_MAX: usize = 4;
+/// An accepted connection has this many further connect timeouts for its handshake.
+const HANDSHAKE_TIMEOUTS_MAX: u32 = 10;
+/// A new connection that no request takes is closed after this time, because it occupies a thread of some backends.
+const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
+
+impl NodePool {
+    /// Whether a new connection can be made. The pool does not keep it.
+    pub async fn accepts_connections(&self) -> bool {
+        let open = async { self.encrypt(self.connect().await?).await };
+        matches!(timeout(self.limits.connect_timeout, open).await, Ok(Ok(_)))
+    }
+
+    /// Starts the dials for this many `wanted` connections, or the redial of a backend that is down.
+    pub(super) fn start_dials(self: &Rc<Self>, wanted: usize) {
+        let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
+        while let Some(dial) = self.dials.borrow_mut().begin(Instant::now(), wanted, room, random::word()) {
+            tokio::task::spawn_local(Self::run_dial(Rc::downgrade(self), dial));
+        }
+    }
+
+    /// The pauses hold no reference to the pool, so the redials end when the backend leaves the map.
+    async fn run_dial(pool: Weak<Self>, dial: Dial) -> Option<()> {
+        if dial.starts_at > Instant::now() {
+            sleep_until(dial.starts_at).await;
+        }
+        Box::pin(pool.upgrade()?.dial(dial)).await;
+        sleep(UNUSED_TIME_MAX).await;
+        pool.upgrade().map(|pool| pool.sweep(Instant::now()))
+    }
+
+    async fn dial(self: Rc<Self>, dial: Dial) {
+        let time = self.limits.connect_timeout;
+        let (is_accepted, is_encrypted) = (Cell::new(false), Cell::new(false));
+        let mut open = Box::pin(async {
+            let socket = self.connect().await?;
+            is_accepted.set(true);
+            self.dials.borrow_mut().accept(dial);
+            let count = UpstreamConnectionCount::new(&self, &self.all_connections);
+            let connection = UpstreamConnection::new(self.encrypt(socket).await?, count);
+            is_encrypted.set(true);
+            match self.shared.get() {
+                Some(shared) => shared.adopt(&self, ConnectionLease::new(connection, false)).await?,
+                None => self.idle.borrow_mut().push(IdleConnection::unused(connection, UNUSED_TIME_MAX)),
+            }
+            self.record_success(dial);
+            Ok(())
+        });
+        match timeout(time, &mut open).await {
+            Ok(Ok(())) => {}
+            Ok(Err(reason)) => self.record_failure(dial, reason, false),
+            Err(_) if !is_accepted.get() => self.record_failure(dial, Reason::UpstreamConnectTimeout, false),
+            Err(_) => {
+                let of_tls =
+                    (!is_encrypted.get()).then(|| self.handshake_failed(&HandshakeError::timed_out(time)));
+                self.record_failure(dial, of_tls.unwrap_or(Reason::UpstreamConnectTimeout), true);
+                let _ = timeout(time * HANDSHAKE_TIMEOUTS_MAX, open).await;
+                // This connection may have taken the room of the redial.
+                self.start_dials(0);
+            }
+        }
+    }
+
+    /// Opens further sockets until one has a result. TCP itself repeats a lost SYN only after a second.
+    async fn connect(&self) -> Result<NodeStream, Reason> {
+        let (delay, mut sockets) = (LOSS_DELAY.min(self.limits.connect_timeout / 2), Vec::new());
+        loop {
+            if sockets.len() == SOCKETS_MAX {
+                // The first socket stays, in case the link is only slow.
+                drop(sockets.remove(1));
+            }
+            sockets.push(Box::pin(NodeStream::connect(self.addr)));
+            if let Ok((result, ..)) = timeout(delay, select_all(&mut sockets)).await {
+                return result.inspect_err(|_| self.tls_fault.set(None)).map_err(|error| {
+                    match error.kind() {
+                        ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reason::UpstreamRefused,
+                        ErrorKind::TimedOut => Reason::UpstreamConnectTimeout,
+                        _ => Reason::UpstreamUnreachable,
+                    }
+                });
+            }
+        }
+    }
+
+    async fn encrypt(&self, stream: NodeStream) -> Result<NodeStream, Reason> {
+        match (&self.tls, stream) {
+            (Some(tls), NodeStream::Plain(socket)) => {
+                let stream = tls.handshake(socket).await.map_err(|error| self.handshake_failed(&error))?;
+                Ok(NodeStream::Tls(Box::new(stream)))
+            }
+            (_, stream) => Ok(stream),
+        }
+    }
+
+    /// Records why the TLS handshake failed, and logs it with names and dates. The same kind of failure is logged
+    /// again only after another kind, a refused connection or a successful one.
+    fn handshake_failed(&self, error: &HandshakeError) -> Reason {
+        if self.tls_fault.replace(Some(error.fault)) != Some(error.fault) {
+            tracing::warn!(node = %self.name, address = %self.addr, %error, "the TLS handshake with the node failed");
+        }
+        error.fault.reason()
+    }
+
+    fn record_success(&self, dial: Dial) {
+        self.tls_fault.set(None);
+        let has_recovered = self.dials.borrow_mut().succeed(dial);
+        if has_recovered {
+            self.recovered.notify_waiters();
+        }
+        if has_recovered || self.is_multiplexed {
+            return self.changed.notify_waiters();
+        }
+        self.wake_first();
+        self.wake_last();
+    }
+
+    fn record_failure(self: &Rc<Self>, dial: Dial, reason: Reason, is_paused: bool) {
+        self.dials.borrow_mut().fail(dial, Instant::now(), reason, is_paused);
+        self.changed.notify_waiters();
+        self.start_dials(0);
+    }
+}
