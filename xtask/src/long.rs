@@ -25,6 +25,8 @@ const LIST_OUTAGES: u32 = 100;
 const KEY_MOVES: u32 = 400;
 /// Number of generated requests, and of generated responses, that `messages` sends. Half of them use HTTP/2.
 const MESSAGES: usize = 100_000;
+/// Number of seeds that `data-plane` simulates.
+const DATA_PLANE_SEEDS: u64 = 20_000;
 /// Number of random schedules that `schedules` runs.
 const SCHEDULES: u64 = 100_000;
 /// Number of small clusters that `seeds` simulates.
@@ -57,6 +59,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "placement" => placement(),
         "words" => words(),
         "messages" => messages(),
+        "data-plane" => data_plane(),
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
         "resources" => resources(),
@@ -111,6 +114,7 @@ fn unknown(problem: &str) -> Result<()> {
         "{problem}; there are:\n  placement    every placement target, measured in the build that ships\n  \
          words        the whole word list through five nodes and a proxy, in the build that ships\n  \
          messages     {MESSAGES} generated requests and as many responses, valid and broken, through a proxy\n  \
+         data-plane   {DATA_PLANE_SEEDS} simulated runs of the request path, with faults of clients, backends and links\n  \
          full-disk    the store on a file system that is really full; mounts a tmpfs, needs root\n  \
          failing-disk a disk that fails to write, then a power cut; makes a loop device, needs root\n  \
          resources    memory and CPU time of an idle node, and memory with slow clients of the store and of Redis\n  \
@@ -175,6 +179,13 @@ fn messages() -> Result<()> {
     let count = MESSAGES.to_string();
     let tests = ["proxy::tests::generated::"];
     run_tests(RELEASE, &["ringway-proxy", "--lib"], &tests, &[("RINGWAY_MESSAGES", &count)])
+}
+
+/// Runs the simulator of the data plane. The profile `test` keeps the proxy's debug assertions.
+fn data_plane() -> Result<()> {
+    let seeds = format!("0..{DATA_PLANE_SEEDS}");
+    let options = ["--exact", "seeds_keep_every_invariant", "--nocapture"];
+    run_tests("test", &["ringway-proxy", "--test", "sim"], &options, &[("RINGWAY_SEEDS", &seeds)])
 }
 
 /// Runs the store's test on a full file system. Other commands skip it, because not every machine allows it to mount

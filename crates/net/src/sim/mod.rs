@@ -56,6 +56,8 @@ pub enum SocketEvent<'a> {
     Connected,
     /// The send buffer has taken these bytes.
     Wrote(&'a [u8]),
+    /// The send buffer has not taken all bytes of a write.
+    Filled,
     /// These bytes were lost, and a retransmission has delivered them.
     Retransmitted(&'a [u8]),
     /// The peer's FIN or reset has arrived.

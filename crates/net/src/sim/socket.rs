@@ -34,6 +34,11 @@ impl Listener {
         Self(address)
     }
 
+    /// Changes the length of the queue. Queued connections stay.
+    pub fn set_backlog(&self, backlog: usize) {
+        with(|network| network.listeners.entry(self.0).or_default().backlog = backlog);
+    }
+
     /// Takes the oldest connection from the queue.
     pub async fn accept(&self) -> Socket {
         poll_fn(|cx| {

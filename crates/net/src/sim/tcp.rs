@@ -180,13 +180,15 @@ impl Network {
         if endpoint.is_broken || endpoint.output.has_fin {
             return Err(endpoint.error.take().unwrap_or(ErrorKind::BrokenPipe).into());
         }
-        if count == 0 {
-            return if bytes.is_empty() { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) };
+        if count > 0 {
+            endpoint.output.bytes += count;
+            self.report(id, SocketEvent::Wrote(&bytes[..count]));
+            self.send(id, Segment::Data(Bytes::copy_from_slice(&bytes[..count])));
         }
-        endpoint.output.bytes += count;
-        self.report(id, SocketEvent::Wrote(&bytes[..count]));
-        self.send(id, Segment::Data(Bytes::copy_from_slice(&bytes[..count])));
-        Ok(count)
+        if count < bytes.len() {
+            self.report(id, SocketEvent::Filled);
+        }
+        if count == 0 && !bytes.is_empty() { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
     pub(super) fn send_room(&self, id: EndpointId) -> usize {

@@ -3,14 +3,12 @@
 #![expect(clippy::disallowed_methods, reason = "these tests wait for what threads of the proxy do")]
 
 use std::net::Shutdown;
-use std::time::Instant;
 
 use ringway_http::tls::UpstreamTls;
 
 use ringway_testkit::wait::eventually;
 
 use super::*;
-use crate::sticky::StickyCookie;
 use crate::test_tls::{Authority, server_config};
 
 pub(super) const ASKED: &str =
@@ -118,89 +116,6 @@ fn tunnel_is_closed_when_its_partition_moves_or_the_idle_timeout_expires() {
     let mut stream = tunnel(&proxy, "");
     assert_eq!(stream.read(&mut [0; 9]).unwrap(), 0);
     until(&metrics, "ringway_tunnels_ended_total{cause=\"idle_timeout\"} 1");
-}
-
-/// A node that switches protocols, sends `hello`, and then a byte every 20 ms.
-fn ticking() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        let mut stream = listener.accept().unwrap().0;
-        read_head(&mut stream);
-        stream.write_all(format!("{SWITCHED}hello").as_bytes()).unwrap();
-        while stream.write_all(b".").is_ok() {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    });
-    addr
-}
-
-/// Publishes maps in which the node of a tunnel is dead. Returns how many bytes the client still got, and whether the
-/// tunnel has ended.
-fn tunnel_to_dead_node(server: SocketAddr, time: Duration) -> (usize, bool) {
-    let (feed, version) = feed(server);
-    let snapshot = feed.snapshot.clone();
-    let (proxy, metrics) = proxy_by(feed, |_| {});
-    let publish = |health: Health, other_health: Health| {
-        let owned = map(server);
-        let node = NodeEntry { health, ..owned.nodes()[0].clone() };
-        let other =
-            NodeEntry { id: NodeId::new("n2").unwrap(), health: other_health, ..owned.nodes()[0].clone() };
-        let claims = ClaimTable::derived(1, vec![[NodeIndex(0)].as_slice(); 16]);
-        snapshot.publish(Arc::new(Map::new(
-            owned.settings().clone().into(),
-            vec![node, other],
-            claims.into(),
-        )));
-        version.send_modify(|version| *version += 1);
-    };
-    let mut stream = tunnel(&proxy, "");
-    // If all nodes look dead, their health is ignored.
-    publish(Health::Dead, Health::Dead);
-    std::thread::sleep(Duration::from_millis(600));
-    until(&metrics, "ringway_tunnels 1");
-    publish(Health::Dead, Health::Alive);
-    let (started, mut received) = (Instant::now(), 0);
-    while started.elapsed() < time {
-        match stream.read(&mut [0; 64]).unwrap() {
-            0 => return (received, true),
-            count => received += count,
-        }
-    }
-    (received, false)
-}
-
-#[test]
-fn tunnel_to_a_node_declared_dead_ends_only_if_the_node_is_silent() {
-    assert_eq!(tunnel_to_dead_node(echo(), SOON), (0, true));
-    let (received, has_ended) = tunnel_to_dead_node(ticking(), Duration::from_secs(1));
-    assert!(received > 0 && !has_ended, "{received} bytes, ended: {has_ended}");
-}
-
-#[test]
-fn tunnel_of_a_sticky_client_stays_open_until_its_server_is_removed() {
-    let server = echo();
-    let (feed, version) = feed(server);
-    let snapshot = feed.snapshot.clone();
-    let (proxy, metrics) = proxy_by(feed, |options| {
-        options.routing.headers.plain_backends = true;
-        options.routing.routes[0].key = KeySource::Sticky(StickyCookie::new("visit"));
-    });
-    let publish = |map: Map| {
-        snapshot.publish(std::sync::Arc::new(map));
-        version.send_modify(|version| *version += 1);
-    };
-    let mut stream = tunnel(&proxy, "");
-    let other = map("127.0.0.1:1".parse().unwrap());
-    let other_node = NodeEntry { id: NodeId::new("n2").unwrap(), ..other.nodes()[0].clone() };
-    let nodes = vec![map(server).nodes()[0].clone(), other_node];
-    let claims = ClaimTable::derived(1, vec![[NodeIndex(1)].as_slice(); 16]);
-    publish(Map::new(other.settings().clone().into(), nodes, claims.into()));
-    std::thread::sleep(Duration::from_millis(200));
-    until(&metrics, "ringway_tunnels 1");
-    publish(other);
-    assert_eq!(stream.read(&mut [0; 9]).unwrap(), 0, "the tunnel ends in order");
-    until(&metrics, "ringway_tunnels_ended_total{cause=\"moved\"} 1");
 }
 
 #[test]

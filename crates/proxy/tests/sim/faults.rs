@@ -1,0 +1,141 @@
+//! What disturbs a run: the faults of backends and links, and the changes that an operator makes.
+
+use std::rc::Rc;
+
+use ringway_proxy::HeldRow;
+
+use crate::history::Event;
+use crate::plan::{BackendId, CONNECT_TIMEOUT, Key, Millis};
+use crate::world::{World, sleep};
+
+/// The longest pause between two redials of a backend that is down.
+const REDIAL_PAUSE_MAX: Millis = 250;
+/// A move is cancelled if the old pool is not quiet after this time.
+const QUIET_WAIT_MAX: Millis = 2_000;
+const QUIET_CHECK_PAUSE: Millis = 25;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) at: Millis,
+    pub(crate) length: Millis,
+    pub(crate) backend: BackendId,
+    pub(crate) kind: FaultKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    /// The process is killed, and its port refuses connections. Its values survive.
+    Restart,
+    /// The process stands still. Its kernel takes connections and bytes.
+    Pause,
+    /// The process reads requests, and applies them when the fault ends.
+    Hang,
+    /// Each request takes up to 700 ms longer.
+    Slow,
+    /// The process accepts few connections, and its full accept queue drops SYNs.
+    Overload,
+    /// Each request gets 503.
+    Errors,
+    /// The handler applies its request, and crashes before the response.
+    CrashAfterApply,
+    /// Each response breaks off in its body.
+    Truncate,
+    /// The process closes its idle HTTP/1.1 connections, or sends GOAWAY.
+    CloseIdle,
+    /// The link loses all packets.
+    Cut,
+    /// The link loses this many SYNs.
+    LoseSyns(u32),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    List(BackendId, Listing),
+    /// Each backend gives the values of keys that it has lost to their owners.
+    HandOver,
+    /// A key moves to the other pool of its table.
+    Move {
+        key: Key,
+        copy_time: Millis,
+    },
+    Reload {
+        renews_connections: bool,
+    },
+}
+
+/// What the list says about a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listing {
+    Active,
+    /// The health checks fail, rightly or not.
+    Dead,
+    Drained,
+    /// The backend keeps its keys, but its address is withdrawn.
+    Stopped,
+    Removed,
+}
+
+impl Fault {
+    pub(crate) fn end(&self) -> Millis {
+        self.at + self.length
+    }
+
+    /// The time from which the fault may cost no request.
+    pub(crate) fn forgotten_at(&self) -> Millis {
+        let aftermath = match self.kind {
+            // TCP doubles its pauses, so the next retransmission can take as long as the cut has lasted.
+            FaultKind::Cut => self.length + CONNECT_TIMEOUT + REDIAL_PAUSE_MAX,
+            FaultKind::Overload | FaultKind::Slow => CONNECT_TIMEOUT + REDIAL_PAUSE_MAX,
+            FaultKind::Restart | FaultKind::Pause | FaultKind::LoseSyns(_) => REDIAL_PAUSE_MAX,
+            _ => 0,
+        };
+        self.end() + aftermath
+    }
+
+    pub(crate) fn delays_dials(&self) -> bool {
+        matches!(self.kind, FaultKind::Pause | FaultKind::Overload | FaultKind::Cut | FaultKind::LoseSyns(_))
+    }
+}
+
+impl Listing {
+    pub(crate) fn has_keys(self) -> bool {
+        !matches!(self, Self::Drained | Self::Removed)
+    }
+
+    pub(crate) fn is_withdrawn(self) -> bool {
+        matches!(self, Self::Stopped | Self::Removed)
+    }
+}
+
+/// Makes the plan's changes, one after the other.
+pub(crate) async fn operate(world: Rc<World>) {
+    for &(at, change) in &world.plan.changes {
+        world.sleep_until(at).await;
+        world.record(Event::Changed(change));
+        match change {
+            Change::List(backend, listing) => world.proxies.list(backend, listing),
+            Change::HandOver => world.stores.hand_over(|key| world.proxies.owner(key)),
+            Change::Move { key, copy_time } => move_key(&world, key, copy_time).await,
+            Change::Reload { renews_connections } => world.proxies.reload(renews_connections),
+        }
+    }
+}
+
+/// Holds the key's requests, waits until the old pool is quiet, copies the value, and publishes the new pool.
+async fn move_key(world: &World, key: Key, copy_time: Millis) {
+    let (was_at_spare, rows) = world.proxies.hold(key);
+    let is_quiet = || rows.iter().map(HeldRow::open_requests).all(|open| open == (0, 0));
+    let given_up_at = world.now() + QUIET_WAIT_MAX;
+    while !is_quiet() && world.now() < given_up_at {
+        sleep(QUIET_CHECK_PAUSE).await;
+    }
+    let mut is_at_spare = was_at_spare;
+    if is_quiet() {
+        world.record(Event::Quiet { key });
+        is_at_spare = !was_at_spare;
+        world.stores.move_value(key, is_at_spare);
+        sleep(copy_time).await;
+    }
+    world.record(Event::Released { key, is_at_spare });
+    world.proxies.release(key, is_at_spare);
+}

@@ -1,0 +1,267 @@
+//! Fixed plans, each for one rule of the request path. Every run must also keep all invariants.
+
+use std::ops::Range;
+
+use ringway_proxy::Reason;
+
+use crate::faults::FaultKind::{CrashAfterApply, Cut, Hang, LoseSyns, Pause, Restart};
+use crate::faults::{Change, Fault, FaultKind, Listing};
+use crate::history::{Head, History, Record};
+use crate::plan::Operation::{Call, Get, Post, Put, Stream};
+use crate::plan::Protocol::{Http1, Http2};
+use crate::plan::{CONNECT_TIMEOUT, Conduct, Millis, Operation, Plan, Protocol, Request, Routing, Setup};
+use crate::{invariants, world};
+
+const CALL: Operation = Call { deadline: 10_000 };
+/// A write that must not be repeated, for each protocol of backends.
+const WRITES: [(Protocol, Operation); 2] = [(Http1, Post), (Http2, CALL)];
+
+#[test]
+fn lost_syns_move_no_key() {
+    for (protocol, write) in WRITES {
+        for (backends, lost) in [(1, 3), (2, 1), (2, 3)] {
+            let history =
+                plan(pool(backends, protocol)).fault(LoseSyns(lost), 1..5_000).request(10, write).run();
+            history.expect(0.., |it| it.served_by() == Some(0) && it.time() <= 250 * Millis::from(lost));
+        }
+    }
+}
+
+#[test]
+fn dead_host_costs_one_connect_timeout() {
+    for (protocol, write) in WRITES {
+        let history = plan(pool(2, protocol)).fault(Cut, 1..9_000).series(10..6_000, write).run();
+        history.expect(0.., |it| it.served_by() == Some(1) && it.ended <= it.began.max(10 + CONNECT_TIMEOUT));
+    }
+}
+
+#[test]
+fn pause_of_the_only_backend_fails_no_call() {
+    for first_call in [0, 200] {
+        let history = plan(pool(1, Http2)).fault(Pause, 100..4_000).series(first_call..5_000, CALL).run();
+        history.expect(0.., Record::has_succeeded);
+    }
+}
+
+#[test]
+fn unsent_call_leaves_a_paused_backend_after_the_connect_timeout() {
+    let history = plan(pool(2, Http2)).fault(Pause, 1..5_000).request(10, CALL).run();
+    history.expect(0.., |it| it.served_by() == Some(1) && it.time() == CONNECT_TIMEOUT);
+}
+
+#[test]
+fn short_restart_of_the_only_backend_is_hidden() {
+    for (protocol, write) in WRITES {
+        let history = plan(pool(1, protocol)).fault(Restart, 150..1_650).series(0..3_000, write).run();
+        history.expect(0.., Record::has_succeeded);
+    }
+}
+
+#[test]
+fn old_outage_of_the_only_backend_fails_requests_at_once() {
+    for (protocol, write) in WRITES {
+        let history = plan(pool(1, protocol)).fault(Restart, 1..9_000).series(10..6_000, write).run();
+        history.expect(0.., |it| {
+            it.head == Some(Head::Proxy(Reason::UpstreamRefused)) && it.ended <= it.began.max(2_010)
+        });
+    }
+}
+
+#[test]
+fn silent_shared_connection_gets_no_new_calls() {
+    let history = plan(pool(2, Http2)).fault(Cut, 50..30_000).series(0..4_000, CALL).run();
+    // The call at 100 ms is the first one without a response.
+    history.expect(0.., |it| it.began < 100 + 250 || it.served_by() == Some(1));
+}
+
+#[test]
+fn silent_shared_connection_keeps_its_open_streams() {
+    let stream = Request { protocol: Http2, ..Request::new(0, Stream { length: 5_000 }) };
+    let history = plan(pool(1, Http2)).with(stream).fault(Cut, 50..700).series(100..2_000, CALL).run();
+    history.expect(0.., Record::has_succeeded);
+}
+
+#[test]
+fn session_stays_at_a_backend_that_loses_syns_or_restarts() {
+    for kind in [LoseSyns(3), Restart] {
+        // The first request's connection has been closed as idle before the fault.
+        let (plan, backend) = session(Setup::default());
+        let history = plan.fault_at(backend, kind, 40_000..40_800).series(40_010..42_000, Post).run();
+        history.expect(0.., |it| it.served_by() == Some(backend));
+    }
+}
+
+#[test]
+fn session_leaves_a_backend_that_stays_down() {
+    for kind in [Cut, Restart] {
+        let (plan, backend) = session(Setup::default());
+        let history = plan.fault_at(backend, kind, 40_000..60_000).request(40_010, Post).run();
+        history.expect(1.., |it| it.served_by() == Some(1 - backend));
+    }
+}
+
+#[test]
+fn sticky_post_is_not_sent_after_its_deadline() {
+    for total_timeout in [10, 500, 1_000, 1_500, 2_000, 3_000] {
+        for kind in [Cut, Restart] {
+            let (plan, backend) = session(Setup { total_timeout, ..Setup::default() });
+            // Other users give the second backend an idle connection, on which a late attempt would leave at once.
+            let plan =
+                (0..12).fold(plan, |plan, _| plan.with(Request { key: 1, ..Request::new(39_000, Get) }));
+            let plan =
+                plan.fault_at(backend, Restart, 39_500..39_600).fault_at(backend, kind, 40_000..60_000);
+            plan.request(40_010, Post).run().expect(13.., |it| it.has_succeeded() || it.sends.is_empty());
+        }
+    }
+}
+
+#[test]
+fn deadline_below_the_connect_timeout_reaches_the_backup() {
+    for (protocol, operation) in [(Http1, Get), (Http1, Post), (Http2, Call { deadline: 500 })] {
+        let setup = Setup { has_backup: true, total_timeout: 500, ..pool(1, protocol) };
+        let history = plan(setup).fault(Cut, 1..9_000).series(10..6_000, operation).run();
+        history.expect(0.., |it| it.began < 10 + CONNECT_TIMEOUT || it.served_by() == Some(setup.spare()));
+    }
+}
+
+#[test]
+fn write_that_has_waited_is_not_sent_after_a_close_at_any_time() {
+    let waits: [fn() -> Plan; 4] = [
+        || {
+            plan(Setup { routing: Routing::Table, ..Setup::default() })
+                .change(1, Change::Move { key: 0, copy_time: 900 })
+        },
+        || {
+            plan(Setup { connections_max: 1, ..pool(1, Http1) })
+                .with(Request { work: 900, ..Request::new(0, Get) })
+        },
+        || plan(pool(1, Http1)).fault(Restart, 1..900),
+        || plan(pool(2, Http1)).fault(Cut, 1..5_000),
+    ];
+    for wait in waits {
+        for conduct in
+            [1, 100, 249, 251, 880].map(Conduct::ClosesAfter).into_iter().chain([Conduct::HalfCloses])
+        {
+            let history = wait().with(Request { conduct, ..Request::new(10, Put) }).run();
+            history.expect(history.records.len() - 1.., |it| {
+                let has_503 = matches!(it.head, Some(Head::Proxy(reason)) if reason.status() == 503);
+                it.sends.is_empty() && (has_503 || conduct != Conduct::HalfCloses)
+            });
+        }
+    }
+}
+
+#[test]
+fn write_of_a_half_closed_client_is_not_retried() {
+    let write = Request { conduct: Conduct::HalfCloses, work: 50, ..Request::new(10, Put) };
+    let history = plan(pool(1, Http1)).request(0, Get).with(write).fault(CrashAfterApply, 20..70).run();
+    history.expect(1.., |it| it.sends.len() == 1 && it.head == Some(Head::Proxy(Reason::OutcomeUnknown)));
+}
+
+#[test]
+fn write_of_a_half_closed_client_is_sent_after_a_first_dial_unless_closes_abort() {
+    for (protocol, aborts_on_close) in [(Http1, false), (Http2, false), (Http1, true), (Http2, true)] {
+        let write = Request { conduct: Conduct::HalfCloses, ..Request::new(10, Put) };
+        let history = plan(Setup { aborts_on_close, ..pool(1, protocol) }).with(write).run();
+        history.expect(0.., |it| if aborts_on_close { it.sends.is_empty() } else { it.has_succeeded() });
+    }
+}
+
+#[test]
+fn hanging_backend_delays_no_key_of_another_backend() {
+    let other_key = Request { key: 1, ..Request::new(3_000, Post) };
+    let history = plan(Setup::default()).fault(Hang, 1..20_000).series(0..3_000, Post).with(other_key).run();
+    history.expect(30.., |it| it.has_succeeded() && it.time() == 0);
+}
+
+#[test]
+fn websocket_of_a_session_stays_open_until_its_backend_is_removed() {
+    let (plan, backend) = session(Setup::default());
+    let plan =
+        plan.request(10, Stream { length: 100_000 }).change(100, Change::List(backend, Listing::Drained));
+    let history = plan.change(30_000, Change::List(backend, Listing::Removed)).run();
+    history.expect(1.., |it| (30_000..=40_000).contains(&it.ended));
+}
+
+#[test]
+fn websocket_to_a_backend_declared_dead_ends_only_if_the_backend_is_silent() {
+    // The stream has a message after each quarter of its length. If all backends look dead, their health is ignored.
+    for (length, dead_backends, stays) in [(19_000, 1, true), (100_000, 1, false), (100_000, 2, true)] {
+        let (mut plan, backend) = session(Setup::default());
+        for dead in [backend, 1 - backend].into_iter().take(dead_backends) {
+            plan = plan.change(100, Change::List(dead, Listing::Dead));
+        }
+        plan.request(10, Stream { length }).run().expect(1.., |it| it.has_succeeded() == stays);
+    }
+}
+
+fn pool(backends: usize, backend_protocol: Protocol) -> Setup {
+    Setup { backends, backend_protocol, ..Setup::default() }
+}
+
+fn plan(setup: Setup) -> Plan {
+    Plan { setup, ..Plan::default() }
+}
+
+/// A plan whose first request begins a sticky session, and the backend of that session.
+fn session(setup: Setup) -> (Plan, usize) {
+    let login = || plan(Setup { routing: Routing::Sticky, ..setup }).request(0, Get);
+    (login(), login().run().records[0].served_by().unwrap())
+}
+
+impl Plan {
+    fn with(mut self, request: Request) -> Self {
+        self.requests.push(request);
+        self
+    }
+
+    fn request(self, at: Millis, operation: Operation) -> Self {
+        self.with(Request::new(at, operation))
+    }
+
+    /// A request every 100 ms.
+    fn series(self, time: Range<Millis>, operation: Operation) -> Self {
+        time.step_by(100).fold(self, |plan, at| plan.request(at, operation))
+    }
+
+    /// A fault of the owner of key 0.
+    fn fault(self, kind: FaultKind, time: Range<Millis>) -> Self {
+        self.fault_at(0, kind, time)
+    }
+
+    fn fault_at(mut self, backend: usize, kind: FaultKind, time: Range<Millis>) -> Self {
+        self.faults.push(Fault { at: time.start, length: time.end - time.start, backend, kind });
+        self
+    }
+
+    fn change(mut self, at: Millis, change: Change) -> Self {
+        self.changes.push((at, change));
+        self
+    }
+
+    #[track_caller]
+    fn run(self) -> History {
+        let history = world::run(self);
+        if let Some(violation) = invariants::check(&history).violations.first() {
+            panic!("{}\nThe run breaks {violation}", violation.context(&history));
+        }
+        history
+    }
+}
+
+impl History {
+    #[track_caller]
+    fn expect(&self, requests: std::ops::RangeFrom<usize>, is_right: impl Fn(&Record) -> bool) {
+        assert!(requests.start < self.records.len(), "the plan has no request {}", requests.start);
+        if let Some(record) = self.records[requests].iter().find(|record| !is_right(record)) {
+            let end = self.events.partition_point(|(at, _)| *at <= record.ended);
+            panic!("{:?}\n{}\nUnexpected: {record:?}", self.plan.setup, self.show(0..end));
+        }
+    }
+}
+
+impl Record {
+    fn time(&self) -> Millis {
+        self.ended - self.began
+    }
+}

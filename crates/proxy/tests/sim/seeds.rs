@@ -1,0 +1,247 @@
+//! Makes a plan from a seed.
+//!
+//! Faults of the request path need coincidences. So each seed uses only a few kinds of fault, most of its events concern
+//! key 0 and backend 0, and its requests gather around the start and the end of each disturbance.
+
+use ringway_base::Rng;
+
+use crate::faults::{Change, Fault, FaultKind, Listing};
+use crate::plan::{Conduct, KEYS, Millis, Operation, Plan, Protocol, REPLAY_BYTES, Request, Routing, Setup};
+
+const FAULT_KINDS: [FaultKind; 15] = {
+    use FaultKind::*;
+    [
+        Restart,
+        Restart,
+        Cut,
+        Cut,
+        Cut,
+        Errors,
+        Errors,
+        Pause,
+        Hang,
+        Slow,
+        Overload,
+        CrashAfterApply,
+        Truncate,
+        CloseIdle,
+        LoseSyns(3),
+    ]
+};
+const DEADLINES: [Millis; 10] = [10, 100, 500, 1_000, 2_500, 5_000, 5_000, 15_000, 15_000, 30_000];
+/// More requests than a worker dials for at a time.
+const LARGE_BURST: usize = 20;
+
+pub(crate) fn plan(seed: u64) -> Plan {
+    let mut dice = Dice(Rng::new(seed));
+    let setup = setup(seed, &mut dice);
+    let mut planner = Planner {
+        plan: Plan { setup, ..Plan::default() },
+        now: 0,
+        list: vec![Listing::Active; setup.backends],
+        fault_kinds: (0..dice.pick([0, 1, 1, 1, 2, 3])).map(|_| dice.pick(FAULT_KINDS)).collect(),
+        has_changes: matches!(setup.routing, Routing::Misses | Routing::Table) || dice.percent(40),
+        stream_percent: dice.pick([0, 0, 0, 0, 25]),
+        upload_percent: dice.pick([0, 0, 0, 20]),
+        impatient_percent: dice.pick([0, 0, 40]),
+        slow_percent: dice.pick([0, 10, 50]),
+        http2_percent: dice.pick([0, 0, 30, 100]),
+        dice,
+    };
+    if planner.dice.percent(80) {
+        planner.plan.requests.push(Request::new(0, Operation::Put));
+    }
+    for _ in 0..2 + planner.dice.0.below(4) {
+        planner.add_episode();
+    }
+    planner.add_calm_phase();
+    planner.plan
+}
+
+fn setup(seed: u64, dice: &mut Dice) -> Setup {
+    use Routing::*;
+    let routing = dice.pick([Key, Key, Key, Key, Misses, Misses, Misses, Table, Table, Busy, Sticky, Sticky]);
+    let total_timeout = dice.pick(DEADLINES);
+    Setup {
+        seed,
+        delay_max: dice.pick([0, 0, 1, 3]),
+        buffer_bytes: dice.pick([2 << 10, 64 << 10]),
+        proxies: dice.pick([1, 1, 1, 2]),
+        workers_per_proxy: dice.pick([1, 1, 2]),
+        backends: dice.pick([1, 2, 3]).max(if routing == Misses { 2 } else { 1 }),
+        replicas: dice.pick([1, 2, 2]),
+        backend_protocol: dice.pick([Protocol::Http1, Protocol::Http1, Protocol::Http2]),
+        routing,
+        has_backup: !matches!(routing, Misses | Table) && dice.percent(30),
+        retries_on_503: dice.percent(25),
+        aborts_on_close: dice.percent(15),
+        retries: dice.pick([0, 1, 1, 1, 2]),
+        total_timeout,
+        head_timeout: total_timeout / dice.pick([1, 1, 1, 2]),
+        client_idle_timeout: dice.pick([1_000, 75_000]),
+        connections_max: dice.pick([2, 1_024, 1_024, 1_024]),
+        held_requests_max: dice.pick([4, 10_000, 10_000]),
+    }
+}
+
+struct Planner {
+    plan: Plan,
+    dice: Dice,
+    now: Millis,
+    list: Vec<Listing>,
+    fault_kinds: Vec<FaultKind>,
+    has_changes: bool,
+    stream_percent: u64,
+    upload_percent: u64,
+    impatient_percent: u64,
+    slow_percent: u64,
+    http2_percent: u64,
+}
+
+impl Planner {
+    /// A fault, a change or both, with requests before, meanwhile and afterwards.
+    fn add_episode(&mut self) {
+        self.now += self.dice.time([100, 1_000, 4_000]);
+        self.add_requests(self.now);
+        self.now += self.dice.time([0, 10, 200]);
+        let (start, length) = (self.now, 1 + self.dice.time([50, 600, 2_000, 6_000]));
+        if !self.fault_kinds.is_empty() && self.dice.percent(75) {
+            self.add_fault(length);
+        }
+        if self.has_changes && self.dice.percent(75) {
+            self.now += self.dice.time([0, 300, length]);
+            self.add_change();
+        }
+        for offset in
+            [self.dice.time([10, 200]), self.dice.time([length]), length + self.dice.time([10, 500])]
+        {
+            self.add_requests(start + offset);
+        }
+        // Otherwise the next episode overlaps this one.
+        if self.dice.percent(70) {
+            self.now = self.now.max(start + length);
+        }
+    }
+
+    fn add_fault(&mut self, length: Millis) {
+        let backend = self.dice.mostly_first(self.plan.setup.backends + 1);
+        let kind = self.fault_kinds[self.dice.0.index(self.fault_kinds.len())];
+        let length = if kind == FaultKind::CloseIdle { 0 } else { length };
+        if self.plan.faults.iter().all(|other| other.backend != backend || other.end() < self.now) {
+            self.plan.faults.push(Fault { at: self.now, length, backend, kind });
+        }
+    }
+
+    fn add_change(&mut self) {
+        use Listing::*;
+        let routing = self.plan.setup.routing;
+        let change = if self.dice.percent(15) {
+            Change::Reload { renews_connections: self.dice.percent(50) }
+        } else if routing == Routing::Table && self.dice.percent(85) {
+            Change::Move { key: self.dice.mostly_first(KEYS), copy_time: self.dice.time([50, 1_000, 4_000]) }
+        } else {
+            let backend = self.dice.mostly_first(self.list.len());
+            let is_last_owner = self.list.iter().filter(|listing| listing.has_keys()).count() == 1;
+            self.list[backend] = match (self.list[backend], routing, is_last_owner) {
+                (Active, Routing::Misses, false) => Drained,
+                (Active, Routing::Misses, true) => return,
+                (Active, _, false) => self.dice.pick([Dead, Drained, Stopped, Removed]),
+                (Active, _, true) => self.dice.pick([Dead, Stopped]),
+                _ => Active,
+            };
+            Change::List(backend, self.list[backend])
+        };
+        self.plan.changes.push((self.now, change));
+        if routing == Routing::Misses && self.dice.percent(40) {
+            self.now += self.dice.time([0, 100]);
+            self.plan.changes.push((self.now, Change::HandOver));
+        }
+    }
+
+    /// One request, or a burst or a series of equal ones.
+    fn add_requests(&mut self, at: Millis) {
+        let request = self.request(at);
+        let count = if self.dice.percent(1) { LARGE_BURST } else { self.dice.pick([0, 1, 1, 1, 1, 1, 2, 6]) };
+        let pause = self.dice.time([0, 0, 20, 500]);
+        self.plan.requests.extend((0..count as u64).map(|step| Request { at: at + step * pause, ..request }));
+    }
+
+    fn request(&mut self, at: Millis) -> Request {
+        use Operation::*;
+        let (dice, setup) = (&mut self.dice, &self.plan.setup);
+        let operation = match setup.routing {
+            _ if dice.percent(self.stream_percent) => Stream { length: dice.pick([800, 3_000, 30_000]) },
+            Routing::Misses => dice.pick([Get, Get, Get, Get, Put, Put, Put, Delete]),
+            _ if setup.backend_protocol == Protocol::Http2 && dice.percent(40) => {
+                Call { deadline: dice.pick(DEADLINES) }
+            }
+            _ => dice.pick([Get, Get, Put, Put, Post, Post, Delete]),
+        };
+        let (worker, key) = (dice.mostly_first(setup.workers()), dice.mostly_first(KEYS));
+        let mut request = Request { worker, key, ..Request::new(at, operation) };
+        if request.is_grpc(setup) || dice.percent(self.http2_percent) {
+            request.protocol = Protocol::Http2;
+        }
+        if request.is_stream() {
+            return request;
+        }
+        if dice.percent(self.slow_percent) {
+            request.work = dice.time([20, 400, 1_500]);
+        }
+        if dice.percent(self.upload_percent) {
+            request.bytes = dice.pick([REPLAY_BYTES / 2, 3 * REPLAY_BYTES]);
+            request.upload_pause = if request.has_body() { dice.time([0, 50, 900]) } else { 0 };
+        }
+        if dice.percent(self.impatient_percent) {
+            use Conduct::*;
+            let time = dice.time([5, 250, 1_500]);
+            request.conduct = dice.pick([
+                HalfCloses,
+                ClosesAfter(time),
+                ClosesAfter(time),
+                ResetsAfter(time),
+                StopsReading(time),
+            ]);
+        }
+        request
+    }
+
+    /// Restores the list. Then a burst reads every key, writes, and joins the room of key 0 at every worker.
+    fn add_calm_phase(&mut self) {
+        let Plan { setup, requests, changes, .. } = &mut self.plan;
+        let end = requests.iter().map(|request| request.at).fold(self.now, Millis::max) + 100;
+        let changed = (0..setup.backends).filter(|backend| self.list[*backend] != Listing::Active);
+        changes.extend(changed.map(|backend| (end, Change::List(backend, Listing::Active))));
+        let calm = |operation| Request { is_calm: true, ..Request::new(0, operation) };
+        requests.extend((0..KEYS).map(|key| Request { key, ..calm(Operation::Get) }));
+        for worker in 0..setup.workers() {
+            requests.push(Request { worker, ..calm(Operation::Post) });
+            if self.stream_percent > 0 {
+                let stream = calm(Operation::Stream { length: 1_000 });
+                requests.push(Request { at: 500, worker, protocol: setup.backend_protocol, ..stream });
+            }
+        }
+    }
+}
+
+struct Dice(Rng);
+
+impl Dice {
+    fn percent(&mut self, percent: u64) -> bool {
+        self.0.below(100) < percent
+    }
+
+    fn pick<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
+        choices[self.0.index(N)]
+    }
+
+    /// A time up to one of these bounds.
+    fn time<const N: usize>(&mut self, bounds: [Millis; N]) -> Millis {
+        let bound = self.pick(bounds);
+        self.0.below(bound + 1)
+    }
+
+    fn mostly_first(&mut self, count: usize) -> usize {
+        if self.percent(60) { 0 } else { self.0.index(count) }
+    }
+}
