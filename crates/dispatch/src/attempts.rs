@@ -9,7 +9,7 @@ use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, TriedO
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, choose, detour, record, release};
+use crate::{AttemptTarget, Dispatcher, RoutedRequest, choose, record, release};
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -95,83 +95,89 @@ fn choose_again(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Res
     choose(dispatcher, request)
 }
 
-/// Decides on the next step, and does what the step needs before the next attempt.
+/// Records an outcome, and takes the next step.
 async fn take_step<'r>(
     dispatcher: &Dispatcher,
     exchange: &mut impl Exchange<'r>,
     choice: &Result<AttemptTarget, Verdict>,
     outcome: AttemptOutcome,
 ) -> Result<Step, Reason> {
-    let (target, mut verdict, mut has_budget) = (choice.as_ref().ok(), choice.as_ref().err().copied(), true);
-    let (can_repeat, bytes) = (exchange.upload().can_repeat(), exchange.upload().held_bytes());
+    let (target, can_repeat) = (choice.as_ref().ok(), exchange.upload().can_repeat());
     let client_delay_end = exchange.upload().client_delay_until();
     let request = exchange.request();
-    client_delay_end.inspect(|end| request.extend_deadline(*end));
+    request.extend_deadline(client_delay_end);
     request.progress.has_waited = true;
     request.leave_server(target, outcome);
-    let mut unrecorded = target.filter(|_| outcome != AttemptOutcome::Answered);
-    // The budget, a hold and the directory can each refuse their step once. That is a new fact for the decision.
-    loop {
-        let facts = exchange.request().retry_facts(dispatcher, target, can_repeat);
-        let mut facts = RetryFacts { verdict, has_budget, ..facts };
-        exchange.complete_facts(&mut facts);
-        let (step, request) = (next_step(outcome, &facts), exchange.request());
-        if let Some(target) = unrecorded.take().filter(|_| !matches!(step, Step::Resend(_))) {
-            record::blame_for_connection_fault(dispatcher, request, target, outcome);
-            detour::record_failure(dispatcher, request, target, outcome, can_repeat);
-        }
-        // At the same node, a dying process is gone after this pause, and refuses the connection.
-        let pause_if = |is_same_node| retry_pause(dispatcher.random_word()) * u32::from(is_same_node);
-        let (cause, pause) = match step {
-            Step::Respond => return Ok(step),
-            Step::Fail(reason) => {
-                facts.pool.replayable = true;
-                request.progress.is_body_unavailable = !matches!(next_step(outcome, &facts), Step::Fail(_));
-                request.progress.is_retry_denied = !has_budget;
-                return Err(reason);
-            }
-            Step::Resend(pause) => {
-                request.failed_servers.pop();
-                request.begin_resend(outcome);
-                (request.progress.repeat_cause, pause)
-            }
-            Step::NextOwner(cause) => (Some(cause), pause_if(!facts.pool.others_left)),
-            Step::Retry(_) if !dispatcher.withdraw_retry(request.pool) => {
-                has_budget = false;
-                continue;
-            }
-            Step::Retry(cause) => {
-                request.retries += 1;
-                request.failed_servers.pop_if(|_| facts.is_at_session);
-                exchange.withhold_response();
-                (Some(cause), pause_if(facts.is_at_session || !facts.pool.others_left))
-            }
-            Step::Follow(cause) => {
-                request.tried = TriedOwners::default();
-                (Some(cause), follow_pause(request.misdirected_count, dispatcher.random_word()))
-            }
-            Step::Hold(cause) => {
-                request.progress.repeat_cause = Some(cause);
-                let Err(reason) = hold_request(dispatcher, request, bytes, target, cause).await else {
-                    return Ok(step);
-                };
-                verdict = Some(Verdict::Fail(reason));
-                continue;
-            }
-            Step::AwaitRedial(cause) => {
-                request.await_redial();
-                (Some(cause), Duration::ZERO)
-            }
-            Step::ChangePool(change, cause) if !exchange.change_pool(change, cause).await? => continue,
-            Step::ChangePool(_, cause) => {
-                exchange.request().open(dispatcher)?;
-                (Some(cause), Duration::ZERO)
-            }
-        };
-        exchange.request().progress.repeat_cause = cause;
-        if !pause.is_zero() {
-            sleep(pause.min(facts.time_left)).await;
-        }
-        return Ok(step);
+    let mut facts = request.retry_facts(dispatcher, target, can_repeat);
+    facts.verdict = choice.as_ref().err().copied();
+    exchange.complete_facts(&mut facts);
+    let mut step = next_step(outcome, &facts);
+    if let Some(target) = target.filter(|_| !matches!(step, Step::Resend(_))) {
+        record::record_end_of_resends(dispatcher, exchange.request(), target, outcome, can_repeat);
     }
+    while !carry_out(dispatcher, exchange, (target, outcome), step, &mut facts).await? {
+        facts.time_left = exchange.request().time_left();
+        step = next_step(outcome, &facts);
+    }
+    Ok(step)
+}
+
+/// Prepares the next attempt. `false`: the budget, the hold or the directory has refused the step, and `facts` say so.
+async fn carry_out<'r>(
+    dispatcher: &Dispatcher,
+    exchange: &mut impl Exchange<'r>,
+    (target, outcome): (Option<&AttemptTarget>, AttemptOutcome),
+    step: Step,
+    facts: &mut RetryFacts,
+) -> Result<bool, Reason> {
+    let (bytes, random, mut pause) =
+        (exchange.upload().held_bytes(), dispatcher.random_word(), Duration::ZERO);
+    let request = exchange.request();
+    request.progress.repeat_cause = step.cause().or(request.progress.repeat_cause);
+    match step {
+        Step::Respond => {}
+        Step::Fail(reason) => {
+            request.progress.is_body_unavailable = facts.lacks_only_body(outcome);
+            request.progress.is_retry_denied = !facts.has_budget;
+            return Err(reason);
+        }
+        Step::Resend(after) => {
+            request.failed_servers.pop();
+            request.begin_resend(outcome);
+            pause = after;
+        }
+        Step::NextOwner(_) if facts.pool.others_left => {}
+        Step::NextOwner(_) => pause = retry_pause(random),
+        Step::Retry(_) if !dispatcher.withdraw_retry(request.pool) => {
+            facts.has_budget = false;
+            return Ok(false);
+        }
+        Step::Retry(_) => {
+            request.retries += 1;
+            request.failed_servers.pop_if(|_| facts.is_at_session);
+            exchange.withhold_response();
+            if facts.is_at_session || !facts.pool.others_left {
+                pause = retry_pause(random);
+            }
+        }
+        Step::Follow(_) => {
+            request.tried = TriedOwners::default();
+            pause = follow_pause(request.misdirected_count, random);
+        }
+        Step::Hold(cause) => {
+            let end = hold_request(dispatcher, request, bytes, target, cause).await;
+            facts.verdict = end.err().map(Verdict::Fail);
+            return Ok(end.is_ok());
+        }
+        Step::AwaitRedial(_) => request.await_redial(),
+        Step::ChangePool(change, cause) if !exchange.change_pool(change, cause).await? => {
+            facts.has_directory = false;
+            return Ok(false);
+        }
+        Step::ChangePool(..) => exchange.request().open(dispatcher)?,
+    }
+    if !pause.is_zero() {
+        sleep(pause.min(facts.time_left)).await;
+    }
+    Ok(true)
 }

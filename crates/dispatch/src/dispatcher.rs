@@ -168,13 +168,6 @@ impl Dispatcher {
         granted
     }
 
-    /// Counts and logs an error of the router's own making.
-    #[cold]
-    pub fn report_error(&self, failed: &FailedRequest<'_>) {
-        self.metrics.error(failed.reason.label());
-        self.log_error(failed);
-    }
-
     /// Logs an error of the router's own making that is counted with its route.
     #[cold]
     pub fn log_error(&self, failed: &FailedRequest<'_>) {

@@ -45,12 +45,12 @@ impl RoutedRequest<'_> {
         target: Option<&AttemptTarget>,
         replayable: bool,
     ) -> RetryFacts {
-        let (pool, safe, claimed) = (self.pool, self.is_safe(), target.is_some_and(|it| it.claimed));
+        let (pool, plain, failed) = (self.pool, self.pool.is_plain, &self.failed_servers);
+        let (safe, claimed) = (self.is_safe(), target.is_some_and(|it| it.claimed));
         let has_candidate = |is_reached| {
             pool.with_map_and_health(|map, _, health| {
-                self.order(dispatcher, map, health)
-                    .servers()
-                    .any(|it| self.has_reached(map, it.node) == is_reached)
+                let order = self.order(dispatcher, map, health);
+                order.servers().any(|it| self.has_reached(map, it.node) == is_reached)
             })
         };
         RetryFacts {
@@ -60,12 +60,10 @@ impl RoutedRequest<'_> {
                 // Every write carries an id, and nodes that keep to the node contract remember it.
                 request_id: claimed && !safe,
                 claimed,
-                plain: pool.is_plain,
-                owner: pool
-                    .with_map(|map| Some(map.node_by_id(&target?.node.id)?.1.health))
-                    .unwrap_or(Health::Left),
+                plain,
+                owner: target.and_then(|it| pool.health_of(&it.node)).unwrap_or(Health::Left),
                 others_left: target
-                    .is_some_and(|it| if pool.is_plain { has_candidate(None) } else { it.others_left }),
+                    .is_some_and(|it| if plain { has_candidate(None) } else { it.others_left }),
                 map_changed: target.is_some_and(|target| is_target_outdated(self, target)),
                 retries: self.retries,
                 retries_max: pool.retries_max,
@@ -79,12 +77,10 @@ impl RoutedRequest<'_> {
             is_connection_fault: self.is_connection_fault && target.is_some(),
             resends: self.resends,
             has_budget: true,
-            reach: self.reach(),
+            reach: self.reach_in(pool),
             is_at_session: self.is_at_session,
-            has_reached_backend: self.failed_servers.iter().any(|it| it.is_reached)
-                && has_candidate(Some(true)),
-            may_await_redial: !self.awaits_redial.get()
-                && self.failed_servers.iter().any(FailedServer::may_return),
+            has_reached_backend: failed.iter().any(|it| it.is_reached) && has_candidate(Some(true)),
+            may_await_redial: !self.awaits_redial.get() && failed.iter().any(FailedServer::may_return),
             other_pool: self.other_pool,
             has_directory: false,
         }
@@ -114,9 +110,8 @@ impl RoutedRequest<'_> {
     /// Whether the last attempt at a backend has reached it. `None`: the backend has not failed at its present address.
     pub(crate) fn has_reached(&self, map: &Map, node: NodeIndex) -> Option<bool> {
         let node = map.node(node)?;
-        let failed =
-            self.failed_servers.iter().rfind(|it| it.node.id == node.id && it.node.addr == node.data)?;
-        Some(failed.is_reached)
+        let is_node = |it: &&FailedServer| it.node.id == node.id && it.node.addr == node.data;
+        self.failed_servers.iter().rfind(is_node).map(|failed| failed.is_reached)
     }
 }
 

@@ -120,10 +120,7 @@ pub(crate) async fn hold_request(
         WakeReason::Changed | WakeReason::Recovered | WakeReason::Paused => Ok(()),
         WakeReason::Expired if request.deadline() < until => Err(Reason::Deadline),
         WakeReason::Expired => {
-            let owner = pool.with_map(|map| {
-                let node = target.and_then(|target| map.node_by_id(&target.node.id));
-                node.map_or(Health::Unknown, |(_, node)| node.health)
-            });
+            let owner = target.and_then(|target| pool.health_of(&target.node)).unwrap_or(Health::Unknown);
             Err(hold::expired_hold_reason(cause, owner, claimed))
         }
     }

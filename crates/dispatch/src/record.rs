@@ -112,9 +112,9 @@ pub fn record_failure(
             AttemptOutcome::NotSent(reason)
         }
         AttemptFailure::Lost(reason) | AttemptFailure::Blameless(reason) => {
-            count_failure(request, node, reason);
-            if matches!(failure, AttemptFailure::Lost(_)) {
-                report_silence(dispatcher, request, node);
+            match failure {
+                AttemptFailure::Lost(_) => blame_for_loss(dispatcher, request, node, reason),
+                _ => count_failure(request, node, reason),
             }
             request.misdirected_count += u32::from(reason == Reason::Superseded);
             match reason {
@@ -124,31 +124,27 @@ pub fn record_failure(
             }
         }
     };
-    let is_unprocessed = matches!(
-        outcome,
-        AttemptOutcome::NotSent(_) | AttemptOutcome::Misdirected { .. } | AttemptOutcome::Behind
-    );
-    if was_sent && !is_unprocessed && !matches!(outcome, AttemptOutcome::RequestBody(_)) {
+    if was_sent && outcome.may_be_processed() {
         request.record_delivery();
     }
     outcome
 }
 
-/// Counts an [`AttemptFailure::ConnectionFault`] after which the request is not resent.
-pub(crate) fn blame_for_connection_fault(
+/// Records what counts only if the request is not resent: an [`AttemptFailure::ConnectionFault`], and a failed path.
+pub(crate) fn record_end_of_resends(
     dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
+    request: &mut RoutedRequest<'_>,
     target: &AttemptTarget,
     outcome: AttemptOutcome,
+    can_repeat: bool,
 ) {
-    if let (true, AttemptOutcome::Lost(reason) | AttemptOutcome::NotSent(reason)) =
-        (request.is_connection_fault, outcome)
-    {
-        count_failure(request, &target.node, reason);
-        if outcome == AttemptOutcome::Lost(reason) {
-            report_silence(dispatcher, request, &target.node);
-        }
+    match (outcome, request.is_connection_fault) {
+        (AttemptOutcome::Answered, _) => return,
+        (AttemptOutcome::NotSent(reason), true) => count_failure(request, &target.node, reason),
+        (AttemptOutcome::Lost(reason), true) => blame_for_loss(dispatcher, request, &target.node, reason),
+        _ => {}
     }
+    detour::record_failure(dispatcher, request, target, outcome, can_repeat);
 }
 
 fn count_failure(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
@@ -156,7 +152,8 @@ fn count_failure(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
     node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
 }
 
-fn report_silence(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, node: &Node) {
+fn blame_for_loss(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
+    count_failure(request, node, reason);
     let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
     request.pool.nodes.report(node, || dispatcher.now(), false);
     node.silence.set(Some(request.page.filter(|_| is_only_page)));
@@ -172,7 +169,8 @@ fn record_end(
     has_answered: bool,
 ) -> Duration {
     let progress = &request.progress;
-    if let (Some(cause), true, 2.., 0) = (progress.repeat_cause, was_sent, progress.attempts, request.resends)
+    if let Some(cause) =
+        progress.repeat_cause.filter(|_| was_sent && progress.attempts > 1 && request.resends == 0)
     {
         dispatcher.metrics.retry(cause.label());
     }

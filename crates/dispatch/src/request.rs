@@ -307,13 +307,7 @@ impl<'r> RoutedRequest<'r> {
         (self.preferred_server, self.has_session) = (Some(server), true);
     }
 
-    /// The ordinary servers that the request may get.
-    #[must_use]
-    pub fn reach(&self) -> Reach {
-        self.reach_in(self.pool)
-    }
-
-    /// [`Self::reach`] in any pool.
+    /// The ordinary servers of a pool that the request may get.
     #[must_use]
     pub fn reach_in(&self, pool: &Pool) -> Reach {
         match self.access {
@@ -340,8 +334,9 @@ impl<'r> RoutedRequest<'r> {
         let has_session = |node| self.has_session && !self.pool.is_silent(node, None);
         let preferred = server.map(|node| Preferred { node, has_session: has_session(node) });
         // Another server would say that the only copy of a value does not exist.
-        let is_only_copy = self.pool.ask_former_owner.is_some() && map.settings().replicas == 1;
-        let reach = if is_only_copy && !self.progress.is_keyless { Reach::OnlyOwners } else { self.reach() };
+        let is_only_copy =
+            self.pool.ask_former_owner.is_some() && map.settings().replicas == 1 && !self.progress.is_keyless;
+        let reach = if is_only_copy { Reach::OnlyOwners } else { self.reach_in(self.pool) };
         let (partition, loads) = (self.partition, &*self.pool.nodes);
         PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }
     }
@@ -373,9 +368,9 @@ impl<'r> RoutedRequest<'r> {
         self.deadline().saturating_duration_since(clock::now())
     }
 
-    /// Moves the deadline, because the client was still sending the request at this time.
-    pub fn extend_deadline(&self, client_delay_end: Instant) {
-        self.deadline.set(self.deadline.get().max(client_delay_end + self.limits.total));
+    /// Moves the deadline if the client was still sending the request at this time.
+    pub fn extend_deadline(&self, client_delay_end: Option<Instant>) {
+        client_delay_end.inspect(|end| self.deadline.update(|at| at.max(*end + self.limits.total)));
     }
 
     /// Records the start of an attempt at this target.

@@ -1,7 +1,7 @@
 //! When an attempt without a response is given up.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -40,55 +40,34 @@ pub fn within_limits<T>(
     mut attempt: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Result<T, Reason>> {
     async move {
-        let attempt_started = request.progress.attempt_started;
-        let mut attempt_end = attempt_started + request.attempt_limit;
-        // Most attempts end before the delay and never watch the map.
+        let mut attempt_end = request.progress.attempt_started + request.attempt_limit;
         let is_watched = target.claimed || (request.is_safe() && target.others_left);
-        let mut watch_map_at = is_watched.then(|| attempt_started + watch_delay(request, target));
+        let delay = if is_watched { watch_delay(request, target) } else { request.attempt_limit };
+        // Most attempts end before this time, and never watch the map.
+        let mut until = request.deadline().min(attempt_end).min(request.progress.attempt_started + delay);
+        let mut watch: Option<Pin<Box<dyn Future<Output = Reason>>>> = None;
         loop {
-            let limit = request.deadline().min(attempt_end);
-            if !is_watched || watch_map_at.is_some() {
-                let until = watch_map_at.map_or(limit, |watch_map_at| watch_map_at.min(limit));
-                let mut timer = dispatcher.timers.set(until);
-                let outcome = poll_fn(|cx| match attempt.as_mut().poll(cx) {
-                    Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
-                    Poll::Pending => timer.poll(cx).map(|()| None),
-                });
-                if let Some(outcome) = outcome.await {
-                    return Ok(outcome);
-                }
-                if watch_map_at.take().is_some() {
-                    continue;
-                }
-            } else {
-                let mut give_up = out_of_line(async {
-                    tokio::select! {
-                        biased;
-                        reason = wait_until_superseded(request.pool, request.partition, target, upload) => Err(reason),
-                        () = wait_until_out_of_reach(dispatcher, request, target, upload), if target.claimed => {
-                            Err(Reason::UpstreamTimeout)
-                        }
-                        () = tokio::time::sleep_until(limit) => Ok(None),
-                    }
-                });
-                let result = poll_fn(|cx| match attempt.as_mut().poll(cx) {
-                    Poll::Ready(outcome) => Poll::Ready(Ok(Some(outcome))),
-                    Poll::Pending => give_up.as_mut().poll(cx),
-                });
-                if let Some(outcome) = result.await? {
-                    return Ok(outcome);
-                }
+            let mut timer = dispatcher.timers.set(until);
+            let end = poll_fn(|cx| match attempt.as_mut().poll(cx) {
+                Poll::Ready(outcome) => Poll::Ready(Some(Ok(outcome))),
+                Poll::Pending => match watch.as_mut().map(|watch| watch.as_mut().poll(cx)) {
+                    Some(Poll::Ready(reason)) => Poll::Ready(Some(Err(reason))),
+                    _ => timer.poll(cx).map(|()| None),
+                },
+            });
+            if let Some(end) = end.await {
+                return end;
             }
             // While the client is still sending, the node's time to respond has not begun.
-            if let Some(client_delay_end) = upload.client_delay_until() {
-                request.extend_deadline(client_delay_end);
-                attempt_end = attempt_end.max(client_delay_end + request.attempt_limit);
-            }
+            let client_delay_end = upload.client_delay_until();
+            request.extend_deadline(client_delay_end);
+            client_delay_end.inspect(|end| attempt_end = attempt_end.max(*end + request.attempt_limit));
             let deadline = request.deadline();
-            if deadline.min(attempt_end) <= limit {
-                let is_request_deadline = deadline <= attempt_end;
-                return Err(if is_request_deadline { Reason::Deadline } else { Reason::UpstreamTimeout });
+            if deadline.min(attempt_end) <= until {
+                return Err(if deadline <= attempt_end { Reason::Deadline } else { Reason::UpstreamTimeout });
             }
+            until = deadline.min(attempt_end);
+            watch = is_watched.then(|| out_of_line(wait_for_better_way(dispatcher, request, target, upload)));
         }
     }
 }
@@ -119,10 +98,7 @@ async fn wait_until_superseded(
             node == Some(Health::Dead) && health == HealthView::Trusted
         }
     };
-    let has_stopped = || {
-        let health = pool.with_map(|map| map.node_by_id(&target.node.id).map(|(_, node)| node.health));
-        pool.is_plain && health == Some(Health::Left)
-    };
+    let has_stopped = || pool.is_plain && pool.health_of(&target.node) == Some(Health::Left);
     let mut map_changes = pool.map_changes.clone();
     // Must come before the map is read. Otherwise a change in between would be missed.
     map_changes.mark_unchanged();
@@ -140,17 +116,24 @@ async fn wait_until_superseded(
     reason
 }
 
-/// Waits until the target cannot be reached any more, and the request can be sent again. The path to the target may be
-/// broken: then a connection that was open before stays silent, and new connections fail or lose large packets.
-async fn wait_until_out_of_reach(
+/// [`wait_until_superseded`], or until a storage node cannot be reached any more. Its path may be broken: then an open
+/// connection stays silent, and new connections fail or lose large packets.
+async fn wait_for_better_way(
     dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     target: &AttemptTarget,
     upload: &impl Upload,
-) {
+) -> Reason {
+    let mut superseded = pin!(wait_until_superseded(request.pool, request.partition, target, upload));
+    if !target.claimed {
+        return superseded.await;
+    }
     let is_out_of_reach =
         || target.node.is_out_of_reach(|| dispatcher.now()) || detour::is_due(request, target, upload);
     while !(is_out_of_reach() && upload.can_repeat()) {
-        tokio::time::sleep(REACH_CHECK_PAUSE).await;
+        if let Ok(reason) = tokio::time::timeout(REACH_CHECK_PAUSE, &mut superseded).await {
+            return reason;
+        }
     }
+    Reason::UpstreamTimeout
 }

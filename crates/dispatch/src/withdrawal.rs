@@ -64,6 +64,11 @@ impl TunnelNode {
 }
 
 impl Pool {
+    /// The health of a node, if it is listed.
+    pub(crate) fn health_of(&self, node: &Node) -> Option<Health> {
+        self.with_map(|map| map.node_by_id(&node.id).map(|(_, entry)| entry.health))
+    }
+
     /// Whether an ordinary server has stopped, moved or left the list since it was chosen. A request that has waited must
     /// then not be sent, because the address may belong to a foreign server.
     #[cold]

@@ -1,8 +1,8 @@
 //! What HTTP knows of one request between its attempts. [`RoutedRequest`] has the state that all protocols share.
 
-use std::rc::Rc;
-
+use std::cell::Cell;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::rc::Rc;
 
 use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
@@ -94,7 +94,7 @@ pub(crate) struct RequestFacts {
     pub(crate) screened: ScreeningResult,
     pub(crate) request_id: Option<TraceId>,
     /// What was wrong with the last node's response.
-    pub(crate) response_fault: Option<UpstreamResponseError>,
+    pub(crate) response_fault: Cell<Option<UpstreamResponseError>>,
     /// The client asks to turn its connection, or its stream, into a tunnel.
     pub(crate) tunnel: Option<Box<TunnelRequest>>,
     /// Set for a gRPC call whose route leads to backends of HTTP/2.
@@ -162,7 +162,7 @@ impl RequestFacts {
             open_request: None,
             screened: ScreeningResult::default(),
             request_id: None,
-            response_fault: None,
+            response_fault: Cell::new(None),
             tunnel: None,
             call: None,
             session: None,

@@ -21,7 +21,8 @@ use ringway_dispatch::AttemptTarget;
 use ringway_dispatch::metrics::FormerOwner;
 use ringway_dispatch::owner_history::EarlierServers;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::{AttemptOutcome, HealthView, NodeLoads, Reason, RetryFacts, Step, next_step};
+use ringway_route::AttemptOutcome::{Lost, NotSent, RequestBody};
+use ringway_route::{HealthView, NodeLoads, Reason, RetryFacts, Step, next_step};
 use ringway_topology::{Health, NodeEntry, NodeId, Phase};
 use tokio::time::Instant;
 
@@ -291,7 +292,7 @@ async fn ask(
     let kept = (request.attempt_limit, request.retries, request.progress.repeat_cause.take());
     (request.progress.attempt_started, request.attempt_limit) = (now, until - now);
     (request.retries, request.resends) = (0, 0);
-    let outcome = loop {
+    let (outcome, is_connection_fault) = loop {
         let outcome = send(core, exchange, target, purpose, &mut response).await;
         let facts =
             exchange.routed.retry_facts(&core.dispatcher, Some(target), exchange.request_body.replayable());
@@ -304,13 +305,8 @@ async fn ask(
     let request = &mut exchange.routed;
     ((request.attempt_limit, request.retries, request.progress.repeat_cause), request.resends) = (kept, 0);
     match outcome {
-        (AttemptOutcome::NotSent(reason), false) => Ok(Err(reason)),
-        (
-            AttemptOutcome::NotSent(reason)
-            | AttemptOutcome::Lost(reason)
-            | AttemptOutcome::RequestBody(reason),
-            _,
-        ) => Err(reason),
+        NotSent(reason) if !is_connection_fault => Ok(Err(reason)),
+        NotSent(reason) | Lost(reason) | RequestBody(reason) => Err(reason),
         _ => response.map(Ok).ok_or(Reason::UpstreamTimeout),
     }
 }

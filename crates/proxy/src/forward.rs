@@ -1,7 +1,6 @@
 //! One copy of a request on one connection. Only [`send`](crate::send::send) calls this.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
@@ -58,7 +57,8 @@ fn refusal_of(
 /// What an attempt needs to know about its request and its node. Through the cells the attempt reports to its caller,
 /// even if the caller drops the attempt before it ends.
 pub(crate) struct AttemptState<'a> {
-    /// The request's body.
+    pub(crate) connections: &'a UpstreamPools,
+    pub(crate) node: &'a Node,
     pub(crate) request_body: &'a ReplayableBody,
     /// The node keeps to the contract of `claimed` ownership.
     pub(crate) claimed: bool,
@@ -69,7 +69,7 @@ pub(crate) struct AttemptState<'a> {
     /// Asked if the pool has no connection at hand.
     pub(crate) fallback: &'a dyn Fn() -> Fallback,
     /// At least a part of the request was, or may have been, sent.
-    pub(crate) sent: &'a Cell<bool>,
+    pub(crate) sent: Cell<bool>,
     /// What was wrong with the node's response.
     pub(crate) response_fault: &'a Cell<Option<UpstreamResponseError>>,
     /// The request is a write for a key that can be moved.
@@ -81,34 +81,30 @@ pub(crate) struct AttemptState<'a> {
 /// Dropping the future cancels the request by closing its connection, or by resetting its stream.
 #[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
 pub(crate) fn forward(
-    connections: &Rc<UpstreamPools>,
-    node: &Rc<Node>,
     outstanding: OutstandingGuard,
     attempt_request: AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
     response_slot: &mut Option<Response<UpstreamBody>>,
 ) -> impl Future<Output = Result<(), AttemptFailure>> {
     async move {
-        if node.pool.is_multiplexed() {
-            *response_slot =
-                Some(out_of_line(forward_http2(connections, node, attempt_request, attempt)).await?);
+        if attempt.node.pool.is_multiplexed() {
+            *response_slot = Some(out_of_line(forward_http2(attempt_request, attempt)).await?);
             return Ok(());
         }
-        let lease = match connections.pooled(&node.pool) {
+        let wait = || attempt.connections.lease(&attempt.node.pool, (attempt.fallback)());
+        let lease = match attempt.connections.pooled(&attempt.node.pool) {
             Some(lease) => lease,
-            None => out_of_line(connections.lease(&node.pool, (attempt.fallback)()))
-                .await
-                .map_err(AttemptFailure::NotSent)?,
+            None => out_of_line(wait()).await.map_err(AttemptFailure::NotSent)?,
         };
         let is_reused = lease.reused;
         // Prepared after the lease, so a request that waits takes no buffer and reads nothing from its client.
-        let failure = move |error| classify_failure(node, attempt, is_reused, error);
+        let failure = move |error| classify_failure(attempt, is_reused, error);
         let mut call = UpstreamCall::new(lease, PreparedRequest::new(attempt_request).map_err(failure)?);
         let head;
         match attempt.open_write {
-            None => head = call.head(attempt.sent).await,
+            None => head = call.head(&attempt.sent).await,
             Some(open) => {
-                (call, head) = out_of_line(watched_head(call, open, attempt.sent)).await.map_err(failure)?
+                (call, head) = out_of_line(watched_head(call, open, &attempt.sent)).await.map_err(failure)?
             }
         }
         let response =
@@ -123,13 +119,9 @@ pub(crate) fn forward(
 }
 
 #[cold]
-fn classify_failure(
-    node: &Node,
-    attempt: &AttemptState<'_>,
-    is_reused: bool,
-    error: UpstreamCallError,
-) -> AttemptFailure {
+fn classify_failure(attempt: &AttemptState<'_>, is_reused: bool, error: UpstreamCallError) -> AttemptFailure {
     use UpstreamCallError as Error;
+    let node = attempt.node;
     let reason = match (&error, attempt.request_body.failure()) {
         (Error::NotSent, _) if !is_reused => return AttemptFailure::NotSent(Reason::UpstreamReset),
         (Error::ClientCertificateRefused, _) => return AttemptFailure::NotSent(node.pool.refused_client()),

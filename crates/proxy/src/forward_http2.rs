@@ -3,10 +3,10 @@
 use std::future::poll_fn;
 
 use http::Response;
-use ringway_dispatch::{AttemptFailure, Node};
+use ringway_dispatch::AttemptFailure;
 use ringway_http::body::Body;
 use ringway_http::upstream::{
-    Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamPools, UpstreamResponseError,
+    Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamResponseError,
 };
 use ringway_http::{clock, out_of_line};
 use ringway_route::Reason;
@@ -20,16 +20,14 @@ use crate::table::{OpenRequest, keep_open_until_end};
 
 /// [`forward`](crate::forward::forward) over HTTP/2. Dropping the future resets the stream.
 pub(crate) async fn forward_http2(
-    connections: &UpstreamPools,
-    node: &Node,
     request: AttemptRequest<'_>,
     attempt: &AttemptState<'_>,
 ) -> Result<Response<UpstreamBody>, AttemptFailure> {
-    let lease = match StreamLease::pooled(&node.pool) {
+    let lease = match StreamLease::pooled(&attempt.node.pool) {
         Some(lease) => lease,
-        None => out_of_line(wait_for_lease(connections, node, attempt)).await?,
+        None => out_of_line(wait_for_lease(attempt)).await?,
     };
-    let head = head(&request, node, attempt).map_err(AttemptFailure::RequestFailed)?;
+    let head = head(&request, attempt).map_err(AttemptFailure::RequestFailed)?;
     let call = Some(Http2Call::new(lease, head, request.body));
     let mut waiting = WaitingCall { call, open_write: attempt.open_write };
     attempt.sent.set(true);
@@ -39,11 +37,8 @@ pub(crate) async fn forward_http2(
 }
 
 /// A call may have no time limit, so that of the pool ends its wait.
-async fn wait_for_lease(
-    connections: &UpstreamPools,
-    Node { pool, .. }: &Node,
-    attempt: &AttemptState<'_>,
-) -> Result<StreamLease, AttemptFailure> {
+async fn wait_for_lease(attempt: &AttemptState<'_>) -> Result<StreamLease, AttemptFailure> {
+    let (connections, pool) = (attempt.connections, &attempt.node.pool);
     let time =
         if attempt.deadline.is_none() || pool.is_full() { attempt.pool.limits.total } else { UNLIMITED };
     let reason = match timeout(time, StreamLease::wait(connections, pool, (attempt.fallback)())).await {
@@ -60,14 +55,14 @@ async fn wait_for_lease(
 }
 
 /// The head of a request, with the time that its deadline leaves.
-fn head(request: &AttemptRequest<'_>, node: &Node, attempt: &AttemptState<'_>) -> Result<Http2Head, Reason> {
+fn head(request: &AttemptRequest<'_>, attempt: &AttemptState<'_>) -> Result<Http2Head, Reason> {
     let left = attempt.deadline.map(|it| it.timeout_at(clock::now()).ok_or(Reason::Deadline)).transpose()?;
     let timeout = match attempt.open_write {
         // The backend's library would end the stream while its handler still writes, and a move would go ahead.
         Some(_) => Some((grpc::TIMEOUT, None)),
         None => left.map(|left| (grpc::TIMEOUT, Some(left))),
     };
-    request.http2_head(&node.pool, timeout).ok_or(Reason::Internal)
+    request.http2_head(&attempt.node.pool, timeout).ok_or(Reason::Internal)
 }
 
 #[cold]

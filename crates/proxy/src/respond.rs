@@ -158,7 +158,7 @@ impl RouterCore {
                 },
             )
         {
-            facts.response_fault = Some(error);
+            facts.response_fault.set(Some(error));
             // A node that does not speak WebSocket is not broken.
             let is_not_switched = error == UpstreamResponseError::NotSwitched;
             let reason = if is_not_switched { Reason::UpgradeUnsupported } else { Reason::UpstreamProtocol };
@@ -252,11 +252,8 @@ impl RouterCore {
         let (facts, progress) = (&mut exchange.facts, &exchange.routed.progress);
         let is_client_fault =
             matches!(reason, Reason::RequestBody | Reason::RequestTimeout | Reason::BodyTooLarge);
-        let reason = if progress.is_outcome_unknown() && !is_client_fault {
-            Reason::OutcomeUnknown
-        } else {
-            progress.delivery.error(reason)
-        };
+        let is_unknown = progress.is_outcome_unknown() && !is_client_fault;
+        let reason = if is_unknown { Reason::OutcomeUnknown } else { progress.delivery.error(reason) };
         if reason == Reason::OutcomeUnknown {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }
@@ -304,7 +301,7 @@ impl RouterCore {
         let node = progress.node.as_ref().map(|node| node.id.as_str());
         let key_problem = route.and_then(|route| route.key_problem(reason));
         let shows_fault = matches!(reason, Reason::UpstreamProtocol | Reason::UpgradeUnsupported);
-        let response_fault = facts.response_fault.filter(|_| shows_fault);
+        let response_fault = facts.response_fault.get().filter(|_| shows_fault);
         let response_fault = response_fault.map(|error| error.to_string());
         let connect_problem = progress.node.as_ref().and_then(|node| node.pool.detail(reason));
         let problem = Problem {
@@ -324,7 +321,7 @@ impl RouterCore {
         let mut response =
             if facts.screened.grpc { problem.grpc_response(pseudonym) } else { problem.response(pseudonym) };
         let is_reset =
-            matches!(facts.response_fault, Some(UpstreamResponseError::Stream(StreamError::Reset(_))));
+            matches!(facts.response_fault.get(), Some(UpstreamResponseError::Stream(StreamError::Reset(_))));
         if facts.screened.grpc && shows_fault && is_reset {
             // The backend may have processed the call, and clients repeat calls after `UNAVAILABLE`.
             Code::INTERNAL.put(response.headers_mut());

@@ -2,19 +2,20 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
-    AttemptFailure, AttemptTarget, Upload, record_answer, record_failure, record_open_answer, within_limits,
+    AttemptTarget, Node, Upload, record_answer, record_failure, record_open_answer, within_limits,
 };
-use ringway_http::body::{ClientHandle, ClientState};
+use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, UpstreamBody};
 use ringway_http::{clock, interim};
 use ringway_route::{AttemptOutcome, Reason};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use crate::exchange::{DerivedRequest, Exchange, is_node_failure};
 use crate::forward::{AttemptState, forward};
@@ -43,141 +44,145 @@ pub(crate) fn send(
     response: &mut Option<Response<UpstreamBody>>,
 ) -> impl Future<Output = AttemptOutcome> {
     async move {
-        // The time at which the request got its connection, if that was not at once.
-        let mut connected_at = None;
-        let (sent, response_fault) = (Cell::new(false), Cell::new(None));
-        let result = {
-            let (exchange, is_attempt) = (&*exchange, matches!(purpose, Purpose::Attempt));
+        let (failure, was_sent);
+        {
+            let mut sending = Sending::new(core, exchange, &target.node, purpose);
+            let shared = sending.exchange;
             let attempt = AttemptState {
-                request_body: &exchange.request_body,
+                connections: &core.dispatcher.connections,
+                node: &target.node,
+                request_body: &shared.request_body,
                 claimed: target.claimed,
-                pool: exchange.routed.pool,
-                deadline: exchange.deadline(),
-                fallback: &move || match is_attempt {
-                    true => exchange.routed.fallback(&core.dispatcher, exchange.facts.table_key.is_some()),
-                    false => Fallback::OwnRule,
-                },
-                sent: &sent,
-                response_fault: &response_fault,
-                open_write: exchange.facts.open_request.as_ref().filter(|_| !exchange.routed.is_safe()),
-            };
-            let derived = if let Purpose::Derived(request) = purpose { Some(request) } else { None };
-            let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
-            let request = exchange.attempt_request(core, target, derived);
-            // Pinned in place: one more move would store the future twice.
-            let mut forwarding = pin!(forward(
-                &core.dispatcher.connections,
-                &target.node,
-                outstanding,
-                request,
-                &attempt,
-                response
-            ));
-            let writer = exchange.writer.as_ref().filter(|_| derived.is_none());
-            let (mut has_waited, mut grace) = (exchange.routed.progress.has_waited, None);
-            let (sent, connected_at) = (&sent, &mut connected_at);
-            let checked = pin!(poll_fn(move |cx| {
-                if !sent.get() {
-                    writer.map_or(Ok(()), |writer| check_client(exchange, writer, has_waited))?;
-                    if has_waited || connected_at.is_some() || exchange.routed.pool.ask_former_owner.is_some()
-                    {
-                        *connected_at = Some(clock::now());
-                        check_backend_and_time(exchange, target)?;
+                pool: shared.routed.pool,
+                deadline: shared.deadline(),
+                fallback: &move || match purpose {
+                    Purpose::Attempt => {
+                        shared.routed.fallback(&core.dispatcher, shared.facts.table_key.is_some())
                     }
+                    Purpose::Copy | Purpose::Derived(_) => Fallback::OwnRule,
+                },
+                sent: Cell::new(false),
+                response_fault: &shared.facts.response_fault,
+                open_write: shared.facts.open_request.as_ref().filter(|_| !shared.routed.is_safe()),
+            };
+            attempt.response_fault.set(None);
+            let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
+            let derived = if let Purpose::Derived(request) = purpose { Some(request) } else { None };
+            let request = shared.attempt_request(core, target, derived);
+            // Pinned in place: one more move would store the future twice.
+            let mut forwarding = pin!(forward(outstanding, request, &attempt, response));
+            let checked = pin!(poll_fn(|cx| sending.poll(forwarding.as_mut(), &attempt.sent, cx)));
+            failure = match within_limits(&core.dispatcher, &shared.routed, target, &shared, checked).await {
+                Ok(Err(RequestFailed(Reason::Superseded))) => return AttemptOutcome::Superseded,
+                Ok(Err(Blameless(reason @ Reason::Deadline))) | Err(reason) => {
+                    Some(sending.judge_timeout(reason, attempt.sent.get()))
                 }
-                let result = forwarding.as_mut().poll(cx);
-                core.front_door(exchange.facts.route)
-                    .inspect(|door| interim::remove_fields(|it| door.hides(it)));
-                if result.is_pending() && !sent.get() {
-                    *connected_at = Some(clock::now());
-                    has_waited |= target.node.pool.is_full() || target.node.pool.outage().is_some();
-                }
-                if result.is_pending()
-                    && is_attempt
-                    && table::poll_interruption(core, exchange, &mut grace, cx).is_ready()
-                {
-                    return Poll::Ready(Err(AttemptFailure::RequestFailed(Reason::Superseded)));
-                }
-                result
-            }));
-            within_limits(&core.dispatcher, &exchange.routed, target, &exchange, checked).await
-        };
-        exchange.facts.response_fault = response_fault.get();
-        let failure = match result {
-            Ok(Ok(())) => return record_response(core, exchange, target, response),
-            Ok(Err(AttemptFailure::RequestFailed(Reason::Superseded))) => return AttemptOutcome::Superseded,
-            Ok(Err(AttemptFailure::Blameless(reason @ Reason::Deadline))) | Err(reason) => {
-                let sent_at =
-                    sent.get().then(|| connected_at.unwrap_or(exchange.routed.progress.attempt_started));
-                judge_timeout(exchange, target, purpose, reason, sent_at)
-            }
-            Ok(Err(failure)) => failure,
-        };
+                Ok(result) => result.err(),
+            };
+            was_sent = attempt.sent.get();
+        }
+        let Some(failure) = failure else { return record_response(core, exchange, target, response) };
         exchange.request_body.stop_waiting();
         exchange.routed.page = Some(exchange.page());
-        record_failure(&core.dispatcher, &mut exchange.routed, target, sent.get(), failure)
+        record_failure(&core.dispatcher, &mut exchange.routed, target, was_sent, failure)
     }
 }
 
-/// The write of a client that has left could overwrite the client's next write. A client like `nc -N` looks the same,
-/// so its write is sent if it has not waited. A dial without a lost packet is no wait.
-fn check_client(
-    exchange: &Exchange<'_>,
-    writer: &ClientHandle,
-    has_waited: bool,
-) -> Result<(), AttemptFailure> {
-    let arrived_at = || exchange.client_delay_until().unwrap_or(exchange.routed.progress.started);
-    match writer.state() {
-        ClientState::Open => Ok(()),
-        ClientState::HalfClosed if !has_waited && arrived_at().elapsed() < LOSS_DELAY => Ok(()),
-        ClientState::HalfClosed | ClientState::Gone => {
-            Err(AttemptFailure::RequestFailed(Reason::ClientClosed))
+/// What [`send`] watches while it waits.
+struct Sending<'a> {
+    core: &'a RouterCore,
+    exchange: &'a Exchange<'a>,
+    node: &'a Node,
+    purpose: Purpose<'a>,
+    /// The request has waited for a redial, or at the limit of connections.
+    is_queued: bool,
+    /// When the request was last seen unsent. `None`: it was sent at the moment of its choice.
+    unsent_at: Option<Instant>,
+    /// For [`table::poll_interruption`].
+    grace: Option<Pin<Box<Sleep>>>,
+}
+
+impl<'a> Sending<'a> {
+    fn new(core: &'a RouterCore, exchange: &'a Exchange<'a>, node: &'a Node, purpose: Purpose<'a>) -> Self {
+        let may_be_late =
+            exchange.routed.progress.has_waited || exchange.routed.pool.ask_former_owner.is_some();
+        let unsent_at = may_be_late.then(clock::now);
+        Self { core, exchange, node, purpose, is_queued: false, unsent_at, grace: None }
+    }
+
+    /// Any poll of an unsent request may send it, so the checks come before each one.
+    #[inline(always)]
+    fn poll(
+        &mut self,
+        forwarding: Pin<&mut impl Future<Output = Result<(), AttemptFailure>>>,
+        sent: &Cell<bool>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), AttemptFailure>> {
+        let Self { core, exchange, node, .. } = *self;
+        if !sent.get() {
+            exchange.writer.as_ref().map_or(Ok(()), |writer| self.check_client(writer.state()))?;
+            self.unsent_at.map_or(Ok(()), |_| self.check_backend_and_time())?;
+        }
+        let result = forwarding.poll(cx);
+        core.front_door(exchange.facts.route).inspect(|door| interim::remove_fields(|it| door.hides(it)));
+        if result.is_pending() && !sent.get() {
+            self.unsent_at = Some(clock::now());
+            self.is_queued |= node.pool.is_full() || node.pool.outage().is_some();
+        }
+        if result.is_ready() || !matches!(self.purpose, Purpose::Attempt) {
+            return result;
+        }
+        let interruption = table::poll_interruption(core, exchange, &mut self.grace, cx);
+        interruption.map(|()| Err(RequestFailed(Reason::Superseded)))
+    }
+
+    /// The write of a client that has left could overwrite the client's next write. A client like `nc -N` looks the same,
+    /// so its write is sent if it has not waited. A dial without a lost packet is no wait.
+    fn check_client(&self, client: ClientState) -> Result<(), AttemptFailure> {
+        let progress = &self.exchange.routed.progress;
+        let age = || self.exchange.client_delay_until().unwrap_or(progress.started).elapsed();
+        match (client, self.purpose) {
+            (ClientState::Open, _) | (_, Purpose::Derived(_)) => Ok(()),
+            (ClientState::HalfClosed, _) if !progress.has_waited && !self.is_queued && age() < LOSS_DELAY => {
+                Ok(())
+            }
+            _ => Err(RequestFailed(Reason::ClientClosed)),
         }
     }
-}
 
-/// For a request that is not sent at the moment of its choice.
-#[cold]
-fn check_backend_and_time(exchange: &Exchange<'_>, target: &AttemptTarget) -> Result<(), AttemptFailure> {
-    exchange.client_delay_until().inspect(|end| exchange.routed.extend_deadline(*end));
-    match exchange.routed.pool.has_withdrawn(&target.node) {
-        true => Err(AttemptFailure::NotSent(Reason::NoLiveOwner)),
-        false if exchange.routed.time_left().is_zero() => Err(AttemptFailure::Blameless(Reason::Deadline)),
-        false => Ok(()),
-    }
-}
-
-/// Whose fault it is that an attempt was given up. A backend is blamed only if it has had half of its time.
-#[cold]
-fn judge_timeout(
-    exchange: &Exchange<'_>,
-    target: &AttemptTarget,
-    purpose: Purpose<'_>,
-    reason: Reason,
-    sent_at: Option<Instant>,
-) -> AttemptFailure {
-    let (request, connections, now) = (&exchange.routed, &target.node.pool, Instant::now());
-    if reason == Reason::Deadline && exchange.deadline().is_some_and(|own| own.is_due(now)) {
-        let is_expected =
-            exchange.limits.errors_expected || (sent_at.is_some() && !exchange.request_body.has_ended());
-        return if is_expected {
-            AttemptFailure::RequestFailed(reason)
-        } else {
-            AttemptFailure::Blameless(reason)
-        };
-    }
-    let time_max = if matches!(purpose, Purpose::Attempt) { Duration::MAX } else { former_owner::WAIT_MAX };
-    let fair_time = time_max.min(request.limits.attempt).min(request.limits.total) / 2;
-    let started = request.progress.attempt_started;
-    let has_expired = reason == Reason::Deadline || now >= started + request.attempt_limit;
-    let is_cut_short = has_expired && now < sent_at.unwrap_or(started) + fair_time;
-    match sent_at {
-        Some(_) if is_cut_short => AttemptFailure::Blameless(reason),
-        None if is_cut_short => AttemptFailure::RequestFailed(reason),
-        None if request.pool.is_plain && !connections.is_full() => {
-            AttemptFailure::NotSent(connections.outage().unwrap_or(Reason::UpstreamConnectTimeout))
+    #[cold]
+    fn check_backend_and_time(&mut self) -> Result<(), AttemptFailure> {
+        let request = &self.exchange.routed;
+        self.unsent_at = Some(clock::now());
+        request.extend_deadline(self.exchange.client_delay_until());
+        match request.pool.has_withdrawn(self.node) {
+            true => Err(NotSent(Reason::NoLiveOwner)),
+            false if request.time_left().is_zero() => Err(Blameless(Reason::Deadline)),
+            false => Ok(()),
         }
-        _ => AttemptFailure::Lost(reason),
+    }
+
+    /// Whose fault it is that the attempt was given up. A backend is blamed only if it has had half of its time.
+    #[cold]
+    fn judge_timeout(&self, reason: Reason, was_sent: bool) -> AttemptFailure {
+        let (exchange, request, now) = (self.exchange, &self.exchange.routed, Instant::now());
+        if reason == Reason::Deadline && exchange.deadline().is_some_and(|own| own.is_due(now)) {
+            let is_expected =
+                exchange.limits.errors_expected || (was_sent && !exchange.request_body.has_ended());
+            return if is_expected { RequestFailed(reason) } else { Blameless(reason) };
+        }
+        let time = if let Purpose::Attempt = self.purpose { Duration::MAX } else { former_owner::WAIT_MAX };
+        let fair_time = time.min(request.limits.attempt).min(request.limits.total) / 2;
+        let started = request.progress.attempt_started;
+        let has_expired = reason == Reason::Deadline || now >= started + request.attempt_limit;
+        match was_sent {
+            true if has_expired && now < self.unsent_at.unwrap_or(started) + fair_time => Blameless(reason),
+            false if has_expired && now < started + fair_time => RequestFailed(reason),
+            false if request.pool.is_plain && !self.node.pool.is_full() => {
+                NotSent(self.node.pool.outage().unwrap_or(Reason::UpstreamConnectTimeout))
+            }
+            _ => Lost(reason),
+        }
     }
 }
 

@@ -199,7 +199,26 @@ fn without_candidate(cause: Reason, facts: &RetryFacts) -> Step {
     }
 }
 
+impl Step {
+    /// Why a further attempt follows.
+    #[must_use]
+    pub fn cause(self) -> Option<Reason> {
+        match self {
+            Self::Respond | Self::Fail(_) | Self::Resend(_) => None,
+            Self::NextOwner(cause) | Self::Retry(cause) | Self::Follow(cause) => Some(cause),
+            Self::Hold(cause) | Self::AwaitRedial(cause) | Self::ChangePool(_, cause) => Some(cause),
+        }
+    }
+}
+
 impl RetryFacts {
+    /// Whether a request that fails would have gone on with its whole body.
+    #[must_use]
+    pub fn lacks_only_body(mut self, outcome: AttemptOutcome) -> bool {
+        self.pool.replayable = true;
+        !matches!(next_step(outcome, &self), Step::Fail(_))
+    }
+
     fn repeat(&self, setback: Setback) -> Option<Repeat> {
         let Self { reach, is_idempotent, is_at_session, other_pool, pool, .. } = *self;
         let (has_untried, has_retry) = (pool.others_left, self.has_budget && pool.retries < pool.retries_max);

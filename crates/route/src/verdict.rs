@@ -44,6 +44,14 @@ pub enum AttemptOutcome {
     RequestBody(Reason),
 }
 
+impl AttemptOutcome {
+    /// Whether the node may have processed the request, if it was sent.
+    #[must_use]
+    pub fn may_be_processed(self) -> bool {
+        !matches!(self, Self::NotSent(_) | Self::Misdirected { .. } | Self::Behind | Self::RequestBody(_))
+    }
+}
+
 /// The facts on which a verdict depends besides the outcome.
 #[derive(Debug, Clone, Copy)]
 pub struct VerdictContext {

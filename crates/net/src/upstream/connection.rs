@@ -50,12 +50,11 @@ impl Drop for UpstreamConnectionCount {
 }
 
 impl UpstreamConnectionCount {
-    /// Counts a new connection. `total`: the number of open connections to all nodes.
-    pub(super) fn new(pool: &Rc<NodePool>, total: &Rc<Cell<usize>>) -> Self {
-        total.set(total.get() + 1);
-        pool.count_connection();
+    pub(super) fn new(pool: &Rc<NodePool>) -> Self {
+        pool.connections.update(|count| count + 1);
+        pool.all_connections.update(|count| count + 1);
         let metrics_guard = UpstreamConnectionGuard::new(pool.counters());
-        Self { pool: Rc::downgrade(pool), total: Rc::clone(total), metrics_guard }
+        Self { pool: Rc::downgrade(pool), total: Rc::clone(&pool.all_connections), metrics_guard }
     }
 
     fn leave_pool(&mut self) {

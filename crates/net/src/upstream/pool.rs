@@ -80,10 +80,10 @@ pub struct NodePool {
     shared: OnceCell<Box<dyn SharedConnections>>,
     limits: PoolLimits,
     /// Number of connections that the node has accepted, and the same for all nodes.
-    connections: Cell<usize>,
-    all_connections: Rc<Cell<usize>>,
-    /// Number of requests that wait for a connection.
-    waiting_requests: Cell<usize>,
+    pub(super) connections: Cell<usize>,
+    pub(super) all_connections: Rc<Cell<usize>>,
+    /// Each request that waits for a connection has a clone.
+    waiters: Rc<()>,
     outstanding: Cell<u32>,
     dials: RefCell<DialState>,
     /// [`Self::recovered`].
@@ -130,7 +130,7 @@ impl UpstreamPools {
             limits: self.limits,
             connections: Cell::new(0),
             all_connections: Rc::clone(&self.open_connections),
-            waiting_requests: Cell::new(0),
+            waiters: Rc::default(),
             outstanding: Cell::new(0),
             dials: RefCell::default(),
             recovered: Notify::new(),
@@ -190,13 +190,13 @@ impl UpstreamPools {
         fallback: Fallback,
         take: impl Fn() -> Option<T>,
     ) -> Result<T, Reason> {
-        let (_waiting, began) = (ConnectionWait::new(node), Instant::now());
+        let (_waiting, began) = (Rc::clone(&node.waiters), Instant::now());
         let wait_end = || node.dials.borrow().wait_end(fallback, began, self.limits.connect_timeout);
         let mut turn = pin!(node.changed.notified());
         loop {
             let reason = node.outage().unwrap_or(Reason::UpstreamConnectTimeout);
             let dials = node.connecting();
-            let lacking = node.waiting_requests.get().saturating_sub(node.idle.borrow().len());
+            let lacking = node.waiting_requests().saturating_sub(node.idle.borrow().len());
             node.start_dials(if node.is_multiplexed { 1 } else { lacking });
             if node.connecting() > dials {
                 self.close_older_idle(dials);
@@ -223,7 +223,7 @@ impl UpstreamPools {
         if open_connections + dials < self.limits.connections_max || now < self.no_idle_until.get() {
             return;
         }
-        for node in self.nodes().iter().filter(|node| node.waiting_requests.get() == 0) {
+        for node in self.nodes().iter().filter(|node| node.waiting_requests() == 0) {
             let mut idle = node.idle.borrow_mut();
             let older = idle.len().div_ceil(2);
             idle.drain(..older);
@@ -348,11 +348,6 @@ impl NodePool {
         &self.counters
     }
 
-    /// Counts a connection towards the node's limit.
-    pub(super) fn count_connection(&self) {
-        self.connections.set(self.connections.get() + 1);
-    }
-
     pub(super) fn uncount_connection(&self) {
         self.connections.set(self.connections.get() - 1);
         self.wake_last();
@@ -396,16 +391,20 @@ impl NodePool {
         self.tls_fault.get().filter(|fault| fault.reason() == reason).map(TlsFault::words)
     }
 
+    fn waiting_requests(&self) -> usize {
+        Rc::strong_count(&self.waiters) - 1
+    }
+
     /// Wakes the request that has waited longest, to take a connection.
     fn wake_first(&self) {
-        if self.waiting_requests.get() > 0 {
+        if self.waiting_requests() > 0 {
             self.changed.notify_one();
         }
     }
 
     /// Wakes a request to start the next dial. The last one loses no place in the queue by that.
     fn wake_last(&self) {
-        if self.waiting_requests.get() > 0 {
+        if self.waiting_requests() > 0 {
             self.changed.notify_last();
         }
     }
@@ -421,21 +420,5 @@ impl NodePool {
     #[must_use]
     pub fn idle_count(&self) -> usize {
         self.idle.borrow().len()
-    }
-}
-
-/// Counts a request as waiting for a connection.
-struct ConnectionWait<'a>(&'a NodePool);
-
-impl<'a> ConnectionWait<'a> {
-    fn new(node: &'a NodePool) -> Self {
-        node.waiting_requests.set(node.waiting_requests.get() + 1);
-        Self(node)
-    }
-}
-
-impl Drop for ConnectionWait<'_> {
-    fn drop(&mut self) {
-        self.0.waiting_requests.set(self.0.waiting_requests.get() - 1);
     }
 }

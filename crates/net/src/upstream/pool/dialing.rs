@@ -57,7 +57,7 @@ impl NodePool {
             let socket = self.connect().await?;
             is_accepted.set(true);
             self.dials.borrow_mut().accept(dial);
-            let count = UpstreamConnectionCount::new(&self, &self.all_connections);
+            let count = UpstreamConnectionCount::new(&self);
             let connection = UpstreamConnection::new(self.encrypt(socket).await?, count);
             is_encrypted.set(true);
             match self.shared.get() {

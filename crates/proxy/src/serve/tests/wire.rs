@@ -70,24 +70,25 @@ impl Side {
             headers::frame_body(&mut parts.headers, &parts.method, false, &body);
         }
         let request_body = ReplayableBody::new(body, 64 << 10);
-        let (sent, response_fault) = (Cell::new(false), Cell::new(None));
+        let response_fault = Cell::new(None);
         let attempt = AttemptState {
+            connections: &self.connections,
+            node: &self.node,
             request_body: &request_body,
             claimed: false,
             pool: self.core.unnamed_pool(),
             deadline: None,
             fallback: &|| Fallback::OwnRule,
-            sent: &sent,
+            sent: Cell::new(false),
             response_fault: &response_fault,
             open_write: None,
         };
         let outstanding = self.node.begin_attempt(|| Duration::ZERO);
         let request = plain_request(&parts, request_body.start_attempt());
         let mut response = None;
-        let outcome =
-            forward(&self.connections, &self.node, outstanding, request, &attempt, &mut response).await;
+        let outcome = forward(outstanding, request, &attempt, &mut response).await;
         assert_eq!(outcome.is_ok(), response.is_some());
-        (outcome.map(|()| response.unwrap()), sent.get())
+        (outcome.map(|()| response.unwrap()), attempt.sent.get())
     }
 
     /// Expects a response. Returns its status, body and trailers, or how the body broke off.
@@ -636,23 +637,25 @@ fn request_counts_as_sent_after_its_first_byte() {
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let side = Side::of(listener.local_addr().unwrap());
-        let (transfer, sent) = (ReplayableBody::new("v".into(), 9), Cell::new(false));
+        let transfer = ReplayableBody::new("v".into(), 9);
         let (parts, _) = put("v").into_parts();
         let request = plain_request(&parts, transfer.start_attempt());
         let malformed = Cell::new(None);
         let attempt = AttemptState {
+            connections: &side.connections,
+            node: &side.node,
             request_body: &transfer,
             claimed: false,
             pool: side.core.unnamed_pool(),
             deadline: None,
             fallback: &|| Fallback::OwnRule,
-            sent: &sent,
+            sent: Cell::new(false),
             response_fault: &malformed,
             open_write: None,
         };
+        let sent = &attempt.sent;
         let (outstanding, mut response) = (side.node.begin_attempt(|| Duration::ZERO), None);
-        let mut attempt =
-            pin!(forward(&side.connections, &side.node, outstanding, request, &attempt, &mut response));
+        let mut attempt = pin!(forward(outstanding, request, &attempt, &mut response));
         assert!(waits(attempt.as_mut()).await && !sent.get(), "still connecting");
         let node = async {
             let (mut stream, _) = listener.accept().await.unwrap();
