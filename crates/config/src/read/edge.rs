@@ -38,8 +38,8 @@ pub(super) fn rows() -> Row<EdgeOptions> {
         R::flag("abort_on_close", |o| &mut o.abort_on_close)
             .doc("`true`: an HTTP/1.1 client that closes its sending side counts as gone. Its request is dropped at \
                   once, also at the node. `false`: such a client still gets its response, as `nc -N` expects, and its \
-                  request is dropped only when it has left. A close after 250 ms also ends a hold, and the retries of a \
-                  write. HTTP/2 clients reset the stream instead.")
+                  request is dropped only when it has left. Its write gets 503 if it has had to wait, as in a hold or for a \
+                  retry. HTTP/2 clients reset the stream instead.")
             .because("nodes can stop work for clients that are gone; clients that only close their sending side get \
                       no response"),
         R::custom("http1", http1),

@@ -50,8 +50,8 @@ pub struct EdgeOptions {
     pub health_path: Option<String>,
     /// Whether an HTTP/1.1 client that closes its sending side counts as gone. If so, its request is dropped, and the
     /// connection to the node is closed. Default: off, because some clients half-close and still wait for their
-    /// response; the request of such a client is dropped only when the client has left. A close after 250 ms also ends a
-    /// hold, and the retries of a write. HTTP/2 clients reset a stream instead.
+    /// response; the request of such a client is dropped only when the client has left. Its write gets 503 if it has
+    /// had to wait, as in a hold or for a retry. HTTP/2 clients reset a stream instead.
     pub abort_on_close: bool,
     /// Has no effect.
     #[deprecated(since = "0.2.0", note = "there is one implementation of HTTP/1.1: leave the field out")]
