@@ -277,6 +277,11 @@ impl Node {
         self.outlier.get().is_spared(now)
     }
 
+    /// [`OutlierDetector::is_ejected`].
+    pub fn is_ejected(&self, now: Duration) -> bool {
+        self.outlier.get().is_ejected(now)
+    }
+
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
     /// clock only if the last connection failed.
     #[inline]

@@ -22,7 +22,7 @@ use ringway_dispatch::metrics::FormerOwner;
 use ringway_dispatch::owner_history::EarlierServers;
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::AttemptOutcome::{Lost, NotSent, RequestBody};
-use ringway_route::{HealthView, NodeLoads, Reason, RetryFacts, Step, next_step};
+use ringway_route::{HealthView, Reason, RetryFacts, Step, next_step};
 use ringway_topology::{Health, NodeEntry, NodeId, Phase};
 use tokio::time::Instant;
 
@@ -349,9 +349,8 @@ fn servers(
         let needs_all = !exchange.routed.is_safe();
         let target = |id: &NodeId| {
             let (index, _) = map.node_by_id(id).filter(|(_, node)| is_up(node, health))?;
-            let node = (needs_all || pool.nodes.admits(index, core.dispatcher.now()))
-                .then(|| pool.nodes.at(index))
-                .flatten()?;
+            let node =
+                pool.nodes.at(index).filter(|it| needs_all || !it.is_ejected(core.dispatcher.now()))?;
             Some(AttemptTarget {
                 node,
                 position: 0,
