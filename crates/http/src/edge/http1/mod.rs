@@ -66,6 +66,11 @@ impl<T: Transport, F: Future<Output = ConnectionEnd>> GracefulConnection for Htt
     fn finish(self: Pin<&mut Self>) {
         self.wire.finish();
     }
+
+    fn drain(self: Pin<&mut Self>) {
+        self.wire.is_draining.set(true);
+        self.finish();
+    }
 }
 
 impl<T: Transport, F> Drop for Http1ConnectionFuture<'_, T, F> {

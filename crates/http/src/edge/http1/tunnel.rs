@@ -93,6 +93,6 @@ impl<T: Transport> ClientSide for Http1TunnelClient<'_, T> {
     }
 
     fn is_finishing(&self) -> bool {
-        self.wire.is_finishing()
+        self.wire.is_draining.get()
     }
 }

@@ -57,6 +57,8 @@ pub(in crate::edge) struct Http1Wire<T> {
     pub(super) counters: Arc<EdgeCounters>,
     pub(super) policy: ClientPolicy,
     is_finishing: Cell<bool>,
+    /// The worker stops, which also ends a tunnel. An idle timeout that a request has crossed does not.
+    pub(super) is_draining: Cell<bool>,
 }
 
 /// The part that is borrowed for the length of one poll.
@@ -140,7 +142,8 @@ impl<T: Transport> Http1Wire<T> {
             reader_waker: None,
             scan: HeadProgress::default(),
         };
-        Self { state: RefCell::new(state), clock, counters, policy, is_finishing: Cell::new(false) }
+        let (is_finishing, is_draining) = Default::default();
+        Self { state: RefCell::new(state), clock, counters, policy, is_finishing, is_draining }
     }
 
     pub(in crate::edge) fn clock(&self) -> &ConnectionClock {
@@ -283,11 +286,6 @@ impl<T: Transport> Http1Wire<T> {
         let outcome = self.state.borrow_mut().poll_shutdown(cx);
         self.clock.record_write(&outcome);
         outcome
-    }
-
-    /// Whether the connection was asked to end.
-    pub(super) fn is_finishing(&self) -> bool {
-        self.is_finishing.get()
     }
 
     /// Whether the current request is the last one: the connection was asked to end, or the client has closed its
