@@ -172,11 +172,12 @@ async fn follow_write(
         if target.position > 0 && !is_delete {
             exchange.routed.pool.owner_history().record_failure();
         }
+        let mut emptied = None;
         if is_put && exchange.if_none_match().is_none() {
-            delete_replaced_value(core, exchange, &target).await;
+            emptied = delete_replaced_value(core, exchange, &target).await;
         }
         // This comes second: a server that has got the key back meanwhile may have deleted the new value.
-        target = match if is_put || is_delete { new_owner(exchange, &target)? } else { None } {
+        target = match if is_put || is_delete { new_owner(exchange, &target)?.or(emptied) } else { None } {
             Some(owner) if exchange.request_body.replayable() => owner,
             Some(_) => break,
             None => return Ok(()),
@@ -247,18 +248,26 @@ async fn find_elsewhere(
     None
 }
 
-/// Deletes the values that a `PUT` has replaced at the key's earlier owners.
-async fn delete_replaced_value(core: &RouterCore, exchange: &mut Exchange<'_>, owner: &AttemptTarget) {
-    let deletion = exchange.derived_request(Method::DELETE);
+/// Deletes the values that a `PUT` has replaced at the key's earlier owners. Returns the key's first owner if that has
+/// lost a value and must get the `PUT`: a concurrent `PUT` at the first owner deletes the value at `owner`.
+async fn delete_replaced_value(
+    core: &RouterCore,
+    exchange: &mut Exchange<'_>,
+    owner: &AttemptTarget,
+) -> Option<AttemptTarget> {
+    let (deletion, mut emptied) = (exchange.derived_request(Method::DELETE), None);
+    let (map, partition) = (exchange.routed.pool.map(), exchange.routed.partition);
+    let first_owner = &map.node(map.owners(partition).primary()?)?.id;
     for target in servers(core, exchange, Holders::Known, &owner.node.id) {
         // The list may have changed during the last `DELETE`, and the new value may be at this server now.
         if !matches!(new_owner(exchange, owner), Ok(None)) {
-            return;
+            break;
         }
         let until = Instant::now() + WAIT_MAX;
         let failure = match ask(core, exchange, &target, Purpose::Derived(&deletion), until).await.flatten() {
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Removed);
+                emptied = emptied.or((target.node.id == *first_owner).then_some(target));
                 continue;
             }
             Ok(response) if is_absent(response.status()) => continue,
@@ -273,6 +282,7 @@ async fn delete_replaced_value(core: &RouterCore, exchange: &mut Exchange<'_>, o
              key back"
         );
     }
+    emptied.filter(|_| exchange.request_body.replayable())
 }
 
 /// Sends a request to one server, and to no other. The inner error says why the server is unreachable, which counts like
