@@ -127,7 +127,7 @@ impl<'a> Sending<'a> {
         core.front_door(exchange.facts.route).inspect(|door| interim::remove_fields(|it| door.hides(it)));
         if result.is_pending() && !sent.get() {
             self.unsent_at = Some(clock::now());
-            self.is_queued |= node.pool.is_full() || node.pool.outage().is_some();
+            self.is_queued |= node.pool.has_queue() || node.pool.outage().is_some();
         }
         if result.is_ready() || !matches!(self.purpose, Purpose::Attempt) {
             return result;

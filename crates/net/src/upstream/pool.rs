@@ -336,6 +336,12 @@ impl NodePool {
         self.connections.get() >= self.limits.connections_per_node_max
     }
 
+    /// Whether a request without a connection may have to wait for the end of another request.
+    pub fn has_queue(&self) -> bool {
+        self.is_full()
+            || (!self.is_multiplexed && self.outstanding() as usize > self.limits.connections_per_node_max)
+    }
+
     /// The limits of the connections.
     #[must_use]
     pub fn limits(&self) -> &PoolLimits {
