@@ -208,7 +208,7 @@ impl Backend {
             _ => true,
         });
         if request.is_write() {
-            world.record(Event::Applied { id, backend });
+            world.record(Event::Applied { id, backend, has_effect: is_found });
         }
         if self.suffers(FaultKind::CrashAfterApply) {
             return Err("the handler has crashed".into());

@@ -29,7 +29,7 @@ pub(crate) enum Event {
     Retransmitted { id: RequestId, link: Link },
     // At a backend.
     Received { id: RequestId, backend: BackendId, is_intact: bool },
-    Applied { id: RequestId, backend: BackendId },
+    Applied { id: RequestId, backend: BackendId, has_effect: bool },
     FaultBegan(Fault),
     FaultEnded { backend: BackendId },
     // At the operator.
@@ -90,6 +90,8 @@ pub(crate) struct Record {
     pub(crate) began: Millis,
     pub(crate) sends: Vec<Sending>,
     pub(crate) applied: Vec<Millis>,
+    /// A `DELETE` of an absent value has no effect.
+    pub(crate) has_effect: bool,
     /// When the FIN or the reset of an HTTP/1.1 client reached the proxy.
     pub(crate) close_arrived: Millis,
     pub(crate) responded: Millis,
@@ -155,7 +157,10 @@ impl History {
                 Event::Sent { id, link, is_delete, queued_at } => {
                     records[id].sends.push(Sending { at, queued_at, link, is_delete })
                 }
-                Event::Applied { id, .. } => records[id].applied.push(at),
+                Event::Applied { id, has_effect, .. } => {
+                    records[id].applied.push(at);
+                    records[id].has_effect |= has_effect;
+                }
                 Event::Dialed(link) => {
                     sockets
                         .insert(link.port, SocketLife { link, dialed: at, connected: NEVER, dropped: NEVER });
@@ -250,6 +255,7 @@ impl Record {
             began: NEVER,
             sends: Vec::new(),
             applied: Vec::new(),
+            has_effect: false,
             close_arrived: NEVER,
             responded: NEVER,
             head: None,

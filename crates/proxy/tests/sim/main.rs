@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 /// Number of failed seeds that a run lists.
-const LISTED_FAILURES_MAX: usize = 500;
+const LISTED_FAILURES_MAX: usize = 100;
 
 #[test]
 fn seeds_keep_every_invariant() {

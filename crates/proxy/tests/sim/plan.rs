@@ -19,6 +19,8 @@ pub(crate) type Key = usize;
 
 pub(crate) const KEYS: usize = 4;
 pub(crate) const CONNECT_TIMEOUT: Millis = 1_000;
+/// After this time a packet counts as lost: a dial opens a further socket, and a request has waited.
+pub(crate) const LOSS_DELAY: Millis = 250;
 pub(crate) const HOLD_TIME: Millis = 3_000;
 pub(crate) const EJECTION_MAX: Millis = 4_000;
 pub(crate) const REPLAY_BYTES: usize = 8 << 10;

@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use ringway_proxy::Reason;
 
-use crate::faults::FaultKind::{CrashAfterApply, Cut, Hang, LoseSyns, Pause, Restart};
+use crate::faults::FaultKind::{CrashAfterApply, Cut, Errors, Hang, LoseSyns, Pause, Restart};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, History, Record};
 use crate::plan::Operation::{Call, Get, Post, Put, Stream};
 use crate::plan::Protocol::{Http1, Http2};
-use crate::plan::{CONNECT_TIMEOUT, Conduct, Millis, Operation, Plan, Protocol, Request, Routing, Setup};
+use crate::plan::{
+    CONNECT_TIMEOUT, Conduct, LOSS_DELAY, Millis, Operation, Plan, Protocol, Request, Routing, Setup,
+};
 use crate::{invariants, world};
 
 const CALL: Operation = Call { deadline: 10_000 };
@@ -22,7 +24,8 @@ fn lost_syns_move_no_key() {
         for (backends, lost) in [(1, 3), (2, 1), (2, 3)] {
             let history =
                 plan(pool(backends, protocol)).fault(LoseSyns(lost), 1..5_000).request(10, write).run();
-            history.expect(0.., |it| it.served_by() == Some(0) && it.time() <= 250 * Millis::from(lost));
+            history
+                .expect(0.., |it| it.served_by() == Some(0) && it.time() <= LOSS_DELAY * Millis::from(lost));
         }
     }
 }
@@ -58,11 +61,11 @@ fn short_restart_of_the_only_backend_is_hidden() {
 }
 
 #[test]
-fn old_outage_of_the_only_backend_fails_requests_at_once() {
+fn old_outage_of_the_only_backend_fails_requests_within_one_redial() {
     for (protocol, write) in WRITES {
         let history = plan(pool(1, protocol)).fault(Restart, 1..9_000).series(10..6_000, write).run();
         history.expect(0.., |it| {
-            it.head == Some(Head::Proxy(Reason::UpstreamRefused)) && it.ended <= it.began.max(2_010)
+            it.head == Some(Head::Proxy(Reason::UpstreamRefused)) && it.ended <= it.began.max(2_010) + 32
         });
     }
 }
@@ -71,7 +74,7 @@ fn old_outage_of_the_only_backend_fails_requests_at_once() {
 fn silent_shared_connection_gets_no_new_calls() {
     let history = plan(pool(2, Http2)).fault(Cut, 50..30_000).series(0..4_000, CALL).run();
     // The call at 100 ms is the first one without a response.
-    history.expect(0.., |it| it.began < 100 + 250 || it.served_by() == Some(1));
+    history.expect(0.., |it| it.began < 100 + LOSS_DELAY || it.served_by() == Some(1));
 }
 
 #[test]
@@ -82,11 +85,11 @@ fn silent_shared_connection_keeps_its_open_streams() {
 }
 
 #[test]
-fn session_stays_at_a_backend_that_loses_syns_or_restarts() {
-    for kind in [LoseSyns(3), Restart] {
+fn session_stays_at_a_backend_that_loses_syns_or_pauses() {
+    for (protocol, kind) in [(Http1, LoseSyns(3)), (Http2, LoseSyns(3)), (Http1, Pause), (Http2, Pause)] {
         // The first request's connection has been closed as idle before the fault.
-        let (plan, backend) = session(Setup::default());
-        let history = plan.fault_at(backend, kind, 40_000..40_800).series(40_010..42_000, Post).run();
+        let (plan, backend) = session(pool(2, protocol));
+        let history = plan.fault_at(backend, kind, 40_000..44_000).series(40_010..42_000, Post).run();
         history.expect(0.., |it| it.served_by() == Some(backend));
     }
 }
@@ -172,6 +175,43 @@ fn hanging_backend_delays_no_key_of_another_backend() {
     let other_key = Request { key: 1, ..Request::new(3_000, Post) };
     let history = plan(Setup::default()).fault(Hang, 1..20_000).series(0..3_000, Post).with(other_key).run();
     history.expect(30.., |it| it.has_succeeded() && it.time() == 0);
+}
+
+#[test]
+fn read_asks_a_former_owner_during_the_probe_after_its_ejection() {
+    let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).request(0, Put);
+    let plan =
+        plan.change(10, Change::List(0, Listing::Drained)).fault(Errors, 20..1_000).series(100..700, Get);
+    let history = plan.with(Request { work: 100, ..Request::new(20_000, Get) }).request(20_150, Get).run();
+    history.expect(7.., |it| it.served_by() == Some(0));
+}
+
+#[test]
+fn puts_at_the_owner_and_at_its_substitute_do_not_delete_each_other() {
+    // One write is the probe of the ejected owner, so the other one goes to the next owner.
+    let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).fault(Errors, 1..1_000);
+    let [probe, other] =
+        [(10_000, 20), (10_001, 15)].map(|(at, work)| Request { work, ..Request::new(at, Put) });
+    let history = plan.series(100..700, Get).with(probe).with(other).request(20_000, Get).run();
+    history.expect(8.., |it| matches!(it.head, Some(Head::Backend { value: Some(6 | 7), .. })));
+}
+
+#[test]
+fn write_that_queues_behind_a_dial_has_waited() {
+    let write = Request { conduct: Conduct::ClosesAfter(5), work: 100, ..Request::new(10, Put) };
+    let plan = plan(Setup { connections_max: 2, ..pool(1, Http1) }).request(0, Get);
+    let history = [write; 4].into_iter().fold(plan, Plan::with).run();
+    assert_eq!(history.records[1..].iter().flat_map(|it| &it.sends).count(), 2);
+}
+
+#[test]
+fn websocket_that_crosses_an_idle_timeout_stays_open() {
+    for protocol in [Http1, Http2] {
+        let requests = [Request::new(0, Get), Request::new(400, Stream { length: 20_000 })]
+            .map(|it| Request { protocol, ..it });
+        let plan = plan(Setup { client_idle_timeout: 300, ..Setup::default() });
+        requests.into_iter().fold(plan, Plan::with).run().expect(0.., Record::has_succeeded);
+    }
 }
 
 #[test]

@@ -31,6 +31,8 @@ const FAULT_KINDS: [FaultKind; 15] = {
 const DEADLINES: [Millis; 10] = [10, 100, 500, 1_000, 2_500, 5_000, 5_000, 15_000, 15_000, 30_000];
 /// More requests than a worker dials for at a time.
 const LARGE_BURST: usize = 20;
+/// More failures than an ejection needs.
+const STEADY_READS: u64 = 8;
 
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut dice = Dice(Rng::new(seed));
@@ -38,7 +40,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
     let mut planner = Planner {
         plan: Plan { setup, ..Plan::default() },
         now: 0,
-        list: vec![Listing::Active; setup.backends],
+        list: Vec::new(),
         fault_kinds: (0..dice.pick([0, 1, 1, 1, 2, 3])).map(|_| dice.pick(FAULT_KINDS)).collect(),
         has_changes: matches!(setup.routing, Routing::Misses | Routing::Table) || dice.percent(40),
         stream_percent: dice.pick([0, 0, 0, 0, 25]),
@@ -48,6 +50,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
         http2_percent: dice.pick([0, 0, 30, 100]),
         dice,
     };
+    planner.choose_theme();
+    planner.list.resize(planner.plan.setup.backends, Listing::Active);
     if planner.dice.percent(80) {
         planner.plan.requests.push(Request::new(0, Operation::Put));
     }
@@ -99,23 +103,61 @@ struct Planner {
 }
 
 impl Planner {
+    /// Half of the seeds turn on a group of features that act on each other. Independent choices seldom have a whole group.
+    fn choose_theme(&mut self) {
+        use FaultKind::*;
+        let (setup, dice) = (&mut self.plan.setup, &mut self.dice);
+        match dice.0.below(10) {
+            // Clients leave while their requests are retried.
+            0 => {
+                (self.impatient_percent, self.http2_percent, setup.retries_on_503) = (70, 0, true);
+                self.fault_kinds = vec![Restart, CrashAfterApply, Errors];
+            }
+            // Keys fail over from a dead host.
+            1 => {
+                (setup.routing, setup.backends, setup.replicas) = (Routing::Key, 2, 2);
+                (self.fault_kinds, self.has_changes, self.stream_percent) = (vec![Cut], false, 0);
+            }
+            // Values change their owners.
+            2 | 3 => {
+                (setup.routing, setup.backends, setup.has_backup) =
+                    (Routing::Misses, dice.pick([2, 2, 3]), false);
+                (setup.total_timeout, setup.head_timeout, self.has_changes) = (15_000, 15_000, true);
+                self.fault_kinds = Vec::from_iter(dice.percent(50).then_some(Errors));
+            }
+            // Streams begin on connections that time out as idle.
+            4 => {
+                (self.stream_percent, self.http2_percent, setup.client_idle_timeout) = (20, 100, 300);
+                (self.fault_kinds, self.has_changes) = (Vec::new(), false);
+            }
+            _ => {}
+        }
+    }
+
     /// A fault, a change or both, with requests before, meanwhile and afterwards.
     fn add_episode(&mut self) {
         self.now += self.dice.time([100, 1_000, 4_000]);
         self.add_requests(self.now);
+        if self.dice.percent(40) {
+            self.add_slow_write();
+        }
         self.now += self.dice.time([0, 10, 200]);
         let (start, length) = (self.now, 1 + self.dice.time([50, 600, 2_000, 6_000]));
         if !self.fault_kinds.is_empty() && self.dice.percent(75) {
             self.add_fault(length);
         }
         if self.has_changes && self.dice.percent(75) {
-            self.now += self.dice.time([0, 300, length]);
+            self.now += self.dice.time([0, 0, 300, length]);
             self.add_change();
         }
-        for offset in
-            [self.dice.time([10, 200]), self.dice.time([length]), length + self.dice.time([10, 500])]
-        {
-            self.add_requests(start + offset);
+        if self.dice.percent(35) {
+            self.add_reads_and_write(start, length);
+        } else {
+            for offset in
+                [self.dice.time([10, 200]), self.dice.time([length]), length + self.dice.time([10, 500])]
+            {
+                self.add_requests(start + offset);
+            }
         }
         // Otherwise the next episode overlaps this one.
         if self.dice.percent(70) {
@@ -152,10 +194,26 @@ impl Planner {
             Change::List(backend, self.list[backend])
         };
         self.plan.changes.push((self.now, change));
-        if routing == Routing::Misses && self.dice.percent(40) {
+        if routing == Routing::Misses && self.dice.percent(60) {
             self.now += self.dice.time([0, 100]);
             self.plan.changes.push((self.now, Change::HandOver));
         }
+    }
+
+    /// A write that is probably under way when the disturbance begins, and a read of its value.
+    fn add_slow_write(&mut self) {
+        let write =
+            Request { operation: Operation::Put, work: self.dice.time([600]), ..self.request(self.now) };
+        let read = Request { key: write.key, ..Request::new(self.now + 3 * write.work + 50, Operation::Get) };
+        self.plan.requests.extend([write, read]);
+    }
+
+    /// Steady reads, from which one worker learns of the disturbance, and a write just after it.
+    fn add_reads_and_write(&mut self, start: Millis, length: Millis) {
+        let (key, end) = (self.dice.mostly_first(KEYS), start + length + self.dice.time([200]));
+        let read =
+            |step| Request { key, ..Request::new(start + step * length / STEADY_READS, Operation::Get) };
+        self.plan.requests.extend((0..STEADY_READS).map(read).chain([Request::new(end, Operation::Put)]));
     }
 
     /// One request, or a burst or a series of equal ones.

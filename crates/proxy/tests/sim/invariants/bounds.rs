@@ -5,12 +5,10 @@ use super::Exception::StaleConnection;
 use super::Invariant::Bounds;
 use crate::faults::{Change, FaultKind, Listing};
 use crate::history::{Event, Head, NEVER, Outcome, Record, Sending, SocketLife};
-use crate::plan::{Protocol, Routing};
+use crate::plan::{LOSS_DELAY, Protocol, Request, Routing};
 
 /// Maximum number of dials that a worker has to one backend.
 const DIALS_MAX: usize = 16;
-/// A dial opens a further socket after this time.
-const FURTHER_SOCKET_PAUSE: u64 = 250;
 /// An HTTP/2 request that its backend has not processed is resent this often.
 const UNPROCESSED_RESENDS_MAX: usize = 3;
 const GAUGES_OF_OPEN_WORK: [&str; 4] =
@@ -28,13 +26,14 @@ impl Checker<'_> {
         if setup.routing == Routing::Misses {
             let new_lists =
                 history.list_changes().filter(|at| *at >= record.began && *at <= record.responded).count();
-            sends_max = (sends_max + new_lists) * (setup.backends + 1);
+            // A write is repeated after each new list, and at the owner after a substitute.
+            sends_max =
+                (sends_max + new_lists + usize::from(record.request.is_write())) * (setup.backends + 1);
         }
         if record.sends.len() > sends_max {
-            let is_resent = |pair: &[Sending]| pair[0].link.backend == pair[1].link.backend;
-            let may_be_stale = setup.backend_protocol == Protocol::Http1
-                && record.sends.len() <= sends_max + pools
-                && record.sends.windows(2).any(is_resent);
+            let has_closed = |pair: &[Sending]| history.sockets[&pair[0].link.port].dropped <= pair[1].at;
+            let closed = record.sends.windows(2).filter(|pair| has_closed(pair)).count();
+            let may_be_stale = setup.retries == 0 && record.sends.len() <= sends_max + closed.min(sends_max);
             let text = format!("is sent {} times; the limit is {sends_max}", record.sends.len());
             self.blame(Bounds, record, &text, &[(StaleConnection, may_be_stale)]);
         }
@@ -46,6 +45,8 @@ impl Checker<'_> {
         let websockets =
             history.records.iter().filter(|it| it.request.is_stream() && !it.request.is_grpc(&self.setup));
         let tunnels = Vec::from_iter(websockets.flat_map(|it| &it.sends).map(|send| send.link.port));
+        // A room that is away from its owner probes that owner outside the pool.
+        let probes = usize::from(history.plan.requests.iter().any(Request::is_stream));
         let mut open: Vec<&SocketLife> = Vec::new();
         for socket @ &SocketLife { link, dialed, connected, dropped } in history.sockets.values() {
             if dropped == NEVER {
@@ -66,9 +67,9 @@ impl Checker<'_> {
                 .filter(|(at, change)| *at <= dialed && renews_pool(*change))
                 .count();
             let dials = siblings()
-                .filter(|it| it.connected.min(it.dropped).min(it.dialed + FURTHER_SOCKET_PAUSE) > dialed)
+                .filter(|it| it.connected.min(it.dropped).min(it.dialed + LOSS_DELAY) > dialed)
                 .count();
-            if dials > pools * DIALS_MAX.min(self.setup.connections_max) {
+            if dials > pools * (DIALS_MAX.min(self.setup.connections_max) + probes) {
                 self.violate(Bounds, dialed, format!("the socket from {link:?} makes {dials} dials"));
             }
             let connections = siblings()

@@ -32,13 +32,14 @@ pub(crate) enum Invariant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
     UploadInProgress,
-    BackupPool,
+    InterruptedRead,
     CloseBehindUnreadBody,
     SharedConnection,
     DeleteOfMisses,
     FailingFormerOwner,
     UnfinishedWrite,
     MissedList,
+    CrossedDelete,
     ConnectionLimit,
     StaleConnection,
 }

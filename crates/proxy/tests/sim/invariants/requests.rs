@@ -2,11 +2,11 @@
 
 use super::Checker;
 use super::Exception::{
-    BackupPool, CloseBehindUnreadBody, DeleteOfMisses, SharedConnection, UploadInProgress,
+    CloseBehindUnreadBody, DeleteOfMisses, InterruptedRead, SharedConnection, UploadInProgress,
 };
 use super::Invariant::{AtMostOnce, End, Integrity, NoLateSend};
-use crate::history::{Event, Head, NEVER, Outcome, Record, Sending};
-use crate::plan::{CONNECT_TIMEOUT, Conduct, HOLD_TIME, Millis, Operation, Protocol, Routing, SMALL_BYTES};
+use crate::history::{Event, Head, Hold, NEVER, Outcome, Record, Sending};
+use crate::plan::{Conduct, HOLD_TIME, LOSS_DELAY, Millis, Operation, Protocol, Routing, SMALL_BYTES};
 
 impl Checker<'_> {
     /// A request ends within its deadline plus its holds, and no attempt begins later.
@@ -18,18 +18,18 @@ impl Checker<'_> {
         let extra = history.held_time(record).min(HOLD_TIME) + request.upload_pause + history.slack;
         let deadline = record.began + history.time_limit(request) + extra;
         let is_upload = request.has_body() && request.bytes > SMALL_BYTES && !request.is_grpc(&self.setup);
-        let responded = record.responded.min(record.ended);
-        let has_two_pools = self.setup.has_backup
-            && !request.is_grpc(&self.setup)
-            && responded <= deadline + self.setup.total_timeout;
-        let [upload, backup] = [(UploadInProgress, is_upload), (BackupPool, has_two_pools)];
-        if responded > deadline {
+        let is_in_new_time = |hold: &Hold| {
+            record.responded.min(record.ended) <= hold.ended + self.setup.total_timeout + history.slack
+        };
+        let upload = (UploadInProgress, is_upload);
+        let read = (InterruptedRead, !request.is_write() && history.holds_of(record).any(is_in_new_time));
+        if record.responded.min(record.ended) > deadline {
             let text = format!("has no response at its deadline, {deadline}");
-            self.blame(End, record, &text, &[upload, backup]);
+            self.blame(End, record, &text, &[upload, read]);
         }
         for send in record.sends.iter().filter(|send| send.at >= deadline) {
             let text = format!("is sent at {}, and its deadline is {deadline}", send.at);
-            self.blame(End, record, &text, &[upload, backup, (SharedConnection, send.queued_at < deadline)]);
+            self.blame(End, record, &text, &[upload, read, (SharedConnection, send.queued_at < deadline)]);
         }
     }
 
@@ -52,7 +52,7 @@ impl Checker<'_> {
         }
         if let Some(Head::Proxy(reason)) = record.head
             && reason.status() == 503
-            && !record.applied.is_empty()
+            && record.has_effect
         {
             self.blame(AtMostOnce, record, &format!("is applied, and gets 503 `{reason}`"), &[]);
         }
@@ -131,7 +131,7 @@ impl Checker<'_> {
         let mut faults = history.faults_between(record.began, send.at);
         let dial_time: Millis =
             match faults.any(|fault| fault.backend == send.link.backend && fault.delays_dials()) {
-                true => CONNECT_TIMEOUT,
+                true => LOSS_DELAY,
                 false => 0,
             };
         let arrived = record.began + record.request.upload_pause + history.slack;

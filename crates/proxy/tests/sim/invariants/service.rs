@@ -7,7 +7,9 @@ use super::Exception::ConnectionLimit;
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
-use crate::plan::{BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, Millis, Protocol, REPLAY_BYTES, Routing};
+use crate::plan::{
+    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Protocol, REPLAY_BYTES, Routing,
+};
 
 /// An unsent request without another candidate waits for an outage that is younger than this.
 const YOUNG_OUTAGE: Millis = 2_000;
@@ -36,7 +38,9 @@ impl Checker<'_> {
         };
         let is_half_closed =
             record.request.conduct == Conduct::HalfCloses && record.request.protocol == Protocol::Http1;
-        let may_wait = !faults.is_empty() || history.holds_of(record).next().is_some();
+        let is_slow_sequence =
+            self.setup.routing == Routing::Misses && record.responded >= record.began + LOSS_DELAY;
+        let may_wait = is_slow_sequence || !faults.is_empty() || history.holds_of(record).next().is_some();
         let counts_as_gone =
             is_half_closed && (self.setup.aborts_on_close || (record.request.is_write() && may_wait));
         if delay.is_some_and(|delay| self.has_time(record, delay))
@@ -60,6 +64,7 @@ impl Checker<'_> {
     }
 
     /// A request does not wait for a backend whose dial has just timed out, if its next owner is healthy.
+    /// `upstream.retries: 0` turns the failover off.
     pub(super) fn check_failover(&mut self, record: &Record) {
         let (history, request) = (self.history, &record.request);
         let [owner, _] = self.setup.owners(request.key, &history.list_before(0))[..] else { return };
@@ -72,6 +77,7 @@ impl Checker<'_> {
                 && (socket.dropped + 1..socket.dropped + FAILURE_MEMORY_MIN).contains(&record.began)
         });
         let has_no_other_rule = self.setup.routing == Routing::Key
+            && self.setup.retries > 0
             && history.changes.iter().all(|(at, _)| *at > due)
             && !history.plan.requests.iter().any(|other| other.is_stream());
         let is_cut_off = (cut.kind, cut.backend) == (FaultKind::Cut, owner) && due < cut.end();
@@ -90,6 +96,7 @@ impl Checker<'_> {
         };
         if !record.request.is_calm
             || !is_member(record)
+            || !self.has_time(record, 0)
             || matches!(self.setup.routing, Routing::Busy | Routing::Sticky)
         {
             return;
@@ -123,7 +130,9 @@ impl Checker<'_> {
         if self.setup.routing == Routing::Misses {
             (limit, steps) = (limit.min(FORMER_OWNER_WAIT), self.setup.backends as u64 + 1);
         }
+        // `total_timeout` also limits the wait of a gRPC call for its connection.
         steps * (request.work + history.slack) + client_time + history.held_time(record) + delay < limit
+            && delay + history.slack < self.setup.total_timeout
     }
 
     /// The time that a fault may cost the request. `None`: the fault may fail the request.

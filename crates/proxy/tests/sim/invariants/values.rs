@@ -1,10 +1,10 @@
 //! Invariant 5: with `misses` or a move, acknowledged values stay readable, and deleted values stay deleted.
 
 use super::Checker;
-use super::Exception::{FailingFormerOwner, MissedList, UnfinishedWrite};
+use super::Exception::{CrossedDelete, FailingFormerOwner, MissedList, UnfinishedWrite};
 use super::Invariant::NoLoss;
 use crate::history::{Event, Head, NEVER, Record};
-use crate::plan::{EJECTION_MAX, KEYS, Millis, Operation, Routing};
+use crate::plan::{EJECTION_MAX, KEYS, Millis, Operation, REPLAY_BYTES, Routing};
 
 impl Checker<'_> {
     /// A read returns the result of a write that no acknowledged write has followed.
@@ -40,6 +40,10 @@ impl Checker<'_> {
         let exceptions = [
             (FailingFormerOwner, is_read_disturbed || current().any(is_disturbed)),
             (UnfinishedWrite, current().any(|write| write.served_by().is_none())),
+            (
+                CrossedDelete,
+                value.is_none() && current().any(|write| self.has_unrepaired_delete(write, read)),
+            ),
             (MissedList, self.has_missed_list(read.began)),
         ];
         self.blame(NoLoss, read, &text, &exceptions);
@@ -55,7 +59,7 @@ impl Checker<'_> {
             match *event {
                 Event::Quiet { key } => writable_pool_is_spare[key] = None,
                 Event::Released { key, is_at_spare } => writable_pool_is_spare[key] = Some(is_at_spare),
-                Event::Applied { id, backend } => {
+                Event::Applied { id, backend, .. } => {
                     let record = &history.records[id];
                     if writable_pool_is_spare[record.request.key] != Some(backend == self.setup.spare()) {
                         self.blame(
@@ -77,6 +81,17 @@ impl Checker<'_> {
         self.history.faults_between(since, record.ended).next().is_some()
             || records
                 .any(|other| other.began <= record.ended && since <= other.ended && !self.has_time(other, 0))
+    }
+
+    /// Whether a `PUT` has deleted a value at the key's owner, and cannot have written its own there before the read.
+    fn has_unrepaired_delete(&self, write: &Record, read: &Record) -> bool {
+        let changes =
+            Vec::from_iter(self.history.list_changes().filter(|at| (write.began..=write.ended).contains(at)));
+        let owner_after =
+            |at: &Millis| self.setup.owners(write.request.key, &self.history.list_before(at + 1))[0];
+        let owners = Vec::from_iter(changes.iter().chain([&write.began]).map(owner_after));
+        write.sends.iter().any(|send| send.is_delete && owners.contains(&send.link.backend))
+            && (read.began <= write.responded || changes.len() > 1 || write.request.bytes > REPLAY_BYTES)
     }
 
     /// Whether a proxy had no request under one of the lists before `end`, while another proxy had one.
