@@ -9,7 +9,7 @@
 //! | a `DELETE` | sends it to these servers first |
 //! | a `PUT` with `If-None-Match` | reads the value at these servers first; if one has it, `*` gets 412, and that server any other |
 //! | a `PUT` or `DELETE` whose key has got another owner meanwhile | sends it there, too |
-//! | any other `PUT` that succeeded | deletes the value at these servers, but never at the one that took the `PUT` |
+//! | any other `PUT` that succeeded | deletes the value at these servers, but overwrites it at an owner that the `PUT` has skipped |
 //!
 //! The last row is the only write that the router makes of its own accord. It deletes a value that was just replaced,
 //! and that a later change of the list would bring back.
@@ -172,12 +172,10 @@ async fn follow_write(
         if target.position > 0 && !is_delete {
             exchange.routed.pool.owner_history().record_failure();
         }
-        let mut emptied = None;
-        if is_put && exchange.if_none_match().is_none() {
-            emptied = delete_replaced_value(core, exchange, &target).await;
-        }
+        let replaces = is_put && exchange.if_none_match().is_none();
+        let again = if replaces { delete_replaced_value(core, exchange, &target).await } else { None };
         // This comes second: a server that has got the key back meanwhile may have deleted the new value.
-        target = match if is_put || is_delete { new_owner(exchange, &target)?.or(emptied) } else { None } {
+        target = match if is_put || is_delete { new_owner(exchange, &target)?.or(again) } else { None } {
             Some(owner) if exchange.request_body.replayable() => owner,
             Some(_) => break,
             None => return Ok(()),
@@ -248,27 +246,30 @@ async fn find_elsewhere(
     None
 }
 
-/// Deletes the values that a `PUT` has replaced at the key's earlier owners. Returns the key's first owner if that has
-/// lost a value and must get the `PUT`: a concurrent `PUT` at the first owner deletes the value at `owner`.
+/// Deletes the values that a `PUT` has replaced at the key's earlier owners. An owner ahead of `owner` is only read,
+/// because a concurrent `PUT` there deletes the value at `owner`. Returns the server that must get the `PUT` again.
 async fn delete_replaced_value(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
     owner: &AttemptTarget,
 ) -> Option<AttemptTarget> {
-    let (deletion, mut emptied) = (exchange.derived_request(Method::DELETE), None);
-    let (map, partition) = (exchange.routed.pool.map(), exchange.routed.partition);
-    let first_owner = &map.node(map.owners(partition).primary()?)?.id;
+    let [deletion, read] = [Method::DELETE, Method::GET].map(|method| exchange.derived_request(method));
     for target in servers(core, exchange, Holders::Known, &owner.node.id) {
         // The list may have changed during the last `DELETE`, and the new value may be at this server now.
         if !matches!(new_owner(exchange, owner), Ok(None)) {
             break;
         }
-        let until = Instant::now() + WAIT_MAX;
-        let failure = match ask(core, exchange, &target, Purpose::Derived(&deletion), until).await.flatten() {
+        let is_ahead = target.position < owner.position;
+        let purpose = Purpose::Derived(if is_ahead { &read } else { &deletion });
+        let failure = match ask(core, exchange, &target, purpose, Instant::now() + WAIT_MAX).await.flatten() {
+            Ok(response) if response.status().is_success() && is_ahead => return Some(target),
             Ok(response) if response.status().is_success() => {
                 count(core, FormerOwner::Removed);
-                emptied = emptied.or((target.node.id == *first_owner).then_some(target));
-                continue;
+                match exchange.routed.pool.with_map_and_health(|_, stamp, _| stamp == target.map_stamp) {
+                    true => continue,
+                    // That server may have owned the key meanwhile, and have had its only value.
+                    false => return Some(owner.clone()),
+                }
             }
             Ok(response) if is_absent(response.status()) => continue,
             Ok(response) => response.status().to_string(),
@@ -282,7 +283,7 @@ async fn delete_replaced_value(
              key back"
         );
     }
-    emptied.filter(|_| exchange.request_body.replayable())
+    None
 }
 
 /// Sends a request to one server, and to no other. The inner error says why the server is unreachable, which counts like
@@ -363,7 +364,7 @@ fn servers(
                 pool.nodes.at(index).filter(|it| needs_all || !it.is_ejected(core.dispatcher.now()))?;
             Some(AttemptTarget {
                 node,
-                position: 0,
+                position: owners().position(|it| it.id == *id).map_or(u8::MAX, |at| at as u8),
                 epoch,
                 map_epoch: epoch,
                 map_stamp: stamp,

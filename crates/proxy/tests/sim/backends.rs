@@ -186,7 +186,9 @@ impl Backend {
     /// Applies a complete request, and returns the head of its response.
     async fn handle(&self, id: RequestId, method: &str, body: &[u8]) -> Result<(StatusCode, Fields)> {
         let (world, backend, request) = (&self.world, self.id, self.world.plan.requests[id]);
-        let is_intact = !request.has_body() || method == "DELETE" || body == wire::body(id, request.bytes);
+        let is_intact = !request.has_body()
+            || matches!(method, "GET" | "DELETE")
+            || body == wire::body(id, request.bytes);
         world.record(Event::Received { id, backend, is_intact });
         let mut fields = vec![("x-id", id.to_string()), ("x-backend", backend.to_string())];
         match self.fault.get().map(|fault| (fault.kind, fault.end())) {
@@ -207,7 +209,7 @@ impl Backend {
             }
             _ => true,
         });
-        if request.is_write() {
+        if request.is_write() && method != "GET" {
             world.record(Event::Applied { id, backend, has_effect: is_found });
         }
         if self.suffers(FaultKind::CrashAfterApply) {

@@ -10,7 +10,8 @@ use crate::history::{Head, History, Record};
 use crate::plan::Operation::{Call, Get, Post, Put, Stream};
 use crate::plan::Protocol::{Http1, Http2};
 use crate::plan::{
-    CONNECT_TIMEOUT, Conduct, LOSS_DELAY, Millis, Operation, Plan, Protocol, Request, Routing, Setup,
+    CONNECT_TIMEOUT, Conduct, LOSS_DELAY, Millis, Operation, Plan, Protocol, REPLAY_BYTES, Request, Routing,
+    Setup,
 };
 use crate::{invariants, world};
 
@@ -188,12 +189,19 @@ fn read_asks_a_former_owner_during_the_probe_after_its_ejection() {
 
 #[test]
 fn puts_at_the_owner_and_at_its_substitute_do_not_delete_each_other() {
-    // One write is the probe of the ejected owner, so the other one goes to the next owner.
-    let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).fault(Errors, 1..1_000);
-    let [probe, other] =
-        [(10_000, 20), (10_001, 15)].map(|(at, work)| Request { work, ..Request::new(at, Put) });
-    let history = plan.series(100..700, Get).with(probe).with(other).request(20_000, Get).run();
-    history.expect(8.., |it| matches!(it.head, Some(Head::Backend { value: Some(6 | 7), .. })));
+    for bytes in [64, 2 * REPLAY_BYTES] {
+        for work in [0, 15, 19, 25, 60] {
+            // One write is the probe of the ejected owner, so the other one goes to the next owner.
+            let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).fault(Errors, 1..1_000);
+            let [probe, other] = [(10_000, 20), (10_001, work)].map(|(at, work)| Request {
+                work,
+                bytes,
+                ..Request::new(at, Put)
+            });
+            let history = plan.series(100..700, Get).with(probe).with(other).request(20_000, Get).run();
+            history.expect(8.., |it| matches!(it.head, Some(Head::Backend { value: Some(6 | 7), .. })));
+        }
+    }
 }
 
 #[test]

@@ -54,14 +54,17 @@ pub(crate) struct RequestScanner {
 }
 
 impl RequestScanner {
-    /// The id of each request whose target ends in `bytes`, and whether its method is `DELETE`.
-    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Vec<(RequestId, bool)> {
+    /// The id of each request whose target ends in `bytes`, and its method if `misses` may have chosen that.
+    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Vec<(RequestId, Option<&'static str>)> {
         let text = [&self.tail, bytes].concat();
         let marks = memchr::memchr_iter(b'?', &text).filter(|at| text[*at..].starts_with(ID_MARK.as_bytes()));
         let ends = marks.map(|at| at + ID_MARK.len() + ID_DIGITS);
         let request = |end: usize| {
             let head = String::from_utf8_lossy(&text[end.saturating_sub(METHOD_DISTANCE_MAX)..end]);
-            (head[head.len() - ID_DIGITS..].parse().unwrap(), head.contains("DELETE"))
+            (
+                head[head.len() - ID_DIGITS..].parse().unwrap(),
+                ["GET", "DELETE"].into_iter().find(|it| head.contains(it)),
+            )
         };
         let found =
             ends.filter(|end| (self.tail.len() + 1..=text.len()).contains(end)).map(request).collect();

@@ -88,6 +88,7 @@ impl World {
     fn new(plan: Plan) -> Self {
         let (setup, start, recorder) = (plan.setup, Instant::now(), Rc::<RefCell<Recorder>>::default());
         let (delay_max, observer) = (Duration::from_millis(setup.delay_max), Rc::clone(&recorder));
+        recorder.borrow_mut().is_write = plan.requests.iter().map(|it| it.is_write()).collect();
         sim::start(
             NetworkOptions { seed: setup.seed, delay_max, buffer_bytes: setup.buffer_bytes },
             move |flow, event| {
@@ -146,6 +147,8 @@ struct Recorder {
     /// Covers the order, the time and the size of everything that happens to a socket.
     digest: DefaultHasher,
     taps: BTreeMap<u16, Tap>,
+    /// For each request of the plan.
+    is_write: Vec<bool>,
 }
 
 /// Watches what a worker writes to one backend connection.
@@ -177,6 +180,8 @@ impl Recorder {
     fn observe_link(&mut self, now: Millis, link: Link, event: SocketEvent<'_>) {
         let tap = self.taps.entry(link.port).or_default();
         let mut record = |event| self.events.push((now, event));
+        // The `GET` that `misses` makes for a write changes nothing.
+        let is_copy = |(id, method): &(usize, _)| *method != Some("GET") || !self.is_write[*id];
         match event {
             SocketEvent::Dialed => record(Event::Dialed(link)),
             SocketEvent::Connected => record(Event::Connected(link)),
@@ -186,12 +191,13 @@ impl Recorder {
                 if !std::mem::take(&mut tap.is_full) {
                     tap.queued_at = now;
                 }
-                for (id, is_delete) in tap.written.scan(bytes) {
+                for (id, method) in tap.written.scan(bytes).into_iter().filter(is_copy) {
+                    let is_delete = method == Some("DELETE");
                     record(Event::Sent { id, link, is_delete, queued_at: tap.queued_at });
                 }
             }
             SocketEvent::Retransmitted(bytes) => {
-                for (id, _) in tap.retransmitted.scan(bytes) {
+                for (id, _) in tap.retransmitted.scan(bytes).into_iter().filter(is_copy) {
                     record(Event::Retransmitted { id, link });
                 }
             }

@@ -40,6 +40,7 @@ pub(crate) enum Exception {
     UnfinishedWrite,
     MissedList,
     CrossedDelete,
+    UnrepeatablePut,
     ConnectionLimit,
     StaleConnection,
 }

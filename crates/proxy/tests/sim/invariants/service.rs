@@ -3,7 +3,7 @@
 use ringway_proxy::Reason;
 
 use super::Checker;
-use super::Exception::ConnectionLimit;
+use super::Exception::{ConnectionLimit, UnrepeatablePut};
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
@@ -49,7 +49,12 @@ impl Checker<'_> {
         {
             let invariant = if record.request.is_calm { Recovery } else { Isolation };
             let text = format!("fails with {:?}, {:?}", record.head, record.outcome);
-            self.blame(invariant, record, &text, &[(ConnectionLimit, self.is_crowded(record))]);
+            let is_unrepeatable = self.setup.routing == Routing::Misses
+                && record.head == Some(Head::Proxy(Reason::OutcomeUnknown))
+                && record.request.bytes > REPLAY_BYTES
+                && !record.applied.is_empty();
+            let exceptions = [(UnrepeatablePut, is_unrepeatable), (ConnectionLimit, self.is_crowded(record))];
+            self.blame(invariant, record, &text, &exceptions);
         }
     }
 

@@ -83,15 +83,15 @@ impl Checker<'_> {
                 .any(|other| other.began <= record.ended && since <= other.ended && !self.has_time(other, 0))
     }
 
-    /// Whether a `PUT` has deleted a value at the key's owner, and cannot have written its own there before the read.
+    /// Whether a `PUT` has deleted a value at the key's new owner, and cannot have written its own there before the read.
     fn has_unrepaired_delete(&self, write: &Record, read: &Record) -> bool {
         let changes =
             Vec::from_iter(self.history.list_changes().filter(|at| (write.began..=write.ended).contains(at)));
         let owner_after =
             |at: &Millis| self.setup.owners(write.request.key, &self.history.list_before(at + 1))[0];
-        let owners = Vec::from_iter(changes.iter().chain([&write.began]).map(owner_after));
+        let owners = Vec::from_iter(changes.iter().map(owner_after));
         write.sends.iter().any(|send| send.is_delete && owners.contains(&send.link.backend))
-            && (read.began <= write.responded || changes.len() > 1 || write.request.bytes > REPLAY_BYTES)
+            && (read.began <= write.responded || write.request.bytes > REPLAY_BYTES)
     }
 
     /// Whether a proxy had no request under one of the lists before `end`, while another proxy had one.
