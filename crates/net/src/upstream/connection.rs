@@ -85,8 +85,8 @@ impl UpstreamConnection {
 }
 
 impl IdleConnection {
-    pub(super) fn unused(connection: UpstreamConnection, idle_max: Duration) -> Self {
-        Self { connection: Some(connection), since: Instant::now(), idle_max, is_unused: true }
+    pub(super) fn unused(connection: UpstreamConnection) -> Self {
+        Self { connection: Some(connection), since: Instant::now(), idle_max: Duration::MAX, is_unused: true }
     }
 
     /// The connection, lent to a request.

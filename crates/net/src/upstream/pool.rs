@@ -82,8 +82,9 @@ pub struct NodePool {
     /// Number of connections that the node has accepted, and the same for all nodes.
     pub(super) connections: Cell<usize>,
     pub(super) all_connections: Rc<Cell<usize>>,
-    /// Each request that waits for a connection has a clone.
-    waiters: Rc<()>,
+    waiting_requests: Cell<usize>,
+    /// A request has returned a connection since the last dial began.
+    has_returned_connection: Cell<bool>,
     outstanding: Cell<u32>,
     dials: RefCell<DialState>,
     /// [`Self::recovered`].
@@ -130,7 +131,8 @@ impl UpstreamPools {
             limits: self.limits,
             connections: Cell::new(0),
             all_connections: Rc::clone(&self.open_connections),
-            waiters: Rc::default(),
+            waiting_requests: Cell::new(0),
+            has_returned_connection: Cell::new(false),
             outstanding: Cell::new(0),
             dials: RefCell::default(),
             recovered: Notify::new(),
@@ -150,7 +152,8 @@ impl UpstreamPools {
 
     /// Closes connections that were idle for too long or that their nodes closed.
     pub fn sweep(&self, now: Instant) {
-        self.nodes().iter().for_each(|node| node.sweep(now));
+        let is_usable = |it: &mut IdleConnection| it.is_fresh(now, self.limits.idle_timeout) && it.is_quiet();
+        self.nodes().iter().for_each(|node| node.idle.borrow_mut().retain_mut(is_usable));
     }
 
     /// The most recently used connection that is still usable. Closes the unusable ones that it finds on the way.
@@ -190,13 +193,14 @@ impl UpstreamPools {
         fallback: Fallback,
         take: impl Fn() -> Option<T>,
     ) -> Result<T, Reason> {
-        let (_waiting, began) = (Rc::clone(&node.waiters), Instant::now());
+        node.waiting_requests.update(|count| count + 1);
+        let (_waiting, began) = (ConnectionWait(node), Instant::now());
         let wait_end = || node.dials.borrow().wait_end(fallback, began, self.limits.connect_timeout);
         let mut turn = pin!(node.changed.notified());
         loop {
             let reason = node.outage().unwrap_or(Reason::UpstreamConnectTimeout);
             let dials = node.connecting();
-            let lacking = node.waiting_requests().saturating_sub(node.idle.borrow().len());
+            let lacking = node.waiting_requests.get().saturating_sub(node.idle.borrow().len());
             node.start_dials(if node.is_multiplexed { 1 } else { lacking });
             if node.connecting() > dials {
                 self.close_older_idle(dials);
@@ -223,7 +227,7 @@ impl UpstreamPools {
         if open_connections + dials < self.limits.connections_max || now < self.no_idle_until.get() {
             return;
         }
-        for node in self.nodes().iter().filter(|node| node.waiting_requests() == 0) {
+        for node in self.nodes().iter().filter(|node| node.waiting_requests.get() == 0) {
             let mut idle = node.idle.borrow_mut();
             let older = idle.len().div_ceil(2);
             idle.drain(..older);
@@ -356,7 +360,7 @@ impl NodePool {
 
     pub(super) fn uncount_connection(&self) {
         self.connections.set(self.connections.get() - 1);
-        self.wake_last();
+        self.wake(Notify::notify_last);
     }
 
     /// Takes a connection back. Closes it if the pool is full.
@@ -365,15 +369,10 @@ impl NodePool {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < self.limits.idle_per_node_max {
             idle.push(connection);
+            self.has_returned_connection.set(true);
             drop(idle);
-            self.wake_first();
+            self.wake(Notify::notify_one);
         }
-    }
-
-    fn sweep(&self, now: Instant) {
-        self.idle
-            .borrow_mut()
-            .retain_mut(|idle| idle.is_fresh(now, self.limits.idle_timeout) && idle.is_quiet());
     }
 
     /// Closes the pooled connections after one of them lost its response: if the node's process died, all of them are
@@ -397,21 +396,11 @@ impl NodePool {
         self.tls_fault.get().filter(|fault| fault.reason() == reason).map(TlsFault::words)
     }
 
-    fn waiting_requests(&self) -> usize {
-        Rc::strong_count(&self.waiters) - 1
-    }
-
-    /// Wakes the request that has waited longest, to take a connection.
-    fn wake_first(&self) {
-        if self.waiting_requests() > 0 {
-            self.changed.notify_one();
-        }
-    }
-
-    /// Wakes a request to start the next dial. The last one loses no place in the queue by that.
-    fn wake_last(&self) {
-        if self.waiting_requests() > 0 {
-            self.changed.notify_last();
+    /// Wakes the first request to take a connection, or the last one to start a dial: that one loses no place by it.
+    #[inline]
+    fn wake(&self, notify: fn(&Notify)) {
+        if self.waiting_requests.get() > 0 {
+            notify(&self.changed);
         }
     }
 }
@@ -426,5 +415,15 @@ impl NodePool {
     #[must_use]
     pub fn idle_count(&self) -> usize {
         self.idle.borrow().len()
+    }
+}
+
+/// Counts a request as waiting for a connection until it is dropped.
+struct ConnectionWait<'a>(&'a NodePool);
+
+impl Drop for ConnectionWait<'_> {
+    fn drop(&mut self) {
+        self.0.waiting_requests.update(|count| count - 1);
+        self.0.close_surplus();
     }
 }

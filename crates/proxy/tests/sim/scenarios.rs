@@ -6,7 +6,7 @@ use ringway_proxy::Reason;
 
 use crate::faults::FaultKind::{CrashAfterApply, Cut, Errors, Hang, LoseSyns, Pause, Restart};
 use crate::faults::{Change, Fault, FaultKind, Listing};
-use crate::history::{Head, History, Record};
+use crate::history::{Event, Head, History, Record};
 use crate::plan::Operation::{Call, Get, Post, Put, Stream};
 use crate::plan::Protocol::{Http1, Http2};
 use crate::plan::{
@@ -68,6 +68,21 @@ fn old_outage_of_the_only_backend_fails_requests_within_one_redial() {
         history.expect(0.., |it| {
             it.head == Some(Head::Proxy(Reason::UpstreamRefused)) && it.ended <= it.began.max(2_010) + 32
         });
+    }
+}
+
+#[test]
+fn new_connection_without_a_request_is_closed_at_once() {
+    for (kind, conduct) in
+        [(Restart, Conduct::Waits), (Cut, Conduct::Waits), (LoseSyns(1), Conduct::ClosesAfter(5))]
+    {
+        let write = Request { conduct, ..Request::new(10, Post) };
+        let history = plan(pool(2, Http1)).fault(kind, 1..1_500).with(write).run();
+        let connected = history.events.iter().find_map(|(at, event)| match event {
+            Event::Connected(link) if link.backend == 0 => Some((*at, Event::Dropped(*link))),
+            _ => None,
+        });
+        assert!(history.events.contains(&connected.unwrap()), "{kind:?}");
     }
 }
 

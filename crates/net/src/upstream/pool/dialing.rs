@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 use std::io::ErrorKind;
-use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::rc::Rc;
 
-use futures_util::future::select_all;
+use futures_util::future::{OptionFuture, select_all};
 use ringway_reason::Reason;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::NodePool;
 use crate::random;
@@ -22,8 +22,6 @@ use crate::upstream::stream::NodeStream;
 const SOCKETS_MAX: usize = 4;
 /// An accepted connection has this many further connect timeouts for its handshake.
 const HANDSHAKE_TIMEOUTS_MAX: u32 = 10;
-/// A new connection that no request takes is closed after this time, because it occupies a thread of some backends.
-const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
 impl NodePool {
     /// Whether a new connection can be made. The pool does not keep it.
@@ -36,18 +34,22 @@ impl NodePool {
     pub(super) fn start_dials(self: &Rc<Self>, wanted: usize) {
         let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
         while let Some(dial) = self.dials.borrow_mut().begin(Instant::now(), wanted, room, random::word()) {
-            tokio::task::spawn_local(Self::run_dial(Rc::downgrade(self), dial));
+            self.has_returned_connection.set(false);
+            // The pause holds no reference to the pool, so the redials end when the backend leaves the map.
+            let pool = Rc::downgrade(self);
+            tokio::task::spawn_local(async move {
+                if dial.starts_at > Instant::now() {
+                    sleep_until(dial.starts_at).await;
+                }
+                OptionFuture::from(pool.upgrade().map(|pool| pool.dial(dial))).await
+            });
         }
     }
 
-    /// The pauses hold no reference to the pool, so the redials end when the backend leaves the map.
-    async fn run_dial(pool: Weak<Self>, dial: Dial) -> Option<()> {
-        if dial.starts_at > Instant::now() {
-            sleep_until(dial.starts_at).await;
-        }
-        Box::pin(pool.upgrade()?.dial(dial)).await;
-        sleep(UNUSED_TIME_MAX).await;
-        pool.upgrade().map(|pool| pool.sweep(Instant::now()))
+    /// A connection without a request blocks a worker of backends like gunicorn. Those keep no connection alive.
+    pub(super) fn close_surplus(&self) {
+        let idle_max = if self.has_returned_connection.get() { self.limits.idle_per_node_max } else { 0 };
+        self.idle.borrow_mut().truncate(idle_max.max(self.waiting_requests.get()));
     }
 
     async fn dial(self: Rc<Self>, dial: Dial) {
@@ -62,7 +64,7 @@ impl NodePool {
             is_encrypted.set(true);
             match self.shared.get() {
                 Some(shared) => shared.adopt(&self, ConnectionLease::new(connection, false)).await?,
-                None => self.idle.borrow_mut().push(IdleConnection::unused(connection, UNUSED_TIME_MAX)),
+                None => self.idle.borrow_mut().push(IdleConnection::unused(connection)),
             }
             self.record_success(dial);
             Ok(())
@@ -124,6 +126,7 @@ impl NodePool {
 
     fn record_success(&self, dial: Dial) {
         self.tls_fault.set(None);
+        self.close_surplus();
         let has_recovered = self.dials.borrow_mut().succeed(dial);
         if has_recovered {
             self.recovered.notify_waiters();
@@ -131,8 +134,8 @@ impl NodePool {
         if has_recovered || self.is_multiplexed {
             return self.changed.notify_waiters();
         }
-        self.wake_first();
-        self.wake_last();
+        self.wake(Notify::notify_one);
+        self.wake(Notify::notify_last);
     }
 
     fn record_failure(self: &Rc<Self>, dial: Dial, reason: Reason, is_paused: bool) {
