@@ -101,6 +101,25 @@ fn silent_shared_connection_keeps_its_open_streams() {
 }
 
 #[test]
+fn expired_call_on_a_silent_connection_is_not_applied_after_a_later_call() {
+    // An open stream keeps the connection, which holds calls back only until its stall.
+    for (has_stream, gap_max) in [(false, 6_000), (true, 1_400)] {
+        for gap in (300..gap_max).step_by(350) {
+            for deadline in [100, 500, 1_000] {
+                let first = if has_stream { Stream { length: 40_000 } } else { CALL };
+                let plan = plan(pool(1, Http2)).with(Request { protocol: Http2, ..Request::new(0, first) });
+                let history = plan.fault(Cut, 50..50 + gap).series(100..gap + 2_000, Call { deadline }).run();
+                assert!(history.records[0].has_succeeded());
+                history.expect(1.., |old| {
+                    let later = history.records.iter().filter(|it| it.began > old.ended);
+                    later.flat_map(|it| &it.applied).all(|at| old.applied.iter().all(|old| old <= at))
+                });
+            }
+        }
+    }
+}
+
+#[test]
 fn session_stays_at_a_backend_that_loses_syns_or_pauses() {
     for (protocol, kind) in [(Http1, LoseSyns(3)), (Http2, LoseSyns(3)), (Http1, Pause), (Http2, Pause)] {
         // The first request's connection has been closed as idle before the fault.

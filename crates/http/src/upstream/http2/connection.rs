@@ -118,6 +118,7 @@ impl Driver {
         };
         tracing::debug!(?end, "an HTTP/2 connection to a backend ends");
         connection.retire();
+        connection.room_freed.notify_waiters();
         match end {
             // Any other connection ends in a reset, so that no request arrives after it was given up.
             End::Unused if connection.silence.borrow().unanswered_since.is_none() => {
@@ -141,7 +142,8 @@ impl Driver {
 
     /// Reads first, so that new requests stay unsent if the connection has ended.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        let had_room = self.connection.has_room() && !self.connection.silence.borrow().is_doubted;
+        let (had_room, was_doubted) =
+            (self.connection.has_room(), self.connection.silence.borrow().is_doubted);
         if let Err(end) = self.read(cx) {
             return Poll::Ready(end);
         }
@@ -155,7 +157,9 @@ impl Driver {
             let _ = self.read(cx);
             return Poll::Ready(End::Socket(error));
         }
-        if !had_room && self.connection.has_room() {
+        if (!had_room && self.connection.has_room())
+            || (was_doubted && !self.connection.silence.borrow().is_doubted)
+        {
             self.connection.room_freed.notify_waiters();
         }
         self.connection.task.replace(Some(cx.waker().clone()));
@@ -205,7 +209,10 @@ impl Drop for Driver {
 impl Connection {
     async fn wait_until_dead(&self) {
         while !self.silence.borrow_mut().check(Instant::now(), || self.change(ClientSession::put_probe)) {
-            let next_check = self.silence.borrow().next_check;
+            let Silence { next_check, is_stalled, .. } = *self.silence.borrow();
+            if is_stalled {
+                self.room_freed.notify_waiters();
+            }
             match next_check {
                 Some(time) => sleep_until(time).await,
                 None => self.has_written.notified().await,
@@ -245,6 +252,20 @@ impl Connection {
     /// [`Self::has_room`], unless the link may be dead.
     pub(super) fn takes_call(&self) -> bool {
         self.has_room() && !self.silence.borrow_mut().doubt(clock::now())
+    }
+
+    /// Whether new calls must wait, because TCP may still deliver an abandoned call that would overwrite them. A
+    /// connection without streams is reset instead. Any other one is probed at once, and has until its stall.
+    pub(super) fn holds_back_calls(&self) -> bool {
+        let mut silence = self.silence.borrow_mut();
+        if silence.unanswered_since.is_none() || !silence.doubt(clock::now()) {
+            return false;
+        }
+        self.change(|session| {
+            session.is_retired |= session.is_idle();
+            session.put_probe();
+            !session.is_idle() && !silence.is_stalled
+        })
     }
 
     /// Takes no new streams from now on. The connection ends with its last one.
@@ -300,7 +321,7 @@ impl Drop for StreamHandle {
         let connection = &*self.connection;
         let had_room = connection.has_room();
         self.with(ClientSession::close);
-        if !had_room && connection.has_room() {
+        if (!had_room && connection.has_room()) || connection.silence.borrow().is_doubted {
             connection.room_freed.notify_waiters();
         }
         connection.last_stream_ended_at.set(clock::now());

@@ -18,11 +18,11 @@ pub struct StreamLease(pub(super) Rc<Connection>);
 struct Http2Connections(RefCell<Vec<Rc<Connection>>>);
 
 impl StreamLease {
-    /// Room on an open connection. A silent one will do only if the limit allows no other.
+    /// Room on an open connection.
     #[must_use]
     pub fn pooled(node: &NodePool) -> Option<Self> {
-        Self::find(node, Connection::takes_call)
-            .or_else(|| Self::find(node, |it| node.is_full() && it.has_room()))
+        let must_wait = Self::find(node, Connection::holds_back_calls).is_some();
+        Self::on_live_connection(node).filter(|_| !must_wait)
     }
 
     /// Waits for a new connection, for the end of a stream, or for a byte on a silent connection.
@@ -34,12 +34,25 @@ impl StreamLease {
         node: &Rc<NodePool>,
         fallback: Fallback,
     ) -> Result<Self, Reason> {
-        node.shared_connections::<Http2Connections>();
-        let lease = pools.wait_for(node, fallback, || Self::pooled(node)).await;
-        // A backend that takes no further connection may only be slow.
-        lease.or_else(|reason| {
-            Self::find(node, |it| fallback == Fallback::Fail && it.has_room()).ok_or(reason)
-        })
+        loop {
+            if Self::on_live_connection(node).is_some() {
+                match Self::pooled(node) {
+                    Some(lease) => return Ok(lease),
+                    None => node.changed().notified().await,
+                }
+            } else if let Err(reason) =
+                pools.wait_for(node, fallback, || Self::on_live_connection(node)).await
+            {
+                // A backend that takes no further connection may only be slow.
+                return Self::find(node, |it| fallback == Fallback::Fail && it.has_room()).ok_or(reason);
+            }
+        }
+    }
+
+    /// A silent connection will do only if the limit allows no other.
+    fn on_live_connection(node: &NodePool) -> Option<Self> {
+        Self::find(node, Connection::takes_call)
+            .or_else(|| Self::find(node, |it| node.is_full() && it.has_room()))
     }
 
     fn find(node: &NodePool, is_usable: impl Fn(&Connection) -> bool) -> Option<Self> {
