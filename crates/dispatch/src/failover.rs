@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ringway_net::upstream::Fallback;
-use ringway_route::candidates::PoolHealth;
+use ringway_route::candidates::{PoolHealth, Reach};
 use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, TriedOwners, VerdictContext};
 use ringway_topology::{Health, Map, NodeIndex};
 
@@ -32,7 +32,9 @@ impl RoutedRequest<'_> {
         let time_left = self.time_left().min(self.pool.limits.total);
         match self.awaits_redial.get() {
             true => Fallback::Fail,
-            false if self.is_at_session => Fallback::LoseSession(time_left),
+            // The owner would return with the value that this write replaces.
+            false if self.reach_in(self.pool) == Reach::OnlyOwners && !self.has_session => Fallback::Fail,
+            false if self.is_at_session => Fallback::LoseState(time_left),
             false => Fallback::OtherBackend(time_left),
         }
     }

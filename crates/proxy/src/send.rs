@@ -19,6 +19,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::exchange::{DerivedRequest, Exchange, is_node_failure};
 use crate::forward::{AttemptState, forward};
+use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 use crate::{former_owner, headers, table};
 
@@ -59,7 +60,7 @@ pub(crate) fn send(
                     Purpose::Attempt => {
                         shared.routed.fallback(&core.dispatcher, shared.facts.table_key.is_some())
                     }
-                    Purpose::Copy | Purpose::Derived(_) => Fallback::OwnRule,
+                    Purpose::Copy | Purpose::Derived(_) => Fallback::LoseState(UNLIMITED),
                 },
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
@@ -171,14 +172,15 @@ impl<'a> Sending<'a> {
                 exchange.limits.errors_expected || (was_sent && !exchange.request_body.has_ended());
             return if is_expected { RequestFailed(reason) } else { Blameless(reason) };
         }
-        let time = if let Purpose::Attempt = self.purpose { Duration::MAX } else { former_owner::WAIT_MAX };
+        let is_attempt = matches!(self.purpose, Purpose::Attempt);
+        let time = if is_attempt { Duration::MAX } else { former_owner::WAIT_MAX };
         let fair_time = time.min(request.limits.attempt).min(request.limits.total) / 2;
         let started = request.progress.attempt_started;
         let has_expired = reason == Reason::Deadline || now >= started + request.attempt_limit;
         match was_sent {
             true if has_expired && now < self.unsent_at.unwrap_or(started) + fair_time => Blameless(reason),
             false if has_expired && now < started + fair_time => RequestFailed(reason),
-            false if request.pool.is_plain && !self.node.pool.is_full() => {
+            false if is_attempt && request.pool.is_plain && !self.node.pool.is_full() => {
                 NotSent(self.node.pool.outage().unwrap_or(Reason::UpstreamConnectTimeout))
             }
             _ => Lost(reason),

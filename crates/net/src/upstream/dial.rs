@@ -28,8 +28,8 @@ pub enum Fallback {
     OwnRule,
     /// Another backend can serve the request. The wait also ends while a dial is overdue.
     OtherBackend(Duration),
-    /// The same at the cost of the client's session, which is not given up for a paused backend at once.
-    LoseSession(Duration),
+    /// The same at the cost of a session or a stored value, so the request waits for a paused backend.
+    LoseState(Duration),
     /// The request would fail. It waits for a paused backend, and during a young outage.
     Fail,
 }
@@ -113,11 +113,11 @@ impl DialState {
         };
         match (self.outage, fallback) {
             (None, Fallback::OtherBackend(left)) => unless_on_time(self.open.first(), left),
-            (None, Fallback::LoseSession(left)) => {
+            (None, Fallback::LoseState(left)) => {
                 unless_on_time(self.open.iter().find(|dial| !dial.is_accepted), left)
             }
             (None, _) => None,
-            (Some(outage), Fallback::LoseSession(left)) if outage.is_paused => Some(began + left / 2),
+            (Some(outage), Fallback::LoseState(left)) if outage.is_paused => Some(began + left / 2),
             (Some(outage), Fallback::Fail) => {
                 // A refused redial ends within moments, and the backend may have returned since the last one.
                 let needs_redial =

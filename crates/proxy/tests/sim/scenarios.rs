@@ -239,6 +239,29 @@ fn puts_at_the_owner_and_at_its_substitute_do_not_delete_each_other() {
 }
 
 #[test]
+fn write_with_misses_is_not_undone_by_a_short_outage_of_its_owner() {
+    for protocol in [Http1, Http2] {
+        for (kind, length) in [(Pause, 1_800), (Pause, 6_000), (Cut, 1_500), (Cut, 2_700), (Restart, 1_500)] {
+            // The first connections have been closed as idle before the fault.
+            let plan = plan(Setup { routing: Routing::Misses, ..pool(2, protocol) }).request(0, Put);
+            let history =
+                plan.fault(kind, 40_000..40_000 + length).request(40_010, Put).request(60_000, Get).run();
+            history.expect(2.., |it| matches!(it.head, Some(Head::Backend { value: Some(1), .. })));
+        }
+    }
+}
+
+#[test]
+fn delete_does_not_skip_a_paused_former_owner() {
+    for (protocol, length) in [(Http1, 1_800), (Http2, 1_800), (Http1, 6_000), (Http2, 6_000)] {
+        let plan = plan(Setup { routing: Routing::Misses, ..pool(2, protocol) }).request(0, Put);
+        let plan = plan.change(10, Change::List(0, Listing::Drained)).fault(Pause, 40_000..40_000 + length);
+        let history = plan.request(40_010, Operation::Delete).run();
+        history.expect(1.., |it| it.served_by() == (length < 2_000).then_some(0));
+    }
+}
+
+#[test]
 fn write_that_queues_behind_a_dial_has_waited() {
     let write = Request { conduct: Conduct::ClosesAfter(5), work: 100, ..Request::new(10, Put) };
     let plan = plan(Setup { connections_max: 2, ..pool(1, Http1) }).request(0, Get);

@@ -17,7 +17,7 @@ fn down(now: Instant, reason: Reason, is_paused: bool) -> DialState {
 /// The wait in milliseconds, for each fallback in the order of its declaration.
 fn waits(state: &DialState, began: Instant, left_millis: u32) -> [Option<u128>; 4] {
     let left = MS * left_millis;
-    [Fallback::OwnRule, Fallback::OtherBackend(left), Fallback::LoseSession(left), Fallback::Fail]
+    [Fallback::OwnRule, Fallback::OtherBackend(left), Fallback::LoseState(left), Fallback::Fail]
         .map(|fallback| state.wait_end(fallback, began, TIMEOUT).map(|end| (end - began).as_millis()))
 }
 
