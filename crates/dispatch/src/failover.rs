@@ -85,6 +85,7 @@ impl RoutedRequest<'_> {
             may_await_redial: !self.awaits_redial.get() && failed.iter().any(FailedServer::may_return),
             other_pool: self.other_pool,
             has_directory: false,
+            has_writer_closed: false,
         }
     }
 

@@ -151,6 +151,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         facts.status = self.status_rule();
         facts.is_idempotent = self.exchange.is_idempotent();
         facts.has_directory = self.exchange.facts.table_key.is_some();
+        facts.has_writer_closed = self.exchange.writer.as_ref().is_some_and(|it| it.has_closed());
     }
 
     fn withhold_response(&mut self) {

@@ -66,6 +66,8 @@ pub struct RetryFacts {
     pub other_pool: Option<PoolHealth>,
     /// A directory has named the pool, and has not been asked again.
     pub has_directory: bool,
+    /// The client of a write has closed its side, so the write would not be sent after a hold.
+    pub has_writer_closed: bool,
 }
 
 /// What happens next to a request. Each [`Reason`] is the cause.
@@ -168,6 +170,7 @@ fn after_failure(outcome: AttemptOutcome, facts: &RetryFacts) -> Step {
     match facts.verdict.unwrap_or_else(|| verdict(outcome, &facts.pool)) {
         Verdict::Return => Step::Respond,
         Verdict::Follow { cause } => Step::Follow(cause),
+        Verdict::Hold { .. } if facts.has_writer_closed => Step::Fail(Reason::ClientClosed),
         Verdict::Hold { cause } => Step::Hold(cause),
         Verdict::TryNext { cause, from_budget: false } => Step::NextOwner(cause),
         Verdict::TryNext { cause, .. } if facts.has_budget && stays => Step::Retry(cause),

@@ -56,6 +56,12 @@ impl ClientHandle {
     pub fn state(&self) -> ClientState {
         self.0.client_state()
     }
+
+    /// Whether a close or a reset has arrived.
+    #[must_use]
+    pub fn has_closed(&self) -> bool {
+        self.state() != ClientState::Open
+    }
 }
 
 /// The body of a request. Fails with [`crate::edge::BodyIdle`] when the client stops sending.

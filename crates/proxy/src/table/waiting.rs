@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::StatusCode;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_http::random::ordered;
+use ringway_http::upstream::LOSS_DELAY;
 use ringway_route::Reason;
 use ringway_table::DirectoryAnswer;
 use ringway_topology::Partition;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use super::worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, pool_of_answer};
 use crate::exchange::{Exchange, is_node_failure};
+use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 
 /// In the room for held requests, rows count under numbers from here on, and questions to directories under the number
@@ -66,14 +68,15 @@ pub(crate) async fn wait_for_pool<'r>(
             exchange.routed.progress.held_since = Some(held.since);
             // A lookup is no wait unless it is slow, like a dial.
             exchange.routed.progress.has_waited |= matches!(pending, PendingPool::Row(..));
-            let is_worthwhile = match exchange.deadline() {
-                Some(deadline) => {
-                    timeout_at(deadline.at, pending.wait(held.until)).await.map_err(|_| Reason::Deadline)?
-                }
-                None => pending.wait(held.until).await,
-            };
-            if is_worthwhile {
-                continue;
+            // A close behind an unread body wakes no task.
+            let writer = exchange.writer.as_ref().filter(|_| matches!(pending, PendingPool::Row(..)));
+            let look_at = Instant::now() + writer.map_or(UNLIMITED, |_| LOSS_DELAY);
+            let until = exchange.routed.client_deadline.map_or(look_at, |deadline| deadline.min(look_at));
+            match timeout_at(until, pending.wait(held.until)).await {
+                Err(_) if until < look_at => return Err(Reason::Deadline),
+                Err(_) if writer.is_some_and(|it| it.has_closed()) => return Err(Reason::ClientClosed),
+                Ok(true) | Err(_) => continue,
+                Ok(false) => {}
             }
         }
         return Err(exchange.facts.refuse(&problem, &core.options.routes[route], &key));

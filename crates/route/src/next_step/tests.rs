@@ -34,6 +34,7 @@ pub(crate) const POST: RetryFacts = RetryFacts {
     may_await_redial: false,
     other_pool: None,
     has_directory: false,
+    has_writer_closed: false,
 };
 
 /// Reads a number as a row of choices.
@@ -162,4 +163,11 @@ fn put_whose_resend_finds_no_connection_goes_to_no_second_backend() {
     let (pool, delivery) = (VerdictContext { others_left: true, ..POST.pool }, Delivery::MaybeApplied);
     let facts = RetryFacts { pool, delivery, resends: 1, is_idempotent: true, ..POST };
     assert_eq!(next_step(REFUSED, &facts), Step::Fail(Reason::UpstreamReset));
+}
+
+#[test]
+fn write_is_not_held_after_its_client_has_closed() {
+    let verdict = Some(Verdict::Hold { cause: Reason::NoOwner });
+    let step = |has_writer_closed| next_step(REFUSED, &RetryFacts { verdict, has_writer_closed, ..POST });
+    assert_eq!([false, true].map(step), [Step::Hold(Reason::NoOwner), Step::Fail(Reason::ClientClosed)]);
 }
