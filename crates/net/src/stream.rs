@@ -154,6 +154,17 @@ impl<T: TlsStream> Stream<T> {
     }
 }
 
+macro_rules! with_inner {
+    ($stream:expr, $inner:ident => $call:expr) => {
+        match $stream {
+            Stream::Plain($inner) => $call,
+            Stream::Tls($inner) => $call,
+            #[cfg(feature = "sim")]
+            Stream::Sim($inner) => $call,
+        }
+    };
+}
+
 impl<T: TlsStream> AsyncRead for Stream<T> {
     #[inline]
     fn poll_read(
@@ -161,12 +172,7 @@ impl<T: TlsStream> AsyncRead for Stream<T> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(socket) => Pin::new(socket).poll_read(cx, buf),
-            #[cfg(feature = "sim")]
-            Self::Sim(socket) => Pin::new(socket).poll_read(cx, buf),
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        with_inner!(&mut *self, stream => Pin::new(stream).poll_read(cx, buf))
     }
 }
 
@@ -174,12 +180,7 @@ impl<T: TlsStream> AsyncRead for Stream<T> {
 impl<T: TlsStream> AsyncWrite for Stream<T> {
     #[inline]
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match &mut *self {
-            Self::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
-            #[cfg(feature = "sim")]
-            Self::Sim(socket) => Pin::new(socket).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
+        with_inner!(&mut *self, stream => Pin::new(stream).poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -187,37 +188,19 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match &mut *self {
-            Self::Plain(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
-            #[cfg(feature = "sim")]
-            Self::Sim(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-        }
+        with_inner!(&mut *self, stream => Pin::new(stream).poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Plain(socket) => socket.is_write_vectored(),
-            #[cfg(feature = "sim")]
-            Self::Sim(socket) => socket.is_write_vectored(),
-            Self::Tls(stream) => stream.is_write_vectored(),
-        }
+        with_inner!(self, stream => stream.is_write_vectored())
     }
 
     #[inline]
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
-            _ => Poll::Ready(Ok(())),
-        }
+        with_inner!(&mut *self, stream => Pin::new(stream).poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
-            #[cfg(feature = "sim")]
-            Self::Sim(socket) => Pin::new(socket).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        with_inner!(&mut *self, stream => Pin::new(stream).poll_shutdown(cx))
     }
 }

@@ -66,17 +66,17 @@ impl NodePool {
                 Some(shared) => shared.adopt(&self, ConnectionLease::new(connection, false)).await?,
                 None => self.idle.borrow_mut().push(IdleConnection::unused(connection)),
             }
-            self.record_success(dial);
+            self.succeed(dial);
             Ok(())
         });
         match timeout(time, &mut open).await {
             Ok(Ok(())) => {}
-            Ok(Err(reason)) => self.record_failure(dial, reason, false),
-            Err(_) if !is_accepted.get() => self.record_failure(dial, Reason::UpstreamConnectTimeout, false),
+            Ok(Err(reason)) => self.fail(dial, reason, false),
+            Err(_) if !is_accepted.get() => self.fail(dial, self.connect_failed(ErrorKind::TimedOut), false),
             Err(_) => {
                 let of_tls =
                     (!is_encrypted.get()).then(|| self.handshake_failed(&HandshakeError::timed_out(time)));
-                self.record_failure(dial, of_tls.unwrap_or(Reason::UpstreamConnectTimeout), true);
+                self.fail(dial, of_tls.unwrap_or(Reason::UpstreamConnectTimeout), true);
                 let _ = timeout(time * HANDSHAKE_TIMEOUTS_MAX, open).await;
                 // This connection may have taken the room of the redial.
                 self.start_dials(0);
@@ -94,14 +94,17 @@ impl NodePool {
             }
             sockets.push(Box::pin(NodeStream::connect(self.addr)));
             if let Ok((result, ..)) = timeout(delay, select_all(&mut sockets)).await {
-                return result.inspect_err(|_| self.tls_fault.set(None)).map_err(|error| {
-                    match error.kind() {
-                        ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reason::UpstreamRefused,
-                        ErrorKind::TimedOut => Reason::UpstreamConnectTimeout,
-                        _ => Reason::UpstreamUnreachable,
-                    }
-                });
+                return result.map_err(|error| self.connect_failed(error.kind()));
             }
+        }
+    }
+
+    fn connect_failed(&self, error: ErrorKind) -> Reason {
+        self.tls_fault.set(None);
+        match error {
+            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reason::UpstreamRefused,
+            ErrorKind::TimedOut => Reason::UpstreamConnectTimeout,
+            _ => Reason::UpstreamUnreachable,
         }
     }
 
@@ -124,7 +127,7 @@ impl NodePool {
         error.fault.reason()
     }
 
-    fn record_success(&self, dial: Dial) {
+    fn succeed(&self, dial: Dial) {
         self.tls_fault.set(None);
         self.close_surplus();
         let has_recovered = self.dials.borrow_mut().succeed(dial);
@@ -138,7 +141,7 @@ impl NodePool {
         self.wake(Notify::notify_last);
     }
 
-    fn record_failure(self: &Rc<Self>, dial: Dial, reason: Reason, is_paused: bool) {
+    fn fail(self: &Rc<Self>, dial: Dial, reason: Reason, is_paused: bool) {
         self.dials.borrow_mut().fail(dial, Instant::now(), reason, is_paused);
         self.changed.notify_waiters();
         self.start_dials(0);
