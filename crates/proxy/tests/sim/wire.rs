@@ -54,7 +54,7 @@ pub(crate) struct RequestScanner {
 }
 
 impl RequestScanner {
-    /// The id of each request whose target ends in `bytes`, and its method if `misses` may have chosen that.
+    /// The id of each request whose target ends in `bytes`, and its method if that is `PUT` or `DELETE`.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Vec<(RequestId, Option<&'static str>)> {
         let text = [&self.tail, bytes].concat();
         let marks = memchr::memchr_iter(b'?', &text).filter(|at| text[*at..].starts_with(ID_MARK.as_bytes()));
@@ -63,7 +63,7 @@ impl RequestScanner {
             let head = String::from_utf8_lossy(&text[end.saturating_sub(METHOD_DISTANCE_MAX)..end]);
             (
                 head[head.len() - ID_DIGITS..].parse().unwrap(),
-                ["GET", "DELETE"].into_iter().find(|it| head.contains(it)),
+                ["PUT", "DELETE"].into_iter().find(|it| head.contains(it)),
             )
         };
         let found =

@@ -88,7 +88,8 @@ impl World {
     fn new(plan: Plan) -> Self {
         let (setup, start, recorder) = (plan.setup, Instant::now(), Rc::<RefCell<Recorder>>::default());
         let (delay_max, observer) = (Duration::from_millis(setup.delay_max), Rc::clone(&recorder));
-        recorder.borrow_mut().is_write = plan.requests.iter().map(|it| it.is_write()).collect();
+        recorder.borrow_mut().is_put =
+            plan.requests.iter().map(|it| it.operation == crate::plan::Operation::Put).collect();
         sim::start(
             NetworkOptions { seed: setup.seed, delay_max, buffer_bytes: setup.buffer_bytes },
             move |flow, event| {
@@ -148,7 +149,7 @@ struct Recorder {
     digest: DefaultHasher,
     taps: BTreeMap<u16, Tap>,
     /// For each request of the plan.
-    is_write: Vec<bool>,
+    is_put: Vec<bool>,
 }
 
 /// Watches what a worker writes to one backend connection.
@@ -180,8 +181,8 @@ impl Recorder {
     fn observe_link(&mut self, now: Millis, link: Link, event: SocketEvent<'_>) {
         let tap = self.taps.entry(link.port).or_default();
         let mut record = |event| self.events.push((now, event));
-        // The `GET` that `misses` makes for a write changes nothing.
-        let is_copy = |(id, method): &(usize, _)| *method != Some("GET") || !self.is_write[*id];
+        // The `GET` that `misses` makes for a `PUT` changes nothing.
+        let is_copy = |(id, method): &(usize, Option<_>)| method.is_some() || !self.is_put[*id];
         match event {
             SocketEvent::Dialed => record(Event::Dialed(link)),
             SocketEvent::Connected => record(Event::Connected(link)),

@@ -94,7 +94,7 @@ impl Checker<'_> {
             && (read.began <= write.responded || write.request.bytes > REPLAY_BYTES)
     }
 
-    /// Whether a proxy had no request under one of the lists before `end`, while another proxy had one.
+    /// Whether a proxy had no request under one of the lists before `end`.
     fn has_missed_list(&self, end: Millis) -> bool {
         let changes = Vec::from_iter(self.history.list_changes().filter(|at| *at <= end));
         let has_request = |proxy, times: &[Millis]| {
@@ -102,8 +102,7 @@ impl Checker<'_> {
                 self.history.records.iter().filter(|it| self.setup.proxy_of(it.request.worker) == proxy);
             records.any(|it| times[0] < it.began && it.sends.first().is_some_and(|send| send.at < times[1]))
         };
-        self.setup.proxies > 1
-            && changes.windows(2).any(|times| !has_request(0, times) || !has_request(1, times))
+        changes.windows(2).any(|times| (0..self.setup.proxies).any(|proxy| !has_request(proxy, times)))
     }
 }
 
