@@ -83,8 +83,6 @@ pub struct NodePool {
     pub(super) connections: Cell<usize>,
     pub(super) all_connections: Rc<Cell<usize>>,
     waiting_requests: Cell<usize>,
-    /// A request has returned a connection since the last dial began.
-    has_returned_connection: Cell<bool>,
     outstanding: Cell<u32>,
     dials: RefCell<DialState>,
     /// [`Self::recovered`].
@@ -132,7 +130,6 @@ impl UpstreamPools {
             connections: Cell::new(0),
             all_connections: Rc::clone(&self.open_connections),
             waiting_requests: Cell::new(0),
-            has_returned_connection: Cell::new(false),
             outstanding: Cell::new(0),
             dials: RefCell::default(),
             recovered: Notify::new(),
@@ -176,7 +173,8 @@ impl UpstreamPools {
     /// As [`Self::wait_for`].
     pub async fn lease(&self, node: &Rc<NodePool>, fallback: Fallback) -> Result<ConnectionLease, Reason> {
         // A new connection is lent even if the node has closed it. Otherwise the dials would have no end.
-        let dialed = || Some(node.idle.borrow_mut().pop_if(|idle| idle.is_unused)?.into_lease(false));
+        let dialed =
+            || Some(node.idle.borrow_mut().extract_if(.., |it| it.is_unused).next()?.into_lease(false));
         match self.pooled(node) {
             Some(lease) => Ok(lease),
             None => self.wait_for(node, fallback, || dialed().or_else(|| self.pooled(node))).await,
@@ -369,7 +367,6 @@ impl NodePool {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < self.limits.idle_per_node_max {
             idle.push(connection);
-            self.has_returned_connection.set(true);
             drop(idle);
             self.wake(Notify::notify_one);
         }

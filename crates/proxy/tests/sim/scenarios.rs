@@ -87,6 +87,14 @@ fn new_connection_without_a_request_is_closed_at_once() {
 }
 
 #[test]
+fn new_connection_is_closed_if_its_request_has_got_a_returned_one() {
+    let plan = plan(pool(1, Http1)).with(Request { work: 100, ..Request::new(0, Get) });
+    let history = plan.fault(LoseSyns(1), 5..500).request(10, Get).run();
+    let drops = history.events.iter().filter(|it| matches!(it, (260, Event::Dropped(_))));
+    assert_eq!((history.records[1].ended, drops.count()), (100, 2), "both sockets of the dial");
+}
+
+#[test]
 fn silent_shared_connection_gets_no_new_calls() {
     let history = plan(pool(2, Http2)).fault(Cut, 50..30_000).series(0..4_000, CALL).run();
     // The call at 100 ms is the first one without a response.

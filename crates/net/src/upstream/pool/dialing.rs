@@ -34,7 +34,6 @@ impl NodePool {
     pub(super) fn start_dials(self: &Rc<Self>, wanted: usize) {
         let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
         while let Some(dial) = self.dials.borrow_mut().begin(Instant::now(), wanted, room, random::word()) {
-            self.has_returned_connection.set(false);
             // The pause holds no reference to the pool, so the redials end when the backend leaves the map.
             let pool = Rc::downgrade(self);
             tokio::task::spawn_local(async move {
@@ -46,10 +45,10 @@ impl NodePool {
         }
     }
 
-    /// A connection without a request blocks a worker of backends like gunicorn. Those keep no connection alive.
+    /// Closes the new connections for which no request waits. Each would block a thread of a backend like gunicorn.
     pub(super) fn close_surplus(&self) {
-        let idle_max = if self.has_returned_connection.get() { self.limits.idle_per_node_max } else { 0 };
-        self.idle.borrow_mut().truncate(idle_max.max(self.waiting_requests.get()));
+        let mut waiting = 0..self.waiting_requests.get();
+        self.idle.borrow_mut().retain(|idle| !idle.is_unused || waiting.next().is_some());
     }
 
     async fn dial(self: Rc<Self>, dial: Dial) {
