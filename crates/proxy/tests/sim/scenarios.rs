@@ -110,9 +110,8 @@ fn silent_shared_connection_keeps_its_open_streams() {
 
 #[test]
 fn expired_call_on_a_silent_connection_is_not_applied_after_a_later_call() {
-    // An open stream keeps the connection, which holds calls back only until its stall.
-    for (has_stream, gap_max) in [(false, 6_000), (true, 1_400)] {
-        for gap in (300..gap_max).step_by(350) {
+    for has_stream in [false, true] {
+        for gap in (300..6_000).step_by(350) {
             for deadline in [100, 500, 1_000] {
                 let first = if has_stream { Stream { length: 40_000 } } else { CALL };
                 let plan = plan(pool(1, Http2)).with(Request { protocol: Http2, ..Request::new(0, first) });

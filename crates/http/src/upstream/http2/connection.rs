@@ -209,10 +209,7 @@ impl Drop for Driver {
 impl Connection {
     async fn wait_until_dead(&self) {
         while !self.silence.borrow_mut().check(Instant::now(), || self.change(ClientSession::put_probe)) {
-            let Silence { next_check, is_stalled, .. } = *self.silence.borrow();
-            if is_stalled {
-                self.room_freed.notify_waiters();
-            }
+            let next_check = self.silence.borrow().next_check;
             match next_check {
                 Some(time) => sleep_until(time).await,
                 None => self.has_written.notified().await,
@@ -255,7 +252,7 @@ impl Connection {
     }
 
     /// Whether new calls must wait, because TCP may still deliver an abandoned call that would overwrite them. A
-    /// connection without streams is reset instead. Any other one is probed at once, and has until its stall.
+    /// connection without streams is reset instead. Any other one is probed at once.
     pub(super) fn holds_back_calls(&self) -> bool {
         let mut silence = self.silence.borrow_mut();
         if silence.unanswered_since.is_none() || !silence.doubt(clock::now()) {
@@ -264,7 +261,7 @@ impl Connection {
         self.change(|session| {
             session.is_retired |= session.is_idle();
             session.put_probe();
-            !session.is_idle() && !silence.is_stalled
+            !session.is_idle()
         })
     }
 
