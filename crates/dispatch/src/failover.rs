@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use ringway_net::upstream::Fallback;
 use ringway_route::candidates::{PoolHealth, Reach};
-use ringway_route::{AttemptOutcome, Reason, RetryFacts, StatusRule, TriedOwners, VerdictContext};
+use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, TriedOwners, VerdictContext};
 use ringway_topology::{Health, Map, NodeIndex};
 
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};
@@ -87,12 +87,6 @@ impl RoutedRequest<'_> {
             has_directory: false,
             has_writer_closed: false,
         }
-    }
-
-    /// Whether the session's backend has been silent for too short a time to lose the session. A refusal shows a restart.
-    pub fn has_session_in_gap(&self) -> bool {
-        let first = self.failed_servers.first().filter(|it| self.has_session && it.may_return());
-        first.is_some_and(|it| it.node.pool.outage() != Some(Reason::UpstreamRefused))
     }
 
     /// Counts a resend. An ordinary backend gets no more copies of a request than `upstream.retries` says.

@@ -174,7 +174,7 @@ impl RouterCore {
         }
         let mut keeps_session = false;
         if let Some(state) = facts.other_server.take() {
-            keeps_session = state.is_at_backup || state.keeps_session || routed.has_session_in_gap();
+            keeps_session = state.is_at_backup || state.keeps_session;
             state.follow(&mut response, progress.node.as_deref());
         }
         let class = (!ends_with_status).then(|| response.status().into());

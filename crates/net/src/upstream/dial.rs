@@ -28,7 +28,7 @@ pub enum Fallback {
     OwnRule,
     /// Another backend can serve the request. The wait also ends while a dial is overdue.
     OtherBackend(Duration),
-    /// The same at the cost of a session or a stored value, so the request waits for a paused backend.
+    /// The same at the cost of a session or a stored value, so the wait is longer unless the backend refuses.
     LoseState(Duration),
     /// The request would fail. It waits for a paused backend, and during a young outage.
     Fail,
@@ -108,16 +108,18 @@ impl DialState {
 
     /// When a wait for a connection ends that `began` at this time. `None`: not before the next result of a dial.
     pub(super) fn wait_end(&self, fallback: Fallback, began: Instant, timeout: Duration) -> Option<Instant> {
-        let unless_on_time = |dial: Option<&Dial>, left: Duration| {
-            Some((dial?.starts_at + OVERDUE).max(began + timeout.min(left / 2)))
-        };
+        let after = |timeouts, left: Duration| began + (left / 2).min(timeout * timeouts);
+        let once_overdue = |dial: Option<&Dial>, end| Some((dial?.starts_at + OVERDUE).max(end));
         match (self.outage, fallback) {
-            (None, Fallback::OtherBackend(left)) => unless_on_time(self.open.first(), left),
+            (None, Fallback::OtherBackend(left)) => once_overdue(self.open.first(), after(1, left)),
             (None, Fallback::LoseState(left)) => {
-                unless_on_time(self.open.iter().find(|dial| !dial.is_accepted), left)
+                once_overdue(self.open.iter().find(|dial| !dial.is_accepted), after(2, left))
             }
             (None, _) => None,
             (Some(outage), Fallback::LoseState(left)) if outage.is_paused => Some(began + left / 2),
+            (Some(outage), Fallback::LoseState(left)) if outage.reason == Reason::UpstreamConnectTimeout => {
+                Some(after(2, left).min(outage.since + YOUNG_OUTAGE.max(timeout)))
+            }
             (Some(outage), Fallback::Fail) => {
                 // A refused redial ends within moments, and the backend may have returned since the last one.
                 let needs_redial =

@@ -137,14 +137,11 @@ fn session_stays_at_a_backend_that_loses_syns_or_pauses() {
 }
 
 #[test]
-fn session_returns_after_a_short_gap_but_not_after_a_long_one_or_a_restart() {
-    for (kind, length, returns) in
-        [(Cut, 1_200, true), (Cut, 2_700, true), (Cut, 5_000, false), (Restart, 500, false)]
-    {
+fn session_stays_in_a_gap_below_two_connect_timeouts() {
+    for length in (100..=1_700).step_by(200) {
         let (plan, backend) = session(Setup::default());
-        let history =
-            plan.fault_at(backend, kind, 40_000..40_000 + length).series(40_010..50_000, Post).run();
-        history.expect(90.., |it| (it.served_by() == Some(backend)) == returns);
+        let history = plan.fault_at(backend, Cut, 40_000..40_000 + length).series(40_010..45_000, Post).run();
+        history.expect(0.., |it| it.served_by() == Some(backend));
     }
 }
 

@@ -26,8 +26,10 @@ fn request_fails_over_after_half_of_its_time_but_never_for_one_lost_syn() {
     let (mut state, now) = (DialState::default(), Instant::now());
     assert_eq!(waits(&state, now, 15_000), [None; 4], "a pool at its limit has no dial");
     let dial = state.begin(now, 1, 9, 0).unwrap();
-    for (left, wait) in [(10, 375), (500, 375), (1_000, 500), (30_000, 1_000)] {
-        assert_eq!(waits(&state, now, left), [None, Some(wait), Some(wait), None]);
+    for (left, wait, of_session) in
+        [(10, 375, 375), (500, 375, 375), (1_000, 500, 500), (30_000, 1_000, 2_000)]
+    {
+        assert_eq!(waits(&state, now, left), [None, Some(wait), Some(of_session), None]);
     }
     assert_eq!(waits(&state, now + OVERDUE, 10), [None, Some(5), Some(5), None]);
     state.accept(dial);
@@ -35,7 +37,7 @@ fn request_fails_over_after_half_of_its_time_but_never_for_one_lost_syn() {
 }
 
 #[test]
-fn only_requests_without_another_backend_wait_for_a_young_outage() {
+fn young_outage_keeps_requests_without_another_backend_and_sessions_unless_it_refuses() {
     let now = Instant::now();
     let mismatch = Reason::UpstreamCertificate;
     for (reason, age, wait) in [
@@ -45,7 +47,11 @@ fn only_requests_without_another_backend_wait_for_a_young_outage() {
         (REFUSED, 2_000, 375),
         (mismatch, 0, 0),
     ] {
-        assert_eq!(waits(&down(now, reason, false), now + MS * age, 15_000), [0, 0, 0, wait].map(Some));
+        let of_session = if reason == TIMED_OUT { wait } else { 0 };
+        assert_eq!(
+            waits(&down(now, reason, false), now + MS * age, 15_000),
+            [0, 0, of_session, wait].map(Some)
+        );
     }
 }
 
