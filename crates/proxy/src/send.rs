@@ -60,7 +60,9 @@ pub(crate) fn send(
                     Purpose::Attempt => {
                         shared.routed.fallback(&core.dispatcher, shared.facts.table_key.is_some())
                     }
-                    Purpose::Copy | Purpose::Derived(_) => Fallback::LoseState(UNLIMITED),
+                    _ if shared.routed.is_safe() => Fallback::LoseState(UNLIMITED),
+                    // A backend that a write skips would return with its old value.
+                    _ => Fallback::Fail,
                 },
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,

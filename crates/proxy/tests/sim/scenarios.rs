@@ -268,10 +268,11 @@ fn write_with_misses_is_not_undone_by_a_short_outage_of_its_owner() {
 }
 
 #[test]
-fn delete_does_not_skip_a_paused_former_owner() {
-    for (protocol, length) in [(Http1, 1_800), (Http2, 1_800), (Http1, 6_000), (Http2, 6_000)] {
+fn delete_does_not_skip_a_former_owner_in_a_short_outage() {
+    let faults = [(Pause, 1_800), (Pause, 6_000), (Restart, 400), (Restart, 1_800), (Cut, 1_500)];
+    for (protocol, (kind, length)) in faults.into_iter().flat_map(|it| [(Http1, it), (Http2, it)]) {
         let plan = plan(Setup { routing: Routing::Misses, ..pool(2, protocol) }).request(0, Put);
-        let plan = plan.change(10, Change::List(0, Listing::Drained)).fault(Pause, 40_000..40_000 + length);
+        let plan = plan.change(10, Change::List(0, Listing::Drained)).fault(kind, 40_000..40_000 + length);
         let history = plan.request(40_010, Operation::Delete).run();
         history.expect(1.., |it| it.served_by() == (length < 2_000).then_some(0));
     }
