@@ -142,8 +142,7 @@ impl Driver {
 
     /// Reads first, so that new requests stay unsent if the connection has ended.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        let (had_room, was_doubted) =
-            (self.connection.has_room(), self.connection.silence.borrow().is_doubted);
+        let had_room = self.connection.has_room();
         if let Err(end) = self.read(cx) {
             return Poll::Ready(end);
         }
@@ -157,9 +156,7 @@ impl Driver {
             let _ = self.read(cx);
             return Poll::Ready(End::Socket(error));
         }
-        if (!had_room && self.connection.has_room())
-            || (was_doubted && !self.connection.silence.borrow().is_doubted)
-        {
+        if !had_room && self.connection.has_room() {
             self.connection.room_freed.notify_waiters();
         }
         self.connection.task.replace(Some(cx.waker().clone()));
@@ -180,7 +177,9 @@ impl Driver {
             }
             let mut session = connection.session.borrow_mut();
             session.receive(&mut self.input).map_err(End::Protocol)?;
-            connection.silence.borrow_mut().handle_read(session.is_probe_unread());
+            if connection.silence.borrow_mut().handle_read(session.is_probe_unread()) {
+                connection.room_freed.notify_waiters();
+            }
         }
         cx.waker().wake_by_ref();
         Ok(())
@@ -255,9 +254,13 @@ impl Connection {
     /// connection without streams is reset instead. Any other one is probed at once.
     pub(super) fn holds_back_calls(&self) -> bool {
         let mut silence = self.silence.borrow_mut();
-        if silence.unanswered_since.is_none() || !silence.doubt(clock::now()) {
+        if !self.session.borrow().has_abandoned_unread()
+            || !(silence.doubt(clock::now()) || silence.is_stalled)
+        {
             return false;
         }
+        // This ends the wait at a dead connection.
+        silence.unanswered_since.get_or_insert_with(clock::now);
         self.change(|session| {
             session.is_retired |= session.is_idle();
             session.put_probe();
@@ -318,7 +321,7 @@ impl Drop for StreamHandle {
         let connection = &*self.connection;
         let had_room = connection.has_room();
         self.with(ClientSession::close);
-        if (!had_room && connection.has_room()) || connection.silence.borrow().is_doubted {
+        if (!had_room && connection.has_room()) || connection.silence.borrow().unanswered_since.is_some() {
             connection.room_freed.notify_waiters();
         }
         connection.last_stream_ended_at.set(clock::now());

@@ -44,7 +44,9 @@ impl StreamLease {
                 pools.wait_for(node, fallback, || Self::on_live_connection(node)).await
             {
                 // A backend that takes no further connection may only be slow.
-                return Self::find(node, |it| fallback == Fallback::Fail && it.has_room()).ok_or(reason);
+                let is_last =
+                    fallback == Fallback::Fail && Self::find(node, Connection::holds_back_calls).is_none();
+                return Self::find(node, |it| is_last && it.has_room()).ok_or(reason);
             }
         }
     }

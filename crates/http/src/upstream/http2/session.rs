@@ -71,6 +71,8 @@ pub(super) struct ClientSession {
     /// Number of bytes that the socket has taken, and of those that the backend is known to have read.
     written: u64,
     confirmed: u64,
+    /// The position of the last request that was cancelled before its response.
+    abandoned: u64,
     /// The position in the output of the SETTINGS that the backend has not acknowledged yet.
     probe: Option<u64>,
 }
@@ -216,6 +218,7 @@ impl ClientSession {
         self.closed += 1;
         if stream.is_open() && !stream.response.has_begun() {
             self.cancelled += 1;
+            self.abandoned = self.abandoned.max(stream.position);
             self.is_retired |= self.cancelled >= CANCELLATIONS_MAX && 5 * self.cancelled >= 2 * self.closed;
         }
         stream.reset(id, Http2ErrorCode::Cancel, &mut self.out);
@@ -259,6 +262,7 @@ impl ClientSession {
             is_retired: false,
             written: 0,
             confirmed: 0,
+            abandoned: 0,
             probe: Some(0),
         }
     }
@@ -303,6 +307,11 @@ impl ClientSession {
             self.out.put_frame(kind::SETTINGS, 0, 0, &[]);
         }
         self.position().saturating_sub(self.confirmed)
+    }
+
+    /// Whether a cancelled request may still be on its way. Bytes from the backend alone do not rule that out.
+    pub(super) fn has_abandoned_unread(&self) -> bool {
+        self.abandoned > self.confirmed
     }
 
     pub(super) fn is_probe_unread(&self) -> bool {

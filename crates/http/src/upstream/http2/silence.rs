@@ -25,7 +25,7 @@ pub(super) struct Silence {
     /// The start of the first call since the last read.
     called_at: Option<Instant>,
     /// [`Self::doubt`] has turned a call away, which may wait for the next read.
-    pub(super) is_doubted: bool,
+    is_doubted: bool,
     /// `None` until the first write.
     pub(super) next_check: Option<Instant>,
     /// The time for the bytes before the probe. `None` until the probe.
@@ -53,8 +53,13 @@ impl Silence {
     }
 
     /// Each direction recovers from an outage by itself, so other bytes than the reply to the probe end no stall.
-    pub(super) fn handle_read(&mut self, is_probe_unread: bool) {
-        *self = Self { is_stalled: self.is_stalled && is_probe_unread, ..Self::default() };
+    /// Returns whether calls may have waited for this read.
+    pub(super) fn handle_read(&mut self, is_probe_unread: bool) -> bool {
+        let before = std::mem::take(self);
+        self.is_stalled = before.is_stalled && is_probe_unread;
+        // No call is written to a stalled connection, so its checks must go on without one.
+        self.next_check = before.next_check.filter(|_| self.is_stalled);
+        before.is_doubted || before.is_stalled
     }
 
     /// Returns whether the connection is dead. `probe` sends a probe, and returns the number of bytes before it.

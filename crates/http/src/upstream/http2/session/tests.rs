@@ -318,3 +318,22 @@ fn probe_is_sent_once_and_counts_the_bytes_that_no_reply_has_confirmed() {
         session.feed(&ack);
     }
 }
+
+#[test]
+fn cancelled_request_counts_as_unread_until_the_backend_replies_to_something_later() {
+    let ack = frame(kind::SETTINGS, flag::ACK, 0, b"");
+    for (received, is_unread) in [
+        (frame(kind::PING, 0, 0, &[0; 8]), true),
+        (fields(1, &[OK], false), true),
+        (fields(5, &[OK], false), false),
+        (ack.clone(), false),
+    ] {
+        let mut session = session(true);
+        session.feed(&ack);
+        assert!(!session.has_abandoned_unread());
+        session.close(3);
+        session.put_probe();
+        session.feed(&received);
+        assert_eq!(session.has_abandoned_unread(), is_unread, "{received:?}");
+    }
+}
