@@ -30,8 +30,7 @@ const CHUNK_OVERHEAD_BYTES: usize = 20;
 
 /// One request while it is sent.
 ///
-/// Small frames that are available at once are collected behind the head and sent with it. An upload is not bound to a
-/// connection: while no connection took any of it, it can move to another one.
+/// Small frames that are available at once are collected behind the head and sent with it.
 #[derive(Debug)]
 pub(super) struct UpstreamUpload {
     body: AttemptBody,
@@ -165,7 +164,7 @@ impl UpstreamUpload {
     /// Sends what is available and polls the body for more. Ready when there is nothing left to do.
     ///
     /// *Errors*: [`UploadError`]. If the connection fails after it took some bytes, there is nothing left to do, but
-    /// the response may still arrive. If it took none, another connection may be tried.
+    /// the response may still arrive. If it took none, the request counts as unsent.
     pub(super) fn poll<W: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
