@@ -255,6 +255,18 @@ fn puts_at_the_owner_and_at_its_substitute_do_not_delete_each_other() {
 }
 
 #[test]
+fn put_is_repeated_if_its_key_has_visited_a_former_owner_during_the_delete() {
+    let mut plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).request(0, Put);
+    for (at, listing) in [(10, Listing::Drained), (220, Listing::Active), (250, Listing::Drained)] {
+        plan = plan.change(at, Change::List(0, listing));
+    }
+    // The `DELETE` of the slow write lasts from 200 to 300 ms.
+    let plan = plan.with(Request { work: 100, ..Request::new(100, Put) }).request(230, Put);
+    let history = plan.request(1_000, Get).run();
+    history.expect(3.., |it| matches!(it.head, Some(Head::Backend { value: Some(1 | 2), .. })));
+}
+
+#[test]
 fn write_with_misses_is_not_undone_by_a_short_outage_of_its_owner() {
     for protocol in [Http1, Http2] {
         for (kind, length) in [(Pause, 1_800), (Pause, 6_000), (Cut, 1_500), (Cut, 2_700), (Restart, 1_500)] {
