@@ -27,8 +27,13 @@ fn own_store_example_finds_all_keys_after_a_join_and_a_drain() {
 }
 
 #[test]
-fn tenants_example_moves_a_tenant_when_its_row_changes() {
+fn tenants_example_moves_a_tenant_with_its_data() {
     assert_prints("tenants", "acme     -> south");
+}
+
+#[test]
+fn tenant_lock_refuses_late_writes_and_no_acknowledged_write_is_lost() {
+    assert_script_prints("tenants/faults.py", "No acknowledged write is lost");
 }
 
 #[test]
@@ -39,10 +44,10 @@ fn python_client_example_counts_each_concurrent_increment_once() {
 #[test]
 fn ctrl_c_ends_the_processes_of_an_example_and_deletes_its_state() {
     let (logs, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let command = script("tenants", state.path());
+    let command = script("tenants/run", state.path());
     let mut example = Process::start_without_ready_file(command, logs.path(), "example", &[]);
     example.wait_for_output("Ctrl-C ends");
-    assert_eq!(processes_in(state.path()), 3, "a proxy and two backends");
+    assert_eq!(processes_in(state.path()), 4, "the store, a proxy and two backends");
     example.signal("INT");
     assert!(example.wait().success());
     assert_nothing_is_left(state.path());
@@ -50,9 +55,9 @@ fn ctrl_c_ends_the_processes_of_an_example_and_deletes_its_state() {
 
 #[test]
 fn failing_example_names_the_cause_and_leaves_nothing_behind() {
-    for (program, cause) in [("false", "proxy has ended with code 1"), ("/missing", "RINGWAY is /missing")] {
+    for (program, cause) in [("false", "store has ended with code 1"), ("/missing", "RINGWAY is /missing")] {
         let state = tempfile::tempdir().unwrap();
-        let mut command = script("tenants", state.path());
+        let mut command = script("tenants/run", state.path());
         command.arg("--once").env("RINGWAY", program);
         let output = finish(command);
         let error = String::from_utf8_lossy(&output.stderr);
@@ -65,7 +70,7 @@ fn failing_example_names_the_cause_and_leaves_nothing_behind() {
 /// No container engine is needed, and no container starts.
 #[test]
 fn compose_file_is_valid_and_mounts_existing_files() {
-    let folder = folder("prometheus");
+    let folder = in_examples("prometheus");
     let file = folder.join("compose.yaml");
     let mut compose = Command::new("docker-compose");
     compose.arg("--file").arg(&file).args(["config", "--quiet"]);
@@ -80,8 +85,12 @@ fn compose_file_is_valid_and_mounts_existing_files() {
     }
 }
 
-/// Runs an example with `--once`, and expects success and this text.
-fn assert_prints(name: &str, expected: &str) {
+fn assert_prints(example: &str, expected: &str) {
+    assert_script_prints(&format!("{example}/run"), expected);
+}
+
+/// Runs a script with `--once`, and expects success and this text.
+fn assert_script_prints(name: &str, expected: &str) {
     let state = tempfile::tempdir().expect("a temporary directory");
     let mut command = script(name, state.path());
     command.arg("--once");
@@ -93,14 +102,14 @@ fn assert_prints(name: &str, expected: &str) {
     assert_nothing_is_left(state.path());
 }
 
-/// The script of an example. It uses the built binary, and makes its temporary directory in `state`.
+/// A script below examples/. It uses the built binary, and makes its temporary directory in `state`.
 fn script(name: &str, state: &Path) -> Command {
-    let mut command = Command::new(folder(name).join("run"));
+    let mut command = Command::new(in_examples(name));
     command.env("RINGWAY", ringway().get_program()).env("TMPDIR", state);
     command
 }
 
-fn folder(name: &str) -> PathBuf {
+fn in_examples(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples").join(name)
 }
 

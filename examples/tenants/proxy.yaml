@@ -6,7 +6,11 @@ pools:
   north: ["${NORTH:-127.0.0.1:3001}"]
   south: ["${SOUTH:-127.0.0.1:3002}"]
 tables:
-  # The path is relative to the working directory. A tenant without a row gets 404.
-  tenants: { file: tenants.csv, unlisted: refuse }
+  # A move needs a table in ringway's store or in etcd. A tenant without a row gets 404.
+  tenants: { store: ["${TABLE:-http://127.0.0.1:7101/kv/tenants}"], unlisted: refuse }
+# Must exceed the `--hold-max` of a move.
+hold: { time: 1m }
+upstream: { total_timeout: 2m }
 routes:
-  - { key: { header: X-Tenant }, table: tenants }
+  # Clients must not reach the backends' paths below /move/.
+  - { match: { path: "/data/**" }, key: { header: X-Tenant }, table: tenants }
