@@ -123,3 +123,17 @@ fn json_schema_accepts_the_same_files_as_the_parser() {
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
+
+#[test]
+fn json_schema_accepts_addresses_under_the_list_of_a_pool() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = [("one.yaml", "['10.0.0.1:80']"), ("empty.yaml", "[]")].map(|(name, list)| {
+        let file = dir.path().join(name);
+        let text = format!("pools: {{ api: {{ list: {list} }} }}\nroutes: [{{ pool: api }}]\n");
+        std::fs::write(&file, text).unwrap();
+        file
+    });
+    let judged = judge(&files);
+    assert_eq!(judged[&files[0]], None);
+    assert!(judged[&files[1]].is_some(), "the schema accepts an empty list");
+}

@@ -54,11 +54,16 @@ pub(super) fn keys() -> Vec<&'static str> {
 /// Reads the section. Some of its settings belong to `routing`. Returns `None` if the section is missing or does not
 /// have exactly one valid source.
 pub(super) fn read(root: &Section<'_>, routing: &mut RoutingOptions) -> Option<BackendSettings> {
-    of_section(&root.section("backends", &keys())?, routing)
+    of_section(&root.section("backends", &keys())?, routing, None)
 }
 
-/// Reads the settings of a list of servers from their section.
-pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) -> Option<BackendSettings> {
+/// Reads the settings of a list of servers from their section. `unnamed` is its `list`, if the caller has read that
+/// as addresses without names.
+pub(super) fn of_section(
+    section: &Section<'_>,
+    routing: &mut RoutingOptions,
+    unnamed: Option<Vec<ListedBackend>>,
+) -> Option<BackendSettings> {
     let mut hold_removed = HOLD_REMOVED_DEFAULT;
     let because = "a backend that is missing from the list keeps its keys this long, because it is often missing by mistake";
     section.time("hold_removed", &mut hold_removed, Duration::ZERO..=HOUR * 24, because);
@@ -82,7 +87,7 @@ pub(super) fn of_section(section: &Section<'_>, routing: &mut RoutingOptions) ->
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
         return None;
     };
-    let mut source = read(field)?;
+    let mut source = unnamed.map(Source::List).or_else(|| read(field))?;
     if let Source::Kubernetes(options) = &mut source {
         options.pods.have_data = routing.ask_former_owner.is_some();
     }

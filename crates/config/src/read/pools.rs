@@ -69,7 +69,10 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
     let cluster = cluster::of_servers(&section);
     let backends = match source {
         Some(source) => Some(BackendSettings::new(source)),
-        None => backends::of_section(&section, &mut routing),
+        None => {
+            let unnamed = section.field("list").filter(Field::is_list).map(|list| addresses(&list));
+            backends::of_section(&section, &mut routing, unnamed)
+        }
     };
     let mut redis = redis::read(&section, cluster.as_ref());
     let (mut cluster, mut backends) = (cluster?, backends?);
@@ -309,6 +312,38 @@ mod tests {
         let text = format!("{general}\n{pools}\nroutes: [{{ pool: web }}]\n");
         let Config::Proxy(mut config) = load_str("f.yaml", &text).unwrap().config else { panic!("{text}") };
         config.pools.remove("web").unwrap()
+    }
+
+    fn load_pool(value: &str) -> Result<PoolSettings, String> {
+        let text = format!("pools: {{ api: {value} }}\nroutes: [{{ pool: api, key: {{ host: true }} }}]\n");
+        let loaded = load_str("f.yaml", &text).map_err(|error| error.to_string())?;
+        let Config::Proxy(mut config) = loaded.config else { panic!("{text}") };
+        Ok(config.pools.remove("api").unwrap())
+    }
+
+    #[test]
+    fn addresses_under_list_give_the_same_pool_as_the_short_form() {
+        let short = load_pool("['10.0.0.1:80', 'api.example:80']").unwrap();
+        let long = load_pool("{ list: ['10.0.0.1:80', 'api.example:80'] }").unwrap();
+        assert_eq!(format!("{long:?}"), format!("{short:?}"));
+    }
+
+    #[test]
+    fn addresses_under_list_take_further_settings() {
+        let pool = load_pool("{ list: ['10.0.0.1:80'], hold_removed: 7s }").unwrap();
+        assert_eq!(pool.backends.hold_removed, Duration::from_secs(7));
+    }
+
+    #[test]
+    fn invalid_addresses_under_list_are_rejected() {
+        for (value, expected) in [
+            ("{ list: [] }", "every request gets 503"),
+            ("{ list: ['10.0.0.1:80', '10.0.0.1:80'] }", "is in the list twice"),
+            ("{ list: ['10.0.0.1:80'], dns: { a: 'api.example:80' } }", "names 2 lists"),
+        ] {
+            let error = load_pool(value).unwrap_err();
+            assert!(error.contains(expected), "{value}: expected {expected:?}, got {error}");
+        }
     }
 
     #[test]

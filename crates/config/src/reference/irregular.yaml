@@ -3,7 +3,8 @@
 # gets the key's requests. config/backends.yaml shows the settings of this section.
 # backends: { list: { web-1: "10.0.0.11:8080" } }
 
-# Further services behind this proxy, up to 1024, each with servers of its own. `NAME: [ADDRESS]` is enough. A pool
+# Further services behind this proxy, up to 1024, each with servers of its own. `NAME: [ADDRESS]` is enough. Beside
+# further settings, write `NAME: { list: [ADDRESS] }`. In both forms, each backend is named after its address. A pool
 # takes all settings of `backends`, those of the placement in `cluster`, and its own `retry_budget`, `outlier` and
 # `upstream` (`total_timeout`, `head_timeout`, `retries`, `protocol`, `tls`). It takes over the timeouts, retries,
 # protocol, `retry_budget` and `outlier` of this file, but neither its placement nor its TLS. A file with `pools` needs

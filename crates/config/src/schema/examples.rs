@@ -34,6 +34,7 @@ impl FileKind {
             [
                 POOL,
                 SHORT_POOL,
+                POOL_OF_ADDRESSES,
                 REDIS_POOL,
                 REDIS_POOL_WITH_FILES,
                 TABLE_BY_NUMBER,
@@ -155,6 +156,7 @@ pools:
     { list: { any-name: a }, retry_budget: {}, outlier: {},
       upstream: { tls: { ca: /dev/null, certificate: /dev/null, key: /dev/null, name: a } } }";
 const SHORT_POOL: &str = "pools: { any-name: [a] }\nroutes: [{ pool: any-name }]";
+const POOL_OF_ADDRESSES: &str = "pools: { any-name: { list: [a] } }";
 const REDIS_POOL: &str = "
 pools:
   any-name:
