@@ -59,7 +59,7 @@ spec:
           labelSelector: { matchLabels: { app.kubernetes.io/name: ringway-redis } }
       containers:
         - name: ringway
-          image: registry.example/ringway:0.2.0
+          image: registry.example/ringway:0.3.0
           args: [proxy, /etc/ringway/proxy.yaml]
           env:
             - name: CLIENTS_PASSWORD
