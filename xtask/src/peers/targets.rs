@@ -18,13 +18,14 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    /// The verdict as the report shows it.
+    /// The verdict as the report shows it. It must hold for the whole confidence interval.
     pub(super) fn word(&self) -> &'static str {
-        match self.measured {
+        match self.measured.map(|measured| measured.interval) {
             None => "not measured",
-            Some(measured) if measured.value <= self.goal => "goal",
-            Some(measured) if measured.value <= self.first => "first release",
-            Some(_) => "missed",
+            Some((_, high)) if high <= self.goal => "goal",
+            Some((_, high)) if high <= self.first => "first release",
+            Some((low, _)) if low > self.first => "missed",
+            Some(_) => "undecided",
         }
     }
 }
@@ -173,6 +174,21 @@ mod tests {
         assert_eq!(verdict(Some(0.76)), "first release");
         assert_eq!(verdict(Some(0.91)), "missed");
         assert_eq!(verdict(None), "not measured");
+    }
+
+    #[test]
+    fn benchmark_verdict_holds_for_the_whole_confidence_interval() {
+        for (value, interval, expected) in [
+            (0.82, (0.78, 0.85), "goal"),
+            (0.82, (0.78, 0.86), "first release"),
+            (0.82, (0.72, 1.08), "undecided"),
+            (1.02, (0.97, 1.07), "undecided"),
+            (1.04, (1.01, 1.07), "missed"),
+        ] {
+            let measured = Some(MedianEstimate { value, interval });
+            let verdict = Verdict { what: String::new(), measured, first: 1.0, goal: 0.85 };
+            assert_eq!(verdict.word(), expected, "{interval:?}");
+        }
     }
 
     #[test]
