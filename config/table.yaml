@@ -3,7 +3,7 @@
 #   curl -H 'X-Tenant: acme' http://127.0.0.1:8080/
 # docs/guide/lookup-tables.md is the manual. The path of the table is relative to the working directory.
 pools:
-  # Each pool is a group of servers that holds the data of its tenants.
+  # Each pool is a group of backends that holds the data of its tenants.
   north: ["127.0.0.1:3001"]
   south: ["127.0.0.1:3002"]
 

@@ -55,7 +55,7 @@ fn explain_command_names_the_backend_that_serves_the_key() {
     let members = run_json(&["members", "--json", "--admin", &proxy.admin]);
     assert_eq!(members["members"].as_array().map(Vec::len), Some(4), "three servers and the proxy");
     let table = run_ok(&["members", "--admin", &proxy.admin]);
-    assert!(table.starts_with("server") && table.contains("web-1") && !table.contains("gossip"), "{table}");
+    assert!(table.starts_with("backend") && table.contains("web-1") && !table.contains("gossip"), "{table}");
     let drained = run(&["drain", "web-1", "--admin", &proxy.admin]);
     let printed = String::from_utf8_lossy(&drained.stderr).into_owned();
     assert!(drained.status.code() == Some(5) && printed.contains("drain: true"), "{printed}");

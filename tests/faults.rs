@@ -328,7 +328,7 @@ fn backend_that_returns_errors_is_reported() {
     assert_named(admin, &["NOT OK: ", fault, "see its log"], &[fault, "See its log"]);
     assert_event(admin, &[fault]);
     let top = run_ok(&["top", "--admin", admin]);
-    let rows: Vec<_> = top.lines().skip_while(|line| !line.starts_with("server ")).collect();
+    let rows: Vec<_> = top.lines().skip_while(|line| !line.starts_with("backend ")).collect();
     assert!(rows[1].starts_with("web-2 ") && rows[1].contains(" errors "), "{top}");
 }
 
@@ -377,7 +377,7 @@ fn requests_refused_for_the_concurrency_limit_are_reported() {
     Targets(&[("proxy", admin)]).assert_alerts(&["RingwayRefusesClients"], || {
         request_keys(&proxy.url, 0..400);
     });
-    assert_named(admin, &["NOT OK: ", limit, "add servers"], &["requests failed", limit, "Add servers"]);
+    assert_named(admin, &["NOT OK: ", limit, "add backends"], &["requests failed", limit, "Add backends"]);
     assert_event(admin, &["requests failed", limit]);
 }
 

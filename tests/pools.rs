@@ -90,7 +90,7 @@ fn failure_of_one_pool_does_not_affect_other_pools() {
     let admin = proxy.admin.as_str();
     let status = run_ok(&["status", "--admin", admin]);
     assert!(status.contains("chat") && status.contains("pictures") && status.ends_with("ok\n"), "{status}");
-    let words = serde_json::json!({ "admin": admin, "words": ["All is well.", "7 servers respond"] });
+    let words = serde_json::json!({ "admin": admin, "words": ["All is well.", "7 backends respond"] });
     browse("verdict", &words.to_string());
     let status = run_ok(&["status", "--pool", "chat", "--admin", admin]);
     assert!(status.contains("chat-3") && !status.contains("web-1"), "{status}");

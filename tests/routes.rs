@@ -62,7 +62,7 @@ fn explain_command_names_the_route_and_key_that_the_proxy_uses() {
     let nodes: BTreeSet<String> = (0..60)
         .map(|_| {
             let answer = served("/session/x", &[]);
-            assert!(answer.starts_with("route sessions; no key, so any node; "), "{answer}");
+            assert!(answer.starts_with("route sessions; no key, so any backend; "), "{answer}");
             answer.split("sent to ").nth(1).unwrap().split(' ').next().unwrap().to_owned()
         })
         .collect();

@@ -88,7 +88,7 @@ fn requests_and_health_checks_use_upstream_tls_with_the_reloaded_ca() {
     let is_refused = || request(&front).text().contains("upstream_certificate").then_some(());
     eventually("the new authority counts", is_refused);
     eventually("health checks fail, too", || is_up("0"));
-    front.process.log_with("the node's certificate is from an authority that is not trusted here");
+    front.process.log_with("the backend's certificate is from an authority that is not trusted here");
 
     fs::copy(dir.join("web.pem"), &ca).expect("a copy");
     let printed = run_ok(&["reload", "--admin", &front.admin]);

@@ -38,7 +38,7 @@ groups:
             {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
           next: >-
             Type `ringway status`. If it says `ok`, look at ringway_errors_total, which counts the errors of ringway
-            by reason. All other errors come from the servers behind it.
+            by reason. All other errors come from the backends behind it.
 
       - alert: RingwayRefusesClients
         expr: sum by (cluster, instance, reason) (rate(ringway_edge_rejections_total[5m])) > 0
@@ -47,7 +47,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses clients, because a limit is reached ({{ $labels.reason }})"
           next: >-
-            overloaded: `ringway status` names slow servers; add servers, or raise edge.concurrency_max.
+            overloaded: `ringway status` names slow backends; add backends, or raise edge.concurrency_max.
             connections_max: `ss -tn` on this machine shows which client has the connections; stop it, or raise
             edge.connections_max. open_files: raise LimitNOFILE= of systemd.
 
@@ -104,7 +104,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} fails the health checks of {{ $labels.instance }}"
-          next: Type `ringway status`, which has the reason. Then repair the server, or take it out of the list.
+          next: Type `ringway status`, which has the reason. Then repair the backend, or take it out of the list.
 
       # Backends only: the members of a cluster report what their partitions lack.
       - alert: RingwayBackendFails
@@ -121,7 +121,7 @@ groups:
         annotations:
           summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} fails {{ $value | humanizePercentage }} of its requests"
           next: >-
-            See the log of this server. `ringway status` says how it fails. Repair it, or take it out of the list.
+            See the log of this backend. `ringway status` says how it fails. Repair it, or take it out of the list.
 
       - alert: RingwayBackendsUnreadable
         expr: ringway_backends_readable == 0 or ringway_backends_unusable_entries > 0
@@ -145,7 +145,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Commands for Redis fail at {{ $labels.instance }}, in the pool {{ $labels.pool }}"
-          next: Type `ringway status --admin URL` with the admin listener of this proxy. It names the server and the next step.
+          next: Type `ringway status --admin URL` with the admin listener of this proxy. It names the backend and the next step.
 
       - alert: RingwayRedisWarning
         expr: ringway_redis_warnings > 0
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: "The host name of {{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} does not resolve at {{ $labels.instance }}"
           next: >-
-            Correct the name in the list or in DNS before the next restart, after which other servers would get its keys.
+            Correct the name in the list or in DNS before the next restart, after which other backends would get its keys.
             `ringway status` has the name.
 
       - alert: RingwayBackendDrained
@@ -170,9 +170,9 @@ groups:
         for: 45m
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} is drained: other servers have its keys"
+          summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} is drained: other backends have its keys"
           next: >-
-            Take `drain: true` out of the list if the server is to be used again. Otherwise, remove the server.
+            Take `drain: true` out of the list if the backend is to be used again. Otherwise, remove the backend.
 
       - alert: RingwayNodeDraining
         expr: max by (cluster, node) (ringway_node_draining) == 1
@@ -199,7 +199,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} is slow: 1 of 10 responses takes longer than {{ $value | humanizeDuration }}"
+          summary: "{{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} is slow: its p90 is {{ $value | humanizeDuration }}"
           next: Look at its disk, CPU and network.
 
       - alert: RingwayHotKey
@@ -281,7 +281,7 @@ groups:
           summary: "A stored value at {{ $labels.instance }} fails its checksum, and is not served"
           next: Replace the disk, as docs/operations/maintain.md describes. The node then gets its data from the others.
 
-      # The time within which 9 of 10 responses of a node arrive. `>= 0` leaves nodes without requests out.
+      # The p90 of a backend's response times. `>= 0` leaves backends without requests out.
       - record: ringway:node_response_seconds:p90
         expr: >-
           histogram_quantile(0.9, sum by (cluster, pool, node, le) (rate(ringway_upstream_duration_seconds_bucket[5m]))) >= 0

@@ -37,13 +37,13 @@ fn name_address_or_directory_of_another_server_is_refused() {
     let cases = [
         ("--name s1".to_owned(), 5, "the name s1 belongs to the member that runs at"),
         ("--name s1 --dir s3.state".to_owned(), 5, "delete s3.state/refused-s1"),
-        ("--name s2 --pool other".to_owned(), 5, "belongs to a server of the pool `web`"),
+        ("--name s2 --pool other".to_owned(), 5, "belongs to a backend of the pool `web`"),
         ("--name s2".to_owned(), 5, "which runs without its companion"),
-        (format!("--serve {}", first.port), 5, "belongs to the server s1"),
+        (format!("--serve {}", first.port), 5, "belongs to the backend s1"),
         (format!("--serve {}", second.port), 5, "keep its keys with `--name s2`"),
         (format!("--serve {}", foreign.local_addr().unwrap()), 5, "another process listens at"),
         ("--dir s1.state".to_owned(), 2, "another companion uses --dir"),
-        ("--dir s2.state".to_owned(), 2, "belongs to the server \"s2\""),
+        ("--dir s2.state".to_owned(), 2, "belongs to the backend \"s2\""),
         (format!("--listen 127.0.0.1:{}", group.seeds[0]), 1, "cannot listen for gossip"),
     ];
     for (number, (options, code, message)) in (3..).zip(cases) {
@@ -116,7 +116,7 @@ fn proxy_without_a_group_or_a_server_of_its_pool_names_the_cause() {
     proxy.wait_for_status("check that the seeds are the `--listen` addresses");
     assert_eq!(crate::support::Client::new().get(&format!("{}/readyz", proxy.admin)).status, 503);
     let mut first = group.cache(1, "blbos", "");
-    proxy.wait_for_status("no server is announced with `--pool blobs`; the group has `blbos`");
+    proxy.wait_for_status("no backend is announced with `--pool blobs`; the group has `blbos`");
     let mut second = group.cache(2, "blobs", "");
     proxy.wait_for_list("s2");
     first.stop();
@@ -183,7 +183,7 @@ fn replaced_machine_is_refused_when_it_returns() {
             replacement.stop();
         }
         let (code, log) = outcome(&group, former);
-        assert!(code == 5 && log.contains("the name s3 has passed to the server at"), "{code}: {log}");
+        assert!(code == 5 && log.contains("the name s3 has passed to the backend at"), "{code}: {log}");
         assert_eq!(proxy.map()["nodes"][2]["data"], format!("127.0.0.1:{}", replacement.port));
     }
 }
@@ -321,7 +321,7 @@ fn hand_over_that_a_signal_or_the_end_of_the_server_cuts_short_fails_the_compani
     let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
     let _first = group.cache(1, "web", "");
     let pid_file = dir.path().join("pid");
-    for (number, cause) in [(2, "another signal has arrived"), (3, "the server has ended")] {
+    for (number, cause) in [(2, "another signal has arrived"), (3, "the backend has ended")] {
         let leaving = group.companion(number, "web").with("--leave --handed-over false --leave-timeout 1h");
         let server = format!("python3 {} s 127.0.0.1:{}", example("backend.py"), leaving.port);
         let mut leaving = with_script(leaving, &format!("echo $$ > {}; exec {server}", pid_file.display()));

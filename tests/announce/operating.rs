@@ -32,7 +32,7 @@ fn server_without_its_companion_keeps_its_keys_until_it_is_evicted() {
 
     drop(server);
     proxy.wait_for_status("`ringway evict s2` gives its keys away");
-    assert_has(&refused(&["drain", "s1", "--admin", &proxy.admin]), "announce another server first");
+    assert_has(&refused(&["drain", "s1", "--admin", &proxy.admin]), "announce another backend first");
     proxy.operate("evict s2 --wait");
     proxy.wait_for_list("s1");
 

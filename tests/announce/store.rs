@@ -185,7 +185,8 @@ fn rolling_restart_of_caches_fails_no_request_and_moves_no_key() {
             cache.process.as_ref().unwrap().signal("TERM");
             let list = "s1 s2 s3".replace(&cache.name, &format!("{}:left", cache.name));
             assert_eq!(proxy.wait_for_list(&list), digest);
-            proxy.wait_for_status(&format!("{} has stopped, and other servers get its requests", cache.name));
+            proxy
+                .wait_for_status(&format!("{} has stopped, and other backends get its requests", cache.name));
             // The second signal ends the grace time.
             cache.stop();
             cache.start(&group);

@@ -173,7 +173,7 @@ async function useRedis(browser, { admin, down }) {
   await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
   const text = await page.innerText('body');
   assert.match(text, /Commands/);
-  assert.doesNotMatch(text, /other servers get|take it out of the list|partition|No request fails/i);
+  assert.doesNotMatch(text, /other backends get|take it out of the list|partition|No request fails/i);
   await page.fill('#q', '/a:1');
   await page.click('#ask button');
   await page.waitForSelector('#answer >> text=/the only server that has this key/');
@@ -280,7 +280,7 @@ async function manyPools(browser, document) {
   listener.answers['/v1/pools'] = () => [200, view];
   const { page, faults } = await open(browser, listener.url);
   await title(page, /^All is well/);
-  assert.match(await page.innerText('#why'), /600 servers respond, and nothing fails/);
+  assert.match(await page.innerText('#why'), /600 backends respond, and nothing fails/);
   assert.equal(await page.locator('.late, header a').count(), 0, 'the header is calm, and lists no pools');
   await page.fill('#pool-find', 'b299');
   assert.match(await page.innerText('#pool-rows'), /^pool-299.*b299/s);

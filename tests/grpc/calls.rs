@@ -208,7 +208,8 @@ fn file_of_the_guide_checks_health_by_grpc() {
     let file = file.replace("10.0.0.1:50051", &servers[0].address.to_string());
     let front = Front::with_file(&file.replace("10.0.0.2:50051", &servers[1].address.to_string()));
     servers[0].state.is_sick.store(true, SeqCst);
-    front.wait_for_status("other servers get its requests; it fails its health check: grpc.health.v1", || ());
+    front
+        .wait_for_status("other backends get its requests; it fails its health check: grpc.health.v1", || ());
     assert!((0..20).all(|room| front.channel.send("Echo", &room.to_string(), &[]).status() == "0"));
 }
 

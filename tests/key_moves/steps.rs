@@ -312,7 +312,7 @@ fn move_waits_for_the_answer_to_a_write_that_has_timed_out() {
         (firms.south.gate.waiting() > 0).then_some(())
     });
     two.proxy.process.stop();
-    assert!(two.proxy.process.log().contains("this proxy may stay registered: servers have not responded"));
+    assert!(two.proxy.process.log().contains("this proxy may stay registered: backends have not responded"));
 }
 
 #[test]

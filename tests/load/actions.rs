@@ -186,7 +186,7 @@ fn misses_and_moved_keys_from_the_admin_listener_equal_the_counts_of_the_servers
         (run.count("/actions/0/cost/keys_moved/moved"), run.count("/keys_moved/moved")),
         (moved, moved)
     );
-    assert!(run.json["partitions_moved"].is_null() && run.page.contains("<b>Servers</b>"));
+    assert!(run.json["partitions_moved"].is_null() && run.page.contains("<b>Backends</b>"));
 }
 
 #[test]

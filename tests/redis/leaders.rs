@@ -109,7 +109,7 @@ fn frozen_server_fails_its_own_commands_and_no_write_is_done_twice() {
     servers[0].process.signal("STOP");
     client.send(&format!("APPEND {frozen} x"));
     assert_eq!(other.call(&format!("EXISTS {healthy}")), "1");
-    assert_eq!(client.read(), "-ERR ringway: r1 did not answer in time, the command may have been done");
+    assert_eq!(client.read(), "-ERR ringway: r1 did not reply in time, the command may have been done");
     assert_has(&proxy.wait_for_status("r1 cannot be used"), "it does not respond");
     servers[0].process.signal("CONT");
     let (value, _) = eventually("the server is back", || {

@@ -124,7 +124,7 @@ fn server_that_comes_back_empty_gets_no_commands_until_it_is_committed() {
         assert_ne!(reply, "OK");
         reply.contains("it has lost its data").then_some(())
     });
-    assert!(!proxy.wait_for_status("r2 dead").contains("other servers get"));
+    assert!(!proxy.wait_for_status("r2 dead").contains("other backends get"));
     proxy.commit_offer("has lost its data or is another server");
     eventually("the server is used", || (client.call(&format!("GET {lost}")) == "nil").then_some(()));
 }

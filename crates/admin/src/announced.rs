@@ -34,8 +34,8 @@ pub(super) fn require_companion(view: &ClusterView) -> Result<(), AdminRefusal> 
     match &view.servers {
         Some(all) if !all.iter().any(AnnouncedServer::has_companion) => Err(AdminRefusal::conflict(
             "no_companion",
-            "this proxy reaches no companion of the pool, so none would store the order",
-            "give the order at another proxy, start a companion, or let UDP and TCP pass to their `--listen`",
+            "this proxy reaches no companion of the pool, so none would store the admin command",
+            "give the admin command at another proxy, start a companion, or let UDP and TCP pass to their `--listen`",
         )),
         _ => Ok(()),
     }
@@ -88,7 +88,7 @@ pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
             (true, false) if has_any_companion && is_up() && server.phase() == OrderPhase::Active => (
                 Code::CompanionDown,
                 format!(
-                    "the companion of {id} does not respond; the server keeps its keys, and gets its requests"
+                    "the companion of {id} does not respond; the backend keeps its keys, and gets its requests"
                 ),
                 "start `ringway announce` there again; if it runs, let UDP and TCP pass to its `--listen`"
                     .to_owned(),

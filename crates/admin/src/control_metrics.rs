@@ -133,7 +133,7 @@ const LIST_METRICS: &[Metric<Vec<ObservedList>>] = &[
     ),
     Metric::gauge(
         "backend_drained",
-        "1 for each backend that the list drains, so that other servers have its keys.",
+        "1 for each backend that the list drains, so that other backends have its keys.",
         |lists| {
             by_list(lists, |list| {
                 let drained = list.map.nodes().iter().filter(|node| node.phase == Phase::Leaving);

@@ -361,7 +361,7 @@ fn choose<'m>(
     let ignored_note = match state.health {
         HealthView::Trusted => "",
         HealthView::Ignored => {
-            "; health is ignored, because so many nodes look dead that this process is probably cut off itself"
+            "; health is ignored, because so many backends look dead that this process is probably cut off itself"
         }
     };
     let mut outcome = pick(&pick_context, state);
@@ -382,7 +382,7 @@ fn choose<'m>(
             };
             (node, format!("{}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
         }
-        PickOutcome::NoOwner => (None, "the partition has no owner: no node is known yet".to_owned()),
+        PickOutcome::NoOwner => (None, "the partition has no owner: no backend is known yet".to_owned()),
         PickOutcome::NoLiveOwner => {
             let consequence = match map.settings().ownership {
                 Ownership::Derived => {

@@ -130,7 +130,7 @@ pub(super) async fn demo(
         AdminRefusal::not_found(
             "no_demo",
             "only `ringway demo` can stop and start its nodes",
-            "stop a node or a server with SIGTERM; `ringway kv FILE` starts a node",
+            "stop a node or a backend with SIGTERM; `ringway kv FILE` starts a node",
         )
     })?;
     let map = sources.snapshot.load();
@@ -173,8 +173,8 @@ pub(super) fn require_claimed_ownership(sources: &AdminSources, map: &Map) -> Re
         Ownership::Claimed => Ok(()),
         Ownership::Derived if sources.view().servers.is_some() => Err(AdminRefusal::conflict(
             "listed_backends",
-            "the proxy moves no data between announced servers, and keeps no copies",
-            "`ringway drain` gives a server's keys to the others, and `ringway activate` gives them back",
+            "the proxy moves no data between announced backends, and keeps no copies",
+            "`ringway drain` gives a backend's keys to the others, and `ringway activate` gives them back",
         )),
         Ownership::Derived => Err(AdminRefusal::conflict(
             "derived_ownership",
@@ -358,7 +358,7 @@ pub(super) fn require_enough_nodes(
         "too_few_nodes",
         format!("{subject} {remaining} live nodes, and every partition needs {replicas} owners"),
         match view.servers {
-            Some(_) => "announce another server first".to_owned(),
+            Some(_) => "announce another backend first".to_owned(),
             None => format!(
                 "join {} more first, each started with `gossip.seeds` and no `bootstrap`",
                 nodes_text(replicas - remaining)

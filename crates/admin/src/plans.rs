@@ -154,8 +154,8 @@ fn orders_of(
     if needs_start && sources.view().servers.is_some() {
         return Err(AdminRefusal::conflict(
             "join_is_a_start",
-            "only drains and weights of announced servers can be committed",
-            "`ringway announce` adds a server and sets its `--zone`; the proxies' files have the placement",
+            "only drains and weights of announced backends can be committed",
+            "`ringway announce` adds a backend and sets its `--zone`; the proxies' files have the placement",
         ));
     }
     if let Some(join) = changes.join.first() {
@@ -219,7 +219,7 @@ async fn plan(
     let is_claimed = map.settings().ownership == Ownership::Claimed;
     if view.backends.is_some() {
         notes.push(
-            "no data moves: what the old server of a key has in memory or on disk, the new one does not have; \
+            "no data moves: what the old backend of a key has in memory or on disk, the new one does not have; \
              `backends.misses` lets the proxy ask the old one"
                 .to_owned(),
         );

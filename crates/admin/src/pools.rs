@@ -135,7 +135,7 @@ impl PoolView {
         let finding = Finding::problem(
             Code::NotReady,
             Subject::Pool,
-            "its list of servers has not been read yet",
+            "its list of backends has not been read yet",
             remedy,
         );
         Self { idle: false, level: Level::Problem, problems: vec![(&finding).into()], ..self }

@@ -115,8 +115,8 @@ pub(crate) async fn follow_service(options: ConsulOptions, readings: mpsc::Sende
                 if may_hide && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
                         service = options.service,
-                        "Consul's ACLs deny by default, and backends.consul has no `token`: if ACLs hide servers, Consul \
-                         does not say so, and their keys move to other servers; set `token`"
+                        "Consul's ACLs deny by default, and backends.consul has no `token`: if ACLs hide backends, Consul \
+                         does not say so, and their keys move to other backends; set `token`"
                     );
                 }
                 // An index that goes backwards means that the catalog was restored or replaced. Index 0 then reads it at
@@ -188,7 +188,7 @@ async fn query(options: &ConsulOptions, index: u64) -> Result<Answer, String> {
     })?;
     if instances.is_empty() && may_hide_all {
         return Err(format!(
-            "{endpoint} shows no instance of `{}`; check this name, and set `token` if Consul has ACLs, which hide servers \
+            "{endpoint} shows no instance of `{}`; check this name, and set `token` if Consul has ACLs, which hide backends \
              from requests without it",
             options.service
         ));

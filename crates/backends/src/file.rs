@@ -181,7 +181,7 @@ fn listing(entries: Vec<FileEntry>) -> Reading {
             }
         }
     }
-    listing.into_reading(|| "names no server".to_owned())
+    listing.into_reading(|| "names no backend".to_owned())
 }
 
 /// Reads the file once and waits however long that takes, because a second try would block another thread. Returns

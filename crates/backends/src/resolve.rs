@@ -463,7 +463,7 @@ impl Hosts {
         for (id, other) in twins.iter().filter(|pair| !known.contains(pair)) {
             tracing::warn!(
                 %id, %other,
-                "two backends have one address, with and without `::ffff:`, so their server gets two shares; list it once"
+                "two backends have one address, with and without `::ffff:`, so their backend gets two shares; list it once"
             );
         }
         self.additions.last_backends.replace(backends.clone());

@@ -162,7 +162,7 @@ impl Member for Server {
                     nodes::listing(&self.path, &nodes)
                 }
                 None => Err(format!(
-                    "ZooKeeper has no node `{}`; it appears when the first server registers itself, unless the path \
+                    "ZooKeeper has no node `{}`; it appears when the first backend registers itself, unless the path \
                      is wrong",
                     self.path
                 )),

@@ -166,10 +166,10 @@ pub fn of_pool(all: &[AnnouncedServer], pool: Option<&ClusterName>) -> Result<Ve
         .collect();
     let names = || pools.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     let pool = match (pool.map(ClusterName::as_str), pools.first()) {
-        (_, None) => return Err("the group has no server; start one with `ringway announce`".to_owned()),
+        (_, None) => return Err("the group has no backend; start one with `ringway announce`".to_owned()),
         (Some(pool), _) if pools.contains(pool) => pool,
         (Some(pool), _) => {
-            return Err(format!("no server is announced with `--pool {pool}`; the group has {}", names()));
+            return Err(format!("no backend is announced with `--pool {pool}`; the group has {}", names()));
         }
         (None, Some(only)) if pools.len() == 1 => only,
         (None, _) => return Err(format!("the group has the pools {}; name one in `gossip.pool`", names())),
@@ -218,8 +218,8 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
         all.iter().map(|known| &known.record.server).find(|other| server.is_replaced_by(other))
     {
         return Err(format!(
-            "the name {id} has passed to the server at {}, which has a later --dir, so the values here may be outdated; \
-             leave this server stopped. To take the name back with these values, stop that server and empty this --dir",
+            "the name {id} has passed to the backend at {}, which has a later --dir, so the values here may be outdated; \
+             leave this backend stopped. To take the name back with these values, stop that backend and empty this --dir",
             other.address
         ));
     }
@@ -231,7 +231,7 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     let former_pool = own.map(|own| &own.record.server.pool).filter(|former| *former != pool);
     if let Some(former) = former_pool.filter(|former| !has_own_dir || has_others(former)) {
         return Err(format!(
-            "the name {id} belongs to a server of the pool `{former}`; choose another --name, or first remove it there \
+            "the name {id} belongs to a backend of the pool `{former}`; choose another --name, or first remove it there \
              by a stop with --leave, or by `ringway evict {id} --pool {former}`, which `ringway activate {id}` must end"
         ));
     }
@@ -249,12 +249,12 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     match all.iter().find(is_in_way) {
         None => Ok(()),
         Some(other) if own.is_some() => Err(format!(
-            "the address {address} belongs to the server {}, whose companion counts as running; correct --serve, or \
+            "the address {address} belongs to the backend {}, whose companion counts as running; correct --serve, or \
              try again in 10 s if that one has just ended",
             other.id()
         )),
         Some(other) => Err(format!(
-            "the address {address} belongs to the server {0}; correct --serve, or keep its keys with `--name {0}`, or \
+            "the address {address} belongs to the backend {0}; correct --serve, or keep its keys with `--name {0}`, or \
              stop it and run `ringway evict {0}`",
             other.id()
         )),

@@ -232,7 +232,7 @@ impl Nodes {
             self.metrics.ejection(EJECTED_FAILING);
             node.metrics.ejection();
             if self.are_plain {
-                tracing::warn!(node = %node.pool.name(), "server keeps failing: its keys' next owners get its requests meanwhile");
+                tracing::warn!(node = %node.pool.name(), "backend keeps failing: its keys' next owners get its requests meanwhile");
             } else {
                 tracing::warn!(node = %node.id, "node left out of `any` reads: it keeps failing");
             }

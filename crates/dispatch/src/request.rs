@@ -113,7 +113,7 @@ impl RequestProgress {
             let _ = write!(text, "pool {pool}; ");
         }
         let _ = match self.is_keyless {
-            true => write!(text, "no key, so any node"),
+            true => write!(text, "no key, so any backend"),
             false => write!(text, "hash {:016x}", self.hash),
         };
         if let Some(partition) = self.partition {

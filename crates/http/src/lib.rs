@@ -47,7 +47,7 @@ pub mod tls {
     /// HTTP/1.1 towards nodes.
     pub const HTTP1: NodeProtocol = NodeProtocol {
         alpn: b"http/1.1",
-        refusal: "the node does not speak HTTP/1.1 over TLS; check `upstream.protocol`",
+        refusal: "the backend does not speak HTTP/1.1 over TLS; check `upstream.protocol`",
     };
     /// HTTP/2 towards backends.
     pub const HTTP2: NodeProtocol = NodeProtocol {

@@ -158,7 +158,7 @@ async fn resolve(authority: &str) -> Result<Vec<SocketAddr>, LoadError> {
 
 /// A message of the proxy's TLS client, with the load's flags in place of the proxy's settings.
 fn with_flags(error: &impl fmt::Display) -> String {
-    let text = error.to_string().replace("`upstream.tls.ca`", "--ca").replace("the node", "the server");
+    let text = error.to_string().replace("`upstream.tls.ca`", "--ca").replace("the backend", "the server");
     text.replace(
         "`upstream.tls.name` can change that",
         "put its name into the URL, and the address into --connect-to",

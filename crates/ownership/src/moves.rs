@@ -485,7 +485,7 @@ impl Replica {
         let progress = term.move_progress(self.partition);
         term.planned_move = None;
         if let Some(progress) = progress {
-            let why = (!is_committed).then(|| "this node lost its leadership first".to_owned());
+            let why = (!is_committed).then(|| "this node lost its role as primary first".to_owned());
             node.event(Event::Move(MoveProgress { why, ..progress }));
         }
     }

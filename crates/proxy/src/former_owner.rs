@@ -279,7 +279,7 @@ async fn delete_replaced_value(
         tracing::warn!(
             node = %target.node.pool.name(),
             failure,
-            "cannot delete a replaced value at a key's earlier owner: it will be served again if that server gets the \
+            "cannot delete a replaced value at a key's earlier owner: it will be served again if that backend gets the \
              key back"
         );
     }

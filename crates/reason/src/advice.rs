@@ -57,13 +57,13 @@ impl Advice {
             );
         }
         if label == INCOMPLETE_RESPONSE {
-            let remedy = "see the logs of the servers for crashes and timeouts";
+            let remedy = "see the logs of the backends for crashes and timeouts";
             return Some(Self::new("their responses broke off or stalled in the body", remedy));
         }
         if label == WRONG_PLACE {
-            let remedy = "`ringway explain` shows why this request goes there; correct its row, its route or the server";
+            let remedy = "`ringway explain` shows why this request goes there; correct its row, its route or the backend";
             return Some(
-                Self::new("a server says with 421 that their keys are not its own", remedy).never_noise(),
+                Self::new("a backend says with 421 that their keys are not its own", remedy).never_noise(),
             );
         }
         Reason::ALL.into_iter().find(|reason| reason.label() == label).map(Reason::advice)
@@ -115,16 +115,16 @@ impl Reason {
                 "slow down the client or raise the limit; behind a load balancer, check `trusted`",
             ),
             Self::UpgradeUnsupported => {
-                ("they ask for an upgrade that is not offered", "check `upstream.upgrades` and the servers")
+                ("they ask for an upgrade that is not offered", "check `upstream.upgrades` and the backends")
             }
             Self::Loop => {
-                ("they return to this proxy", "take the proxy's own address out of its list of servers")
+                ("they return to this proxy", "take the proxy's own address out of its list of backends")
             }
             Self::NotReady => {
                 ("the map or a table is not complete yet", "see the other findings, and the log of the proxy")
             }
             Self::NoOwner => {
-                ("no server is known for their keys", "correct the list of servers, or start the nodes")
+                ("no backend is known for their keys", "correct the list of backends, or start the nodes")
             }
             Self::PoolMissing => (
                 "a table names a pool that the file lacks",
@@ -132,47 +132,47 @@ impl Reason {
             ),
             Self::DirectoryFailed => ("the directory gives no valid response", "repair the directory"),
             Self::NoLiveOwner => {
-                ("all servers of their keys were down", "start the servers that are still down")
+                ("all backends of their keys were down", "start the backends that are still down")
             }
             Self::HoldExpired | Self::HoldFull => (
                 "their keys stayed unavailable for longer than requests can wait",
-                "end the hold of the row, or start the servers that are down",
+                "end the hold of the row, or start the backends that are down",
             ),
             Self::Misdirected | Self::Behind | Self::Superseded => (
-                "no server accepted their keys as its own",
-                "during a move or failover, wait; if it lasts, see the other findings, and that the servers reach each other",
+                "no backend accepted their keys as its own",
+                "during a move or failover, wait; if it lasts, see the other findings, and that the backends reach each other",
             ),
             Self::Overloaded => (
                 "as many requests are in progress as edge.concurrency_max allows, or upstream.connections_per_node_max",
-                "add servers, find out why they are slow, or raise the limit",
+                "add backends, find out why they are slow, or raise the limit",
             ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
             Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
-                "no connection to their servers could be made",
-                "if that goes on, start the servers, or correct their addresses",
+                "no connection to their backends could be made",
+                "if that goes on, start the backends, or correct their addresses",
             ),
             Self::UpstreamCertificate | Self::UpstreamTls => {
-                ("TLS to the servers fails", "renew the servers' certificates, or correct `upstream.tls`")
+                ("TLS to the backends fails", "renew the backends' certificates, or correct `upstream.tls`")
             }
             Self::UpstreamReset => {
-                ("their servers close the connection without a response", "see the logs of the servers")
+                ("their backends close the connection without a response", "see the logs of the backends")
             }
             Self::UpstreamProtocol => (
-                "the responses of their servers are invalid",
+                "the responses of their backends are invalid",
                 "check the ports in the list, `upstream.protocol` and `upstream.tls`",
             ),
-            Self::UpstreamStatus => ("their servers respond with errors", "see the logs of the servers"),
+            Self::UpstreamStatus => ("their backends respond with errors", "see the logs of the backends"),
             Self::Deadline => (
                 "their time has run out before a response",
-                "see whether they wait for their servers, a hold or their clients, or raise `upstream.total_timeout` or the clients' deadlines",
+                "see whether they wait for their backends, a hold or their clients, or raise `upstream.total_timeout` or the clients' deadlines",
             ),
             Self::OutcomeUnknown => (
-                "their servers did not respond in time, or lost their keys meanwhile",
-                "find out what the servers wait for, or raise the timeouts or `replay_bytes` in `upstream`",
+                "their backends did not respond in time, or lost their keys meanwhile",
+                "find out what the backends wait for, or raise the timeouts or `replay_bytes` in `upstream`",
             ),
             Self::UpstreamTimeout => (
-                "their servers do not respond in time",
-                "find out what the servers wait for, or raise the timeouts in `upstream`",
+                "their backends do not respond in time",
+                "find out what the backends wait for, or raise the timeouts in `upstream`",
             ),
             Self::Internal => ("the proxy has a fault", "report the lines of its log"),
         };

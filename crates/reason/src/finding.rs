@@ -83,7 +83,7 @@ macro_rules! codes {
 
 codes! {
     /// The list of backends cannot be used.
-    ListUnusable: "list_unusable", "The list of servers cannot be used";
+    ListUnusable: "list_unusable", "The list of backends cannot be used";
     /// The listed backends belong to different pools.
     MixedPools: "mixed_pools", "The servers belong to different pools";
     /// The first placement waits for a backend, or has failed.
@@ -145,21 +145,21 @@ codes! {
     /// The process cannot serve yet.
     NotReady: "not_ready", "The process is not ready";
     /// The backends have not had their first health check.
-    NotChecked: "not_checked", "The servers have not been checked yet";
+    NotChecked: "not_checked", "The backends have not been checked yet";
     /// A backend or a storage node is not alive.
     BackendDown: "backend_down", "{} is down";
     /// A server runs, and the process that announces it does not.
     CompanionDown: "companion_down", "The companion of {} is down";
     /// So many nodes look dead that all are tried.
-    HealthIgnored: "health_ignored", "Most servers look dead";
+    HealthIgnored: "health_ignored", "Most backends look dead";
     /// The source of the list fails, and an earlier list stays in use.
-    ListOutdated: "list_outdated", "The list of servers is not followed";
+    ListOutdated: "list_outdated", "The list of backends is not followed";
     /// The host names of backends do not resolve.
     HostUnresolved: "host_unresolved", "Host names do not resolve";
     /// Entries of the list are invalid, or contradict other entries.
     EntryUnusable: "entry_unusable", "Entries of the list cannot be used";
     /// A new or removed SRV record has changed the names of other backends.
-    BackendRenamed: "backend_renamed", "Servers have got other names";
+    BackendRenamed: "backend_renamed", "Backends have got other names";
     /// A backend or node is drained.
     Drained: "drained", "{} is drained";
     /// Many of all requests fail.

@@ -77,7 +77,7 @@ reasons! {
     ConnectUnsupported: 501, "connect_unsupported", "CONNECT is not supported";
     UpgradeUnsupported: 501, "upgrade_unsupported", "Upgrade is not supported";
     /// `Max-Forwards` of a TRACE or OPTIONS request is 0, and only a node could respond to it.
-    HopsSpent: 501, "max_forwards", "The header `Max-Forwards` allows no further hop, and only a node could respond";
+    HopsSpent: 501, "max_forwards", "The header `Max-Forwards` allows no further hop, and only a backend could respond";
     Loop: 502, "loop", "The request has passed through this router before";
     /// This router's first map is not complete yet.
     NotReady: 503, "not_ready", "This router's map of the cluster is not complete yet";
@@ -99,16 +99,16 @@ reasons! {
     /// More requests are in flight than the configured limit allows.
     Overloaded: 503, "overloaded", "Too many requests at once";
     Draining: 503, "draining", "This process is shutting down";
-    UpstreamRefused: 502, "upstream_refused", "The node refused the connection";
-    UpstreamUnreachable: 502, "upstream_unreachable", "The node cannot be reached";
-    UpstreamConnectTimeout: 504, "upstream_connect_timeout", "The node did not accept the connection in time";
-    UpstreamCertificate: 502, "upstream_certificate", "The node's certificate is not accepted";
-    UpstreamTls: 502, "upstream_tls", "No TLS connection to the node could be made";
-    UpstreamReset: 502, "upstream_reset", "The node closed the connection before it answered";
-    UpstreamProtocol: 502, "upstream_protocol", "The node's answer is not valid HTTP";
+    UpstreamRefused: 502, "upstream_refused", "The backend refused the connection";
+    UpstreamUnreachable: 502, "upstream_unreachable", "The backend cannot be reached";
+    UpstreamConnectTimeout: 504, "upstream_connect_timeout", "The backend did not accept the connection in time";
+    UpstreamCertificate: 502, "upstream_certificate", "The backend's certificate is not accepted";
+    UpstreamTls: 502, "upstream_tls", "No TLS connection to the backend could be made";
+    UpstreamReset: 502, "upstream_reset", "The backend closed the connection before it responded";
+    UpstreamProtocol: 502, "upstream_protocol", "The backend's response is not valid HTTP";
     /// Only the cause of a repeat: the client gets the node's own response.
-    UpstreamStatus: 502, "upstream_status", "The node answered with a status for which the request is repeated";
-    UpstreamTimeout: 504, "upstream_timeout", "The node did not answer in time";
+    UpstreamStatus: 502, "upstream_status", "The backend responded with a status for which the request is repeated";
+    UpstreamTimeout: 504, "upstream_timeout", "The backend did not respond in time";
     Deadline: 504, "deadline", "The request's deadline passed";
     /// A write was sent, and it is unknown whether it has taken effect or will take effect later.
     OutcomeUnknown: 504, "outcome_unknown", "Whether the write took effect is unknown";

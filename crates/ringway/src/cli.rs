@@ -47,7 +47,7 @@ pub(crate) const ADMIN_VARIABLE: &str = "RINGWAY_ADMIN";
 /// The value of `--admin` without this variable.
 pub(crate) const ADMIN_DEFAULT: &str = "http://127.0.0.1:8081";
 
-/// A reverse proxy for services that keep state by key: sends each request to the server that owns its key.
+/// A reverse proxy for services that keep state by key: sends each request to the backend that owns its key.
 ///
 /// Exit codes: 0 done, 1 failed, 2 bad command line or configuration, 3 the cluster is not ready, does not serve some
 /// partition or lacks copies, 4 the admin listener did not respond, 5 the cluster refused (the message says why, and
@@ -175,7 +175,7 @@ pub(crate) enum Command {
     /// Run a whole cluster with sample data in one process, or stop and start a node of a running demo.
     #[command(args_conflicts_with_subcommands = true)]
     Demo(DemoArgs),
-    /// Run a proxy: from a YAML file, or in front of the servers that --to names.
+    /// Run a proxy: from a YAML file, or in front of the backends that --to names.
     #[command(after_help = "Examples:
   ringway proxy --to 10.0.0.11:8080 --to 10.0.0.12:8080
   ringway proxy --to 3001,3002 --key sticky_cookie:visit
@@ -183,8 +183,8 @@ pub(crate) enum Command {
     Proxy(ProxyArgs),
     /// Run beside any server, and announce it to the proxies by gossip.
     ///
-    /// The server joins the pool that --pool names (default: `default`) after its first good check. It keeps its keys
-    /// through restarts, until it is drained or evicted. With a COMMAND, the exit code is that of the server.
+    /// The backend joins the pool that --pool names (default: `default`) after its first good check. It keeps its keys
+    /// through restarts, until it is drained or evicted. With a COMMAND, the exit code is that of the backend.
     #[command(after_help = "Examples:
   ringway announce --name blob-1 --pool blobs --serve 8000 --dir state \\
     --listen 10.0.0.11:7946 --join 10.0.0.11:7946 -- ./my-store")]
@@ -245,9 +245,9 @@ pub(crate) enum Command {
   ringway move shops shop-812 --to pod-7 --check
   ringway move shops shop-812 --to pod-7 -- ./copy-last-changes shop-812")]
     Move(MoveArgs),
-    /// Move all partitions away from a running node, which then ends, or from an announced server.
+    /// Move all partitions away from a running node, which then ends, or from an announced backend.
     Drain(OrderArgs),
-    /// Remove a dead node or announced server for good. A node's partitions are copied to other nodes.
+    /// Remove a dead node or announced backend for good. A node's partitions are copied to other nodes.
     Evict(OrderArgs),
     /// Undo a drain or an eviction.
     Activate(OrderArgs),
@@ -267,7 +267,7 @@ pub(crate) enum Command {
     /// Write a man page for each command into a directory. For packages.
     #[command(hide = true)]
     Man(ManArgs),
-    /// Become a server that ends with its companion. For `announce`.
+    /// Become a backend that ends with its companion. For `announce`.
     #[command(hide = true)]
     AnnouncedChild(ChildArgs),
 }
@@ -330,11 +330,11 @@ pub(crate) struct ProxyArgs {
     /// The YAML file, given with a flag.
     #[arg(long, short, value_name = "FILE", conflicts_with = "file")]
     pub config: Option<PathBuf>,
-    /// A server to send requests to, instead of a file; grpc://HOST:PORT for gRPC, redis://HOST:PORT for Redis or Valkey.
-    /// Repeat it for each server, or separate them by commas.
+    /// A backend to send requests to, instead of a file; grpc://HOST:PORT for gRPC, redis://HOST:PORT for Redis or Valkey.
+    /// Repeat it for each backend, or separate them by commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = addresses::target)]
     pub to: Vec<addresses::Target>,
-    /// With --to: the part of a request that is its key. Requests with the same key go to the same server.
+    /// With --to: the part of a request that is its key. Requests with the same key go to the same backend.
     /// For gRPC, header:x-key takes the place of path.
     #[arg(
         long,

@@ -60,7 +60,7 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
     let (fault, remedy) = if members.backends.is_some() {
         (
             format!(
-                "{dead} of {nodes} servers fail the health checks of {asked}, which therefore tries all servers, unless \
+                "{dead} of {nodes} backends fail the health checks of {asked}, which therefore tries all backends, unless \
                  a route has a `backup` that works"
             ),
             "start them; if they run, correct `health` in `backends` or in the pool, or check the network",
@@ -113,8 +113,8 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
     let fault = match (members.backends.is_some(), map.cluster.replicas) {
         (true, 1) => format!("{state}, and requests for its keys fail"),
-        (true, _) if is_other_up() => format!("{state}, and other servers get its requests"),
-        (true, _) => format!("{state}, and no other server is up"),
+        (true, _) if is_other_up() => format!("{state}, and other backends get its requests"),
+        (true, _) => format!("{state}, and no other backend is up"),
         (false, 1) => {
             format!(
                 "{state} and owns {} partitions: requests for their keys get 503 until it is back",
@@ -141,7 +141,7 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     }
     match (node.health.as_str(), failed_check) {
         ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
-            problem(format!("{fault}; {reason}"), "announce another server in this pool")
+            problem(format!("{fault}; {reason}"), "announce another backend in this pool")
         }
         ("left", Some(reason)) => problem(
             format!("{fault}; {reason}"),
@@ -382,7 +382,7 @@ fn unusable_list(backends: &BackendsView) -> Option<Finding> {
         Code::ListOutdated,
         Subject::Pool,
         fault,
-        "correct it before the next restart, after which the proxy would know no server",
+        "correct it before the next restart, after which the proxy would know no backend",
     ))
 }
 

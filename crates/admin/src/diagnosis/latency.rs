@@ -89,7 +89,7 @@ impl LatencyHistory {
         let fault = format!(
             "{unit} have become slow: {share} of them take {recent:.0} ms or more, and {usual:.1} ms was usual"
         );
-        let remedy = "`ringway top` shows which servers are slow; if all are, look at what they share, such as a database";
+        let remedy = "`ringway top` shows which backends are slow; if all are, look at what they share, such as a database";
         Some(Finding::warning(Code::Slow, Subject::Pool, fault, remedy))
     }
 }

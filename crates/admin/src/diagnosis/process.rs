@@ -96,10 +96,10 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
 /// Servers count as alive until they fail several checks. A deployment must not go on meanwhile.
 fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
     map.nodes.iter().find(|node| node.health == "alive")?;
-    let fault = "no server has passed a health check yet";
+    let fault = "no backend has passed a health check yet";
     let (fault, remedy) = match members.backends.as_ref()?.failing.first_key_value() {
         Some((id, problem)) => {
-            (format!("{fault}; {id}: {problem}"), "start the servers, or correct their addresses")
+            (format!("{fault}; {id}: {problem}"), "start the backends, or correct their addresses")
         }
         None => (fault.to_owned(), "wait a moment"),
     };
@@ -173,7 +173,7 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
             format!("keep it running until they have moved; `ringway activate {id}` takes the drain back"),
         ),
         ("leaving", true) if view.servers.is_some() => (
-            format!("{id} is drained: other servers get its keys"),
+            format!("{id} is drained: other backends get its keys"),
             format!(
                 "stop it when it has handed its values over; `ringway activate {id}` takes the drain back"
             ),
@@ -183,8 +183,8 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
             "a deleted pod needs no step; otherwise take its name out of `kubernetes.drain`".to_owned(),
         ),
         ("leaving", true) => (
-            format!("{id} is drained: other servers have its keys"),
-            "take `drain: true` out of the list to use the server again".to_owned(),
+            format!("{id} is drained: other backends have its keys"),
+            "take `drain: true` out of the list to use the backend again".to_owned(),
         ),
         ("leaving", false) if node.health == "alive" => (
             format!("{id} is being drained: it ends when other nodes have its partitions"),
@@ -216,7 +216,7 @@ fn unresolved_hosts(unresolved: &[UnresolvedBackend]) -> Vec<Finding> {
             "correct the host name in the list or in DNS",
         ))
     };
-    let left_out = warning(&left_out, "until then, other servers get the keys");
+    let left_out = warning(&left_out, "until then, other backends get the keys");
     let resolved_before =
         warning(&resolved_before, "the last address stays in use, but a restart would forget it");
     left_out.into_iter().chain(resolved_before).collect()

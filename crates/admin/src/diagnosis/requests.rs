@@ -27,7 +27,7 @@ const ALIKE_TIMES_MAX: u64 = 3;
 /// For this long after the last failure, failed requests are a problem of a storage cluster.
 const CURRENT: Duration = Duration::from_secs(3);
 
-const SHARED_CAUSE: &str = "look at what the servers share, such as a database or the network";
+const SHARED_CAUSE: &str = "look at what the backends share, such as a database or the network";
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Time between two samples that are kept.
@@ -370,18 +370,18 @@ impl<'j> Judge<'j> {
         let all: u64 = servers.iter().map(|(_, server)| server.counts.failed()).sum();
         let worst = servers.iter().find(|(_, server)| server.counts.failed() * 3 > all.max(failed) * 2);
         let place = match worst.and_then(|(server, _)| server.backend()) {
-            _ if are_alike => ", at all servers alike".to_owned(),
+            _ if are_alike => ", at all backends alike".to_owned(),
             Some(id) => format!(", most of them at {id}"),
             None => String::new(),
         };
         let (cause, remedy) = self.main_cause(route, recent).unwrap_or_else(|| {
             let remedy = match route {
                 Some(_) => {
-                    "look at what the servers need for these requests, such as a database; if their errors are meant, \
+                    "look at what the backends need for these requests, such as a database; if their errors are meant, \
                      write `errors_expected: true` into the route"
                 }
                 None if are_alike => SHARED_CAUSE,
-                None => "the servers have responded with 5xx themselves: see their logs",
+                None => "the backends have responded with 5xx themselves: see their logs",
             };
             (self.example(EXAMPLE_OF_ERROR, route, recent), remedy)
         });
@@ -592,7 +592,7 @@ impl From<Counts> for MinuteView {
 /// All servers fail, but their clients get no errors.
 fn hidden_failures(Recent { counts, time, .. }: &Recent<'_>) -> Finding {
     let fault = format!(
-        "{} of {} attempts failed in {time}, at all servers alike; clients got the response to a retry, or that of the backup",
+        "{} of {} attempts failed in {time}, at all backends alike; clients got the response to a retry, or that of the backup",
         counts.failed(),
         counts.requests
     );

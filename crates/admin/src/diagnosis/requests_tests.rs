@@ -111,7 +111,7 @@ fn route_that_fails_at_all_servers_is_reported_by_name() {
     (0..120).for_each(|at| second_with_routes(&mut history, &mut totals, at, [10, 9]));
     let faults = faults(&history);
     assert!(faults.len() == 1 && faults[0].contains("on route api"), "{faults:?}");
-    assert!(faults[0].ends_with("at all servers alike") && warnings_of(&history).is_empty(), "{faults:?}");
+    assert!(faults[0].ends_with("at all backends alike") && warnings_of(&history).is_empty(), "{faults:?}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn failure_of_all_servers_on_all_routes_is_reported_once() {
         second(&mut history, &mut totals, at, &[("a", 0, 10, 0), ("b", 0, 10, 0)]);
     }
     let faults = faults(&history);
-    assert!(faults.len() == 1 && faults[0].ends_with("at all servers alike"), "{faults:?}");
+    assert!(faults.len() == 1 && faults[0].ends_with("at all backends alike"), "{faults:?}");
 }
 
 #[test]

@@ -71,9 +71,8 @@ impl UnusualNode {
         let warning =
             |code, fault, remedy| Finding::warning(code, Subject::Backend(id.clone()), fault, remedy);
         let slow = self.slow.map(|Excess { value, usual }| {
-            let fault = format!(
-                "{id} is slow: 9 of 10 responses take up to {value:.0} ms, and up to {usual:.0} ms at the others"
-            );
+            let fault =
+                format!("{id} is slow: its p90 is {value:.0} ms, against {usual:.0} ms at the others");
             warning(Code::Slow, fault, "look at its disk, CPU and network")
         });
         let hot = self.hot.map(|Excess { value, usual }| {
@@ -142,7 +141,7 @@ mod tests {
         assert_eq!(marks, [("n2", true, false), ("n3", false, true)]);
         let faults: Vec<_> =
             unusual.iter().flat_map(|node| node.findings(false)).map(|warning| warning.fault).collect();
-        assert!(faults[0].contains("up to 80 ms, and up to 3 ms"), "{faults:?}");
+        assert!(faults[0].contains("p90 is 80 ms, against 3 ms"), "{faults:?}");
         assert!(faults[1].contains("9 times as many"), "{faults:?}");
         assert_eq!(unusual_nodes(&NodeLoads::new(), &uneven), [], "the first seconds");
     }

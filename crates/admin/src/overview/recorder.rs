@@ -292,12 +292,12 @@ const METRICS: &[Metric<Vec<Scraped>>] = &[
     }),
     Metric::counter(
         "partitions_moved_total",
-        "Partitions whose requests began to go to another server.",
+        "Partitions whose requests began to go to another backend.",
         |all| each(all, |it| vec![Series::of_count(it.moved.0)]),
     ),
     Metric::counter(
         "keyspace_moved_ratio_total",
-        "Share of all keys that changed their server; it grows by 0.25 when a quarter of the keys moves.",
+        "Share of all keys that changed their backend; it grows by 0.25 when a quarter of the keys moves.",
         |all| each(all, |it| vec![Series::new(it.moved.1)]),
     ),
     Metric::gauge(

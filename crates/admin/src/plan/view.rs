@@ -303,9 +303,9 @@ impl PlanView {
         let row = |n: &NodePlan| [n.id.clone(), share(n.primaries_before), share(n.primaries_after)];
         let rows: Vec<_> = self.nodes.iter().map(row).collect();
         format!(
-            "plan {}: {moved_percent:.1} % of the keys get another server\n\n{}",
+            "plan {}: {moved_percent:.1} % of the keys get another backend\n\n{}",
             self.digest,
-            table(["server", "keys", "after"], &rows)
+            table(["backend", "keys", "after"], &rows)
         )
     }
 

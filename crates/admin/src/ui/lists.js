@@ -2,7 +2,7 @@
 /* The table of nodes, the moves, the explanation of a key's routing, and the events. */
 
 const COLUMNS = [['id', 'Node'], ['level', 'State'], ['zone', 'Zone', 'wide'], ['primaries', 'Primary of', 'n'],
-  ['owned', 'Copies', 'n wide'], ['per_second', 'Requests/s', 'n wide'], ['p90_ms', '9 of 10 within', 'n'],
+  ['owned', 'Copies', 'n wide'], ['per_second', 'Requests/s', 'n wide'], ['p90_ms', 'p90', 'n'],
   ['', 'Actions', 'wide']];
 const SEVERITY = { bad: 0, warn: 1, busy: 2, fine: 3, note: 4 };
 /* What the user has chosen. For each table also the order of its rows on the page. */
@@ -149,10 +149,10 @@ const EVENT_LEVELS = Object.fromEntries(Object.entries({
 /* Several events of these kinds within a moment are one line, so that they do not hide rare events. */
 const GROUP_MS = 10000, GROUP_NAMES_MAX = 6;
 const GROUPED = {
-  member_up: ['is up', 'members are up'], backend_added: ['is listed', 'servers are listed'],
-  backend_up: ['passes its health checks', 'servers pass their health checks'],
-  backend_down: ['', 'servers fail their health checks'], backend_missing: ['', 'servers are missing from the list'],
-  backend_removed: ['', 'servers are gone: their keys go to the others'],
+  member_up: ['is up', 'members are up'], backend_added: ['is listed', 'backends are listed'],
+  backend_up: ['passes its health checks', 'backends pass their health checks'],
+  backend_down: ['', 'backends fail their health checks'], backend_missing: ['', 'backends are missing from the list'],
+  backend_removed: ['', 'backends are gone: their keys go to the others'],
 };
 
 /* Most events of single partitions are hidden, because there are too many to read. `groups` summarises them. */

@@ -159,7 +159,7 @@ function circlePartition(context, S, { cell, perRow, each }) {
 /* The legend, and the map in words. */
 function describeMap(S, top) {
   // With one owner, `misses` decides whether another server stands in.
-  const names = S.isList ? (S.cluster.replicas > 1 ? SHARE_NAMES : SHARE_NAMES.with(SHORT, 'Their only server is down'))
+  const names = S.isList ? (S.cluster.replicas > 1 ? SHARE_NAMES : SHARE_NAMES.with(SHORT, 'Their only backend is down'))
     : S.isClaimed ? STATE_NAMES : ['All owners up', 'To move', 'An owner is down', 'Not served'];
   // People with ordinary servers do not know partitions.
   const amount = (count) => (S.isList ? percent(count / S.partitions) : num(count));
@@ -173,10 +173,10 @@ function describeMap(S, top) {
   $('scale').hidden = map.tint === 'state';
   const usual = S.usual[map.tint];
   say($('th'), !top ? `${S.asked} has sent no requests lately.` : map.tint === 'p90_ms'
-    ? `Full colour: 9 of 10 responses take ${millis(top)} or more. Usual: ${millis(usual)}`
+    ? `Full colour: a p90 of ${millis(top)} or more. Usual: ${millis(usual)}`
     : `Full colour: ${num(Math.round(top))} requests a second or more. Usual: ${num(Math.round(usual))}`);
   const counts = names.map((name, state) => `${name.toLowerCase()} ${amount(S.count[state])}`).join(', ');
-  const one = S.isList ? 'server' : 'node', all = S.isList ? '' : `, ${num(S.partitions)} partitions`;
+  const one = S.isList ? 'backend' : 'node', all = S.isList ? '' : `, ${num(S.partitions)} partitions`;
   const label = `${many(S.nodes.length, one)}${all}: ${counts}. Arrow keys go from ${one} to ${one}, Enter opens one.`;
   if ($('map').getAttribute('aria-label') !== label) $('map').setAttribute('aria-label', label);
 }
@@ -196,5 +196,5 @@ function describeNode(S, i) {
   const share = !node ? '' : S.isList ? `${percent(node.primaries / S.partitions)} of the keys`
     : `primary of ${num(node.primaries)}`;
   say($('read'), node ? `${node.id}, ${S.isList ? node.data : node.zone}: ${node.word.toLowerCase()}, ${share}, `
-    + `${rate(node)} requests/s, 9 of 10 within ${millis(node.p90_ms)}` : '');
+    + `${rate(node)} requests/s, p90 ${millis(node.p90_ms)}` : '');
 }

@@ -40,7 +40,7 @@ function drawHeader(S) {
   const back = IS_POOL_PAGE ? [el('a', { href: ROOT, textContent: 'All pools' }), ' / '] : [];
   if (!S) return show('cluster', back[0]);
   if (S.isList) {
-    const servers = many(S.nodes.length + sumOf(S.pools, (pool) => pool.servers || 0), 'server');
+    const servers = many(S.nodes.length + sumOf(S.pools, (pool) => pool.servers || 0), 'backend');
     const name = S.pool ? 'Pool ' + S.pool : S.pools.length ? many(S.pools.length, 'pool') : '';
     const text = S.pool ? `  ${S.protocol.name}, ${servers}` : '  ' + servers;
     return show('cluster', ...back, bold(name || servers), name ? el('span', { className: 'soft' }, text) : null);
@@ -104,8 +104,8 @@ const isLossless = (S) =>
 function summaryOf(S) {
   if (S.isList) {
     const asleep = S.pools.filter((pool) => pool.idle).length;
-    return `${many(S.upCount, 'server responds', 'servers respond')}${isLossless(S) ? ', and nothing fails' : ''}. `
-      + (asleep ? `${many(asleep, 'pool is', 'pools are')} asleep: without requests, servers are not checked.` : '')
+    return `${many(S.upCount, 'backend responds', 'backends respond')}${isLossless(S) ? ', and nothing fails' : ''}. `
+      + (asleep ? `${many(asleep, 'pool is', 'pools are')} asleep: without requests, backends are not checked.` : '')
       + (S.pools.length ? '' : `The list comes from ${S.backends.source}.`);
   }
   const has = S.isClaimed ? `every partition has its ${copies(S.cluster.replicas)}` : 'every partition has an owner';
@@ -158,12 +158,12 @@ function drawFacts(S) {
     loss('Failed', FAILED, about('requests_fail', 'route_fails', 'backend_fails')),
     ...(S.isList ? [loss('Refused', REFUSED, about('refusals')), loss('Abandoned', ABANDONED, about('clients_give_up'))]
       : []),
-    fact('99 of 100 within', millis(slowest), '', about('slow'), P99),
-    fact('Waiting', last ? num(last[WAITING]) : '–', S.isList ? 'for a server' : 'for a primary', '', WAITING)];
+    fact('Latency, p99', millis(slowest), '', about('slow'), P99),
+    fact('Waiting', last ? num(last[WAITING]) : '–', S.isList ? 'for a backend' : 'for a primary', '', WAITING)];
   const down = S.allNodes.find((node) => !node.up);
-  const up = fact(S.isList ? 'Servers up' : 'Nodes up', num(S.upCount), 'of ' + num(S.allNodes.length), down?.level);
+  const up = fact(S.isList ? 'Backends up' : 'Nodes up', num(S.upCount), 'of ' + num(S.allNodes.length), down?.level);
   const state = !S.isList ? [up, ...partitionFacts(S, fact)] : S.pools.length ? [poolFact(S, fact), up]
-    : [up, fact('Connections', num(sumOf(S.nodes, (node) => node.connections || 0)), 'to the servers')];
+    : [up, fact('Connections', num(sumOf(S.nodes, (node) => node.connections || 0)), 'to the backends')];
   show('facts', ...state, ...traffic);
   $('scope').hidden = !last;
   say($('scope'), `${capital(S.unit)} are those to which ${S.asked} has responded; the lines show the last `

@@ -2,7 +2,7 @@
 /* The pools of a proxy in front of several services: one table of all pools and servers, the tables that name the pool
    of each key, and the places of a key. Each pool has a page of its own, below this one. */
 
-const POOL_COLUMNS = [['id', 'Pool, server'], ['level', 'State'], ['', 'Protocol or address', 'wide'],
+const POOL_COLUMNS = [['id', 'Pool, backend'], ['level', 'State'], ['', 'Protocol or address', 'wide'],
   ['per_second', 'Per second', 'n'], ['failures', 'Failed in 1 min', 'n'],
   ['refused_per_second', 'Refused/s', 'n wide'], ['p99_ms', 'Response time', 'n wide']];
 /* The page of a pool shows the servers beyond this number. */
@@ -15,7 +15,7 @@ const poolLink = (name, text = name) =>
 function poolOf(pool, findings) {
   const nodes = (pool.nodes || []).map(withWords).sort((a, b) => rankOf(a) - rankOf(b));
   const listed = nodes.filter((node) => node.takesPart), up = listed.filter((node) => node.up);
-  const word = pool.idle ? 'Asleep' : listed.length ? `${num(up.length)} of ${num(listed.length)} up` : 'No servers';
+  const word = pool.idle ? 'Asleep' : listed.length ? `${num(up.length)} of ${num(listed.length)} up` : 'No backends';
   return { ...pool, id: pool.name, level: LEVELS[pool.level], word, nodes, failures: failuresOf(pool),
     findings: findings.filter((finding) => finding.pool === pool.name) };
 }
@@ -54,7 +54,7 @@ function poolRows(pool) {
     cell(rate(node), node.hot ? 'n hot' : 'n'), failuresCell(node), cell('', 'wide'),
     time(node.p90_ms, 'p90', node.slow)));
   if (others <= 0) return [head, ...servers];
-  const link = poolLink(name, `and ${many(others, 'more server')}`);
+  const link = poolLink(name, `and ${many(others, 'more backend')}`);
   return [head, ...servers, el('tr', {}, el('td', { colSpan: POOL_COLUMNS.length, className: 'soft rest' }, link))];
 }
 
@@ -79,11 +79,11 @@ async function explainInPools(key) {
   const found = all.filter(({ pool }) => matches('pools', pool || ''));
   const places = (found.length ? found : all).sort((a, b) => !a.explanation.place - !b.explanation.place);
   const items = firstOf(places, 'place', ({ route, pool, explanation: { choice, why, place } }) => {
-    const steps = [route && 'route ' + route, pool && poolLink(pool), choice ? bold(choice) : 'no server'];
+    const steps = [route && 'route ' + route, pool && poolLink(pool), choice ? bold(choice) : 'no backend'];
     const reason = place || !choice ? el('small', { className: 'under' }, why) : null;
     return el('li', {}, el('span', {}, ...steps.filter(Boolean).flatMap((step) => [' → ', step]).slice(1), reason));
   });
   const hint = places.length > LISTED_MAX ? el('p', { className: 'soft' }, 'Search for a pool, and ask again.') : null;
-  return [el('p', {}, el('code', {}, key), places.length ? ' goes to:' : ' goes to no server.'),
+  return [el('p', {}, el('code', {}, key), places.length ? ' goes to:' : ' goes to no backend.'),
     el('ul', { className: 'list' }, ...items), hint];
 }

@@ -3,14 +3,14 @@
    checks: the words and figures here replace those about partitions and copies. */
 
 /* What happens to the requests for a key: see `countPartitions`. */
-const SHARE_NAMES = ['Served by their server', 'To move', 'Their server is down, another one serves them',
-  'Their server fails'];
+const SHARE_NAMES = ['Served by their backend', 'To move', 'Their backend is down, another one serves them',
+  'Their backend fails'];
 
 /* The headings, which say “Nodes” and “Copies” for a storage cluster. */
 function drawHeadings({ isList, protocol, pools }) {
   say($('h-map'), isList ? 'Shares of the keys' : 'Partition owners');
   say($('tint-state'), isList ? 'Keys' : 'Copies');
-  say($('h-nodes'), !isList ? 'Nodes' : pools.length ? 'Servers outside pools' : 'Servers');
+  say($('h-nodes'), !isList ? 'Nodes' : pools.length ? 'Backends outside pools' : 'Backends');
   $('q').placeholder = pools.length || protocol?.has_routes ? 'Key, path or URL' : 'Key, as clients send it';
 }
 
@@ -26,9 +26,9 @@ const failuresCell = (counts) => cell(failuresText(counts), counts.failures ? 'n
 const stateCell = ({ level, word }, note) =>
   el('td', { className: 'state' }, icon(level), ' ' + word, note ? el('small', { textContent: note }) : null);
 
-const serverColumns = ({ protocol }) => [['id', 'Server'], ['level', 'State'], ['since_ms', 'Since', 'wide'],
+const serverColumns = ({ protocol }) => [['id', 'Backend'], ['level', 'State'], ['since_ms', 'Since', 'wide'],
   ['data', 'Address', 'wide'], ['per_second', capital(protocol.unit) + '/s', 'n'], ['failures', 'Failed in 1 min', 'n'],
-  ['p90_ms', '9 of 10 within', 'n wide'], ['connections', 'Connections', 'n wide']];
+  ['p90_ms', 'p90', 'n wide'], ['connections', 'Connections', 'n wide']];
 function serverRow(S, node, gauge) {
   const isStart = (event) => event.kind === 'requests_fail' && subjectOf(S, event) === node.id;
   const since = (node.isFaulty && known.events.findLast(isStart)?.at_ms) || node.since_ms;
@@ -70,12 +70,12 @@ async function explainToReader(S, text) {
   const start = [el('code', {}, text), ...(route ? [' takes the route ', bold(route)] : []),
     ...(pool ? [' to the pool ', poolLink(pool)] : [])];
   if (status) return [el('p', {}, ...start, `. The proxy itself responds with ${status}.`)];
-  if (!explanation) return [el('p', {}, ...start, '. It has no key, so any server may get it.')];
+  if (!explanation) return [el('p', {}, ...start, '. It has no key, so any backend may get it.')];
   const { choice, key, owners, why, place } = explanation;
   if ((isRequest ? pool : place ? place.pool : S.pool) === S.pool) map.partition = explanation.partition;
   const others = owners.map(({ id }) => id).filter((id) => id !== choice);
   if (route) start.push(', has the key ', el('code', {}, decodeURIComponent(key)), ', and');
-  return [el('p', {}, ...start, ...(choice ? [' goes to ', bold(choice), '.'] : [' goes to no server.'])),
+  return [el('p', {}, ...start, ...(choice ? [' goes to ', bold(choice), '.'] : [' goes to no backend.'])),
     el('p', { className: 'soft' }, `Why: ${why}.`, others.length ? ` If it fails: ${others.join(', then ')}.` : '')];
 }
 
@@ -95,18 +95,19 @@ function serverDialog(S, node) {
       + 'replica, let that one take over first.')
     : S.cluster.replicas === 1 ? point('note', bold('Only if it is a cache. '), 'Its keys have no other owner. With ',
       el('code', {}, 'misses'), ', their requests get 503 meanwhile.')
-    : others ? point('fine', bold('Yes. '), 'Other servers get its requests meanwhile. They do not have what this '
-      + 'server keeps in memory, such as sessions.')
-      : point('bad', bold('No. '), 'No other server is up.');
+    : others ? point('fine', bold('Yes. '), 'Other backends get its requests meanwhile. They do not have what this '
+      + 'backend keeps in memory, such as sessions.')
+      : point('bad', bold('No. '), 'No other backend is up.');
   return [el('p', { className: 'soft' }, figures.filter(Boolean).join(', ') + '.'),
     ...findings.map(({ fault, next }) => el('p', {}, sentence(fault, [id]) + ' ', bold(sentence(next, [id])))),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
-    companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other servers.'
-      : ', and a commit with --move, give its keys to the other servers.', ' Then stop its companion. For a server that is '
+    companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other backends.'
+      : ', and a commit with --move, give its keys to the other servers.',
+      ' Then stop its companion. For a backend that is '
       + 'gone: ', el('code', {}, `ringway evict ${id}`))
     : !failsOver ? el('p', {}, `Change the list, and commit it. The manual on ${name} says how its keys move.`)
       : el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
-      ' gives its keys to the other servers, and it stays listed until you remove it. How many keys these are: ',
+      ' gives its keys to the other backends, and it stays listed until you remove it. How many keys these are: ',
       el('code', {}, `ringway plan --drain ${id}${S.pool ? ' --pool ' + S.pool : ''}`))];
 }

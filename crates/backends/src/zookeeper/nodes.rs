@@ -75,7 +75,7 @@ pub(super) fn listing(path: &str, nodes: &BTreeMap<String, NodeData>) -> Reading
         );
     }
     listing
-        .into_reading(|| format!("the ZooKeeper node `{path}` has no children, so no server is registered"))
+        .into_reading(|| format!("the ZooKeeper node `{path}` has no children, so no backend is registered"))
 }
 
 fn backend(name: &str, data: &[u8]) -> Result<ListedBackend, String> {

@@ -68,7 +68,7 @@ pub(super) fn of_section(
     let because = "a backend that is missing from the list keeps its keys this long, because it is often missing by mistake";
     section.time("hold_removed", &mut hold_removed, Duration::ZERO..=HOUR * 24, because);
     let because =
-        "the ring of another proxy places each server by the text that the other proxy hashed for it";
+        "the ring of another proxy places each backend by the text that the other proxy hashed for it";
     let ring_name = section.parsed("ring_name", RING_NAME, because);
     let health = health(section, &routing.upstream);
     routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
@@ -80,10 +80,10 @@ pub(super) fn of_section(
         section
             .refuse(
                 given_sources.get(1).map_or("", |(name, ..)| *name),
-                format!("names {} lists of servers", given_sources.len()),
+                format!("names {} lists of backends", given_sources.len()),
             )
             .accepted("one of list, file, dns, etcd, consul, zookeeper, kubernetes or gossip")
-            .because("requests go to the servers of one list")
+            .because("requests go to the backends of one list")
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
         return None;
     };
@@ -104,7 +104,7 @@ fn failures(section: &Section<'_>, limits: &mut FailureLimits) {
     let because = "from this share of failed requests on, `ringway status` says NOT OK";
     section.count("percent_max", &mut limits.percent_max, 1..=100, because);
     let because =
-        "from this share of failed requests at one server on, `ringway status` says NOT OK and names it";
+        "from this share of failed requests at one backend on, `ringway status` says NOT OK and names it";
     section.count("server_percent_max", &mut limits.server_percent_max, 1..=100, because);
 }
 
@@ -112,7 +112,7 @@ fn failures(section: &Section<'_>, limits: &mut FailureLimits) {
 /// key's former owner.
 fn ask_former_owner(section: &Section<'_>) -> Option<Duration> {
     let misses = section.section("misses", &["ask_former_owner"])?;
-    let because = "for this long after a server joins, each 404 from it costs a second request, to the key's former owner";
+    let because = "for this long after a backend joins, each 404 from it costs a second request, to the key's former owner";
     let mut time = HOUR * 168;
     misses.time("ask_former_owner", &mut time, SECOND..=HOUR * 24 * 365, because);
     Some(time)
@@ -126,12 +126,12 @@ pub(super) fn check(
     settings: &BackendSettings,
     has_group: bool,
 ) {
-    let because = "a proxy learns its servers from a list or by gossip, not from both";
+    let because = "a proxy learns its backends from a list or by gossip, not from both";
     if root.field("gossip").is_some() {
         root.refuse("gossip", "cannot be used together with `backends`")
             .accepted("one of `gossip` and `backends`")
             .because(because)
-            .remedy("take `gossip` out, or `backends` if the servers are ringway's storage nodes");
+            .remedy("take `gossip` out, or `backends` if the backends are ringway's storage nodes");
     }
     for key in ["gossip", "advertise"].into_iter().filter(|key| root.has("listen", key) && !has_group) {
         root.refuse_in("listen", key, "has no effect with `backends`")
@@ -172,7 +172,7 @@ pub(super) fn check_servers(
         parent
             .warn_in(placement, "partitions", too_few.to_string())
             .accepted(too_few.wanted.to_string())
-            .because("a later change of the number moves nearly every key to another server")
+            .because("a later change of the number moves nearly every key to another backend")
             .remedy("set it before the first start");
     }
 }
@@ -188,8 +188,8 @@ fn warn_of_own_address(parent: &Section<'_>, place: &str, network: &Network, lis
         parent
             .warn_in(place, "list", format!("`{id}` is this proxy: `{address}` is its `listen.{setting}`"))
             .accepted("addresses of other processes")
-            .because("requests for this server's keys would come back to the proxy, and fail")
-            .remedy(format!("write the address of the server, or another one into `listen.{setting}`"));
+            .because("requests for this backend's keys would come back to the proxy, and fail")
+            .remedy(format!("write the address of the backend, or another one into `listen.{setting}`"));
     }
 }
 
@@ -202,9 +202,9 @@ fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[Listed
     if let Some(ListedBackend { id, address, .. }) = list.iter().find(is_unspecified) {
         parent
             .warn_in(place, "list", format!("the address `{address}` of `{id}` names no host"))
-            .accepted("the address of the server's host")
-            .because("each proxy sends the requests for this server's keys to its own host")
-            .remedy("write `127.0.0.1` if the server runs beside the proxy");
+            .accepted("the address of the backend's host")
+            .because("each proxy sends the requests for this backend's keys to its own host")
+            .remedy("write `127.0.0.1` if the backend runs beside the proxy");
     }
 }
 
@@ -217,8 +217,8 @@ fn warn_of_ipv4_twins(parent: &Section<'_>, place: &str, list: &[ListedBackend])
     if let Some((id, other)) = ipv4_twins(addresses).first() {
         parent
             .warn_in(place, "list", format!("`{id}` has the address of `{other}`, written with `::ffff:`"))
-            .accepted("one entry for each server")
-            .because("the server gets two shares of the keys, and a retry may reach it again")
+            .accepted("one entry for each backend")
+            .because("the backend gets two shares of the keys, and a retry may reach it again")
             .remedy("list it once, with `weight` for a larger share");
     }
 }
@@ -248,10 +248,10 @@ fn check_ring_names(parent: &Section<'_>, place: &str, ring: ProxyRing, settings
         parent
             .refuse_in(place, "list", problem.to_string())
             .accepted(format!(
-                "for each server, the text that the ring of the other proxy (`{}`) hashes for it",
+                "for each backend, the text that the ring of the other proxy (`{}`) hashes for it",
                 ring.name()
             ))
-            .because("this text determines the server's place on the ring")
+            .because("this text determines the backend's place on the ring")
             .remedy(
                 "write it as `{ address: …, ring_name: … }`; docs/guide/migrating.md says what each proxy hashes",
             );
@@ -266,7 +266,7 @@ fn check_ring_names(parent: &Section<'_>, place: &str, ring: ProxyRing, settings
     let by_lookup = placed_by_lookup(ring, list).map(|backend| format!("`{}`", backend.id));
     let has_changing_addresses =
         matches!(settings.source, Source::Dns(_) | Source::Kubernetes(_)) && ring != ProxyRing::HaProxy;
-    let placed_by_address = by_lookup.or_else(|| has_changing_addresses.then(|| "each server".to_owned()));
+    let placed_by_address = by_lookup.or_else(|| has_changing_addresses.then(|| "each backend".to_owned()));
     if let (Some(server), None) = (placed_by_address, &settings.ring_name) {
         parent.warn_in(
             place,
@@ -274,26 +274,26 @@ fn check_ring_names(parent: &Section<'_>, place: &str, ring: ProxyRing, settings
             format!("is missing: the IP address of {server} determines its place on the ring"),
         )
         .accepted(RING_NAME)
-        .because("its keys go to other servers whenever its host gets another address")
+        .because("its keys go to other backends whenever its host gets another address")
         .remedy(
-            "write the text that the other proxy hashes for its servers, for example `ring_name: \"{address}\"`",
+            "write the text that the other proxy hashes for its backends, for example `ring_name: \"{address}\"`",
         );
     }
 }
 
 /// What HAProxy hashes for a server.
 const HAPROXY_NUMBER: &str =
-    "for each server, its number in HAProxy: the `id` in its line, or else its place in the file, from 1";
+    "for each backend, its number in HAProxy: the `id` in its line, or else its place in the file, from 1";
 
 /// Warns if the names of the servers are not known yet: the numbers at their ends may not be HAProxy's.
 fn warn_of_unknown_haproxy_numbers(parent: &Section<'_>, place: &str) {
     parent.warn_in(
         place,
         "ring_name",
-        "is missing: the number at the end of each server's name determines its place on the ring",
+        "is missing: the number at the end of each backend's name determines its place on the ring",
     )
     .accepted(HAPROXY_NUMBER)
-    .because("HAProxy places a server by its number; with another number, most keys change their server")
+    .because("HAProxy places a backend by its number; with another number, most keys change their backend")
     .remedy(
         "write `ring_name: \"{number}\"` if the names end with HAProxy's numbers, or `\"{number+1}\"` if they \
          count from 0, as the pods of a StatefulSet do",
@@ -336,9 +336,11 @@ fn warn_of_haproxy_numbers(parent: &Section<'_>, place: &str, list: &[ListedBack
         return;
     }
     parent
-        .warn_in(place, "list", "HAProxy would give these servers other numbers than ringway does")
+        .warn_in(place, "list", "HAProxy would give these backends other numbers than ringway does")
         .accepted(HAPROXY_NUMBER)
-        .because("HAProxy places a server by its number; with another number, most keys change their server")
+        .because(
+            "HAProxy places a backend by its number; with another number, most keys change their backend",
+        )
         .remedy(format!("if the order is that of HAProxy's file, write {}", lines.join(", ")));
 }
 
@@ -353,9 +355,9 @@ pub(super) fn read_list(field: &Field<'_>) -> Vec<ListedBackend> {
     let entries = if field.is_null() { Vec::new() } else { field.entries(BACKENDS_MAX, SERVER_LINES) };
     if entries.is_empty() {
         field
-            .refuse("the list names no server")
+            .refuse("the list names no backend")
             .accepted("one or more `NAME: ADDRESS`")
-            .because("without a server every request gets 503")
+            .because("without a backend every request gets 503")
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
     }
     let mut addresses: BTreeMap<BackendAddress, NodeId> = BTreeMap::new();
@@ -366,8 +368,8 @@ pub(super) fn read_list(field: &Field<'_>) -> Vec<ListedBackend> {
             entry
                 .value
                 .refuse(format!("`{}` is the address of `{first}`, too", backend.address))
-                .accepted("each server once")
-                .because("a server with two names would get the keys of two servers")
+                .accepted("each backend once")
+                .because("a backend with two names would get the keys of two backends")
                 .remedy("take one of them out; for a larger share write `{ address: …, weight: 2 }`");
         }
         addresses.insert(backend.address.clone(), backend.id.clone());
@@ -375,9 +377,9 @@ pub(super) fn read_list(field: &Field<'_>) -> Vec<ListedBackend> {
     }
     if !list.is_empty() && list.iter().all(|backend| backend.drain) {
         field
-            .refuse("every server has `drain: true`")
-            .accepted("at least one server without it")
-            .because("no server would be left to take the keys")
+            .refuse("every backend has `drain: true`")
+            .accepted("at least one backend without it")
+            .because("no backend would be left to take the keys")
             .remedy("take `drain` out of one of them");
     }
     list
@@ -390,11 +392,11 @@ fn refuse_servers_without_names(field: &Field<'_>) {
         false => field.text(),
     };
     field
-        .refuse("the servers have no names")
+        .refuse("the backends have no names")
         .accepted(SERVER_LINES)
-        .because("a server's keys belong to its name, whatever its address")
+        .because("a backend's keys belong to its name, whatever its address")
         .remedy(format!(
-            "give each server a name: `list: {{ web-1: \"{}\" }}`",
+            "give each backend a name: `list: {{ web-1: \"{}\" }}`",
             echo(first.unwrap_or("10.0.0.11:8080"))
         ));
 }
@@ -409,7 +411,7 @@ pub(super) fn backend(entry: &NamedEntry<'_>) -> Option<ListedBackend> {
         refuse_servers_without_names(&entry.name);
         return None;
     }
-    let because = "a server's keys belong to its name, whatever its address";
+    let because = "a backend's keys belong to its name, whatever its address";
     let id: NodeId = cluster::name(&entry.name, because)?;
     if !entry.value.is_mapping() {
         return Some(ListedBackend::new(id, address(&entry.value)?));
@@ -419,12 +421,12 @@ pub(super) fn backend(entry: &NamedEntry<'_>) -> Option<ListedBackend> {
         section.required("address", ADDRESS, "requests are sent there").and_then(|field| address(&field));
     let mut weight = Weight::ONE.get();
     let because =
-        "a server's share of the keys is its weight over the sum of all; `drain: true` gives it none";
+        "a backend's share of the keys is its weight over the sum of all; `drain: true` gives it none";
     section.count("weight", &mut weight, 1..=Weight::MAX.into(), because);
-    let because = "the servers that stand in for each other are taken from different zones";
+    let because = "the backends that stand in for each other are taken from different zones";
     let zone = section.field("zone").and_then(|field| cluster::name(&field, because));
     let mut drain = false;
-    section.flag("drain", &mut drain, "a drained server gives its keys to the others and stays in the list");
+    section.flag("drain", &mut drain, "a drained backend gives its keys to the others and stays in the list");
     let labels = section.field("metadata").map(|field| field.entries(METADATA_MAX, "`NAME: TEXT` lines"));
     let labels = labels.unwrap_or_default().into_iter();
     let labels =
@@ -496,10 +498,10 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
     ];
     let Some(section) = backends.section("health", &keys) else { return Some(health) };
     let rules = &mut health.rules;
-    let because = "a dead server is found after `fall` of these";
+    let because = "a dead backend is found after `fall` of these";
     section.time("interval", &mut rules.interval, MS * 100..=HOUR, because);
     rules.fast_interval = rules.fast_interval.min(rules.interval);
-    let because = "checks come at this pace while their results contradict the server's known state";
+    let because = "checks come at this pace while their results contradict the backend's known state";
     section.time("fast_interval", &mut rules.fast_interval, MS * 10..=HOUR, because);
     if rules.fast_interval > rules.interval {
         section
@@ -508,10 +510,10 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
             .because("it is the faster pace of the two")
             .remedy("make it shorter, or leave the line out");
     }
-    let because = "after this many successes in a row, a dead server counts as alive again";
+    let because = "after this many successes in a row, a dead backend counts as alive again";
     section.count("rise", &mut rules.rise, 1..=100, because);
     let because =
-        "after this many failures in a row, a server counts as dead; it remains the owner of its keys";
+        "after this many failures in a row, a backend counts as dead; it remains the owner of its keys";
     section.count("fall", &mut rules.fall, 1..=100, because);
     let because = "a check that takes longer has failed";
     section.time("timeout", &mut health.timeout, MS * 10..=SECOND * 60, because);
@@ -525,7 +527,7 @@ fn health(backends: &Section<'_>, upstream: &UpstreamOptions) -> Option<HealthOp
     health.port = (port != 0).then_some(port);
     let because = "checks speak TLS where requests do; some services respond to them in the clear, on a port of their own";
     section.flag("tls", &mut health.tls, because);
-    let because = "`http` requests a path, `grpc` asks `grpc.health.v1`, `tcp` opens a connection, `none` treats every server as alive";
+    let because = "`http` requests a path, `grpc` asks `grpc.health.v1`, `tcp` opens a connection, `none` treats every backend as alive";
     let checks = [("http", Check::Http), ("grpc", Check::Grpc), ("tcp", Check::Tcp), ("none", Check::None)];
     let http_only_key =
         ["path", "method", "statuses", "host"].into_iter().find(|key| section.field(key).is_some());
@@ -590,7 +592,7 @@ fn http_probe(section: &Section<'_>) -> HttpProbe {
             section
                 .refuse("path", format!("`{}` is not a path", echo(path)))
                 .accepted("a path like `/healthz`")
-                .because("healthy servers respond to requests for it")
+                .because("healthy backends respond to requests for it")
                 .remedy(
                     "write it with a `/` in front, and percent-encode characters that a URL cannot contain",
                 );
@@ -600,7 +602,7 @@ fn http_probe(section: &Section<'_>) -> HttpProbe {
     if let Some(method) = section.parsed("method", "a method like `GET` or `HEAD`", because) {
         probe.method = method;
     }
-    let because = "a server with several sites chooses the site by the `Host` header";
+    let because = "a backend with several sites chooses the site by the `Host` header";
     if let Some(field) = section.field("host")
         && let Some(host) = field.text()
     {
@@ -615,7 +617,7 @@ fn http_probe(section: &Section<'_>) -> HttpProbe {
     }
     if let Some(field) = section.field("statuses") {
         let ranges: Vec<_> = field
-            .non_empty_items(STATUSES_MAX, "a server without an accepted status would never be healthy")
+            .non_empty_items(STATUSES_MAX, "a backend without an accepted status would never be healthy")
             .iter()
             .filter_map(statuses)
             .collect();
@@ -638,7 +640,7 @@ fn statuses(field: &Field<'_>) -> Option<RangeInclusive<u16>> {
             field
                 .refuse(format!("`{}` is no status", echo(text)))
                 .accepted("a status like `200`, or a range like `200-299`")
-                .because("a healthy server responds with one of these")
+                .because("a healthy backend responds with one of these")
                 .remedy("write `[200-299]`");
             None
         }

@@ -132,7 +132,7 @@ fn check_timeouts(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptio
         root
             .warn_in("upstream", "connect_timeout", format!("is longer than `total_timeout`, {total}"))
             .accepted("less than `total_timeout`")
-            .because("a request's time is over before an attempt to connect is given up, and no other node is tried")
+            .because("a request's time is over before an attempt to connect is given up, and no other backend is tried")
             .remedy("make it shorter");
     }
     if routing.hold.time > upstream.total_timeout {
@@ -151,8 +151,8 @@ fn check_timeouts(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptio
             "idle_timeout",
             format!("is not below `edge.idle_timeout`, {}", show_duration(edge.idle_timeout)),
         )
-        .accepted("less than the nodes' `edge.idle_timeout`")
-        .because("a node with the same settings may close an idle connection just when it is used again")
+        .accepted("less than the backends' `edge.idle_timeout`")
+        .because("a backend with the same settings may close an idle connection just when it is used again")
         .remedy("make it shorter");
     }
 }
@@ -160,7 +160,7 @@ fn check_timeouts(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptio
 /// Checks for the file of a proxy that learns its nodes by gossip.
 pub(super) fn proxy(root: &Section<'_>, network: &Network, routing: &RoutingOptions) {
     if routing.upstream.tls.is_some() {
-        root.warn_in("upstream", "tls", "is set, and the servers are found by gossip")
+        root.warn_in("upstream", "tls", "is set, and the backends are found by gossip")
             .accepted("`backends` in place of `gossip`, or nodes of your own that speak TLS")
             .because("nodes that `ringway kv` runs speak in the clear, and every request to one gets 502")
             .remedy("take `tls` out if the nodes are ringway's");

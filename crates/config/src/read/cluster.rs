@@ -81,7 +81,7 @@ pub(super) fn rows() -> Row<PlacementNumbers> {
         R::read_by_caller("placement")
             .doc("Algorithm that chooses the owners: `balanced` (weighted rendezvous hashing) or `tokens` (a ring of \
                   tokens). Default balanced. If ringway replaces another proxy, the ring of that proxy keeps the \
-                  keys on their servers: `nginx`, `haproxy`, `ketama` (twemproxy) or `envoy-ring`. These rings need \
+                  keys on their backends: `nginx`, `haproxy`, `ketama` (twemproxy) or `envoy-ring`. These rings need \
                   `ownership: derived`; `partitions` is then 1048576 by default. docs/guide/migrating.md has the steps.")
             .example("balanced"),
         // At the upper limit, a node of weight 1,000 has 4 million tokens.
@@ -213,7 +213,7 @@ fn check_ring_settings(
         section
             .warn("partitions", format!("`{count}` is few for `placement: {ring}`"))
             .accepted(ProxyRing::PARTITIONS_DEFAULT.to_string())
-            .because("a partition goes to one server even if a border between two servers lies inside it: with fewer partitions, more keys leave the server that the other proxy chose")
+            .because("a partition goes to one backend even if a border between two backends lies inside it: with fewer partitions, more keys leave the backend that the other proxy chose")
             .remedy("take the line out: the default is the most there can be");
     }
 }

@@ -37,10 +37,10 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .commented_out(),
         R::flag("abort_on_close", |o| &mut o.abort_on_close)
             .doc("`true`: an HTTP/1.1 client that closes its sending side counts as gone. Its request is dropped at \
-                  once, also at the node. `false`: such a client still gets its response, as `nc -N` expects, and its \
+                  once, also at the backend. `false`: such a client still gets its response, as `nc -N` expects, and its \
                   request is dropped only when it has left. Its write gets 503 if it has had to wait, as in a hold or for a \
                   retry. HTTP/2 clients reset the stream instead.")
-            .because("nodes can stop work for clients that are gone; clients that only close their sending side get \
+            .because("backends can stop work for clients that are gone; clients that only close their sending side get \
                       no response"),
         R::custom("http1", http1),
         R::time("header_timeout", |o| &mut o.header_timeout, MS..=HOUR)
@@ -52,12 +52,12 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .because("a connection without a request costs memory"),
         R::time("body_idle_timeout", |o| &mut o.body_idle_timeout, MS..=DAY)
             .doc("Longest pause of a client inside a body, sending or reading. If you set this, it also limits the \
-                  pauses of a node inside a response; otherwise that limit is 5m. `timeouts.idle` of a route takes \
+                  pauses of a backend inside a response; otherwise that limit is 5m. `timeouts.idle` of a route takes \
                   precedence over both limits.")
             .node_doc("Longest pause of a client inside a body, sending or reading. If you set this, it also limits \
                        the pauses of another owner inside a response that this node passes on; otherwise that limit \
                        is 5m.")
-            .because("a client that pauses for longer within a body is cut off; the limit also applies to nodes, \
+            .because("a client that pauses for longer within a body is cut off; the limit also applies to backends, \
                       which have 5m if it is not set")
             .commented_out(),
         R::count("connections_max", |o| &mut o.connections_max, 1..=1 << 24)

@@ -15,7 +15,7 @@ const KEYS: [&str; 3] = ["seeds", "keyring_file", "pool"];
 
 /// Reads which servers of the group a list has.
 pub(super) fn source(field: &Field<'_>) -> Option<Source> {
-    let because = "the list has the servers whose companions name this pool";
+    let because = "the list has the backends whose companions name this pool";
     let pool = field.section(&KEYS)?.parsed("pool", "the `--pool` of `ringway announce`", because);
     Some(Source::Gossip(GossipOptions { pool }))
 }
@@ -24,7 +24,7 @@ pub(super) fn warn_of_hold_removed(list: &Section<'_>) {
     if list.field("hold_removed").is_some() {
         list.warn("hold_removed", "has no effect with `gossip`")
             .accepted("`hold_removed` beside another source")
-            .because("an announced server keeps its keys until it is drained or evicted")
+            .because("an announced backend keeps its keys until it is drained or evicted")
             .remedy("take the line out");
     }
 }
@@ -55,7 +55,7 @@ pub(super) fn read(root: &Section<'_>, network: &Network, is_only_group: bool) -
         first
             .refuse("", "has no `keyring_file`, and the group is not on loopback")
             .accepted("`keyring_file` with the keys of the companions")
-            .because("without keys, any host that reaches a member can announce a server, and gets requests")
+            .because("without keys, any host that reaches a member can announce a backend, and gets requests")
             .remedy("make a key with `openssl rand -hex 32 > group.key`, and give the file to all members");
     }
     if own.ip().is_loopback() && !listen_ip(&gossip.seeds).is_loopback() {

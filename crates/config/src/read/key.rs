@@ -43,7 +43,7 @@ pub(super) fn read(
     check_order(&field, &sources)?;
     // The first response sets the cookie, so a client's first request has none and must be accepted.
     let has_cookie = sources.iter().any(is_from_cookie);
-    let because = "a request without a key is refused with 400, or goes to any healthy node";
+    let because = "a request without a key is refused with 400, or goes to any healthy backend";
     let without_key = route.choice("without_key", &[("refuse", false), ("any", true)], because);
     if !matches!(sources.last(), Some(KeySource::Sticky(_))) {
         sources.extend(without_key.unwrap_or(has_cookie).then_some(KeySource::Unkeyed));

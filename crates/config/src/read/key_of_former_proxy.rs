@@ -18,7 +18,7 @@ fn name(ring: ProxyRing) -> Option<&'static str> {
 /// Warns of a query parameter without a word on how its values are spelled.
 pub(super) fn warn_of_encoded_values(key: &Section<'_>, ring: ProxyRing, source: &KeySource) {
     let (Some(proxy), KeySource::Query(parameter)) = (name(ring), source) else { return };
-    key.warn("query", format!("encoded values (`%3A`, `+`) get other servers than {proxy} gave them"))
+    key.warn("query", format!("encoded values (`%3A`, `+`) get other backends than {proxy} gave them"))
         .accepted("`as: sent` or `as: decoded` beside `query`")
         .because(format!("{proxy} hashes a value as the client sent it, and ringway decodes the value first"))
         .remedy(format!(
@@ -40,6 +40,6 @@ pub(super) fn warn_of_missing_key(route: &Section<'_>, ring: ProxyRing, key: &Ke
     route
         .warn("key", format!("requests without {key} get 400"))
         .accepted("`without_key: any` or `without_key: refuse` beside `key`")
-        .because(format!("{proxy} spreads such requests over all servers"))
+        .because(format!("{proxy} spreads such requests over all backends"))
         .remedy("write `without_key: any`, or `without_key: refuse` if every request has the key");
 }

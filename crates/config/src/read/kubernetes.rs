@@ -18,7 +18,7 @@ pub(super) fn source(field: &Field<'_>) -> Option<Source> {
     let section =
         field.section(&["service", "port", "drain", "namespace", "endpoint", "token_file", "tls"])?;
     let service =
-        section.required("service", "the name of a Service", "its pods are the servers").and_then(|field| {
+        section.required("service", "the name of a Service", "its pods are the backends").and_then(|field| {
             name(
                 &field,
                 "write only the name that `kubectl get services` shows; `namespace` and `port` have the rest",

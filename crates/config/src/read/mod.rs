@@ -104,7 +104,7 @@ fn settings(text: &str, environment: Environment<'_>, report: &Report) -> Option
     variables::replace(&mut tree, environment, crate::Severity::Warning, report);
     if sources::is_server_list(&tree) {
         Field::root(report, &tree)
-            .refuse("this is a list of servers, and no configuration of a process")
+            .refuse("this is a list of backends, and no configuration of a process")
             .accepted("a file with `routes`, or a storage node's with `node`")
             .because("a proxy also needs routes")
             .remedy("name it in the proxy's file: `backends: { file: … }`");
@@ -132,9 +132,9 @@ fn foreign_to_kv(key: &str) -> Option<&'static str> {
         "front_door" => "a file with `node:` is a storage node's; `front_door:` goes into the proxy's file",
         "outlier" => "a file with `node:` is a storage node's; `outlier:` goes into the proxy's file",
         "backends" => {
-            "a storage node finds the others by gossip; `backends:` goes into the file of a proxy in front of other servers"
+            "a storage node finds the others by gossip; `backends:` goes into the file of a proxy in front of other backends"
         }
-        "pools" => "a storage node has no other servers behind it; `pools:` goes into a proxy's file",
+        "pools" => "a storage node has no other backends behind it; `pools:` goes into a proxy's file",
         "tables" => "a storage node has no pools behind it; `tables:` goes into a proxy's file",
         "tls" => "routers speak cleartext HTTP to nodes; TLS towards clients goes into the proxy's file",
         _ => return None,

@@ -22,7 +22,7 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
     let statuses = route.field("retry_on").map(|field| field.items(STATUSES_MAX)).unwrap_or_default();
     policy.retry_statuses = statuses.iter().filter_map(status).collect();
     policy.backup_pool = route.field("backup").and_then(|field| pools::named(&field, root));
-    let because = "servers then get a key's partition, and after a move the address of its former owner";
+    let because = "backends then get a key's partition, and after a move the address of its former owner";
     route.flag("owner_headers", &mut policy.owner_headers, because);
     for setting in KEYS.into_iter().filter(|setting| route.has("", setting)) {
         let because = match setting {
@@ -59,7 +59,7 @@ fn busy(route: &Section<'_>) -> Option<BusyOptions> {
     let mut busy = BusyOptions { above_percent: 125, remember: Duration::from_secs(600) };
     let (accepted, because) = (
         "a number from 1 to 10",
-        "a server with more than this times its share of the open requests gets no new keys",
+        "a backend with more than this times its share of the open requests gets no new keys",
     );
     match section.parsed::<f64>("above", accepted, because) {
         Some(factor @ 1.0..=10.0) => busy.above_percent = (factor * 100.0).round() as u32,
@@ -75,7 +75,7 @@ fn busy(route: &Section<'_>) -> Option<BusyOptions> {
         "remember",
         &mut busy.remember,
         range,
-        "a key stays at its server for this long after a request",
+        "a key stays at its backend for this long after a request",
     );
     Some(busy)
 }

@@ -53,7 +53,7 @@ pub(super) fn rows() -> Row<(Timing, ImportSettings)> {
             .because("a primary renews its lease this often"),
         R::time("retry_period", |(o, _)| &mut o.retry_period, MS * 10..=SECOND * 10)
             .doc("Pause before an unanswered message is sent again. At most a third of `lease`.")
-            .because("a request without a reply is sent again after it"),
+            .because("a request without a response is sent again after it"),
         R::time("heartbeat_max", |(o, _)| &mut o.heartbeat_max, MS * 100..=MINUTE)
             .doc("Longest pause between two heartbeats in an idle partition. An `any` read there may report up to \
                   twice this staleness.")

@@ -117,15 +117,15 @@ fn foreign_to_pool(key: &str) -> Option<&'static str> {
 
 /// Reads `["10.0.0.11:8080", "10.0.0.12:8080"]`. Each server is named after its address.
 fn addresses(field: &Field<'_>) -> Vec<ListedBackend> {
-    let because = "without a server every request gets 503";
+    let because = "without a backend every request gets 503";
     let items = field.non_empty_items(ADDRESSES_MAX, because);
     let mut list: Vec<ListedBackend> = Vec::new();
     for item in &items {
         let Some(address) = backends::address(item) else { continue };
         if list.iter().any(|backend| backend.address == address) {
             item.refuse(format!("`{address}` is in the list twice"))
-                .accepted("each server once")
-                .because("a repeated address is often the misspelt address of another server")
+                .accepted("each backend once")
+                .because("a repeated address is often the misspelt address of another backend")
                 .remedy("take one of them out; for a larger share write `NAME: { address: …, weight: 2 }`");
             continue;
         }
@@ -171,19 +171,19 @@ pub(super) fn check_routes(
     if let Some(route) = without.filter(|_| are_all(root)) {
         root.refuse("routes", format!("the route `{}` names no pool", echo(&route.name)))
             .accepted(format!("`pool: NAME` in each route, with one of {names}"))
-            .because("the file has servers in `pools` only, so the route's requests would reach none")
+            .because("the file has backends in `pools` only, so the route's requests would reach none")
             .remedy("add `pool:` to the route");
     }
     if are_all(root) && root.has("upstream", "tls") {
-        root.refuse_in("upstream", "tls", "has no effect, because all servers are in `pools`")
+        root.refuse_in("upstream", "tls", "has no effect, because all backends are in `pools`")
             .accepted("`upstream: { tls: … }` in a pool")
             .because(
-                "each pool says itself how its servers are reached: requests would go to them in the clear",
+                "each pool says itself how its backends are reached: requests would go to them in the clear",
             )
-            .remedy("move it into each pool whose servers speak TLS");
+            .remedy("move it into each pool whose backends speak TLS");
     }
     if are_all(root) && root.field("cluster").is_some() {
-        root.refuse("cluster", "has no effect, because all servers are in `pools`")
+        root.refuse("cluster", "has no effect, because all backends are in `pools`")
             .accepted("the settings of the placement in each pool, for example `placement: nginx`")
             .because("each pool has its own placement")
             .remedy("move the settings into the pools");
@@ -273,7 +273,7 @@ pub(super) fn drop_removed_at_once(pools: &mut BTreeMap<String, PoolSettings>, r
 
 /// Reads the name of a pool. `None` if there is no such pool.
 pub(super) fn named(field: &Field<'_>, root: &Section<'_>) -> Option<String> {
-    known_name(field, root, "pool", "its servers would get the requests of the route")
+    known_name(field, root, "pool", "its backends would get the requests of the route")
 }
 
 /// Reads the name of an entry in the section for this `kind`: `pools` for `pool`. `None` if there is no such entry.

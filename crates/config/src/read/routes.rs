@@ -146,10 +146,10 @@ fn reads(route: &Section<'_>, has_backends: bool) -> ReadConsistency {
     let reads = route.choice("reads", &choices, because).unwrap_or_default();
     if has_backends && reads.is_any() {
         route
-            .warn("reads", "`any` sends the reads of one key to several servers")
+            .warn("reads", "`any` sends the reads of one key to several backends")
             .accepted("`reads: primary`")
-            .because("the servers in `backends` do not copy their values to each other")
-            .remedy("take the line out, unless every server can serve every read");
+            .because("the backends in `backends` do not copy their values to each other")
+            .remedy("take the line out, unless every backend can serve every read");
     }
     if route.field("max_lag").is_none() {
         return reads;

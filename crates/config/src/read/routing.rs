@@ -72,12 +72,12 @@ fn protocol(upstream: &Section<'_>, options: &mut UpstreamOptions) {
 pub(super) fn trusted_row() -> Row<()> {
     Row::read_by_caller("trusted")
         .doc("Address ranges of load balancers, proxies and operators, at most 256. If such a peer names the client \
-              in `X-Forwarded-*` or `Forwarded`, ringway uses the address of that client in the headers for nodes, \
+              in `X-Forwarded-*` or `Forwarded`, ringway uses the address of that client in the headers for backends, \
               in the access log and for `key: { client: true }`. These peers may also ask for `Ringway-Explain`. \
               Default none.")
         .node_doc("Address ranges of load balancers, proxies and operators, at most 256. If such a peer names the \
                    client in `X-Forwarded-*` or `Forwarded`, ringway uses the address of that client in the headers \
-                   for nodes and in the access log. These peers may also ask for `Ringway-Explain`. Default none.")
+                   for backends and in the access log. These peers may also ask for `Ringway-Explain`. Default none.")
         .example(r#"["127.0.0.0/8", "::1/128"]"#)
 }
 
@@ -86,7 +86,7 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
     let rows = [
         R::time("connect_timeout", |o| &mut o.connect_timeout, MS..=MINUTE)
             .doc("Longest time to make a connection.")
-            .because("a node that takes longer to accept a connection counts as failed"),
+            .because("a backend that takes longer to accept a connection counts as failed"),
         R::time("total_timeout", |o| &mut o.total_timeout, MS..=HOUR)
             .doc("Longest time for a whole request, attempts and holds included; 504 after it.")
             .because("a request gets 504 when its time is over, attempts and holds included").commented_out(),
@@ -94,22 +94,22 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .doc("Longest wait for the head of one attempt's response.")
             .because("a single attempt must leave time for retries").commented_out(),
         R::time("idle_timeout", |o| &mut o.idle_timeout, MS..=HOUR)
-            .doc("An unused connection is closed after this time; keep it below the nodes' edge.idle_timeout.")
-            .because("keep it below the nodes' own idle timeout, so that a connection is not closed as it is used"),
+            .doc("An unused connection is closed after this time; keep it below the backends' edge.idle_timeout.")
+            .because("keep it below the backends' own idle timeout, so that a connection is not closed as it is used"),
         R::count("idle_per_node_max", |o| &mut o.idle_per_node_max, 0..=65_536)
-            .doc("Idle connections kept per node.")
+            .doc("Idle connections kept per backend.")
             .because("each idle connection saves a later handshake and costs memory on both sides"),
         R::count("connections_per_node_max", |o| &mut o.connections_per_node_max, 1..=65_536)
-            .doc("Connections per node; further requests wait for one.")
+            .doc("Connections per backend; further requests wait for one.")
             .because("requests beyond it wait for a connection until their time is over"),
         R::count("connections_max", |o| &mut o.connections_max, 16..=1_048_576)
-            .doc("Connections of each worker to all nodes. At this number, half of the idle ones are closed before \
+            .doc("Connections of each worker to all backends. At this number, half of the idle ones are closed before \
                   another is made.")
             .because("if this many are open, idle ones are closed before another is opened; each uses one of the \
                       process's open files"),
         R::count("retries", |o| &mut o.retries, 0..=10)
             .doc("Retries of a request. Repeats because the partition has new owners do not count.")
-            .because("each retry is more load for nodes that may be failing under load"),
+            .because("each retry is more load for backends that may be failing under load"),
         R::size("replay_bytes", |o| &mut o.replay_bytes, 0..=REPLAY_BYTES_MAX as u64)
             .doc("Bytes of a request's body that are kept for a retry.")
             .because("a request whose body is longer cannot be repeated"),
@@ -120,7 +120,7 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
         R::count("tunnels_max", |o| &mut o.tunnels_max, 0..=1_048_576)
             .doc("Tunnels (connections that changed to another protocol) of each worker at the same time. Further \
                   requests for a tunnel get 503.")
-            .because("a tunnel keeps a connection of its client and one of its node for as long as it lasts"),
+            .because("a tunnel keeps a connection of its client and one of its backend for as long as it lasts"),
         R::time("tunnel_idle_timeout", |o| &mut o.tunnel_idle_timeout, SECOND..=DAY)
             .doc("A tunnel without traffic is closed after this time.")
             .because("a peer that has vanished without closing the connection would keep its tunnel for ever"),
@@ -131,10 +131,10 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .only(Role::Proxy),
         // Storage nodes forward requests to each other without TLS.
         R::custom("tls", |section, o| o.tls = upstream_tls::read(section))
-            .doc("TLS to the servers of `backends`. Certificates are always verified. `ca`: a PEM file with the \
+            .doc("TLS to the backends of `backends`. Certificates are always verified. `ca`: a PEM file with the \
                   authorities to trust; without it those of the system. `certificate` and `key`: PEM files for \
-                  servers that ask for a client certificate. `name`: the name that a server's certificate must have, \
-                  and that is sent as SNI; `{id}` stands for the server's name. Default: the host in the list, \
+                  backends that ask for a client certificate. `name`: the name that a backend's certificate must have, \
+                  and that is sent as SNI; `{id}` stands for the backend's name. Default: the host in the list, \
                   otherwise its IP address. `ringway reload` and SIGHUP read the files anew. Default none: \
                   connections in the clear; `tls: {}` has all defaults.")
             .example(r#"{ ca: ./ca.pem, certificate: ./client.pem, key: ./client.key, name: "{id}.nodes.example" }"#)
@@ -142,7 +142,7 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .only(Role::Proxy),
     ];
     R::section("upstream", rows)
-        .doc("Connections to nodes. Counts are per worker.")
+        .doc("Connections to backends. Counts are per worker.")
         .node_doc("Connections to other nodes, for keys that they own. Counts are per worker.")
 }
 
@@ -170,7 +170,9 @@ pub(super) fn retry_budget_rows() -> Row<BudgetOptions> {
     let rows = [
         R::count("percent", |o| &mut o.percent, 0..=1_000)
             .doc("Retries per hundred requests of the window.")
-            .because("retries beyond the budget are denied, so that a failing node is not buried under them"),
+            .because(
+                "retries beyond the budget are denied, so that a failing backend is not buried under them",
+            ),
         R::count("per_second", |o| &mut o.per_second, 0..=10_000)
             .doc("Retries per second that are always allowed.")
             .because("a router with little traffic may retry this often all the same"),
@@ -198,7 +200,7 @@ pub(super) fn hold_rows() -> Row<HoldOptions> {
             .because("bodies of waiting requests are kept in memory for the repeat"),
     ];
     R::section("hold", rows)
-        .doc("Requests wait here while no node can serve their partition. After `time` they get 503. Bounds are per \
+        .doc("Requests wait here while no backend can serve their partition. After `time` they get 503. Bounds are per \
               process.")
 }
 
@@ -206,24 +208,24 @@ pub(super) fn outlier_rows() -> Row<OutlierOptions> {
     type R = Row<OutlierOptions>;
     let rows = [
         R::count("failures", |o| &mut o.failures, 1..=1_000)
-            .doc("Failures in a row after which a node is left out.")
-            .because("this many failures in a row keep a node out of `any` reads for a while"),
+            .doc("Failures in a row after which a backend is left out.")
+            .because("this many failures in a row keep a backend out of `any` reads for a while"),
         R::time("ejection_min", |o| &mut o.ejection_min, MS * 10..=HOUR)
-            .doc("How long a node is left out the first time. Each further time is twice as long.")
+            .doc("How long a backend is left out the first time. Each further time is twice as long.")
             .because("the length of the first ejection; each further one is twice as long"),
         R::time("ejection_max", |o| &mut o.ejection_max, MS * 10..=DAY)
-            .doc("Longest time for which a node is left out. At least `ejection_min`.")
+            .doc("Longest time for which a backend is left out. At least `ejection_min`.")
             .because("the length of the longest ejection"),
         R::count("dead_percent_max", |o| &mut o.dead_percent_max, 0..=100)
-            .doc("Nodes that look dead get no requests. But if more than this percentage of the nodes look dead, \
+            .doc("Backends that look dead get no requests. But if more than this percentage of the backends look dead, \
                   this process is probably cut off itself. It then ignores health and tries every owner. It never \
-                  does so because of a single dead node, and always does so if all nodes look dead. `ringway status` \
+                  does so because of a single dead backend, and always does so if all backends look dead. `ringway status` \
                   says when health is ignored. With `backends`, the default is 100.")
-            .because("when more nodes than that look dead at once, it is probably this process that is cut off, and \
+            .because("when more backends than that look dead at once, it is probably this process that is cut off, and \
                       every owner is tried"),
     ];
     R::section("outlier", rows)
-        .doc("A node that keeps failing is left out of `any` reads for a while; never the last owner, never for \
+        .doc("A backend that keeps failing is left out of `any` reads for a while; never the last owner, never for \
               writes. A backend that only fails is left out of all requests while another one responds \
               (docs/guide/health-checks.md).")
         .only(Role::Proxy)
@@ -247,14 +249,14 @@ pub(super) fn headers_rows() -> Row<HeaderOptions> {
         R::flag("via", |o| &mut o.via)
             .doc("Adds `Via`, by which routing loops are detected. nginx and IIS do not compress responses to requests \
                   with `Via`.")
-            .because("loops are found by it, and some servers compress nothing for a request that has it"),
+            .because("loops are found by it, and some backends compress nothing for a request that has it"),
         R::flag("forwarded", |o| &mut o.forwarded)
-            .doc("`Forwarded` (RFC 7239): tells nodes the client's address. Fields from `trusted` peers are kept, \
+            .doc("`Forwarded` (RFC 7239): tells backends the client's address. Fields from `trusted` peers are kept, \
                   those from others replaced.")
-            .because("it tells nodes where a request came from"),
+            .because("it tells backends where a request came from"),
         R::flag("x_forwarded", |o| &mut o.x_forwarded)
             .doc("The same in `X-Forwarded-For`, `-Proto` and `-Host`.")
-            .because("it tells nodes where a request came from"),
+            .because("it tells backends where a request came from"),
         R::read_by_caller("client_address")
             .doc("The one header in which `trusted` peers name the client. Default: `X-Forwarded-For`, or else \
                   `Forwarded`.")

@@ -25,7 +25,7 @@ const SERVERS_MAX: usize = 16;
 const TAGS_MAX: usize = 16;
 
 pub(super) const URL: &str = "`http://HOST:PORT` or `https://HOST:PORT`";
-pub(super) const SOURCE_BECAUSE: &str = "the list of servers is read from there";
+pub(super) const SOURCE_BECAUSE: &str = "the list of backends is read from there";
 
 /// Reads the path of a list file. The file contains the same mapping as `list`.
 pub(super) fn file(field: &Field<'_>) -> Option<Source> {
@@ -53,7 +53,7 @@ pub(super) fn file(field: &Field<'_>) -> Option<Source> {
                 field
                     .warn(format!("an entry in `{shown_path}` cannot be used: {problem}"))
                     .accepted("a file with `NAME: ADDRESS` lines")
-                    .because("a proxy that starts leaves the entry out, and other servers get its keys")
+                    .because("a proxy that starts leaves the entry out, and other backends get its keys")
                     .remedy("correct the entry; `ringway check` also takes the list itself, and names all problems");
             }
         }
@@ -204,13 +204,13 @@ pub(super) fn dns(field: &Field<'_>) -> Option<Source> {
     let mut port = 0_u16;
     section.count("port", &mut port, 1..=u16::MAX.into(), "address records name no port");
     let text = |key: &str| section.text(key).map(|(text, _)| text.to_owned());
-    let because = "with `short`, a new SRV record can rename another server, whose keys then move";
+    let because = "with `short`, a new SRV record can rename another backend, whose keys then move";
     let has_full_names = section.choice("names", &[("short", false), ("host_and_port", true)], because);
     if has_full_names.is_some() && section.field("srv").is_none() && section.field("host").is_some() {
         section
             .refuse("names", "has no effect with `host`")
             .accepted("only with `srv`")
-            .because("servers from address records are named by their addresses")
+            .because("backends from address records are named by their addresses")
             .remedy("take the line out");
     }
     let records = match (text("srv"), text("host")) {
@@ -233,7 +233,7 @@ pub(super) fn dns(field: &Field<'_>) -> Option<Source> {
 
 /// Reads `etcd:`.
 pub(super) fn etcd(field: &Field<'_>) -> Option<Source> {
-    etcd_options(field, SOURCE_BECAUSE, "every key below it is a server").map(Source::Etcd)
+    etcd_options(field, SOURCE_BECAUSE, "every key below it is a backend").map(Source::Etcd)
 }
 
 /// Reads `etcd:` of a list or of a table. The texts say what the endpoints and the prefix are for.
@@ -255,7 +255,7 @@ pub(super) fn etcd_options(field: &Field<'_>, of_endpoints: &str, of_prefix: &st
 /// Reads `consul:`.
 pub(super) fn consul(field: &Field<'_>) -> Option<Source> {
     let section = field.section(&["service", "endpoint", "tls", "tags", "datacenter", "token", "passing"])?;
-    let because = "its instances are the servers";
+    let because = "its instances are the backends";
     let service = section.required("service", "the name of a service", because)?.text()?.to_owned();
     let endpoint = match section.field("endpoint") {
         Some(field) => field.parsed(URL, SOURCE_BECAUSE)?,
@@ -267,7 +267,7 @@ pub(super) fn consul(field: &Field<'_>) -> Option<Source> {
     options.tags = tags.iter().filter_map(|tag| tag.text().map(str::to_owned)).collect();
     options.datacenter = section.text("datacenter").map(|(text, _)| text.to_owned());
     options.token = section.text("token").map(|(text, _)| text.to_owned());
-    section.flag("passing", &mut options.passing, "a server then loses its keys at every failed check");
+    section.flag("passing", &mut options.passing, "a backend then loses its keys at every failed check");
     Some(Source::Consul(options))
 }
 
@@ -278,7 +278,7 @@ pub(super) fn zookeeper(field: &Field<'_>) -> Option<Source> {
     let servers = "a text like `zk-1:2181,zk-2:2181`, with `/NODE` at its end if all paths begin there";
     let ensemble = section.required("connect", servers, because)?.parsed::<Ensemble>(servers, because);
     let tls = section.field("tls").map(|_| client_tls::read(&section, true));
-    let because = "every child of this node is a server";
+    let because = "every child of this node is a backend";
     let accepted = "a path like `/services/web`";
     let field = section.required("path", accepted, because)?;
     let path = field.text()?.to_owned();
@@ -320,7 +320,7 @@ mod tests {
         let list = parse_list(text).unwrap();
         assert_eq!((list.len(), list[1].weight.get()), (2, 2));
         for (bad, word) in
-            [("", "names no server"), ("a: b", "not an address"), ("- a", "no names"), ("a: {", "line 2:")]
+            [("", "names no backend"), ("a: b", "not an address"), ("- a", "no names"), ("a: {", "line 2:")]
         {
             let message = parse_entries(bad).unwrap_err();
             assert!(message.contains(word), "{bad}: {message}");
@@ -362,7 +362,7 @@ mod tests {
         let cases = [
             ("a: x:1\nb \"x:2\"\n", "line 2: the colon after `b` is missing"),
             ("a: x:1\n---\nb: x:2\n", "second YAML document"),
-            ("a: { address: x:1, drain: true }\n", "every server has `drain: true`"),
+            ("a: { address: x:1, drain: true }\n", "every backend has `drain: true`"),
             (&many.concat(), "4097 names"),
         ];
         for (text, cause) in cases {

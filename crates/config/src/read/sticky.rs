@@ -27,10 +27,10 @@ pub(super) fn read(key: &Section<'_>) -> Option<StickyCookie> {
         "partitioned",
         "private",
     ])?;
-    section.required("name", "a name that no server uses for a cookie", "browsers keep cookies by name")?;
+    section.required("name", "a name that no backend uses for a cookie", "browsers keep cookies by name")?;
     let mut cookie = StickyCookie::new(&cookie_name(&section, "name", "visit")?);
     let mut max_age = Duration::ZERO;
-    let because = "without the cookie a client gets a new server; 0s keeps it until the browser is closed";
+    let because = "without the cookie a client gets a new backend; 0s keeps it until the browser is closed";
     section.time("max_age", &mut max_age, Duration::ZERO..=MAX_AGE_MAX, because);
     cookie.max_age = Some(max_age).filter(|max_age| !max_age.is_zero());
     let choices = [("lax", SameSite::Lax), ("strict", SameSite::Strict), ("none", SameSite::None)];

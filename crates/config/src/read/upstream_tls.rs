@@ -21,7 +21,7 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
     let accepted = "a PEM file with the certificates of one or more authorities";
     let ca = section.field("ca").map(|field| pem_file(&field, accepted, tls::check_authorities));
     let has_identity = section.has("", "certificate") || section.has("", "key");
-    let purpose = "servers that ask for a client certificate are shown this one";
+    let purpose = "backends that ask for a client certificate are shown this one";
     let identity = has_identity.then(|| certificate_pair(&field, &section, purpose));
     let name = section.field("name").map(|_| name(&section));
     // An invalid value makes the whole section invalid.
@@ -32,7 +32,7 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
         section
             .warn("certificate", format!("the certificate {problem}"))
             .accepted("a certificate that is valid today")
-            .because("servers refuse the connection")
+            .because("backends refuse the connection")
             .remedy("renew it, or set the clock of this machine; `ringway reload` reads the files again");
     }
     match UpstreamTls::load(UpstreamTlsOptions { ca, identity, name }) {
@@ -45,7 +45,7 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
             field
                 .refuse(error.to_string())
                 .accepted("files that can be used")
-                .because("the certificates of servers are always verified")
+                .because("the certificates of backends are always verified")
                 .remedy(remedy);
             None
         }
@@ -66,8 +66,8 @@ fn name(section: &Section<'_>) -> Option<String> {
     if !tls::is_server_name(name) {
         section
             .refuse("name", format!("`{}` cannot be a name in a certificate", echo(name)))
-            .accepted("a host or an IP address, in which `{id}` stands for the server's name in the list")
-            .because("a server's certificate must have this name")
+            .accepted("a host or an IP address, in which `{id}` stands for the backend's name in the list")
+            .because("a backend's certificate must have this name")
             .remedy("write it like `web.example` or `\"{id}.nodes.example\"`");
         return None;
     }

@@ -1,9 +1,9 @@
 # For a proxy in front of backends, write `backends` in place of `gossip`. `cluster` may then be left out.
-# `cluster.replicas`, 3 by default, is the number of servers that can serve a key: if the first one fails, the next one
+# `cluster.replicas`, 3 by default, is the number of backends that can serve a key: if the first one fails, the next one
 # gets the key's requests. config/backends.yaml shows the settings of this section.
 # backends: { list: { web-1: "10.0.0.11:8080" } }
 
-# Further services behind this proxy, up to 1024, each with servers of its own. `NAME: [ADDRESS]` is enough. Beside
+# Further services behind this proxy, up to 1024, each with backends of its own. `NAME: [ADDRESS]` is enough. Beside
 # further settings, write `NAME: { list: [ADDRESS] }`. In both forms, each backend is named after its address. A pool
 # takes all settings of `backends`, those of the placement in `cluster`, and its own `retry_budget`, `outlier` and
 # `upstream` (`total_timeout`, `head_timeout`, `retries`, `protocol`, `tls`). It takes over the timeouts, retries,
@@ -51,12 +51,12 @@ routes:
     #   target: true   path and query as the client sent them
     #   client: true   the client's address; behind a proxy in `trusted`, the one that it names
     #   token: CLAIM   a claim of the bearer token, which is not verified
-    #   sticky_cookie: NAME   a cookie that the proxy makes, for servers that keep sessions in memory
+    #   sticky_cookie: NAME   a cookie that the proxy makes, for backends that keep sessions in memory
     # Or a list of up to 8 of them: the first one that the request has is its key. docs/guide/routing-keys.md has `any`, `join`,
     # `pattern` and `lower`. Required, unless the route has `answer` or names its `pool`.
     key: { path: key }
-    # A request without a key gets 400 (`refuse`), or goes to any healthy node (`any`). Default refuse. If the key can
-    # come from a cookie, the default is any, because a client has no cookie before the first response sets it.
+    # A request without a key gets 400 (`refuse`), or goes to any healthy backend (`any`). Default refuse. If the key
+    # can come from a cookie, the default is any, because a client has no cookie before the first response sets it.
     without_key: refuse
     # How fresh responses to reads must be. `primary`: a response has every write that was acknowledged before the read.
     # This depends on clocks. `confirmed`: the same, also after a virtual machine has stood still together with its
@@ -73,7 +73,7 @@ routes:
     key: { path: channel }
     # Timeouts of this route, each 0s (no limit) to 24h. `total` replaces upstream.total_timeout. `head` replaces
     # upstream.head_timeout; its default is `total`, if that is set. `idle` replaces edge.body_idle_timeout: the longest
-    # pause of the client or the node inside a body.
+    # pause of the client or the backend inside a body.
     timeouts: { total: 10m, idle: 1h }
   - name: query
     match: { path: "/query/{table}", method: POST }
@@ -85,18 +85,18 @@ routes:
     match: { path: "/status/{service}" }
     key: { path: service }
     # `true`: responses with 5xx are a usual result on this route. They then count as failures neither of the requests nor
-    # of the servers. Default false.
+    # of the backends. Default false.
     errors_expected: true
-    # The pool that gets the requests. A route with a pool needs no key: then the server with the fewest open requests
+    # The pool that gets the requests. A route with a pool needs no key: then the backend with the fewest open requests
     # responds. With `{key}` in its name, as in `pod-{key}`, the key of a request chooses among the pools that fit. Default:
     # the nodes of `gossip` or `backends`.
     # pool: web
     # The table that says in which pool a key lives, in place of `pool`. Default: none.
     # table: shops
-    # For backends: new keys avoid a server with more than `above` (1 to 10) times its share of the open requests,
-    # and stay at their server for `remember` (0s to 24h) after a request. Default: keys go to their owners.
+    # For backends: new keys avoid a backend with more than `above` (1 to 10) times its share of the open requests,
+    # and stay at their backend for `remember` (0s to 24h) after a request. Default: keys go to their owners.
     # busy: { above: 1.25, remember: 10m }
-    # For backends: statuses after which a request that may be repeated goes to the next server. Default none.
+    # For backends: statuses after which a request that may be repeated goes to the next backend. Default none.
     # retry_on: [502, 503]
     # The pool that gets a request if the route's backends are down, and a read as its last retry. Default none.
     # backup: spare
@@ -128,11 +128,11 @@ routes:
   - name: shop
     match: { path: "/shop/**" }
     key:
-      # A cookie that the proxy makes for each client without another key. The client stays at the server that served
-      # its first request, while that server is listed and responds. Only the last place of a list can be a sticky
+      # A cookie that the proxy makes for each client without another key. The client stays at the backend that served
+      # its first request, while that backend is listed and responds. Only the last place of a list can be a sticky
       # cookie. `sticky_cookie: NAME` is enough if the other settings keep their defaults.
       sticky_cookie:
-        # A name that no server uses for its own cookies. Required.
+        # A name that no backend uses for its own cookies. Required.
         name: visit
         # How long a browser keeps the cookie after a response, 0s to 9600h. 0s: until the browser is closed. Default 0s.
         max_age: 0s
@@ -155,9 +155,9 @@ routes:
     key:
       query: user
       # How the key of a path, query or cookie is read. `decoded`: all spellings of a value are one key. `sent`: the bytes
-      # that the client sent, as nginx and HAProxy hash them. Default decoded. For nodes that have stored data under such
-      # keys there is also `as_written: true` beside `query`, `cookie` or `host`: a plus is a plus, quotes are part of a
-      # cookie's value, a final dot is part of a host.
+      # that the client sent, as nginx and HAProxy hash them. Default decoded. For backends that have stored data under
+      # such keys there is also `as_written: true` beside `query`, `cookie` or `host`: a plus is a plus, quotes are part
+      # of a cookie's value, a final dot is part of a host.
       as: decoded
   - name: pages
     match: { host: www.example }

@@ -152,7 +152,7 @@ mod tests {
             "{retries}"
         );
         let text = retries["description"].as_str().unwrap();
-        assert!(text.contains("more load for nodes that may be failing"), "{text}");
+        assert!(text.contains("more load for backends that may be failing"), "{text}");
         assert_eq!(upstream["connect_timeout"]["default"], json!("1s"));
         assert!(schema["definitions"]["node"]["required"].as_array().unwrap().contains(&json!("cluster")));
     }

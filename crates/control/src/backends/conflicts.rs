@@ -159,7 +159,7 @@ impl ChosenBackends {
         }
         if let Some(first) = self.ids_by_address.get(&address).filter(|_| backend.owns_address()) {
             return Err(format!(
-                "{id} has the address {address}, as {first} does; list each server once, with `weight` for a larger \
+                "{id} has the address {address}, as {first} does; list each backend once, with `weight` for a larger \
                  share"
             ));
         }

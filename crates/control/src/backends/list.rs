@@ -31,7 +31,7 @@ pub enum ListProblem {
     SameName(NodeId),
     /// Two entries have one address.
     #[error(
-        "{first} and {second} both have the address {address}; list each server once, with `weight` for a larger share"
+        "{first} and {second} both have the address {address}; list each backend once, with `weight` for a larger share"
     )]
     SameAddress {
         /// The backend that is listed first.

@@ -51,7 +51,7 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::counter(
         "retries_total",
-        "Repeated attempts that reached a node, by the reason for the repetition.",
+        "Repeated attempts that reached a backend, by the reason for the repetition.",
         |scrape| scrape.reasons(|cells| &cells.retries, &Reason::REPEATED.map(Reason::label)),
     ),
     Metric::counter(
@@ -71,7 +71,7 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::counter(
         "unknown_outcomes_total",
-        "Writes sent to a node that did not respond: resolved by a retry with the same request id, or reported to the client as unknown.",
+        "Writes sent to a backend that did not respond: resolved by a retry with the same request id, or reported to the client as unknown.",
         |scrape| scrape.labelled::<UnknownOutcome, _>("ended", |cells| &cells.unknown_outcomes),
     ),
     Metric::counter(
@@ -79,7 +79,7 @@ const METRICS: &[Metric<Scrape>] = &[
         "Responses from nodes with a higher epoch than this process knew.",
         |scrape| scrape.counter(|cells| &cells.epochs_ahead),
     ),
-    Metric::counter("ejections_total", "Nodes ejected as outliers, by reason.", |scrape| {
+    Metric::counter("ejections_total", "Backends ejected as outliers, by reason.", |scrape| {
         scrape.reasons(|cells| &cells.ejections, &[EJECTED_FAILING])
     }),
     Metric::gauge("held_requests", "Requests held until their partition can be served.", |scrape| {
@@ -91,48 +91,50 @@ const METRICS: &[Metric<Scrape>] = &[
     Metric::histogram("hold_duration_seconds", "How long requests were held.", Scrape::hold_duration),
     Metric::histogram(
         "upstream_duration_seconds",
-        "From the choice of a node to the head of its response, or to the failure, by node.",
+        "From the choice of a backend to the head of its response, or to the failure, by backend.",
         Scrape::upstream_duration,
     ),
     Metric::counter(
         "upstream_answers_total",
-        "Responses from nodes, by node and status class.",
+        "Responses from backends, by backend and status class.",
         Scrape::upstream_answers,
     ),
     Metric::counter(
         "upstream_failures_total",
-        "Attempts at nodes that ended without a response, by node.",
+        "Attempts at backends that ended without a response, by backend.",
         |scrape| scrape.per_node(|node| number(node.failures.value())),
     ),
     Metric::counter(
         "upstream_broken_responses_total",
-        "Responses that nodes broke off in the middle of the body, by node.",
+        "Responses that backends broke off in the middle of the body, by backend.",
         |scrape| scrape.per_node(|node| number(node.connections.broken_responses.value())),
     ),
     Metric::counter(
         "upstream_stalled_responses_total",
-        "Responses of a known length that were given up after their node had sent nothing for a second, by node.",
+        "Responses of a known length that were given up after their backend had sent nothing for a second, by backend.",
         |scrape| scrape.per_node(|node| number(node.connections.stalled_responses.value())),
     ),
     Metric::counter(
         "upstream_sent_bytes_total",
-        "Bytes of requests, tunnels and commands sent to nodes, by node. Without health checks and the overhead of TLS.",
+        "Bytes of requests, tunnels and commands sent to backends, by backend. Without health checks and the overhead of TLS.",
         |scrape| scrape.per_node(|node| number(node.connections.sent_bytes.value())),
     ),
     Metric::counter(
         "upstream_received_bytes_total",
-        "Bytes of responses, tunnels and replies received from nodes, by node. Without health checks and the overhead of TLS.",
+        "Bytes of responses, tunnels and backends received from backends, by backend. Without health checks and the overhead of TLS.",
         |scrape| scrape.per_node(|node| number(node.connections.received_bytes.value())),
     ),
-    Metric::gauge("upstream_connections", "Open connections to nodes, by node.", |scrape| {
+    Metric::gauge("upstream_connections", "Open connections to backends, by backend.", |scrape| {
         scrape.per_node(|node| signed(node.connections.open.value()))
     }),
-    Metric::counter("upstream_connections_opened_total", "Connections opened to nodes, by node.", |scrape| {
-        scrape.per_node(|node| number(node.connections.opened.value()))
-    }),
+    Metric::counter(
+        "upstream_connections_opened_total",
+        "Connections opened to backends, by backend.",
+        |scrape| scrape.per_node(|node| number(node.connections.opened.value())),
+    ),
     Metric::counter(
         "former_owner_requests_total",
-        "Requests to the owner that a key had before the list of nodes changed, by outcome.",
+        "Requests to the owner that a key had before the list of backends changed, by outcome.",
         |scrape| scrape.labelled::<FormerOwner, _>("outcome", |cells| &cells.former_owner),
     ),
     Metric::counter("access_log_lines_total", "Lines written to the access log.", |scrape| {

@@ -329,13 +329,13 @@ enum RemainingBody {
 /// Why a response body breaks off.
 #[derive(Debug, thiserror::Error)]
 enum UpstreamBodyError {
-    #[error("the node closed the connection in the middle of its response")]
+    #[error("the backend closed the connection in the middle of its response")]
     Truncated,
-    #[error("the connection to the node broke in the middle of its response: {0}")]
+    #[error("the connection to the backend broke in the middle of its response: {0}")]
     Connection(#[from] io::Error),
-    #[error("the node's response broke off: {0}")]
+    #[error("the backend's response broke off: {0}")]
     Protocol(#[from] UpstreamResponseError),
-    #[error("the request's body broke off while the node was responding")]
+    #[error("the request's body broke off while the backend was responding")]
     RequestBody,
 }
 

@@ -226,18 +226,18 @@ pub enum UpstreamResponseError {
     Status,
     /// The node sent 101, but the request offered no upgrade, or one to another protocol.
     #[error(
-        "the node switched protocols (101), but the request offered no upgrade, or one to another protocol"
+        "the backend switched protocols (101), but the request offered no upgrade, or one to another protocol"
     )]
     UnexpectedUpgrade,
     /// `Sec-WebSocket-Accept` does not match the key: the node answered another handshake, or does not speak WebSocket.
     #[error(
-        "the node switched protocols (101) without the `Sec-WebSocket-Accept` that matches the key in the request"
+        "the backend switched protocols (101) without the `Sec-WebSocket-Accept` that matches the key in the request"
     )]
     Handshake,
     /// An HTTP/2 client treats any successful response to its extended `CONNECT` as the start of the tunnel, and this
     /// response does not start one.
     #[error(
-        "the node responded to the request for a WebSocket with success instead of switching protocols (101)"
+        "the backend responded to the request for a WebSocket with success instead of switching protocols (101)"
     )]
     NotSwitched,
     /// More interim responses than `INTERIM_RESPONSES_MAX`.

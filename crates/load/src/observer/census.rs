@@ -133,7 +133,7 @@ impl KeySample {
             return self.question_for_redis(admin).await?.servers(admin).await;
         }
         if self.target.keeps_cookies {
-            return Err("cookies may choose a key's server, so only --server-header shows it".to_owned());
+            return Err("cookies may choose a key's backend, so only --server-header shows it".to_owned());
         }
         // The proxy leaves a server at its first failure, before any verdict on it.
         super::metrics::scrape(std::slice::from_ref(admin)).await;
@@ -147,7 +147,7 @@ impl KeySample {
         }
         servers.dedup();
         let only = servers.pop().filter(|_| servers.is_empty());
-        only.ok_or_else(|| "a key's server depends on the method; send only reads or only writes".to_owned())
+        only.ok_or_else(|| "a key's backend depends on the method; send only reads or only writes".to_owned())
     }
 
     async fn question_for_redis(&self, admin: &AdminConnection) -> Result<Question, String> {
@@ -201,7 +201,7 @@ impl Question {
         }
         let explanations: Vec<Explanation> = ask(admin, &self.path, "text/plain", &lines).await?;
         match explanations.iter().find_map(|it| it.doubt(&self.route, &admin.failing.borrow().names)) {
-            Some(doubt) => Err(format!("{doubt}, so only --server-header shows a key's server")),
+            Some(doubt) => Err(format!("{doubt}, so only --server-header shows a key's backend")),
             None => Ok(explanations.iter().map(|it| it.server(&self.route)).collect()),
         }
     }
@@ -256,9 +256,9 @@ impl Explanation {
         } else if route.backup.is_some() && !has_live_owner {
             Some("requests may go to the `backup` pool")
         } else if is_failing || is_spared {
-            Some("a server fails its requests and counts as alive")
+            Some("a backend fails its requests and counts as alive")
         } else if has_live_owner && chosen.is_some_and(|owner| owner.health == "dead") {
-            Some("the proxy tries servers that count as dead")
+            Some("the proxy tries backends that count as dead")
         } else {
             None
         }

@@ -47,7 +47,7 @@ pub(super) fn plot<'s>(
             percent(at, rest(at) / others as f64)
         }));
     }
-    let title = if run.is_empty() { "Servers".to_owned() } else { format!("Servers of {run}") };
+    let title = if run.is_empty() { "Backends".to_owned() } else { format!("Backends of {run}") };
     let plot = Plot::new(&title, "percent of the responses of each second", "%", curves);
     (!ranges.is_empty()).then_some(Plot { has_legend: true, ..plot })
 }

@@ -97,11 +97,11 @@ pub(super) fn notes(
     counts_partitions: bool,
 ) -> Option<String> {
     if let Some(name) = experiment.server_header.as_ref().filter(|_| stats.servers.is_empty()) {
-        return Some(format!("no successful response had the header {name}, so the servers are unknown"));
+        return Some(format!("no successful response had the header {name}, so the backends are unknown"));
     }
     if stats.servers.len() > SERVERS_MAX {
         return Some(format!(
-            "servers beyond the first {SERVERS_MAX} count as one, so more keys may have moved"
+            "backends beyond the first {SERVERS_MAX} count as one, so more keys may have moved"
         ));
     }
     let mut costs = actions.iter().filter_map(|action| action.cost.as_ref());
@@ -111,10 +111,10 @@ pub(super) fn notes(
         _ if !is_missing => return None,
         Some(reason) => reason,
         None if actions.is_empty() => return None,
-        None if !observations.censuses.is_empty() => "keys had no server before or after an action",
+        None if !observations.censuses.is_empty() => "keys had no backend before or after an action",
         None if stats.servers.is_empty() => "this needs --server-header, or --admin and a target with {key}",
         None if !stats.sightings.has_affinity() => {
-            "repeated requests for a key do not show that it stays at one server; with many keys, add --preload"
+            "repeated requests for a key do not show that it stays at one backend; with many keys, add --preload"
         }
         None => "too few keys were requested both before an action and after its errors and moves had ended",
     };

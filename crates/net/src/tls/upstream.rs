@@ -179,7 +179,7 @@ pub struct NodeProtocol {
 }
 
 impl NodeProtocol {
-    const UNNAMED: Self = Self { alpn: b"", refusal: "the node refuses the protocol over TLS" };
+    const UNNAMED: Self = Self { alpn: b"", refusal: "the backend refuses the protocol over TLS" };
 }
 
 /// TLS settings for one node.
@@ -256,7 +256,7 @@ impl NodeTls {
             CertificateError::ExpiredContext { not_after, .. } => format!("on {}", date(*not_after)),
             CertificateError::NotValidYetContext { not_before, .. } => format!("before {}", date(*not_before)),
             CertificateError::UnknownIssuer => {
-                "name the file with the authority's certificate in `upstream.tls.ca`; the node must send the \
+                "name the file with the authority's certificate in `upstream.tls.ca`; the backend must send the \
                  intermediate ones itself"
                     .to_owned()
             }
@@ -365,18 +365,20 @@ impl TlsFault {
 
     pub(crate) fn words(self) -> &'static str {
         match self {
-            Self::OtherName => "the node's certificate is for another name",
-            Self::UnknownIssuer => "the node's certificate is from an authority that is not trusted here",
-            Self::Expired => "the node's certificate has expired",
-            Self::NotYetValid => "the node's certificate is not valid yet",
-            Self::Authority => "the node's certificate is that of an authority (CA:TRUE)",
-            Self::Certificate => "the node's certificate cannot be used",
-            Self::ClientCertificate => "the node does not accept the client certificate, or wants one",
-            Self::Nameless => "the name that the node's certificate must have cannot occur in a certificate",
-            Self::NotTls => "the node does not speak TLS",
+            Self::OtherName => "the backend's certificate is for another name",
+            Self::UnknownIssuer => "the backend's certificate is from an authority that is not trusted here",
+            Self::Expired => "the backend's certificate has expired",
+            Self::NotYetValid => "the backend's certificate is not valid yet",
+            Self::Authority => "the backend's certificate is that of an authority (CA:TRUE)",
+            Self::Certificate => "the backend's certificate cannot be used",
+            Self::ClientCertificate => "the backend does not accept the client certificate, or wants one",
+            Self::Nameless => {
+                "the name that the backend's certificate must have cannot occur in a certificate"
+            }
+            Self::NotTls => "the backend does not speak TLS",
             Self::Protocol(refusal) => refusal,
-            Self::Closed => "the node closed the connection during the TLS handshake",
-            Self::Slow => "the TLS handshake took too long; perhaps the node does not speak TLS",
+            Self::Closed => "the backend closed the connection during the TLS handshake",
+            Self::Slow => "the TLS handshake took too long; perhaps the backend does not speak TLS",
             Self::Other => "the TLS handshake failed",
         }
     }

@@ -63,7 +63,7 @@ fn keep_open(open: &OpenRequest, answer: impl Future<Output = ()> + 'static) {
     tokio::task::spawn_local(async move {
         if tokio::time::timeout(ABANDONED_TIME_MAX, answer).await.is_err() {
             tracing::warn!(
-                "a server has not responded to a write for {} s; moves of its key no longer wait for it",
+                "a backend has not responded to a write for {} s; moves of its key no longer wait for it",
                 ABANDONED_TIME_MAX.as_secs()
             );
         }

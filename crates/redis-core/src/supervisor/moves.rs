@@ -236,7 +236,7 @@ impl Supervisor {
                 }
                 _ => self.io.is_due(deadline).then(|| {
                     Err(CommitError::Incomplete(
-                        "the servers of the move have not confirmed the order".to_owned(),
+                        "the servers of the move have not confirmed the admin command".to_owned(),
                     ))
                 }),
             };

@@ -54,14 +54,14 @@ pub(crate) fn server(text: &str) -> Result<BackendAddress, String> {
     }
     if text.starts_with("https://") || text.starts_with("grpcs://") {
         return Err(
-            "servers with TLS need a file with `upstream: { tls: {} }`; docs/guide/tls.md has an example"
+            "backends with TLS need a file with `upstream: { tls: {} }`; docs/guide/tls.md has an example"
                 .to_owned(),
         );
     }
     let Some(rest) = text.strip_prefix("http://") else { return text.parse().map_err(str::to_owned) };
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !path.is_empty() {
-        return Err(format!("a server gets the path of each request unchanged; write `{authority}`"));
+        return Err(format!("a backend gets the path of each request unchanged; write `{authority}`"));
     }
     authority
         .parse()

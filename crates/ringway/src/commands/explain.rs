@@ -63,14 +63,14 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
         result
             .backup
             .iter()
-            .map(|pool| format!("backup     {pool}, if no server of the route can be reached\n")),
+            .map(|pool| format!("backup     {pool}, if no backend of the route can be reached\n")),
     );
     match (result.own_status, &result.key_from, &result.explanation) {
         (Some(status), ..) => _ = writeln!(out, "response   {status}, by the proxy itself"),
         (None, Some(key_source), Some(explanation)) => {
             let _ = write!(out, "key from   {key_source}\n{}", render(explanation));
         }
-        _ => out.push_str("key        none: such a request goes to any healthy node\n"),
+        _ => out.push_str("key        none: such a request goes to any healthy backend\n"),
     }
     print(&out)?;
     Ok(ExitCode::SUCCESS)
@@ -294,7 +294,7 @@ fn render_all(all: &[PoolExplanationView]) -> String {
             [route, pool, &explanation.choice].map(|name| name.as_deref().unwrap_or("-"));
         [route, pool, server, &explanation.why].map(str::to_owned)
     };
-    table(["route", "pool", "server", "why"], &all.iter().map(row).collect::<Vec<_>>())
+    table(["route", "pool", "backend", "why"], &all.iter().map(row).collect::<Vec<_>>())
         + "\n`--route NAME` or `--pool NAME` shows the details\n"
 }
 

@@ -69,7 +69,7 @@ fn servers(members: &[MemberView], failing: &BTreeMap<String, String>) -> String
     };
     let servers = members.iter().filter(|member| member.kind == "node");
     table(
-        ["server", "state", "for", "problem of the last health check"],
+        ["backend", "state", "for", "problem of the last health check"],
         &servers.map(row).collect::<Vec<_>>(),
     )
 }
@@ -84,6 +84,6 @@ fn announced(members: &[MemberView], list: &BackendsView) -> String {
         [id, &companion.address, &companion.phase, state, &since, &companion.state, problem]
             .map(str::to_owned)
     };
-    let header = ["server", "address", "phase", "state", "for", "companion", "problem"];
+    let header = ["backend", "address", "phase", "state", "for", "companion", "problem"];
     table(header, &list.companions.iter().map(row).collect::<Vec<_>>())
 }

@@ -81,11 +81,11 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
         ),
         OrderVerb::Drain if order.is_announced => {
             format!(
-                "{node} is drained: other servers get its keys. It runs on until you stop its companion{follow_hint}\n"
+                "{node} is drained: other backends get its keys. It runs on until you stop its companion{follow_hint}\n"
             )
         }
         OrderVerb::Evict if order.is_announced => {
-            format!("{node} is evicted: other servers get its keys, without their values{follow_hint}\n")
+            format!("{node} is evicted: other backends get its keys, without their values{follow_hint}\n")
         }
         OrderVerb::Activate if order.is_announced => {
             format!("{node} is active again: it gets its keys back{follow_hint}\n")

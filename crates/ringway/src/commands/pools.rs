@@ -38,7 +38,7 @@ pub(super) fn render(pools: &[PoolView]) -> String {
         let servers = pool.servers.map_or_else(|| "-".to_owned(), |servers| servers.to_string());
         let state = match pool {
             PoolView { idle: true, .. } => {
-                "idle: gets no requests, so its servers are not checked".to_owned()
+                "idle: gets no requests, so its backends are not checked".to_owned()
             }
             PoolView { down, .. } if !down.is_empty() => format!("down: {}", down.join(", ")),
             _ => state(pool).to_owned(),
@@ -46,9 +46,9 @@ pub(super) fn render(pools: &[PoolView]) -> String {
         let [all, failed] = [pool.per_second, pool.failed_per_second].map(|rate| format!("{rate:.1}"));
         [pool.name.clone(), servers, all, failed, figure(pool.p99_ms, 1), state]
     };
-    let header = ["pool", "servers", "requests/s", "failed/s", "p99 ms", "state"];
+    let header = ["pool", "backends", "requests/s", "failed/s", "p99 ms", "state"];
     table(header, &pools.iter().map(row).collect::<Vec<_>>())
-        + "\n`ringway status --pool NAME` shows the servers of a pool\n"
+        + "\n`ringway status --pool NAME` shows the backends of a pool\n"
 }
 
 /// The table of the servers of all pools.
@@ -73,7 +73,7 @@ pub(super) fn render_servers(view: &PoolsView) -> String {
             rows.push([pool.name.clone(), none(), state(pool).to_owned(), none(), none(), none()]);
         }
     }
-    table(["pool", "server", "state", "for", "address", "problem of the last health check"], &rows)
+    table(["pool", "backend", "state", "for", "address", "problem of the last health check"], &rows)
 }
 
 /// The list of all tables, or nothing if there are none.

@@ -23,7 +23,7 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
     let (config, file) = match (args.file.as_ref().or(args.config.as_ref()), args.to.as_slice()) {
         (None, []) => {
             return Err(Failure::bad_input(
-                "name a YAML file, or your servers; for example `ringway proxy --to 127.0.0.1:3000`",
+                "name a YAML file, or your backends; for example `ringway proxy --to 127.0.0.1:3000`",
             ));
         }
         (None, _) => (config_for_command_line(args)?, None),
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
         },
         (Some(path), _) => {
             return Err(Failure::bad_input(format!(
-                "both {} and --to say which servers there are: list the servers in the file, under `backends:`, or leave the \
+                "both {} and --to say which backends there are: list the backends in the file, under `backends:`, or leave the \
                  file out",
                 path.display()
             )));
@@ -68,13 +68,13 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
     let [url, admin] = [&addresses.url, &addresses.admin].map(|url| reached(url));
     let (kept, request) = match key {
         KeyPlace::Path => {
-            ("Requests with the same path go to the same server.".to_owned(), format!("{url}/"))
+            ("Requests with the same path go to the same backend.".to_owned(), format!("{url}/"))
         }
         KeyPlace::Named("sticky_cookie", _) => {
-            ("Each browser stays at one server.".to_owned(), format!("{url}/"))
+            ("Each browser stays at one backend.".to_owned(), format!("{url}/"))
         }
         KeyPlace::Named(place, name) => (
-            format!("Requests with the same {place} `{name}` go to the same server."),
+            format!("Requests with the same {place} `{name}` go to the same backend."),
             match *place {
                 "header" => format!("-H {} {url}/", quoted(&format!("{name}: 7"))),
                 "cookie" => format!("-b {} {url}/", quoted(&format!("{name}=7"))),
@@ -82,7 +82,7 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
             },
         ),
     };
-    let (servers, admin_option) = (count_of_servers(servers), admin_option(&admin));
+    let (servers, admin_option) = (counted(servers, "backend"), admin_option(&admin));
     // Other keys are not in a URL.
     let explain = match key {
         KeyPlace::Path => format!("  ringway explain --request {url}/users/7{admin_option}\n"),
@@ -90,7 +90,7 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
     };
     format!(
         "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  web UI   {admin}\n\\
-         nOpen the web UI in a browser to watch the servers. Send a request:\n\n  \
+         nOpen the web UI in a browser to watch the backends. Send a request:\n\n  \
          curl {request}\n{explain}  ringway status{admin_option}\n\\
          nCtrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
     )
@@ -99,7 +99,7 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
 /// The same for a proxy in front of Redis servers.
 fn redis_greeting(url: &str, admin: &str, servers: usize) -> String {
     let [url, admin] = [url, admin].map(reached);
-    let (servers, admin_option) = (count_of_servers(servers), admin_option(&admin));
+    let (servers, admin_option) = (counted(servers, "server"), admin_option(&admin));
     format!(
         "The proxy runs, in front of {servers}.\nDatabase 0 is spread over the servers. Each other database lives on one.\n\n  \
          clients  {url}\n  web UI   {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
@@ -113,8 +113,8 @@ fn reached(url: &str) -> String {
     url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:")
 }
 
-fn count_of_servers(count: usize) -> String {
-    if count == 1 { "1 server".to_owned() } else { format!("{count} servers") }
+fn counted(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
 /// The address for clients of a proxy without a file.
@@ -172,7 +172,7 @@ fn config_for_command_line(args: &ProxyArgs) -> Result<ProxyConfig, Failure> {
     let grpc_count = count(Protocol::Grpc);
     match count(Protocol::Redis) {
         _ if (1..servers.len()).contains(&grpc_count) => Err(Failure::bad_input(
-            "--to names gRPC servers and others; write grpc:// before all of them, or use a file with two pools",
+            "--to names gRPC backends and others; write grpc:// before all of them, or use a file with two pools",
         )),
         0 => load_text(&config_text(&servers, &args.key, grpc_count > 0, listen, admin)),
         count if count < servers.len() => Err(Failure::bad_input(

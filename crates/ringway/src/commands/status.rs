@@ -305,9 +305,9 @@ fn state(node: &NodeView) -> String {
 fn render_servers(members: &MembersView, map: &MapView) -> String {
     let count = map.nodes.len();
     if count == 0 {
-        return format!("no server is in use, asked {}\n", members.asked);
+        return format!("no backend is in use, asked {}\n", members.asked);
     }
-    let servers = if count == 1 { "server" } else { "servers" };
+    let servers = if count == 1 { "backend" } else { "backends" };
     let share = |node: &NodeView| 100.0 * node.primaries as f64 / f64::from(map.cluster.partitions);
     let rows: Vec<_> = map
         .nodes
@@ -318,7 +318,7 @@ fn render_servers(members: &MembersView, map: &MapView) -> String {
         })
         .collect();
     format!("{count} {servers}, map {}, asked {}\n\n", map.digest, members.asked)
-        + &table(["server", "health", "zone", "weight", "keys", "address"], &rows)
+        + &table(["backend", "health", "zone", "weight", "keys", "address"], &rows)
 }
 
 /// Storage nodes, and the number of routers.

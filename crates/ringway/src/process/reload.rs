@@ -156,7 +156,7 @@ impl Reloader {
             ),
             true => self.deferred_sections(cluster.algorithm, backends.as_ref(), proxy.edge.tls.is_some()),
             false => DeferredSections::all(
-                "servers outside `pools` were added or taken out: nothing of it is active before a restart",
+                "backends outside `pools` were added or taken out: nothing of it is active before a restart",
             ),
         };
         let is_deferred = |name: &str| deferred.sections.contains(&FileSettings::section(name));

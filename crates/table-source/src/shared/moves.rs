@@ -452,7 +452,7 @@ impl MoveRefusal {
                         (format!("has no pool {to}"), "add the pool there, and run `ringway reload`")
                     }
                     PoolAnswer::Down => {
-                        (format!("reaches no server of {to}"), "start the servers of the pool")
+                        (format!("reaches no backend of {to}"), "start the backends of the pool")
                     }
                     _ => ("cannot follow the table".to_owned(), "see `ringway status` at that proxy"),
                 };

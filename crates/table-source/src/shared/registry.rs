@@ -268,7 +268,7 @@ impl Follower {
             }
         };
         let problem = match timeout(wait_max, quiet).await {
-            Err(_) => "servers have not responded to all of its requests".to_owned(),
+            Err(_) => "backends have not responded to all of its requests".to_owned(),
             Ok(()) if self.leave_through_successor().await => return,
             Ok(()) => match timeout(LEAVE_TIMEOUT, self.replace_record(&self.proxy, None)).await {
                 Ok(Ok(_)) => return,

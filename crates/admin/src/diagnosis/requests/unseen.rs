@@ -32,7 +32,7 @@ impl Judge<'_> {
                 Some(id) => (id, "see whether it hangs or is overloaded"),
                 None => (
                     "a response",
-                    "find out why the servers are slow; if clients end long polls themselves, write \
+                    "find out why the backends are slow; if clients end long polls themselves, write \
                      `errors_expected: true` into their route",
                 ),
             };
@@ -91,7 +91,7 @@ impl Judge<'_> {
                 && own.rejections * others.requests >= UNUSUAL_TIMES_MIN * others.rejections * own.requests
                 && self.latest.counts(&server).rejections > minute_ago.counts(&server).rejections;
             let fault = format!(
-                "{} responded to {} of {} requests with 4xx in {time}, the other servers {} of {}",
+                "{} responded to {} of {} requests with 4xx in {time}, the other backends {} of {}",
                 server.backend()?,
                 own.rejections,
                 own.requests,
@@ -128,7 +128,7 @@ impl Judge<'_> {
         periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
         let why = if last_failure.is_empty() { String::new() } else { format!(" ({last_failure})") };
         let fault = format!(
-            "{id} is bypassed, because its requests keep failing{why}; its keys go to other servers where the pool allows that"
+            "{id} is bypassed, because its requests keep failing{why}; its keys go to other backends where the pool allows that"
         );
         let remedy = "see its log, and that the proxy can reach it as the settings say";
         Some(Finding::warning(Code::BackendFails, server, fault, remedy))

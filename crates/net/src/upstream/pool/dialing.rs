@@ -121,7 +121,7 @@ impl NodePool {
     /// again only after another kind, a refused connection or a successful one.
     fn handshake_failed(&self, error: &HandshakeError) -> Reason {
         if self.tls_fault.replace(Some(error.fault)) != Some(error.fault) {
-            tracing::warn!(node = %self.name, address = %self.addr, %error, "the TLS handshake with the node failed");
+            tracing::warn!(node = %self.name, address = %self.addr, %error, "the TLS handshake with the backend failed");
         }
         error.fault.reason()
     }

@@ -191,12 +191,15 @@ fn node_without_tls_gives_an_error_that_names_the_cause() {
         });
         let mut options = by_tls(authority.trusted());
         let message = call(&Cluster::derived(&[(addr, Alive)]).router(options.clone()), get()).await;
-        assert!(message.0 == 502 && message.1.contains("the node does not speak TLS"), "{message:?}");
+        assert!(message.0 == 502 && message.1.contains("the backend does not speak TLS"), "{message:?}");
         options.upstream.connect_timeout = Duration::from_millis(50);
         // The backend may only pause, so the request waits for all of its time.
         options.upstream.total_timeout = Duration::from_secs(3);
         let message = call(&Cluster::derived(&[(addr, Alive)]).router(options), get()).await;
-        assert!(message.0 == 504 && message.1.contains("perhaps the node does not speak TLS"), "{message:?}");
+        assert!(
+            message.0 == 504 && message.1.contains("perhaps the backend does not speak TLS"),
+            "{message:?}"
+        );
         assert!(
             message.1.contains("upstream_connect_timeout"),
             "the handshake is a part of connecting: {message:?}"

@@ -264,7 +264,7 @@ fn request_with_a_malformed_or_truncated_response_fails_and_closes_its_connectio
     run(async {
         let protocol = Reason::UpstreamProtocol.label();
         let reset = Reason::UpstreamReset.label();
-        let cut = "the node closed the connection in the middle of its response";
+        let cut = "the backend closed the connection in the middle of its response";
         for (text, expected) in [
             ("", reset),
             ("HTTP/1.1 200 OK\r\ncontent-le", reset),

@@ -366,9 +366,7 @@ impl Link {
 fn describe(Node { id, .. }: &Node, failure: Failure) -> (Reason, String) {
     let (reason, event) = match failure {
         Failure::NotSent(reason, problem) => return (reason, format!("{id} cannot be used: {problem}")),
-        Failure::Unknown(reason @ Reason::UpstreamTimeout) => {
-            (reason, format!("{id} did not answer in time"))
-        }
+        Failure::Unknown(reason @ Reason::UpstreamTimeout) => (reason, format!("{id} did not reply in time")),
         Failure::Unknown(reason @ Reason::Superseded) => {
             (reason, format!("{id} has another primary or other keys now"))
         }

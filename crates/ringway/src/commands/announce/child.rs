@@ -78,13 +78,13 @@ impl Child {
         let status = tokio::select! {
             status = self.wait() => status,
             _ = patience => {
-                tracing::error!("the server has not ended at SIGTERM, and is killed; --stop-timeout gives it more time");
+                tracing::error!("the backend has not ended at SIGTERM, and is killed; --stop-timeout gives it more time");
                 self.signal_group(Signal::KILL);
                 self.wait().await
             }
         };
         let status =
-            status.inspect_err(|error| tracing::error!(%error, "the server's exit status cannot be read"));
+            status.inspect_err(|error| tracing::error!(%error, "the backend's exit status cannot be read"));
         status.ok().filter(|status| status.signal() != Some(Signal::TERM.as_raw()))
     }
 

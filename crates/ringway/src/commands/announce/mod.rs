@@ -43,10 +43,10 @@ const WARNING_INTERVALS: [Duration; 2] = [Duration::from_secs(5), Duration::from
 /// Arguments of `announce`.
 #[derive(Debug, Args)]
 pub(crate) struct AnnounceArgs {
-    /// The server's name, which is unique in the group. Keys belong to it, so it must stay the same in every start.
+    /// The backend's name, which is unique in the group. Keys belong to it, so it must stay the same in every start.
     #[arg(long, value_name = "NAME")]
     name: NodeId,
-    /// Where the server takes requests. A port alone is one at this companion's address.
+    /// Where the backend takes requests. A port alone is one at this companion's address.
     #[arg(long, value_name = "[IP:]PORT", value_parser = setup::serve_address)]
     serve: SocketAddr,
     /// A directory for this companion alone, in which it remembers the group.
@@ -65,37 +65,37 @@ pub(crate) struct AnnounceArgs {
     /// The keys of the group, which it needs beyond loopback. Default: group.key in --dir, or in the working directory.
     #[arg(long, value_name = "FILE")]
     keyring_file: Option<PathBuf>,
-    /// The server's share of the keys, relative to the others.
+    /// The backend's share of the keys, relative to the others.
     #[arg(long, value_name = "N", default_value = "1", value_parser = setup::weight)]
     weight: Weight,
-    /// The server's failure zone.
+    /// The backend's failure zone.
     #[arg(long, value_name = "NAME")]
     zone: Option<ZoneName>,
-    /// Announce the server only when a GET of this path succeeds. Default: when it accepts a connection.
+    /// Announce the backend only when a GET of this path succeeds. Default: when it accepts a connection.
     #[arg(long, value_name = "PATH", value_parser = setup::check_path)]
     check: Option<String>,
-    /// How long the proxies have to notice a stop before the server gets SIGTERM, or a changed address before it starts.
+    /// How long the proxies have to notice a stop before the backend gets SIGTERM, or a changed address before it starts.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = setup::time)]
     grace: Duration,
-    /// How long the server may take to end after that signal. Then it is killed.
+    /// How long the backend may take to end after that signal. Then it is killed.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = setup::time)]
     stop_timeout: Duration,
-    /// At SIGTERM, first give the server's keys to the others. The next start takes them back.
+    /// At SIGTERM, first give the backend's keys to the others. The next start takes them back.
     #[arg(long)]
     leave: bool,
-    /// With --leave: a shell command that succeeds once the server has handed all its values over.
+    /// With --leave: a shell command that succeeds once the backend has handed all its values over.
     #[arg(long, value_name = "COMMAND", requires = "leave")]
     handed_over: Option<OsString>,
     /// The longest wait for --handed-over.
     #[arg(long, value_name = "TIME", default_value = "10m", requires = "handed_over", value_parser = setup::time)]
     leave_timeout: Duration,
-    /// For caches: the others evict this server after its companion has been gone for this long. Its return undoes that.
+    /// For caches: the others evict this backend after its companion has been gone for this long. Its return undoes that.
     #[arg(long, value_name = "TIME", value_parser = setup::eviction_time)]
     evict_after: Option<Duration>,
-    /// Write the addresses to this file as JSON once the server is announced.
+    /// Write the addresses to this file as JSON once the backend is announced.
     #[arg(long, value_name = "PATH")]
     ready_file: Option<PathBuf>,
-    /// The server's command, which must stay in the foreground. Without one, the server runs by itself.
+    /// The backend's command, which must stay in the foreground. Without one, the backend runs by itself.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -194,10 +194,10 @@ impl Companion<'_> {
             status = end_of(&mut self.child) => status?,
         };
         match self.is_announced {
-            true => tracing::error!(%status, "the server has ended; it keeps its keys"),
+            true => tracing::error!(%status, "the backend has ended; it keeps its keys"),
             false => tracing::error!(
                 %status,
-                "the server has ended before its first good check, and was not announced; see its output, and keep it in \
+                "the backend has ended before its first good check, and was not announced; see its output, and keep it in \
                  the foreground"
             ),
         }
@@ -240,8 +240,8 @@ impl Companion<'_> {
         };
         match known.iter().find(is_namesake).filter(|_| dir.is_new()).map(|it| &it.record.server) {
             Some(other) if check(other, None).await.is_ok() => Err(dir.refuse_name(format!(
-                "the name {} belongs to the server at {}, which runs without its companion; choose another --name, or stop \
-                 that server",
+                "the name {} belongs to the backend at {}, which runs without its companion; choose another --name, or stop \
+                 that backend",
                 other.id, other.address
             ))),
             _ => Ok(()),
@@ -266,7 +266,7 @@ impl Companion<'_> {
     /// Keeps the requests of the address's former server away from this one.
     async fn claim_address(&self) {
         if servers::needs_claim(self.member.view().servers.as_deref().unwrap_or_default(), &self.server) {
-            tracing::info!(address = %self.server.address, "the address or --dir is new; the server starts after --grace");
+            tracing::info!(address = %self.server.address, "the address or --dir is new; the backend starts after --grace");
             self.member.handle().companion(CompanionCommand::Claim(self.server.clone())).await;
             sleep(self.args.grace).await;
         }
@@ -287,7 +287,7 @@ impl Companion<'_> {
         if is_planned && leave {
             hand_over = tokio::select! {
                 result = self.leave() => result,
-                _ = end_of(&mut child) => Err("the server has ended"),
+                _ = end_of(&mut child) => Err("the backend has ended"),
                 _ = self.member.fatal() => Err("this companion has failed or was replaced"),
                 _ = signals.next() => Err("another signal has arrived"),
             };
@@ -311,7 +311,7 @@ impl Companion<'_> {
         if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
             tracing::error!(
                 cause,
-                "--handed-over has not succeeded; the server's remaining values are not found until it starts again"
+                "--handed-over has not succeeded; the backend's remaining values are not found until it starts again"
             );
             code = ExitCode::FAILURE;
         }
@@ -333,14 +333,14 @@ impl Companion<'_> {
         loop {
             if own_phase(&self.member, &self.server.id) == OrderPhase::Active {
                 tracing::warn!(
-                    "the drain was taken back, or no other server is left: this one keeps its keys"
+                    "the drain was taken back, or no other backend is left: this one keeps its keys"
                 );
                 return Ok(None);
             }
             let Some(command) = &self.args.handed_over else { return Ok(None) };
             match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
                 Ok(true) => {
-                    tracing::info!("the server has handed its values over");
+                    tracing::info!("the backend has handed its values over");
                     return Ok(Some(command));
                 }
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
@@ -365,7 +365,7 @@ async fn wait_for_server(server: &Announcement, path: Option<&str>) {
         if warnings.is_due() {
             tracing::warn!(
                 problem,
-                "the server is not announced before its first good check; let it listen at this address, or correct --serve"
+                "the backend is not announced before its first good check; let it listen at this address, or correct --serve"
             );
         }
         sleep(CHECK_INTERVAL).await;
@@ -389,11 +389,11 @@ async fn log_orders(member: &Member, id: &NodeId) -> Infallible {
             _ if std::mem::replace(&mut last, phase) == phase => {}
             OrderPhase::Active => {}
             OrderPhase::Leaving => {
-                tracing::warn!("the server is drained; stop it only when its values have moved")
+                tracing::warn!("the backend is drained; stop it only when its values have moved")
             }
             OrderPhase::Evicted => {
                 tracing::warn!(
-                    "the server is evicted; stop it, or empty it and run `ringway activate {id}` at a proxy"
+                    "the backend is evicted; stop it, or empty it and run `ringway activate {id}` at a proxy"
                 );
             }
         }
@@ -414,7 +414,7 @@ fn failure_of_member<'d>(member: &Member, dir: &'d StateDir) -> impl Future<Outp
     async {
         match fatal.await {
             Fatal::Refused(FatalReason::IdConflict { id, there, .. }) => dir.refuse_name(format!(
-                "the name {id} belongs to the member that runs at {there}; choose another --name, or leave this server \
+                "the name {id} belongs to the member that runs at {there}; choose another --name, or leave this backend \
                  stopped if that one has replaced it"
             )),
             Fatal::Refused(reason) => Failure::refused(format!(

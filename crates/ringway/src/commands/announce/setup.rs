@@ -69,7 +69,7 @@ impl StateDir {
             None => None,
             Some(other) if other != name.as_str() => {
                 return Err(format!(
-                    "--dir {shown} belongs to the server {other:?}; keep its keys with that --name, or {advice}"
+                    "--dir {shown} belongs to the backend {other:?}; keep its keys with that --name, or {advice}"
                 ));
             }
             Some(_) => Some(words.next().and_then(|turn| turn.parse().ok()).ok_or_else(|| {
@@ -114,7 +114,7 @@ impl StateDir {
             return Ok(());
         }
         Err(Failure::refused(format!(
-            "another server had this name at an earlier start; choose another --name, or delete {} to replace that server",
+            "another backend had this name at an earlier start; choose another --name, or delete {} to replace that backend",
             self.refusal_file.display()
         )))
     }
@@ -161,12 +161,12 @@ pub(super) async fn member_options(
         let port = address.port();
         bail!(
             "--serve {address} is on loopback, so proxies on other machines cannot reach it; write `--serve {port}`, and \
-             let the server listen at {own_ip}"
+             let the backend listen at {own_ip}"
         );
     }
     ensure!(
         address != SocketAddr::new(own_ip, listen.port()),
-        "--serve {address} is the address for gossip; name the port of the server"
+        "--serve {address} is the address for gossip; name the port of the backend"
     );
     let server = Announcement {
         id: args.name.clone(),
@@ -190,7 +190,7 @@ pub(super) async fn member_options(
         }
         None if listen.ip().is_loopback() => {}
         None => bail!(
-            "a group beyond loopback needs --keyring-file, or any host could announce a server; `ringway init announce` \
+            "a group beyond loopback needs --keyring-file, or any host could announce a backend; `ringway init announce` \
              writes one, and all members need a copy"
         ),
     }

@@ -1,17 +1,17 @@
-# A proxy in front of servers that announce themselves. `ringway announce` runs beside each one.
+# A proxy in front of backends that announce themselves. `ringway announce` runs beside each one.
 
 pools:
-  # The servers that are announced with `--pool blobs`.
+  # The backends that are announced with `--pool blobs`.
   blobs:
     gossip:
-      # The `--listen` addresses of some companions. The proxy learns all servers from any one of them.
+      # The `--listen` addresses of some companions. The proxy learns all backends from any one of them.
       seeds: ["127.0.0.1:7946", "127.0.0.1:7947"]
-      # Every companion and every proxy needs a copy. Any host with it can announce a server.
+      # Every companion and every proxy needs a copy. Any host with it can announce a backend.
       keyring_file: group.key
-    # Each key has one server. While that server is down, its requests wait or fail, and reach no other one. For caches,
-    # take this line and `misses` out.
+    # Each key has one backend. While that backend is down, its requests wait or fail, and reach no other one. For
+    # caches, take this line and `misses` out.
     replicas: 1
-    # After a server has joined, the proxy also looks for a value at the other servers.
+    # After a backend has joined, the proxy also looks for a value at the other backends.
     misses: { ask_former_owner: 168h }
 
 listen:

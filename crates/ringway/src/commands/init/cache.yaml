@@ -1,21 +1,21 @@
-# A proxy in front of cache servers. Each server caches its share of the keys, so the caches together hold as much as
+# A proxy in front of cache backends. Each backend caches its share of the keys, so the caches together hold as much as
 # the sum of their memory.
 
 cluster:
-  # The number of servers for each key. While the first one is down, requests go to the next one. Changing the number
-  # later gives most keys another server, whose cache has to fill again.
+  # The number of backends for each key. While the first one is down, requests go to the next one. Changing the number
+  # later gives most keys another backend, whose cache has to fill again.
   replicas: 2
 
 backends:
-  # NAME: ADDRESS. Keys belong to the name, so a server that moves to another address keeps its keys.
+  # NAME: ADDRESS. Keys belong to the name, so a backend that moves to another address keeps its keys.
   list:
     cache-1: "127.0.0.1:6081"
     cache-2: "127.0.0.1:6082"
-    # A server with twice the memory gets twice the keys.
+    # A backend with twice the memory gets twice the keys.
     cache-3: { address: "127.0.0.1:6083", weight: 2 }
-  # A server that is missing from the list keeps its keys for this long, because lists are sometimes incomplete.
+  # A backend that is missing from the list keeps its keys for this long, because lists are sometimes incomplete.
   hold_removed: 30s
-  # The proxy checks every server. Requests for the keys of a failed server go to another one until it is back.
+  # The proxy checks every backend. Requests for the keys of a failed backend go to another one until it is back.
   health:
     interval: 2s
     # path: /healthz
@@ -27,5 +27,5 @@ listen:
   admin: 127.0.0.1:8081
 
 routes:
-  # The key is path and query, so every URL is cached by one server.
+  # The key is path and query, so every URL is cached by one backend.
   - key: { target: true }

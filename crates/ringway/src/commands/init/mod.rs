@@ -24,15 +24,15 @@ const KEYRING: &str = "group.key";
 /// What the configuration is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Setup {
-    /// A proxy in front of HTTP servers that keep sessions or other state.
+    /// A proxy in front of HTTP backends that keep sessions or other state.
     Services,
-    /// A proxy in front of cache servers.
+    /// A proxy in front of cache backends.
     Cache,
     /// A proxy in front of Redis or Valkey servers.
     Redis,
     /// A proxy that sends each tenant to the pool that a table names.
     Table,
-    /// A proxy in front of servers that `ringway announce` announces, and the key of their group.
+    /// A proxy in front of backends that `ringway announce` announces, and the key of their group.
     Announce,
     /// Three storage nodes that hold data, and a proxy.
     Store,
@@ -143,11 +143,11 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
     let mut steps = args.setup.server_commands();
     let instruction = match steps.is_empty() {
         _ if args.setup == Setup::Announce => {
-            "Run these commands in the same directory.\nThe command of your own server goes after each `--`"
+            "Run these commands in the same directory.\nThe command of your own backend goes after each `--`"
         }
         true => "Edit the addresses, then run these commands in the same directory",
         false => {
-            "Run these commands in the same directory.\nIf you have servers already, write their addresses into proxy.yaml, and leave out the lines with `&`"
+            "Run these commands in the same directory.\nIf you have backends already, write their addresses into proxy.yaml, and leave out the lines with `&`"
         }
     };
     for template in &templates {

@@ -14,7 +14,7 @@ listen:
   gossip: 127.0.0.1:8300
 
 gossip:
-  # Members to join. One that answers is enough.
+  # Members to join. One that responds is enough.
   seeds: ["127.0.0.1:8301", "127.0.0.1:8302", "127.0.0.1:8303"]
 
 routes:

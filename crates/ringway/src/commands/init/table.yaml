@@ -1,7 +1,7 @@
 # A proxy that sends each tenant to the pool that a table names. `ringway explain acme` shows where a tenant goes.
 
 pools:
-  # Each pool is a group of servers that holds the data of its tenants.
+  # Each pool is a group of backends that holds the data of its tenants.
   north: ["127.0.0.1:3001"]
   south: ["127.0.0.1:3002"]
 

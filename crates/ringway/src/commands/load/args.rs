@@ -130,11 +130,11 @@ pub(crate) struct LoadArgs {
     #[arg(long, help_heading = VERDICT, value_name = "TIME", value_parser = parse_latency)]
     p99: Option<Latency>,
 
-    /// An admin listener whose metrics go into the report. Repeatable; events, servers and moved keys come from the
+    /// An admin listener whose metrics go into the report. Repeatable; events, backends and moved keys come from the
     /// first one.
     #[arg(long, help_heading = RESULTS, value_name = "URL", value_parser = Target::admin)]
     admin: Vec<Target>,
-    /// The response header that names the server. It shows servers and moved keys behind any proxy.
+    /// The response header that names the backend. It shows backends and moved keys behind any proxy.
     #[arg(long, help_heading = RESULTS, value_name = "NAME")]
     server_header: Option<String>,
     /// Write the result to this file as JSON (`-`: standard output; the summary then goes to standard error).

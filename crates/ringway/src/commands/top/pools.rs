@@ -36,6 +36,6 @@ pub(super) fn table(pools: &[PoolView]) -> Vec<Line> {
             levels.push(*level);
         }
     }
-    let header = ["pool, server", "state", "req/s", "ms", "failed in 1 min", "protocol, address"];
+    let header = ["pool, backend", "state", "req/s", "ms", "failed in 1 min", "protocol, address"];
     styled_table(&text::table(header, &rows), levels)
 }

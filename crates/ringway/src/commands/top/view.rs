@@ -96,10 +96,11 @@ impl View {
 fn name(overview: &Overview, protocol: &ProtocolView) -> Line {
     let Overview { cluster, asked, pool, nodes, .. } = overview;
     if overview.backends.is_some() {
-        let servers = if nodes.len() == 1 { "server" } else { "servers" };
-        let kind = if protocol.has_routes { String::new() } else { format!("{} ", protocol.name) };
+        let plural = if nodes.len() == 1 { "" } else { "s" };
+        let kind =
+            if protocol.has_routes { "backend".to_owned() } else { format!("{} server", protocol.name) };
         let pool = pool.as_ref().map_or_else(String::new, |pool| format!(" in the pool {pool}"));
-        return Line::new(Style::Bold, format!("{} {kind}{servers}", nodes.len()))
+        return Line::new(Style::Bold, format!("{} {kind}{plural}", nodes.len()))
             .add(Style::Plain, format!("{pool}, seen by {asked}: "));
     }
     let copies = text::copies(cluster.replicas);
@@ -137,7 +138,7 @@ fn requests(history: &HistoryView, name: &str) -> Line {
         }
     }
     if let Some(latency) = column(2).reduce(f64::max) {
-        line = line.add(Style::Plain, format!(", 99 % within {latency:.1} ms"));
+        line = line.add(Style::Plain, format!(", p99 {latency:.1} ms"));
     }
     if let Some(waiting) = column(3).next_back() {
         let style = if waiting > 0.0 { Style::Warning } else { Style::Plain };
@@ -228,7 +229,7 @@ fn table(overview: &Overview, findings: &[FindingView]) -> Vec<Line> {
             [id, state, per_second, p90_ms, failed, connections, row.node.data.clone()]
         };
         let rate = if overview.protocol().unit == "commands" { "cmd/s" } else { "req/s" };
-        let header = ["server", "state", rate, "p90 ms", "failed in 1 min", "connections", "address"];
+        let header = ["backend", "state", rate, "p90 ms", "failed in 1 min", "connections", "address"];
         text::table(header, &nodes.iter().map(row).collect::<Vec<_>>())
     } else {
         let row = |row: &&NodeRow| {
@@ -286,7 +287,7 @@ mod tests {
         let lines = texts(&View::new(&alone(&example()), 80, true).lines());
         let expected = [
             "shop: 4096 partitions, 3 copies each, seen by proxy-1: 1 problem",
-            "requests: 200/s, failed 1.0/s, 99 % within 2.5 ms, 14 waiting",
+            "requests: 200/s, failed 1.0/s, p99 2.5 ms, 14 waiting",
             "▃█",
             "partitions: 4096 of 4096 served, 120 to move, 8 moving, about 80 s more",
             "",
@@ -307,10 +308,10 @@ mod tests {
         overview.nodes[0].minute = Some(MinuteView { requests: 90, errors: 40, unanswered: 5 });
         overview.nodes[0].connections = Some(7);
         let lines = texts(&View::new(&alone(&overview), 80, false).lines());
-        assert_eq!(lines[0], "3 servers, seen by proxy-1: 2 problems");
+        assert_eq!(lines[0], "3 backends, seen by proxy-1: 2 problems");
         let table = &lines[lines.len() - 4..];
-        assert_eq!(table[0], "server  state   req/s  p90 ms  failed in 1 min  connections  address");
-        assert_eq!(table[2], "n1      errors  412    1.9     45               7            127.0.0.1:1");
+        assert_eq!(table[0], "backend  state   req/s  p90 ms  failed in 1 min  connections  address");
+        assert_eq!(table[2], "n1       errors  412    1.9     45               7            127.0.0.1:1");
     }
 
     #[test]

@@ -112,7 +112,7 @@ const BAD: [(&str, &str, &str); 24] = [
     ("backends", "{ hold_removed: 1m }", "names 0 lists"),
     ("backends", "{ list: { web-1: ONE }, file: DIR/servers.yaml }", "names 2 lists"),
     ("backends", "{ list: { web-1: ONE, web-2: ONE } }", "is the address of `web-1`, too"),
-    ("backends", "{ list: { web-1: { address: ONE, drain: true } } }", "every server has `drain: true`"),
+    ("backends", "{ list: { web-1: { address: ONE, drain: true } } }", "every backend has `drain: true`"),
     ("backends", "{ list: { web-1: 'http://ONE' } }", "is not an address"),
     (
         "backends",
