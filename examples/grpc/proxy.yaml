@@ -1,8 +1,8 @@
-# Two independent gRPC servers behind one address. `run` sets the variables to free ports.
+# Two independent gRPC backends behind one address. `run` sets the variables to free ports.
 listen:
   data: ${LISTEN:-127.0.0.1:8080}
   admin: ${ADMIN_LISTEN:-127.0.0.1:8081}
-# Each tenant's data exists once, so no other server may stand in.
+# Each tenant's data exists once, so no other backend may stand in.
 cluster: { replicas: 1 }
 backends:
   list:

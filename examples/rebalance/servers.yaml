@@ -1,9 +1,9 @@
-# Three ordinary servers keep values in memory. A fourth one joins, and then one dies. Needs Python 3.10.
+# Three HTTP backends keep values in memory. A fourth one joins, and then one dies. Needs Python 3.10.
 #   ringway load --scenario examples/rebalance/servers.yaml --report load.html
 # PROXY=nginx or PROXY=haproxy in the environment puts that proxy in ringway's place.
 setup: servers.py start
 target: http://127.0.0.1:${PORT:-18080}/kv/{key}
-# Each server names itself in its responses.
+# Each backend names itself in its responses.
 server_header: X-Server
 
 rate: 600

@@ -99,7 +99,7 @@ impl Row {
                 ("tls-backends", "HTTP/1.1 to backends with TLS 1.3, 128 B, 64 connections, saturated")
             }
             Self::Messages => ("ws-128", "WebSocket messages of 128 B, 64 connections, saturated"),
-            Self::LargeMessages => ("ws-16k", "WebSocket answers of 16 KiB, 64 connections, saturated"),
+            Self::LargeMessages => ("ws-16k", "WebSocket responses of 16 KiB, 64 connections, saturated"),
             Self::Calls => {
                 ("grpc-calls", "gRPC, unary calls of 128 B, 8 connections of 25 streams, saturated")
             }
