@@ -164,6 +164,13 @@ pub(super) fn check_servers(
         warn_of_unspecified_address(parent, servers, list);
         warn_of_ipv4_twins(parent, servers, list);
     }
+    if cluster.replicas > 1 && parent.has(servers, "misses") {
+        parent
+            .warn_in(servers, "misses", format!("can lose writes with `replicas: {}`", cluster.replicas))
+            .accepted("`replicas: 1`")
+            .because("the next owner takes the writes of a backend that is down, and that backend returns with old values")
+            .remedy("set `replicas: 1` in the placement, unless the backends copy their values to each other");
+    }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);
     }

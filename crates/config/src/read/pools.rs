@@ -329,6 +329,21 @@ mod tests {
     }
 
     #[test]
+    fn misses_with_several_replicas_is_a_warning() {
+        let list = "list: { a: '10.0.0.1:80' }, misses: {}";
+        for (settings, route, expected) in [
+            (format!("pools: {{ api: {{ {list} }} }}"), "pool: api,", true),
+            (format!("pools: {{ api: {{ {list}, replicas: 1 }} }}"), "pool: api,", false),
+            (format!("backends: {{ {list} }}"), "", true),
+            (format!("backends: {{ {list} }}\ncluster: {{ replicas: 1 }}"), "", false),
+        ] {
+            let text = format!("{settings}\nroutes: [{{ {route} key: {{ host: true }} }}]\n");
+            let warnings = format!("{:?}", load_str("f.yaml", &text).unwrap().warnings);
+            assert_eq!(warnings.contains("can lose writes"), expected, "{text}: {warnings}");
+        }
+    }
+
+    #[test]
     fn addresses_under_list_take_further_settings() {
         let pool = load_pool("{ list: ['10.0.0.1:80'], hold_removed: 7s }").unwrap();
         assert_eq!(pool.backends.hold_removed, Duration::from_secs(7));
