@@ -15,6 +15,9 @@ const SLOW_MIN: Duration = Duration::from_secs(2);
 const SLOWER_MIN: Duration = Duration::from_millis(400);
 /// How many times as long as at another owner a batch must take to be slow.
 const SLOWER_FACTOR: u32 = 4;
+/// A disk is busy, and not slower than others, if it completes this many batches of a check within [`SLOWER_MIN`]. In an
+/// overload, some owner is always the last one.
+const BUSY_BATCHES_MIN: u32 = 8;
 /// A check without a batch of this duration or longer counts towards recovery.
 const QUICK_MAX: Duration = Duration::from_millis(200);
 /// A timer that fires this late shows that the process does not get the processor when it needs it.
@@ -39,6 +42,8 @@ pub(crate) struct DiskWatch {
     in_flight: VecDeque<Duration>,
     /// The longest duration of a batch since the last check.
     longest: Duration,
+    /// The number of batches since the last check that took less than [`SLOWER_MIN`].
+    timely_batches: u32,
     /// The greatest delay of a timer since the last check.
     latest_timer: Duration,
     /// The number of failures at the last check.
@@ -67,7 +72,9 @@ impl DiskWatch {
     /// Records that the store has completed the oldest batch.
     pub(crate) fn batch_finished(&mut self, now: Duration) {
         if let Some(since) = self.in_flight.pop_front() {
-            self.longest = self.longest.max(now.saturating_sub(since));
+            let duration = now.saturating_sub(since);
+            self.longest = self.longest.max(duration);
+            self.timely_batches += u32::from(duration < SLOWER_MIN);
         }
     }
 
@@ -93,7 +100,9 @@ impl DiskWatch {
         let longest_finished = std::mem::take(&mut self.longest);
         let longest = longest_finished.max(oldest);
         let has_failed = std::mem::replace(&mut self.failures, failures) != failures;
+        let is_busy = std::mem::take(&mut self.timely_batches) >= BUSY_BATCHES_MIN;
         let is_slower = longest >= SLOWER_MIN
+            && !is_busy
             && quickest_other.is_some_and(|other| other.saturating_mul(SLOWER_FACTOR) <= longest);
         // A batch that began a moment ago says nothing yet.
         let is_inconclusive = longest_finished.is_zero() && oldest < SLOWER_MIN;
@@ -200,6 +209,20 @@ mod tests {
     fn disk_counts_as_slow_if_the_disk_of_another_owner_is_much_faster() {
         assert_eq!(checks_until_slow(Duration::from_millis(20)), Some(2 * (SLOW_CHECKS - 1)));
         assert_eq!(checks_until_slow(Duration::from_millis(500)), None, "another owner would lead no better");
+    }
+
+    #[test]
+    fn disk_with_a_queue_is_not_slow_while_many_of_its_batches_are_timely() {
+        for (timely, expected) in [(BUSY_BATCHES_MIN - 1, true), (BUSY_BATCHES_MIN, false)] {
+            let (mut watch, ms) = (DiskWatch::default(), Duration::from_millis);
+            let is_slow = (0..60).map(Duration::from_secs).any(|now| {
+                (0..50).for_each(|_| watch.batch_started(now));
+                (0..50)
+                    .for_each(|batch| watch.batch_finished(now + ms(if batch < timely { 300 } else { 800 })));
+                watch.check(now + ms(900), 0, Some(ms(20))).is_some()
+            });
+            assert_eq!(is_slow, expected, "{timely} timely batches");
+        }
     }
 
     #[test]
