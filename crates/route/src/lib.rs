@@ -5,7 +5,7 @@
 //!
 //! The data plane (`crates/dispatch/src/attempts.rs`) calls them in this order for each attempt:
 //!
-//! 1. [`pick()`] chooses one of the partition's owners.
+//! 1. [`pick()`] chooses one of the partition's owners. [`AdmissionControl`] says whether that node has time for it.
 //! 2. [`next_step()`] judges the attempt's outcome: respond, retry, hold or fail. It builds on [`verdict()`].
 //! 3. A retry may need a permit from the [`RetryBudget`]. A held request needs [`HoldCapacity`].
 //!
@@ -40,6 +40,7 @@
 //!
 //! Start reading at [`verdict()`]: its `match` is the table of all outcomes.
 
+pub mod admission;
 pub mod budget;
 pub mod bypass;
 pub mod candidates;
@@ -51,6 +52,7 @@ pub mod pick;
 pub mod room;
 pub mod verdict;
 
+pub use admission::{AdmissionControl, ServiceTimes};
 pub use budget::{BudgetOptions, RetryBudget};
 pub use bypass::Bypass;
 pub use candidates::candidates;

@@ -1,0 +1,277 @@
+//! Admission by waiting time: whether a storage node gets a further request.
+//!
+//! A refusal by a node costs it about as much as a read. So the router decides, from the responses that it sees.
+//!
+//! 1. **Everything is admitted** while some responses are fast, or while the backlog does not grow. A burst, a pause of
+//!    the node and the held requests of a failover all leave a backlog that shrinks.
+//! 2. **Overload begins** when all responses are slow, and new requests have added half of `wait_max` to the backlog.
+//!    *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait.
+//! 3. **In overload**, the node gets as many open requests as it serves in a target time (Little's law). All routers aim
+//!    at a time, so they need no agreement.
+//! 4. **Overload ends** when for a while nothing was refused, and responses have met the target.
+
+use std::time::Duration;
+
+use ringway_topology::Partition;
+
+/// Default of the `wait_max` from which all other times follow.
+pub const WAIT_MAX_DEFAULT: Duration = Duration::from_secs(1);
+
+/// Fewer responses say nothing about a node's rate.
+const RESPONSES_MIN: f64 = 8.0;
+/// Fewer open requests may be chance, and may leave a node idle.
+const OPEN_MIN: u32 = 16;
+/// Each router may exceed its limit by this number. That moves the shares of all routers towards equal ones.
+const OPEN_EXTRA: u32 = 2;
+/// Partitions whose numbers differ by a multiple of this count as one.
+const PARTITION_SLOTS: usize = 256;
+
+/// One worker's requests of one kind at one node. Reads and writes wait in different places, so each kind needs its own.
+#[derive(Debug, Clone)]
+pub struct AdmissionControl {
+    /// [`Self::set_wait_max`].
+    wait_max: Duration,
+    /// A sixteenth of `wait_max`: the least time of a slow response, and of a [`Round`].
+    slow: Duration,
+    /// [`Self::with_floor`].
+    floor: u32,
+    open: u32,
+    open_by_partition: [u32; PARTITION_SLOTS],
+    round: Round,
+    /// The shortest response time so far. It stands for the time without a queue.
+    fastest: Duration,
+    /// New requests per second, over about twice `wait_max`.
+    usual_rate: f64,
+    /// Number of rounds in a row whose arrivals were twice the usual ones, and twice the responses.
+    surge_rounds: u8,
+    backlog: Backlog,
+    overload: Option<Overload>,
+}
+
+/// How long a request took that the node has served.
+#[derive(Debug, Clone, Copy)]
+pub struct ServiceTimes {
+    /// The time in which the client was still sending.
+    pub upload: Duration,
+    /// From then until the response.
+    pub wait: Duration,
+}
+
+/// The time from one response until the first response that is at least `slow` later. So a silent node ends no round.
+#[derive(Debug, Clone, Copy)]
+struct Round {
+    began: Duration,
+    arrivals: u32,
+    responses: u32,
+    fastest: Duration,
+    upload: Duration,
+    is_full: bool,
+}
+
+/// The rounds since the last fast response.
+#[derive(Debug, Clone, Copy, Default)]
+struct Backlog {
+    /// By how many requests the arrivals are ahead of the responses.
+    growth: u32,
+    /// The last round has found `growth` too large.
+    is_too_long: bool,
+    /// Sums in which older rounds weigh less.
+    responses: f64,
+    seconds: f64,
+    upload_seconds: f64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Overload {
+    /// The response time that `open_max` aims at.
+    target: Duration,
+    open_max: u32,
+    /// The last refusal, or the last round that has missed the target.
+    confirmed_at: Duration,
+}
+
+impl Default for AdmissionControl {
+    fn default() -> Self {
+        Self {
+            wait_max: WAIT_MAX_DEFAULT,
+            slow: WAIT_MAX_DEFAULT / 16,
+            floor: 0,
+            open: 0,
+            open_by_partition: [0; PARTITION_SLOTS],
+            round: Round::new(Duration::ZERO),
+            fastest: Duration::MAX,
+            usual_rate: 0.0,
+            surge_rounds: 0,
+            backlog: Backlog::default(),
+            overload: None,
+        }
+    }
+}
+
+impl AdmissionControl {
+    /// For requests that are so cheap that `floor` of them make no queue. If they wait, they wait for something else, such
+    /// as large uploads or a slow disk, and their refusal would not help.
+    #[must_use]
+    pub fn with_floor(floor: u32) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    /// Sets about how long a request may wait at an overloaded node. It must not be zero.
+    #[inline]
+    pub fn set_wait_max(&mut self, wait_max: Duration) {
+        if wait_max != self.wait_max {
+            (self.wait_max, self.slow, self.overload) = (wait_max, wait_max / 16, None);
+        }
+    }
+
+    /// Whether the node may get a request for this partition. Reads the clock only in overload.
+    ///
+    /// A partition gets no more places than it leaves free, so a hot one takes half of them at most. *Source*: Choudhury
+    /// and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998.
+    #[inline]
+    pub fn admits(&mut self, partition: Partition, now: impl FnOnce() -> Duration) -> bool {
+        let Some(overload) = &mut self.overload else { return true };
+        let now = now();
+        if now > overload.confirmed_at + overload.target + self.wait_max / 4 {
+            (self.overload, self.backlog) = (None, Backlog::default());
+        } else if self.open + self.open_by_partition[slot(partition)] >= overload.open_max.max(self.floor) {
+            overload.confirmed_at = now;
+            return false;
+        }
+        true
+    }
+
+    /// Counts a request as open until [`Self::end`]. `is_new`: the request was neither held nor tried before.
+    #[inline]
+    pub fn begin(&mut self, partition: Partition, is_new: bool) {
+        self.open += 1;
+        self.open_by_partition[slot(partition)] += 1;
+        self.round.arrivals = self.round.arrivals.saturating_add(is_new.into());
+    }
+
+    /// Records that a request has ended, in whatever way.
+    #[inline]
+    pub fn end(&mut self, partition: Partition) {
+        self.open -= 1;
+        self.open_by_partition[slot(partition)] -= 1;
+    }
+
+    /// Records that the node has served a request. Refusals and errors do not count, because they skip the queue.
+    #[inline]
+    pub fn record_service(&mut self, now: Duration, times: ServiceTimes) {
+        if now >= self.round.began + self.slow {
+            self.end_round(now);
+        }
+        self.round.responses += 1;
+        self.round.fastest = self.round.fastest.min(times.wait);
+        self.round.upload += times.upload;
+    }
+
+    /// Records that another limit keeps the backlog from growing. Slow responses alone then prove an overload.
+    #[inline]
+    pub fn record_full(&mut self) {
+        self.round.is_full = true;
+    }
+
+    /// The shortest response time so far. [`Duration::MAX`] until a round has ended.
+    #[inline]
+    #[must_use]
+    pub fn fastest(&self) -> Duration {
+        self.fastest
+    }
+
+    /// Whether the node has served requests since this time, and its backlog explains why others have no response yet.
+    #[must_use]
+    pub fn is_backlogged(&self, since: Duration) -> bool {
+        let Round { began, responses, fastest, .. } = self.round;
+        responses > 0 && began >= since && (self.overload.is_some() || fastest >= self.wait_max)
+    }
+
+    #[cold]
+    fn end_round(&mut self, now: Duration) {
+        let round = std::mem::replace(&mut self.round, Round::new(now));
+        self.fastest = self.fastest.min(round.fastest);
+        let length = (now - round.began).min(self.wait_max);
+        let rate = f64::from(round.arrivals) / length.as_secs_f64();
+        let is_surge = rate > 2.0 * self.usual_rate && round.arrivals / 2 > round.responses;
+        self.surge_rounds = if is_surge { self.surge_rounds.saturating_add(1) } else { 0 };
+        self.usual_rate += (rate - self.usual_rate) * length.div_duration_f64(2 * self.wait_max);
+        if self.overload.is_none() && (round.responses == 0 || round.fastest < self.slow) {
+            self.backlog = Backlog::default();
+            return;
+        }
+        self.backlog.add(&round, length, self.wait_max / 2);
+        if self.overload.is_none() && self.begins_overload(&round) {
+            let target = (self.fastest * 2).clamp(self.wait_max / 8, self.wait_max / 2);
+            self.overload = Some(Overload { target, open_max: 0, confirmed_at: now });
+        }
+        if let Some(overload) = &mut self.overload {
+            // A router whose requests stand together in the queue sees a rate that is too high, and refuses nothing.
+            if round.fastest > overload.target {
+                overload.confirmed_at = overload.confirmed_at.max(round.began);
+            }
+            // If the node needs more than the target without a queue, the limit would shrink for ever.
+            if self.backlog.open_for(overload.target) < OPEN_MIN {
+                overload.target = (overload.target * 2).min(self.wait_max / 2);
+            }
+            overload.open_max = self.backlog.open_for(overload.target).saturating_add(OPEN_EXTRA);
+        }
+    }
+
+    fn begins_overload(&mut self, round: &Round) -> bool {
+        let backlog = &mut self.backlog;
+        backlog.growth =
+            backlog.growth.saturating_add(round.arrivals).saturating_sub(round.responses).min(self.open);
+        // A disk that commits in groups has the arrivals of a whole round as its backlog.
+        let growth = backlog.growth.saturating_sub(round.arrivals);
+        // After a pause or a failover a node is slower for a while, so the backlog of that time may double.
+        let inherited = (self.open - backlog.growth).saturating_sub(backlog.open_for(Duration::ZERO));
+        let is_too_long = growth > backlog.open_for(self.wait_max / 2).max(inherited).max(OPEN_MIN);
+        // The round after a pause shows whether the node catches up.
+        let was_too_long = std::mem::replace(&mut backlog.is_too_long, is_too_long);
+        let keeps_growing =
+            was_too_long && round.arrivals > round.responses && round.fastest >= self.wait_max / 4;
+        // In a surge, these rounds would add seconds of work. A node that falters is given the time.
+        let is_flooded = self.surge_rounds > 1
+            && backlog.responses >= RESPONSES_MIN
+            && backlog.growth > OPEN_MIN
+            && round.fastest > 2 * self.fastest
+            && self.open > backlog.open_for(self.wait_max);
+        keeps_growing || is_flooded || (round.is_full && self.open > OPEN_MIN)
+    }
+}
+
+impl Round {
+    fn new(began: Duration) -> Self {
+        Self {
+            began,
+            arrivals: 0,
+            responses: 0,
+            fastest: Duration::MAX,
+            upload: Duration::ZERO,
+            is_full: false,
+        }
+    }
+}
+
+impl Backlog {
+    /// Adds a round. The sums cover about the time `memory`.
+    fn add(&mut self, round: &Round, length: Duration, memory: Duration) {
+        let weight = memory.div_duration_f64(memory + length);
+        self.responses = self.responses * weight + f64::from(round.responses);
+        self.seconds = self.seconds * weight + length.as_secs_f64();
+        self.upload_seconds = self.upload_seconds * weight + round.upload.as_secs_f64();
+    }
+
+    /// The number of open requests at which each one waits this long after its upload.
+    fn open_for(&self, wait: Duration) -> u32 {
+        ((self.responses * wait.as_secs_f64() + self.upload_seconds) / self.seconds) as u32
+    }
+}
+
+fn slot(partition: Partition) -> usize {
+    partition.0 as usize % PARTITION_SLOTS
+}
+
+#[cfg(test)]
+mod tests;
