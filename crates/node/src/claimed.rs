@@ -14,12 +14,12 @@ use http_body::Body as _;
 use http_body_util::BodyExt;
 use ringway_member::clock::Clock;
 use ringway_ownership::{self as ownership, Position, WriteOutcome, WriteRequest};
+use ringway_proxy::body::ClientHandle;
 use ringway_proxy::edge::{ConnectionInfo, WorkerService};
 use ringway_proxy::key::RoutingKey;
 use ringway_proxy::metrics::{MethodClass, Misdirected};
 use ringway_proxy::{Body, Claim, LogPosition, ReadConsistency, Reason, check_head};
 use ringway_topology::{Epoch, Partition};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::answer::{
@@ -31,12 +31,13 @@ use crate::contract::{
     RouterHeaders, claim, is_primary, request_id, requested_consistency, session_position,
 };
 use crate::front::{KEY_ROUTE, WorkerContext};
+use crate::log_window::LogWindow;
 use crate::owner::{OwnerHandle, OwnerUnavailable, ReadCheck};
 use crate::peer::mending::mend;
 use crate::problem::NodeRefusal;
 use crate::replica::{REPLICATED_VALUE_BYTES_MAX, ReplicaStore, WriteOp, WriteResult};
 use crate::store::{StoreError, ValueMeta};
-use crate::value_memory::{SMALL_VALUE_BYTES_MAX, ValueMemory, ValuePermit, kibibytes};
+use crate::value_memory::{ValueMemory, ValuePermit};
 
 /// Longest time that a read of a session waits until the store has applied committed entries, and the pause between
 /// two checks.
@@ -51,8 +52,7 @@ pub(crate) struct ClaimedService<S> {
     pub(crate) write_timeout: Duration,
     /// Memory for values that are being received or written. All workers share it.
     pub(crate) value_memory: ValueMemory,
-    /// Memory for uploads in the log, in KiB. All workers share it.
-    pub(crate) upload_capacity: Arc<Semaphore>,
+    pub(crate) log_window: LogWindow,
     pub(crate) first_stamps: FirstStamps,
 }
 
@@ -108,7 +108,7 @@ impl<S: ReplicaStore> WorkerService for ClaimedService<S> {
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {
-        self.context.router.overloaded(connection)
+        self.context.refuse_as_busy(connection)
     }
 
     fn refused(&self, reason: Reason, detail: &'static str, connection: ConnectionInfo) -> Response<Body> {
@@ -157,7 +157,8 @@ impl<S: ReplicaStore> ClaimedService<S> {
     ) -> Result<Response<Body>, ServeError> {
         let (parts, body) = request.into_parts();
         let session = session_position(&parts.headers)?;
-        let target = RequestTarget { parts: &parts, key, partition, epoch, session };
+        let router = body.client();
+        let target = RequestTarget { parts: &parts, key, partition, epoch, session, router: router.as_ref() };
         let result = match parts.method {
             Method::GET | Method::HEAD => self.read(target).await,
             Method::PUT => self.put(body, target).await,
@@ -350,11 +351,11 @@ impl<S: ReplicaStore> ClaimedService<S> {
         let content_type = check_put(target.parts, &body, bytes_max)?;
         let (value, _memory_permit) = self.receive_value(body, bytes_max).await?;
         let key = Bytes::copy_from_slice(&target.key.key);
-        let started_at = Instant::now();
-        let _upload_permit = self.admit_upload(value.len()).await?;
-        let stamp = self.stamp(target.partition);
-        let op = WriteOp::Put { key, value, content_type, condition, stamp };
-        match self.write(op, target, started_at).await? {
+        let bytes = value.len();
+        match self
+            .write(|stamp| WriteOp::Put { key, value, content_type, condition, stamp }, bytes, target)
+            .await?
+        {
             WriteResult::Put(put) => Ok(put_response(&put)),
             WriteResult::Unmet { current, .. } => {
                 Err(RequestError { refusal: NodeRefusal::ConditionFailed, text: None, current }.into())
@@ -367,8 +368,7 @@ impl<S: ReplicaStore> ClaimedService<S> {
     async fn delete(&self, target: RequestTarget<'_>) -> Result<Response<Body>, ServeError> {
         let condition = read_precondition(&target.parts.headers)?;
         let key = Bytes::copy_from_slice(&target.key.key);
-        let op = WriteOp::Delete { key, condition, stamp: self.stamp(target.partition) };
-        match self.write(op, target, Instant::now()).await? {
+        match self.write(|stamp| WriteOp::Delete { key, condition, stamp }, 0, target).await? {
             WriteResult::Deleted => Ok(empty_response(StatusCode::NO_CONTENT, None)),
             // An absent key is a 404 with or without a condition: conditions are skipped when the request would
             // fail anyway (RFC 9110 §13.2.1).
@@ -412,42 +412,34 @@ impl<S: ReplicaStore> ClaimedService<S> {
         Ok((value.freeze(), permit))
     }
 
-    /// Waits for capacity in the log for an upload, because every owner keeps the value in memory until it is
-    /// applied. Small values do not wait.
-    async fn admit_upload(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, ServeError> {
-        if bytes <= SMALL_VALUE_BYTES_MAX {
-            return Ok(None);
-        }
-        let permit = Arc::clone(&self.upload_capacity).acquire_many_owned(kibibytes(bytes));
-        // The other half of the timeout is left for the write itself.
-        match tokio::time::timeout(self.write_timeout / 2, permit).await {
-            Ok(Ok(permit)) => Ok(Some(permit)),
-            Ok(Err(_)) | Err(_) => {
-                self.owner.counters.uploads_refused.add(1);
-                Err(NodeRefusal::PartitionBusy.into())
-            }
-        }
-    }
-
     /// The stamp of the next entry of a partition. It follows from the entries before and from steady clocks: replicas
     /// must not forget a request because a wall clock has jumped.
     fn stamp(&self, partition: Partition) -> u64 {
         self.store.partition_time(partition).unwrap_or_else(|| self.first_stamps.now())
     }
 
-    /// Appends a write and waits until it is committed and applied, at most until `write_timeout` after `started_at`.
+    /// Appends a write with a value of `bytes`, and waits until it is applied, at most for `write_timeout`.
     async fn write(
         &self,
-        op: WriteOp,
+        op_with_stamp: impl FnOnce(u64) -> WriteOp,
+        bytes: usize,
         target: RequestTarget<'_>,
-        started_at: Instant,
     ) -> Result<WriteResult, ServeError> {
+        let deadline = Instant::now() + self.write_timeout;
+        // The other half of the timeout is left for the write itself.
+        let Some(place) = self.log_window.enter(bytes, self.write_timeout / 2).await else {
+            self.owner.counters.uploads_refused.add(1);
+            return Err(NodeRefusal::PartitionBusy.into());
+        };
+        // A router closes its connection when the client has left, or the deadline has passed.
+        if target.router.is_some_and(ClientHandle::has_closed) {
+            return Err(NodeRefusal::from(Reason::ClientClosed).into());
+        }
         let request = request_id(&target.parts.headers)?;
         let RequestTarget { partition, epoch, .. } = target;
-        let write = WriteRequest { partition, epoch, request, payload: op.encode() };
-        drop(op); // The payload contains a copy of the value.
-        let outcome = self.owner.write(write)?;
-        match tokio::time::timeout_at(started_at + self.write_timeout, outcome).await {
+        let payload = op_with_stamp(self.stamp(partition)).encode();
+        let outcome = self.owner.write(WriteRequest { partition, epoch, request, payload })?;
+        match tokio::time::timeout_at(deadline, place.keep_until(outcome)).await {
             Ok(Ok(WriteOutcome::Applied { result, .. })) => WriteResult::decode(&result)
                 .map_err(|_| store_contract_error("a result that cannot be decoded")),
             Ok(Ok(WriteOutcome::NotServed(admission))) => Err(admission_error(admission, epoch)),
@@ -508,6 +500,8 @@ struct RequestTarget<'a> {
     epoch: Epoch,
     /// The newest log position that the client's session has seen, if the request belongs to a session.
     session: Option<LogPosition>,
+    /// The connection on which a write has arrived.
+    router: Option<&'a ClientHandle>,
 }
 
 /// The refusal for a store that has broken its contract.

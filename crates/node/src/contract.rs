@@ -30,8 +30,10 @@ pub const RINGWAY_AFTER: HeaderName = HeaderName::from_static("ringway-after");
 /// Node → router, in responses to `Ringway-After`: a log position. The response reflects no log entry after it.
 pub const RINGWAY_POSITION: HeaderName = HeaderName::from_static("ringway-position");
 /// Node → router, writes: `unknown` (503) when the write may or may not take effect; `forgotten` (409) when the
-/// node no longer remembers requests as old as this id.
+/// node no longer remembers requests as old as this id. For any request: `busy` (503).
 pub const RINGWAY_OUTCOME: HeaderName = HeaderName::from_static("ringway-outcome");
+/// The [`RINGWAY_OUTCOME`] of a 503 for which the node has too many requests.
+pub(crate) const OUTCOME_BUSY: http::HeaderValue = http::HeaderValue::from_static("busy");
 
 /// The partition and the epoch that a router adds to every request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, Request, Response, header};
-use ringway_proxy::edge::ConnectionInfo;
+use ringway_proxy::edge::{ConnectionInfo, WorkerService as _};
 use ringway_proxy::key::{RoutingHead, RoutingKey, routing_key};
 use ringway_proxy::metrics::{RouteLabel, WorkerMetrics};
 use ringway_proxy::{Body, Reason, RouteOptions, Router};
@@ -13,7 +13,7 @@ use ringway_topology::{Owner, Partition, SnapshotReader};
 use tokio::time::Instant;
 
 use crate::answer::RequestError;
-use crate::contract::RouterHeaders;
+use crate::contract::{OUTCOME_BUSY, RINGWAY_OUTCOME, RouterHeaders};
 use crate::problem::{Detail, NodeRefusal};
 
 /// Pause between two checks whether the node is ready.
@@ -69,6 +69,13 @@ impl WorkerContext {
             // The end of a malformed message is unknown, so the bytes after it must not be read as another request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+        response
+    }
+
+    /// Refuses a request beyond `edge.concurrency_max`.
+    pub(crate) fn refuse_as_busy(&self, connection: ConnectionInfo) -> Response<Body> {
+        let mut response = self.router.overloaded(connection);
+        response.headers_mut().insert(RINGWAY_OUTCOME, OUTCOME_BUSY);
         response
     }
 

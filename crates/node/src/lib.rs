@@ -36,6 +36,7 @@ pub mod early_crashes;
 mod former_names;
 mod front;
 pub mod identity;
+mod log_window;
 pub mod node;
 pub mod owner;
 mod peer;

@@ -19,11 +19,12 @@ use tokio::sync::watch;
 
 use crate::claimed::{ClaimedService, FirstStamps};
 use crate::front::{Readiness, WorkerContext};
+use crate::log_window::LogWindow;
 use crate::owner::{OwnerError, OwnerHandle, OwnerOptions, OwnerParts, OwnerThreads};
 use crate::replica::ReplicaStore;
 use crate::service::DerivedService;
 use crate::store::PartitionStore;
-use crate::value_memory::{self, ValueMemory};
+use crate::value_memory::ValueMemory;
 
 /// The path of a key.
 pub const KEY_PATH: &str = "/kv/{key}";
@@ -129,7 +130,7 @@ impl Node {
         let threads = OwnerThreads::start(&owner, owner_parts, Arc::clone(&store), me, snapshot, &metrics)?;
         let handle = threads.handle.clone();
         let value_memory = ValueMemory::new(owner.write_bytes_max);
-        let upload_capacity = value_memory::capacity(owner.upload_bytes_max);
+        let log_window = LogWindow::new(owner.upload_bytes_max);
         let first_stamps = FirstStamps::new();
         let edge = Edge::start(edge, &metrics, move |worker| ClaimedService {
             store: Arc::clone(&store),
@@ -137,7 +138,7 @@ impl Node {
             owner: handle.clone(),
             write_timeout: owner.write_timeout,
             value_memory: value_memory.clone(),
-            upload_capacity: Arc::clone(&upload_capacity),
+            log_window: log_window.clone(),
             first_stamps,
         })?;
         threads.watch(edge.failure());

@@ -5,6 +5,7 @@ use ringway_proxy::{Body, Problem, Reason};
 use ringway_topology::Partition;
 use serde_json::json;
 
+use crate::contract::{OUTCOME_BUSY, RINGWAY_OUTCOME};
 use crate::precondition::Etag;
 use crate::store::StoreError;
 
@@ -141,6 +142,7 @@ impl NodeRefusal {
             Self::Method => drop(headers.insert(header::ALLOW, HeaderValue::from_static(ALLOW))),
             Self::StoreBusy | Self::PartitionBusy => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1));
+                headers.insert(RINGWAY_OUTCOME, OUTCOME_BUSY);
             }
             Self::ConditionFailed => {
                 headers.extend(detail.current.and_then(|etag| Some((header::ETAG, etag_value(&etag)?))));

@@ -62,7 +62,7 @@ impl<S: PartitionStore> WorkerService for DerivedService<S> {
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {
-        self.context.router.overloaded(connection)
+        self.context.refuse_as_busy(connection)
     }
 
     fn refused(&self, reason: Reason, detail: &'static str, connection: ConnectionInfo) -> Response<Body> {

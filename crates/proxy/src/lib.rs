@@ -80,7 +80,7 @@
 pub mod access_log;
 /// The body type of requests and responses.
 pub mod body {
-    pub use ringway_http::body::{Body, BoxError};
+    pub use ringway_http::body::{Body, BoxError, ClientHandle};
 }
 pub mod claim;
 pub mod embed;

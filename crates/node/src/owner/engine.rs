@@ -340,6 +340,8 @@ impl<S: ReplicaStore> Engine<S> {
         let now = Clock::now();
         // The requester may have given up. Then sending the reply fails, which is harmless.
         match request {
+            // A write that was given up in the queue costs no log entry.
+            EngineRequest::Write { reply, .. } if reply.is_closed() => {}
             EngineRequest::Write { request, reply } => {
                 self.last_token += 1;
                 let token = Token(self.last_token);

@@ -369,7 +369,7 @@ const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
     ),
     Metric::counter(
         "uploads_refused_total",
-        "Values above 64 KiB refused because the log had no capacity in time.",
+        "Writes refused because the log had no capacity in time.",
         |(counters, _)| Series::single(counters.uploads_refused.get()),
     ),
     Metric::counter(

@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, WholeResponse, send, wait_until};
@@ -305,8 +307,32 @@ async fn upload_is_refused_if_no_log_memory_becomes_free_in_time() {
     let (all, small) = tokio::join!(upload(&cluster, 17), small);
     let busy = all.iter().filter(|put| put.reason() == "partition_busy").count();
     assert_eq!(busy, 1, "sixteen are in the log, and the last waits in vain: {all:?}");
+    assert_eq!(all.iter().filter(|put| put.header("ringway-outcome") == Some("busy")).count(), 1);
     assert_eq!(small.reason(), "write_unknown", "a small value is in the log at once");
     primary.until_metric(&format!("ringway_uploads_refused_total {}", refused + 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_whose_router_has_closed_its_connection_is_not_applied() {
+    let (cluster, mut number) = (Cluster::start(1, 1).await, 0);
+    // A node that reads the request before the close has arrived applies it.
+    wait_until("a write is dropped", async || {
+        number += 1;
+        let (key, mut response) = (format!("left-{number}"), String::new());
+        let partition = cluster.partition_of(&key);
+        let request = format!(
+            "PUT /kv/{key} HTTP/1.1\r\nhost: h\r\nringway-partition: {partition}\r\nringway-epoch: 1\r\n\
+             content-length: 1\r\n\r\nv"
+        );
+        let mut stream = TcpStream::connect(cluster.addr(0)).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.contains("client_closed")
+    })
+    .await;
+    let read = cluster.request(0, Method::GET, &format!("left-{number}"), "").await;
+    assert_eq!(read.status, StatusCode::NOT_FOUND);
 }
 
 /// A repeated write must not count as new because a clock has jumped.
