@@ -126,6 +126,16 @@ fn backend_that_fails_most_of_its_requests_raises_one_alert() {
     }
 }
 
+#[test]
+fn lasting_refusals_for_an_overloaded_node_raise_an_alert() {
+    for (per_second, expected) in [(0, &[][..]), (5, &["RingwayNodeOverloaded"])] {
+        assert_firing(
+            &proxy_series(&[("upstream_overload_refusals_total", "node='n1'", 900.0, per_second)]),
+            expected,
+        );
+    }
+}
+
 /// Series of one proxy for promtool: each with its labels, its first value and its growth per second.
 fn proxy_series(series: &[(&str, &str, f64, u32)]) -> Vec<Value> {
     let encode = |(name, labels, first, per_second): &(&str, &str, f64, u32)| {

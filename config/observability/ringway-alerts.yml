@@ -51,6 +51,16 @@ groups:
             connections_max: `ss -tn` on this machine shows which client has the connections; stop it, or raise
             edge.connections_max. open_files: raise LimitNOFILE= of systemd.
 
+      - alert: RingwayNodeOverloaded
+        expr: sum by (cluster, node) (rate(ringway_upstream_overload_refusals_total[2m])) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.node }} is overloaded: {{ $value | printf "%.1f" }} requests per second get 503'
+          next: >-
+            Type `ringway status` at a proxy. If most nodes are overloaded, send fewer requests, or give the nodes more
+            CPU time or faster disks. If few are, look for a hot key.
+
       - alert: RingwayProcessDown
         expr: up{job="ringway"} == 0
         for: 2m

@@ -20,7 +20,7 @@ pub(crate) const SETTLING_MAX: Duration = Duration::from_secs(300);
 /// Settings with which the proxy holds requests for as long as the small scale may need on a busy machine. It closes
 /// no idle connection, because a client that lags may be sending on it.
 const PATIENT_PROXY: &str = "edge: { header_timeout: 1h, idle_timeout: 1h }\n\
-    hold: { time: 5m }\nupstream: { total_timeout: 5m, head_timeout: 5m, connect_timeout: 1m }\n";
+    hold: { time: 5m }\nupstream: { total_timeout: 5m, head_timeout: 5m, connect_timeout: 1m, overload_wait: 0s }\n";
 
 /// The amount of load in a run.
 #[derive(Debug, Clone, Copy)]

@@ -3,7 +3,7 @@
 //! | evidence | who takes the detour |
 //! |---|---|
 //! | connections to the primary keep failing | all requests, until one connects |
-//! | an attempt has had no response for [`SILENCE_MAX`] | that request, once |
+//! | an attempt has had no response for [`SILENCE_MAX`], and no backlog explains that | that request, once |
 //! | that detour was fast, or a request that cannot be repeated has timed out | all requests, for a [`Bypass`] |
 //! | a refusal names a primary that is not in the map | that request, through the node that refused; without gossip, all requests for that node |
 
@@ -91,7 +91,12 @@ fn choose_after_failures(
 }
 
 /// Whether the attempt has been silent for so long that the request should take the other way.
-pub(crate) fn is_due(request: &RoutedRequest<'_>, target: &AttemptTarget, upload: &impl Upload) -> bool {
+pub(crate) fn is_due(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+    upload: &impl Upload,
+) -> bool {
     let started = request.progress.attempt_started;
     let silent_since = upload.client_delay_until().map_or(started, |sent| sent.max(started));
     let has_other_way = || match request.detour {
@@ -104,7 +109,13 @@ pub(crate) fn is_due(request: &RoutedRequest<'_>, target: &AttemptTarget, upload
     Instant::now() >= silent_since + SILENCE_MAX
         && request.limits.attempt <= SLOW_ROUTE_ATTEMPT
         && may_take_detour(request)
+        && !is_backlogged(dispatcher, &target.node)
         && has_other_way()
+}
+
+/// A detour around a node that is only slow would add to its load.
+fn is_backlogged(dispatcher: &Dispatcher, node: &Node) -> bool {
+    node.admission.is_backlogged(dispatcher.now().saturating_sub(SILENCE_MAX))
 }
 
 /// Any owner can serve an `any` read, and a forwarded request must not be forwarded again.
@@ -143,7 +154,11 @@ pub(crate) fn record_failure(
             primary.bypass.set(Bypass::default());
         }
         request.detour = Detour::Failed;
-    } else if is_silent && target.claimed && may_take_detour(request) {
+    } else if is_silent
+        && target.claimed
+        && may_take_detour(request)
+        && !is_backlogged(dispatcher, &target.node)
+    {
         match (can_repeat, &request.detour) {
             (true, Detour::NotNeeded) => request.detour = Detour::AroundSilent(Rc::clone(&target.node)),
             (true, _) => {}

@@ -26,6 +26,8 @@ pub struct PublishedDispatch {
     pub hold: HoldOptions,
     /// The room for held requests, which the process has once.
     pub hold_capacity: SharedHoldCapacity,
+    /// About how long a request may wait at an overloaded storage node. Zero: none is refused.
+    pub overload_wait: Duration,
     /// The zone in which this router runs.
     pub zone: Option<ZoneName>,
     /// The bounds of each worker's connections to nodes.
@@ -48,6 +50,7 @@ pub struct Dispatcher {
     pub(crate) hold: HoldOptions,
     /// [`PublishedDispatch::hold_capacity`].
     pub hold_capacity: SharedHoldCapacity,
+    pub(crate) overload_wait: Duration,
     pub(crate) zone: Option<ZoneName>,
     /// Maximum number of requests that one ordinary server may have: one on each connection, and as many that wait for a
     /// connection. So a server that hangs does not use up the places that requests for all servers share.
@@ -118,6 +121,7 @@ impl Dispatcher {
             timers: TimerPool::default(),
             hold: published.hold.clone(),
             hold_capacity: Arc::clone(&published.hold_capacity),
+            overload_wait: published.overload_wait,
             zone: published.zone.clone(),
             requests_per_node_max: u32::try_from(connections_per_node_max.saturating_mul(2))
                 .unwrap_or(u32::MAX),
@@ -156,6 +160,13 @@ impl Dispatcher {
             self.connections.set_last_request(started);
         }
         is_admitted
+    }
+
+    /// Whether less than an eighth of the worker's places for requests is free.
+    #[inline]
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        let WorkerPlaces { open_requests, open_requests_max, .. } = &self.worker;
+        open_requests.get() > open_requests_max - open_requests_max / 8
     }
 
     /// Whether the pool's retry budget has a retry left. It is then taken.

@@ -36,6 +36,7 @@
 //! rules behind both.
 
 pub mod access_log;
+mod admission;
 pub mod attempts;
 pub mod busy;
 mod choose;
@@ -60,6 +61,7 @@ pub mod time_limits;
 mod timer_pool;
 mod withdrawal;
 
+pub use admission::{AdmittedAttempt, RequestKind, admit};
 pub use attempts::{Exchange, Upload, dispatch};
 pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};

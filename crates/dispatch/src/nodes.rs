@@ -12,6 +12,7 @@ use ringway_net::upstream::{NodePool, OutstandingGuard, UpstreamPools};
 use ringway_route::{Bypass, HealthView, NodeLoads, OutlierDetector, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 
+use crate::admission::NodeAdmission;
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
@@ -63,6 +64,7 @@ pub struct Node {
     pub(crate) metrics: NodeMetrics,
     /// The connections to the node.
     pub pool: Rc<NodePool>,
+    pub(crate) admission: NodeAdmission,
     outlier: Cell<OutlierDetector>,
     pub(crate) bypass: Cell<Bypass>,
     /// The last request that the node should have forwarded has failed.
@@ -206,6 +208,7 @@ impl Nodes {
                 Arc::clone(metrics.connections()),
             ),
             metrics,
+            admission: NodeAdmission::new(),
             outlier: Cell::default(),
             bypass: Cell::default(),
             has_failed_detour: Cell::default(),

@@ -62,7 +62,7 @@ pub fn record_answer(
 ) {
     let elapsed = record_end(dispatcher, request, target, true, true);
     target.node.metrics.answer(status, elapsed);
-    if target.is_detour && !is_node_failure {
+    if target.is_detour && status != StatusClass::ServerError {
         detour::record_answer(dispatcher, request, &target.node, elapsed);
     }
     if is_expected_error {

@@ -128,8 +128,10 @@ async fn wait_for_better_way(
     if !target.claimed {
         return superseded.await;
     }
-    let is_out_of_reach =
-        || target.node.is_out_of_reach(|| dispatcher.now()) || detour::is_due(request, target, upload);
+    let is_out_of_reach = || {
+        target.node.is_out_of_reach(|| dispatcher.now())
+            || detour::is_due(dispatcher, request, target, upload)
+    };
     while !(is_out_of_reach() && upload.can_repeat()) {
         if let Ok(reason) = tokio::time::timeout(REACH_CHECK_PAUSE, &mut superseded).await {
             return reason;

@@ -12,7 +12,8 @@ const REASON_BYTES_MAX: usize = 40;
 
 /// Reasons of a 503 response for which the request certainly had no effect, because nothing was forwarded. Other
 /// reasons, such as `hold_expired`, may follow an attempt with an unknown outcome.
-const NOT_PROCESSED_REASONS: [&str; 4] = ["not_ready", "no_owner", "hold_full", "overloaded"];
+const NOT_PROCESSED_REASONS: [&str; 5] =
+    ["not_ready", "no_owner", "hold_full", "overloaded", "node_overloaded"];
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -161,6 +162,7 @@ mod tests {
         assert_eq!(unknown(Write, 412, "condition_failed"), Some(false));
         assert_eq!(unknown(Write, 413, "body_too_large"), Some(false));
         assert_eq!(unknown(Write, 503, "overloaded"), Some(false));
+        assert_eq!(unknown(Write, 503, "node_overloaded"), Some(false));
         for (status, reason) in [
             (503, "hold_expired"),
             (503, ""),

@@ -111,7 +111,7 @@ pub(crate) struct Stats {
     /// Number of errors by kind, in the measured phase.
     pub(crate) kinds: BTreeMap<String, u64>,
     /// The waits of the failed requests of the measured phase. A timeout counts as endless.
-    failed_waits: Histogram,
+    pub(crate) failed_waits: Histogram,
     /// By second of the schedule, from the first arrival on, warm-up included.
     pub(crate) seconds: Vec<DueSecond>,
     /// By the second in which the response arrived, from the first arrival on.

@@ -193,6 +193,7 @@ fn request_that_times_out_before_it_is_sent_is_known_to_have_failed() {
     let summary = load(Options { connections: 1, timeout, ..options(&server) });
     assert_eq!(summary.requests, 1_000);
     assert!(summary.errors_by_kind["timeout before it was sent"] > 0, "{:?}", summary.errors_by_kind);
+    assert_eq!(summary.error_p99_ms, Some(100.0));
     assert!(summary.errors_by_kind["timeout"] > 0, "{:?}", summary.errors_by_kind);
     assert!(summary.unknown < summary.errors, "{}", summary.unknown);
     assert!(summary.audit.unwrap().passed());

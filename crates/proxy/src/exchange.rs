@@ -45,7 +45,7 @@ pub(crate) struct Exchange<'r> {
     pub(crate) routed: RoutedRequest<'r>,
     pub(crate) facts: RequestFacts,
     /// How fresh the response to a read has to be: what the client asks for, or else what the route says.
-    reads: ReadConsistency,
+    pub(crate) reads: ReadConsistency,
     /// The limits of the request's route.
     pub(crate) limits: &'r RouteLimits,
     pub(crate) request_body: ReplayableBody,

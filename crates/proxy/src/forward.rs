@@ -12,6 +12,7 @@ use ringway_http::upstream::{
     UpstreamPools, UpstreamResponseError,
 };
 use ringway_route::Reason;
+use tokio::sync::Semaphore;
 
 use crate::claim::Claim;
 use crate::forward_http2::forward_http2;
@@ -68,6 +69,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) deadline: Option<&'a Deadline>,
     /// Asked if the pool has no connection at hand.
     pub(crate) fallback: &'a dyn Fn() -> Fallback,
+    /// [`AdmittedAttempt::window`](ringway_dispatch::AdmittedAttempt::window).
+    pub(crate) window: Option<&'a Semaphore>,
     /// At least a part of the request was, or may have been, sent.
     pub(crate) sent: Cell<bool>,
     /// What was wrong with the node's response.
@@ -91,6 +94,11 @@ pub(crate) fn forward(
             *response_slot = Some(out_of_line(forward_http2(attempt_request, attempt)).await?);
             return Ok(());
         }
+        let _permit = match attempt.window.map(|window| window.try_acquire().or(Err(window))) {
+            Some(Ok(permit)) => Some(permit),
+            Some(Err(window)) => out_of_line(window.acquire()).await.ok(),
+            None => None,
+        };
         let wait = || attempt.connections.lease(&attempt.node.pool, (attempt.fallback)());
         let lease = match attempt.connections.pooled(&attempt.node.pool) {
             Some(lease) => lease,

@@ -354,6 +354,9 @@ pub struct UpstreamOptions {
     /// [`EdgeOptions::concurrency_max`](crate::edge::EdgeOptions::concurrency_max). Range 16 – 1,048,576; default
     /// 8,192.
     pub connections_max: usize,
+    /// About how long a request may wait at an overloaded storage node; further ones get 503. 0 refuses none. Range 0 –
+    /// 1 min; default 1 s.
+    pub overload_wait: Duration,
     /// Maximum number of retries of a request. Sending the request again because its partition has new owners is not
     /// counted as a retry. Range 0 – 10; default 1 (Envoy's).
     pub retries: u32,
@@ -406,6 +409,7 @@ impl Default for UpstreamOptions {
             idle_per_node_max: 128,
             connections_per_node_max: 1_024,
             connections_max: 8_192,
+            overload_wait: ringway_route::admission::WAIT_MAX_DEFAULT,
             retries: 1,
             replay_bytes: 64 << 10,
             upgrades: vec!["websocket".to_owned()],

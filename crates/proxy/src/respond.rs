@@ -33,12 +33,15 @@ pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
 const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";
 
-/// Turns an error into the refusal that another router expects from a node: it holds the request, and sends it again.
+/// Turns an error into the refusal that another router expects from a node. That router holds the request and sends it
+/// again, unless the cause is overload.
 #[cold]
 fn refuse_forwarded(response: &mut Response<Body>, reason: Reason) {
     if reason == Reason::OutcomeUnknown {
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         response.headers_mut().insert(RINGWAY_OUTCOME, HeaderValue::from_static("unknown"));
+    } else if matches!(reason, Reason::NodeOverloaded | Reason::Overloaded) {
+        response.headers_mut().insert(RINGWAY_OUTCOME, HeaderValue::from_static("busy"));
     } else {
         *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
     }

@@ -336,7 +336,7 @@ impl Router {
     /// other router gave to it.
     ///
     /// If there is no response, the other router gets a refusal of the node contract: 503 with `Ringway-Outcome` for a
-    /// write that may have taken effect, else 421.
+    /// write that may have taken effect and for overload, else 421.
     pub fn forward(
         &self,
         request: Request<Body>,

@@ -57,6 +57,7 @@ impl PublishedOptions {
             pools,
             hold: options.hold.clone(),
             hold_capacity,
+            overload_wait: options.upstream.overload_wait,
             zone: options.zone.clone(),
             connections: connection_limits(&options.upstream),
             protocol: HTTP1,

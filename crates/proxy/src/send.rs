@@ -1,4 +1,4 @@
-//! The only function that sends a request: with its last checks, its time limits, its metrics and its outlier report.
+//! The only function that sends a request: with its admission, its last checks, its time limits and its reports.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
-    AttemptTarget, Node, Upload, record_answer, record_failure, record_open_answer, within_limits,
+    AdmittedAttempt, AttemptTarget, Node, RequestKind, Upload, admit, record_answer, record_failure,
+    record_open_answer, within_limits,
 };
 use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, UpstreamBody};
@@ -19,9 +20,10 @@ use tokio::time::{Instant, Sleep};
 
 use crate::exchange::{DerivedRequest, Exchange, is_node_failure};
 use crate::forward::{AttemptState, forward};
+use crate::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
-use crate::{former_owner, headers, table};
+use crate::{ReadConsistency, former_owner, headers, table};
 
 /// Why a request is sent.
 #[derive(Clone, Copy)]
@@ -45,6 +47,18 @@ pub(crate) fn send(
     response: &mut Option<Response<UpstreamBody>>,
 ) -> impl Future<Output = AttemptOutcome> {
     async move {
+        let admitted = match admit(&core.dispatcher, &exchange.routed, target, || kind_of(exchange)) {
+            Ok(admitted) => admitted,
+            Err(reason) => {
+                return record_failure(
+                    &core.dispatcher,
+                    &mut exchange.routed,
+                    target,
+                    false,
+                    RequestFailed(reason),
+                );
+            }
+        };
         let (failure, was_sent);
         {
             let mut sending = Sending::new(core, exchange, &target.node, purpose);
@@ -64,6 +78,7 @@ pub(crate) fn send(
                     // A backend that a write skips would return with its old value.
                     _ => Fallback::Fail,
                 },
+                window: admitted.as_ref().and_then(|admitted| admitted.window),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
                 open_write: shared.facts.open_request.as_ref().filter(|_| !shared.routed.is_safe()),
@@ -84,10 +99,21 @@ pub(crate) fn send(
             };
             was_sent = attempt.sent.get();
         }
-        let Some(failure) = failure else { return record_response(core, exchange, target, response) };
+        let Some(failure) = failure else {
+            return record_response(core, exchange, target, admitted, response);
+        };
         exchange.request_body.stop_waiting();
         exchange.routed.page = Some(exchange.page());
         record_failure(&core.dispatcher, &mut exchange.routed, target, was_sent, failure)
+    }
+}
+
+#[inline]
+fn kind_of(exchange: &Exchange<'_>) -> RequestKind {
+    match exchange.routed.is_safe() {
+        true if exchange.reads == ReadConsistency::Confirmed => RequestKind::Quorum,
+        true => RequestKind::Read,
+        false => RequestKind::of_write(exchange.request_body.length_min()),
     }
 }
 
@@ -195,6 +221,7 @@ fn record_response(
     core: &RouterCore,
     exchange: &Exchange<'_>,
     target: &AttemptTarget,
+    admitted: Option<AdmittedAttempt<'_>>,
     slot: &mut Option<Response<UpstreamBody>>,
 ) -> AttemptOutcome {
     let (dispatcher, routed) = (&core.dispatcher, &exchange.routed);
@@ -203,8 +230,17 @@ fn record_response(
         return AttemptOutcome::Answered;
     };
     let status = response.status();
-    let is_failure =
-        is_node_failure(status) || (routed.pool.is_plain && status == StatusCode::INTERNAL_SERVER_ERROR);
+    let is_busy = !routed.pool.is_plain && is_busy(response);
+    match admitted {
+        Some(admitted) if is_busy => admitted.record_busy(target),
+        // Announced backends name no epoch. They may take long for reasons of their own.
+        Some(admitted) if !status.is_server_error() && response.headers().contains_key(RINGWAY_EPOCH) => {
+            admitted.record_service(dispatcher, routed, &exchange);
+        }
+        _ => {}
+    }
+    let is_failure = (is_node_failure(status) && !is_busy)
+        || (routed.pool.is_plain && status == StatusCode::INTERNAL_SERVER_ERROR);
     let is_expected = status.is_server_error() && exchange.limits.errors_expected;
     record_answer(dispatcher, routed, target, status.into(), is_failure, is_expected);
     if routed.progress.is_outcome_unknown() && is_inconclusive(response) {
@@ -215,6 +251,13 @@ fn record_response(
         dispatcher.metrics.epoch_ahead();
     }
     AttemptOutcome::Answered
+}
+
+/// Whether a storage node has refused the request because it has too many. The node is healthy.
+#[inline]
+fn is_busy(response: &Response<UpstreamBody>) -> bool {
+    response.status() == StatusCode::SERVICE_UNAVAILABLE
+        && response.headers().get(RINGWAY_OUTCOME).is_some_and(|outcome| outcome == "busy")
 }
 
 /// Whether the response to a repeated write says nothing about the earlier copies of the write, because the node did

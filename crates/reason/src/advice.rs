@@ -143,8 +143,13 @@ impl Reason {
                 "during a move or failover, wait; if it lasts, see the other findings, and that the backends reach each other",
             ),
             Self::Overloaded => (
-                "as many requests are in progress as edge.concurrency_max allows, or upstream.connections_per_node_max",
-                "add backends, find out why they are slow, or raise the limit",
+                "this process lacks CPU time, or as many requests are in progress as edge.concurrency_max allows, or \
+                 upstream.connections_per_node_max",
+                "add backends, find out why they are slow, or raise the limit; if the cores here are busy, add proxies",
+            ),
+            Self::NodeOverloaded => (
+                "their nodes get more requests than they can serve",
+                "send fewer requests, or give the nodes more CPU time or faster disks",
             ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
             Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (

@@ -234,6 +234,8 @@ codes! {
     NodeImpaired: "node_impaired", "{} leads no partitions";
     /// An operator has paused the moves.
     MovesPaused: "moves_paused", "Moves are paused";
+    /// Requests are refused because storage nodes cannot serve them soon.
+    Overloaded: "overloaded", "The cluster is overloaded";
     /// A finding of another version of ringway.
     Other: "other", "Something needs attention";
 }
@@ -251,6 +253,7 @@ impl Code {
                 | Self::ClientsRefused
                 | Self::HandshakesFail
                 | Self::Refusals
+                | Self::Overloaded
         )
     }
 }

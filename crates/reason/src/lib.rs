@@ -115,6 +115,8 @@ reasons! {
     Internal: 500, "internal", "The router failed";
     /// The client may have left and written again. The write was not sent, because it could overwrite the later one.
     ClientClosed: 503, "client_closed", "The client closed its connection while its write waited";
+    /// The request was not sent, because it would have waited too long at its node.
+    NodeOverloaded: 503, "node_overloaded", "The node of the key is overloaded";
 }
 
 impl Reason {
@@ -171,7 +173,7 @@ impl Reason {
             | Self::Misdirected
             | Self::Behind
             | Self::Superseded => "destination_unavailable",
-            Self::HoldFull | Self::Overloaded => "connection_limit_reached",
+            Self::HoldFull | Self::Overloaded | Self::NodeOverloaded => "connection_limit_reached",
             Self::UpstreamRefused => "connection_refused",
             Self::UpstreamUnreachable => "destination_ip_unroutable",
             Self::UpstreamConnectTimeout => "connection_timeout",

@@ -1,5 +1,6 @@
 //! What clients get: the requests that fail, are refused or are given up, of all requests, at each backend and on each route.
 
+mod overload;
 mod unseen;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -43,6 +44,9 @@ pub(crate) struct RequestHistory {
     /// The totals at the last look.
     latest: Sample,
     last_failure_at: Duration,
+    last_overload_at: Duration,
+    /// The finding about overloaded nodes.
+    overload: Option<Finding>,
     /// The findings about failed requests.
     failures: BTreeMap<Subject, Finding>,
     /// The findings about refused and abandoned requests, and about refused connections.
@@ -106,6 +110,8 @@ struct Counts {
     unanswered: u64,
     /// How often outlier detection has begun to bypass a server.
     ejections: u64,
+    /// Requests that were refused because their node was overloaded.
+    overload_refusals: u64,
     /// Requests whose client left. They are no part of `requests`.
     abandoned: u64,
 }
@@ -143,9 +149,13 @@ impl RequestHistory {
         totals: &TrafficTotals,
         standards: Standards<'_>,
     ) -> Vec<FailureChange> {
-        let latest = Sample::new(now, totals);
+        let mut latest = Sample::new(now, totals);
+        latest.all.overload_refusals += latest.own_overload_refusals(standards.role);
         if latest.all.failed() > self.latest.all.failed() {
             self.last_failure_at = now;
+        }
+        if latest.all.overload_refusals > self.latest.all.overload_refusals {
+            self.last_overload_at = now;
         }
         let unit = standards.protocol.traits().unit;
         let judge = Judge {
@@ -156,7 +166,7 @@ impl RequestHistory {
             standards,
             unit,
         };
-        let failures = judge.failures();
+        let (failures, overload) = (judge.failures(), judge.overloaded_nodes());
         let bypassed =
             totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
         let bypassed = bypassed.filter(|finding| !failures.contains_key(&finding.subject));
@@ -166,6 +176,7 @@ impl RequestHistory {
             .chain(judge.failed_handshakes())
             .chain(bypassed)
             .collect();
+        self.overload = overload;
         self.record(latest);
         let before = std::mem::replace(&mut self.failures, failures);
         let ended = before.keys().filter(|subject| !self.failures.contains_key(subject));
@@ -194,7 +205,12 @@ impl RequestHistory {
         let worst = specific.map(|finding| finding.severity).max();
         let is_shown =
             |finding: &&Finding| finding.subject != Subject::Pool || Some(finding.severity) > worst;
-        self.failures.values().filter(is_shown).chain(&self.others).cloned().collect()
+        self.overload
+            .iter()
+            .chain(self.failures.values().filter(is_shown))
+            .chain(&self.others)
+            .cloned()
+            .collect()
     }
 
     /// All requests of the last minute.
@@ -532,13 +548,17 @@ impl Sample {
                     rejections,
                     unanswered: failures,
                     ejections,
+                    overload_refusals: node.overload_refusals,
                     abandoned,
                 },
             )
         });
         Self {
             at,
-            all: counts(totals.requests, totals.failed, totals.abandoned),
+            all: Counts {
+                overload_refusals: totals.nodes.values().map(|node| node.overload_refusals).sum(),
+                ..counts(totals.requests, totals.failed, totals.abandoned)
+            },
             refused_connections: totals.refused_connections,
             handshakes: totals.handshakes.clone(),
             servers: servers.collect(),
@@ -574,6 +594,7 @@ impl Counts {
             rejections: with(self.rejections, other.rejections),
             unanswered: with(self.unanswered, other.unanswered),
             ejections: with(self.ejections, other.ejections),
+            overload_refusals: with(self.overload_refusals, other.overload_refusals),
             abandoned: with(self.abandoned, other.abandoned),
         }
     }

@@ -374,3 +374,53 @@ fn server_that_misses_deadlines_is_reported_with_that_cause() {
     (0..3).for_each(|at| _ = second(&mut history, &mut totals, at, &[("a", 1, 0, 9)]));
     assert!(history.findings()[0].to_string().contains("check the clients' deadlines"));
 }
+
+#[test]
+fn overloaded_nodes_are_the_first_finding_and_a_warning_for_a_minute_afterwards() {
+    for (overloaded, advice) in [(&["n1", "n3"][..], "send fewer requests"), (&["n2"], "a key is hot")] {
+        let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+        for at in 0..=100 {
+            for id in ["n1", "n2", "n3"] {
+                let refused = if (10..20).contains(&at) && overloaded.contains(&id) { 100 } else { 0 };
+                let node = totals.nodes.entry(id.to_owned()).or_default();
+                (node.answers, node.overload_refusals) =
+                    (node.answers + 100, node.overload_refusals + refused);
+                (totals.requests, totals.failed) = (totals.requests + 100 + refused, totals.failed + refused);
+            }
+            history.add(
+                Duration::from_secs(at),
+                &totals,
+                Standards { role: Role::ClusterProxy, ..list_proxy() },
+            );
+            let found = history.findings();
+            if let Some(verb) = [(19, "is"), (30, "was")].iter().find_map(|it| (it.0 == at).then_some(it.1)) {
+                let (text, names, count) =
+                    (found[0].to_string(), overloaded.join(", "), overloaded.len() * 1_000);
+                assert!(
+                    text.starts_with(&format!("the cluster {verb} overloaded at {names}: {count} of ")),
+                    "{text}"
+                );
+                assert!(text.contains(advice) && found[0].is_warning() == (at == 30), "{found:?}");
+            }
+            assert!(found.is_empty() || (10..90).contains(&at), "{at}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn refusals_of_full_workers_are_an_overload_of_the_cluster_only_at_a_node() {
+    for (role, expected) in [(Role::Node, true), (Role::ClusterProxy, false)] {
+        let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+        for at in 0..20 {
+            (totals.requests, totals.failed) = (totals.requests + 100, totals.failed + 90);
+            add_cause(&mut totals, NO_ROUTE, "overloaded", 90, false);
+            history.add(Duration::from_secs(at), &totals, Standards { role, ..list_proxy() });
+        }
+        let faults = faults(&history);
+        assert_eq!(
+            faults[0].starts_with("the cluster is overloaded at this node: 1710 of"),
+            expected,
+            "{faults:?}"
+        );
+    }
+}

@@ -107,6 +107,10 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
                   another is made.")
             .because("if this many are open, idle ones are closed before another is opened; each uses one of the \
                       process's open files"),
+        R::time("overload_wait", |o| &mut o.overload_wait, Duration::ZERO..=MINUTE)
+            .doc("About how long a request may wait at an overloaded storage node; further ones get 503. Keep it at \
+                  half of the clients' timeout or below. 0s refuses none.")
+            .because("a response that comes after the client's timeout is wasted work"),
         R::count("retries", |o| &mut o.retries, 0..=10)
             .doc("Retries of a request. Repeats because the partition has new owners do not count.")
             .because("each retry is more load for backends that may be failing under load"),

@@ -105,6 +105,11 @@ const METRICS: &[Metric<Scrape>] = &[
         |scrape| scrape.per_node(|node| number(node.failures.value())),
     ),
     Metric::counter(
+        "upstream_overload_refusals_total",
+        "Requests that got 503 because their storage node was overloaded, by node.",
+        |scrape| scrape.per_node(|node| number(node.overload_refusals.value())),
+    ),
+    Metric::counter(
         "upstream_broken_responses_total",
         "Responses that backends broke off in the middle of the body, by backend.",
         |scrape| scrape.per_node(|node| number(node.connections.broken_responses.value())),
@@ -121,7 +126,7 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::counter(
         "upstream_received_bytes_total",
-        "Bytes of responses, tunnels and backends received from backends, by backend. Without health checks and the overhead of TLS.",
+        "Bytes of responses, tunnels and replies received from backends, by backend. Without health checks and the overhead of TLS.",
         |scrape| scrape.per_node(|node| number(node.connections.received_bytes.value())),
     ),
     Metric::gauge("upstream_connections", "Open connections to backends, by backend.", |scrape| {

@@ -106,6 +106,7 @@ impl TrafficTotals {
             node.answers[StatusClass::ClientError.index()].value().saturating_sub(turned_away);
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
         total.failures += node.failures.value();
+        total.overload_refusals += node.overload_refusals.value();
         total.ejections += node.ejections.value();
         total.last_failure = total.last_failure.max(node.last_failure.lock().map_or("", |why| *why));
         total.abandoned += node.abandoned.value();
@@ -169,6 +170,8 @@ pub struct NodeTraffic {
     pub last_failure: &'static str,
     /// How often outlier detection has begun to bypass the node.
     pub ejections: u64,
+    /// Number of requests that were refused because the node was overloaded.
+    pub overload_refusals: u64,
     /// Number of attempts whose client left before the response began.
     pub abandoned: u64,
     /// Number of open connections.

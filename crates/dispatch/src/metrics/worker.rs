@@ -213,6 +213,8 @@ pub(crate) struct NodeCells {
     pub(crate) last_failure: Mutex<&'static str>,
     /// How often outlier detection has begun to bypass the node.
     pub(crate) ejections: Counter,
+    /// Requests that the router or the node has refused because the node is overloaded.
+    pub(crate) overload_refusals: Counter,
     /// Attempts whose client left before the response began.
     pub(crate) abandoned: Counter,
     pub(crate) duration: Histogram,
@@ -460,6 +462,11 @@ impl NodeMetrics {
     /// Counts that outlier detection begins to bypass the node.
     pub(crate) fn ejection(&self) {
         self.0.ejections.increment();
+    }
+
+    /// Counts a request that was refused because the node is overloaded.
+    pub(crate) fn overload_refusal(&self) {
+        self.0.overload_refusals.increment();
     }
 
     /// Counts an attempt without a response.

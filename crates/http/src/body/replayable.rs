@@ -201,6 +201,15 @@ impl ReplayableBody {
         if shared.awaits_client { Some(Instant::now()) } else { shared.progress }
     }
 
+    /// The length of the body, as far as it is known.
+    #[must_use]
+    pub fn length_min(&self) -> u64 {
+        self.shared.as_ref().map_or(0, |shared| {
+            let shared = shared.borrow();
+            shared.size.lower().max(shared.buffered_bytes as u64)
+        })
+    }
+
     /// The most memory that the body takes while the request is held.
     #[must_use]
     pub fn held_bytes(&self) -> usize {

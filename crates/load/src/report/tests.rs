@@ -83,6 +83,7 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         error_rate: 0.0015,
         ok_per_second: 998.5,
         errors_by_kind: BTreeMap::from([("503 hold_expired".to_owned(), 30)]),
+        error_p99_ms: Some(2.5),
         unknown: 3,
         absent: 4,
         reads: 10_000,

@@ -53,6 +53,8 @@ pub struct Summary {
     pub ok_per_second: f64,
     /// Number of errors by kind: HTTP status and reason, or what happened instead of a response.
     pub errors_by_kind: BTreeMap<String, u64>,
+    /// The p99 of the time until a request failed, in milliseconds; `None` without errors.
+    pub error_p99_ms: Option<f64>,
     /// Number of writes and deletes of the whole run with an unknown outcome.
     pub unknown: u64,
     /// Number of reads that found no value.
@@ -214,6 +216,8 @@ impl Summary {
             error_rate: load.errors as f64 / load.requests.max(1) as f64,
             ok_per_second: load.ok as f64 * 1e9 / stats.measured_ns.max(1) as f64,
             errors_by_kind: stats.kinds.clone(),
+            error_p99_ms: (load.errors > 0)
+                .then(|| stats.failed_waits.percentiles().p99.min(options.timeout.as_secs_f64() * 1e3)),
             unknown: stats.unknown,
             absent: stats.absent,
             reads,

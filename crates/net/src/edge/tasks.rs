@@ -27,6 +27,8 @@ use crate::clock;
 /// that these sends leave together ([`crate::task_yield`]). At some 10 µs per poll a turn takes a few milliseconds at
 /// most.
 const TURN_POLLS_MAX: u32 = 256;
+/// A thread whose queue was never empty in this many turns lacks CPU time. That takes a tenth of a second or more.
+const SATURATED_TURNS_MIN: u32 = 64;
 
 /// The tasks of one thread. Clones share them. [`Tasks::run`] runs them.
 #[derive(Clone)]
@@ -82,6 +84,7 @@ thread_local! {
             queue: RefCell::new(VecDeque::new()),
             runner: RefCell::new(None),
             is_runner_woken: Cell::new(false),
+            full_turns: Cell::new(0),
         }
     };
 }
@@ -95,6 +98,8 @@ struct RunQueue {
     runner: RefCell<Option<Waker>>,
     /// The runner is running or has been woken.
     is_runner_woken: Cell<bool>,
+    /// Number of turns with [`TURN_POLLS_MAX`] polls since the queue was empty.
+    full_turns: Cell<u32>,
 }
 
 impl RunQueue {
@@ -304,12 +309,14 @@ impl TaskLoop {
             let next = run_queue.queue.borrow_mut().pop_front();
             let Some(number) = next else {
                 run_queue.is_runner_woken.set(false);
+                run_queue.full_turns.set(0);
                 self.polls_left = TURN_POLLS_MAX;
                 return;
             };
             self.shared.poll(number);
             self.polls_left -= 1;
             if self.polls_left == 0 {
+                run_queue.full_turns.update(|turns| turns.saturating_add(1));
                 // Continues after the runtime has checked for I/O events.
                 let _ = pin!(tokio::task::yield_now()).poll(cx);
                 self.polls_left = TURN_POLLS_MAX;
@@ -356,6 +363,12 @@ impl TaskWaker {
         // A thread that is ending has no run queue.
         RUN_QUEUE.try_with(|run_queue| run_queue.push(self)).unwrap_or(false)
     }
+}
+
+/// Whether the tasks of this thread have waited for its CPU time for a while.
+#[must_use]
+pub fn is_saturated() -> bool {
+    RUN_QUEUE.with(|run_queue| run_queue.full_turns.get() >= SATURATED_TURNS_MIN)
 }
 
 /// Stores the task's waker in `slot`, unless an equivalent waker is already there.

@@ -9,6 +9,7 @@ mod former_owner;
 mod harness;
 mod kept_values;
 mod keyless;
+mod overload;
 mod policies;
 mod pools;
 mod reload;

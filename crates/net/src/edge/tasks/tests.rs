@@ -239,3 +239,19 @@ fn clock_advances_while_a_worker_is_always_busy() {
     assert_eq!(readings.len(), TURNS);
     assert!(readings.is_sorted_by(|a, b| a < b), "{readings:?}");
 }
+
+#[test]
+fn thread_is_saturated_only_while_its_queue_is_never_empty() {
+    run_with_tasks(async |tasks, _| {
+        for (polls, expected) in [(1_000, false), (20_000, true), (1_000, false)] {
+            let (done, result) = oneshot::channel();
+            tasks.spawn(async move {
+                for _ in 0..polls {
+                    once_more().await;
+                }
+                done.send(is_saturated()).unwrap();
+            });
+            assert_eq!(result.await, Ok(expected), "{polls} polls");
+        }
+    });
+}

@@ -1,0 +1,59 @@
+//! Storage nodes for which requests are refused.
+
+use ringway_reason::Reason;
+use ringway_reason::finding::{Code, Finding, Severity, Subject};
+
+use super::{CURRENT, FAILURES_MIN, Judge, Role, Sample};
+
+/// Largest number of nodes that the finding names.
+const NODES_NAMED_MAX: usize = 8;
+
+impl Judge<'_> {
+    /// One finding for all nodes with refusals in the last minute.
+    pub(super) fn overloaded_nodes(&self) -> Option<Finding> {
+        let minute_ago = self.history.minute_ago(self.latest.at)?;
+        let all = self.latest.all.since(minute_ago.all);
+        let nodes = self.latest.servers.iter().map(|(id, counts)| {
+            (id.as_str(), counts.since(minute_ago.servers.get(id).copied().unwrap_or_default()))
+        });
+        let (overloaded, others): (Vec<_>, Vec<_>) = nodes
+            .filter(|(_, counts)| counts.requests + counts.overload_refusals > 0)
+            .partition(|(_, counts)| counts.overload_refusals >= FAILURES_MIN);
+        let [own, own_before] =
+            [self.latest, minute_ago].map(|it| it.own_overload_refusals(self.standards.role));
+        let this_node = (own >= own_before + FAILURES_MIN).then_some("this node");
+        let named = overloaded.iter().take(NODES_NAMED_MAX).map(|(id, _)| *id);
+        let names: Vec<_> = this_node.into_iter().chain(named).collect();
+        let more = match overloaded.len().saturating_sub(NODES_NAMED_MAX) {
+            0 => String::new(),
+            more => format!(" and {more} more nodes"),
+        };
+        let is_current = self.latest.at < self.history.last_overload_at + CURRENT;
+        let fault = format!(
+            "the cluster {} overloaded at {}{more}: {} of {} requests were refused with 503 in the last minute",
+            if is_current { "is" } else { "was" },
+            names.join(", "),
+            all.overload_refusals,
+            all.requests.max(all.overload_refusals),
+        );
+        let remedy = if this_node.is_some() {
+            "send fewer requests, and send them through proxies, whose refusals cost the nodes nothing"
+        } else if overloaded.len() < others.len() {
+            "most nodes keep up, so see whether a key is hot, and look at the CPU time and the disks of these nodes"
+        } else {
+            "send fewer requests, or give the nodes more CPU time or faster disks; add nodes once the load has fallen"
+        };
+        let severity = if is_current { Severity::Problem } else { Severity::Warning };
+        (!names.is_empty())
+            .then(|| Finding { severity, ..Finding::problem(Code::Overloaded, Subject::Pool, fault, remedy) })
+    }
+}
+
+impl Sample {
+    /// The requests that a storage node has refused because its own workers were full.
+    pub(super) fn own_overload_refusals(&self, role: Role) -> u64 {
+        let own =
+            self.causes.iter().filter(|(key, _)| role == Role::Node && key.1 == Reason::Overloaded.label());
+        own.map(|(_, count)| count).sum()
+    }
+}

@@ -1,0 +1,141 @@
+//! Applies [`AdmissionControl`] to the attempts at storage nodes.
+
+use std::cell::{OnceCell, RefCell};
+use std::time::Duration;
+
+use ringway_net::clock;
+use ringway_net::edge::tasks;
+use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
+use ringway_topology::Partition;
+use tokio::sync::Semaphore;
+
+use crate::{AttemptTarget, Dispatcher, RoutedRequest, Upload};
+
+/// Number of reads that a worker sends to a near node at a time. More would only queue there, and each needs a
+/// connection, whose opening costs the node as much as several reads.
+const READ_WINDOW: usize = 64;
+/// A node is near if it can respond within this time. The window then allows 32,000 reads a second.
+const NEAR: Duration = Duration::from_millis(2);
+/// This many requests of [`RequestKind::Quorum`] are always admitted. A node commits them in one group.
+const QUORUM_FLOOR: u32 = 64;
+
+/// Requests of different kinds wait in different places of a node, or differ much in their cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestKind {
+    /// A read that the node serves alone.
+    Read,
+    /// A write of up to 4 KiB, or a read that a quorum confirms.
+    Quorum,
+    /// A write of up to 64 KiB.
+    MediumWrite,
+    /// A larger write.
+    Upload,
+}
+
+/// What one worker sends to one node.
+#[derive(Debug)]
+pub(crate) struct NodeAdmission {
+    /// For each [`RequestKind`], made at its first use.
+    controls: [OnceCell<Box<RefCell<AdmissionControl>>>; 4],
+    read_window: Semaphore,
+}
+
+/// Counts an attempt as open at its node until it is dropped.
+#[derive(Debug)]
+pub struct AdmittedAttempt<'t> {
+    control: &'t RefCell<AdmissionControl>,
+    partition: Partition,
+    /// The attempt needs a permit of this window before it is sent.
+    pub window: Option<&'t Semaphore>,
+}
+
+/// Asks whether the target may get a request. `None`: admission does not apply. On a detour, the node that forwards
+/// the request decides.
+///
+/// # Errors
+/// [`Reason::NodeOverloaded`], or [`Reason::Overloaded`] if the requests wait for this worker's own CPU time.
+#[inline]
+pub fn admit<'t>(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &'t AttemptTarget,
+    kind: impl FnOnce() -> RequestKind,
+) -> Result<Option<AdmittedAttempt<'t>>, Reason> {
+    if request.pool.is_plain || target.is_detour || dispatcher.overload_wait.is_zero() {
+        return Ok(None);
+    }
+    let (kind, node) = (kind(), &target.node.admission);
+    let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control());
+    let (mut control, partition) = (cell.borrow_mut(), request.partition);
+    control.set_wait_max(dispatcher.overload_wait);
+    // Only its repeat finds out whether a write was applied.
+    if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
+        if tasks::is_saturated() {
+            return Err(Reason::Overloaded);
+        }
+        target.node.metrics.overload_refusal();
+        return Err(Reason::NodeOverloaded);
+    }
+    control.begin(partition, !request.progress.has_waited);
+    // A saturated worker reads each response late, so its nodes are no longer near.
+    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !tasks::is_saturated();
+    Ok(Some(AdmittedAttempt { control: cell, partition, window: has_window.then_some(&node.read_window) }))
+}
+
+impl RequestKind {
+    /// The kind of a write with a value of this size.
+    #[inline]
+    #[must_use]
+    pub fn of_write(bytes: u64) -> Self {
+        match bytes.div_ceil(1 << 10) {
+            ..=4 => Self::Quorum,
+            5..=64 => Self::MediumWrite,
+            _ => Self::Upload,
+        }
+    }
+
+    #[cold]
+    fn new_control(self) -> Box<RefCell<AdmissionControl>> {
+        Box::new(AdmissionControl::with_floor(if self == Self::Quorum { QUORUM_FLOOR } else { 0 }).into())
+    }
+}
+
+impl AdmittedAttempt<'_> {
+    /// Records that the node has served the request.
+    #[inline]
+    pub fn record_service(self, dispatcher: &Dispatcher, request: &RoutedRequest<'_>, upload: &impl Upload) {
+        let started = request.progress.attempt_started;
+        let upload = upload.client_delay_until().map_or(Duration::ZERO, |end| end - started);
+        let wait = (clock::now() - started).saturating_sub(upload);
+        let mut control = self.control.borrow_mut();
+        control.record_service(dispatcher.now(), ServiceTimes { upload, wait });
+        if dispatcher.is_nearly_full() {
+            control.record_full();
+        }
+    }
+
+    /// Records that the node has refused the request at a limit of its own.
+    #[cold]
+    pub fn record_busy(self, target: &AttemptTarget) {
+        self.control.borrow_mut().record_full();
+        target.node.metrics.overload_refusal();
+    }
+}
+
+impl Drop for AdmittedAttempt<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.control.borrow_mut().end(self.partition);
+    }
+}
+
+impl NodeAdmission {
+    pub(crate) fn new() -> Self {
+        Self { controls: Default::default(), read_window: Semaphore::new(READ_WINDOW) }
+    }
+
+    /// [`AdmissionControl::is_backlogged`] for any kind of request.
+    pub(crate) fn is_backlogged(&self, since: Duration) -> bool {
+        self.controls.iter().filter_map(OnceCell::get).any(|control| control.borrow().is_backlogged(since))
+    }
+}
