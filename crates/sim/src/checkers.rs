@@ -40,6 +40,7 @@ texts! {
         Untold = "a healthy member's map does not show that a node is dead",
         RoomIsUsed = "a primary with a full disk refused a write while most owners had space",
         Unserved = "a partition was not served for long although one of its owners reached a quorum",
+        Overload = "an overloaded cluster served too little, changed a primary, or did not return to full service",
         Assertion = "an assertion in the code failed",
     }
 }

@@ -61,7 +61,7 @@ enum ScenarioKind {
     Membership(Box<gossip::scenario::MembershipScenario>),
     Cluster,
     Mixture(ClusterSizes),
-    Links(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
+    Drawn(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
     Schedule,
     Companions,
     Redis(fn(u64, Trace) -> redis::Outcome),
@@ -115,30 +115,35 @@ pub fn scenarios() -> Vec<Scenario> {
         converges_within: cluster::CONVERGENCE_MAX,
         kind: ScenarioKind::Mixture(sizes),
     };
-    let with_links = |name: &str, about, run| Scenario {
+    let drawn = |name: &str, about, run| Scenario {
         name: name.to_owned(),
         about,
         group: ScenarioGroup::Cluster,
         nodes: None,
         nodes_range: None,
         converges_within: clusters::CONVERGES_WITHIN,
-        kind: ScenarioKind::Links(run),
+        kind: ScenarioKind::Drawn(run),
     };
     let random = [
-        with_links(
+        drawn(
             "broken-links",
             "links between five nodes are broken for 30 s; seeds 0 to 9,607 are all sets of links",
             links::broken_links,
         ),
-        with_links(
+        drawn(
             "mixed-links",
             "links between five nodes break and work again, while nodes are slow, suspended or down",
             links::mixed_links,
         ),
-        with_links(
+        drawn(
             "narrow-links",
             "large values cross links of 20 to 100 Mbit/s between five nodes, while the links of one node flap",
             links::narrow_links,
+        ),
+        drawn(
+            "overload",
+            "three nodes get two to four times the requests that they can serve, while one may crash",
+            stage::overload,
         ),
         mixture(
             "mixture",
@@ -332,7 +337,7 @@ fn run_once(scenario: &Scenario, seed: u64, nodes: Option<usize>, trace: Trace) 
             let (outcome, timeline) = live(options(seed, trace), ClusterSizes { nodes, ..*sizes });
             ownership_report(outcome, timeline)
         }
-        ScenarioKind::Links(run) => stage_report(run(options(seed, trace))),
+        ScenarioKind::Drawn(run) => stage_report(run(options(seed, trace))),
         ScenarioKind::Schedule => {
             let (outcome, timeline) = explorer::explore_with_timeline(options(seed, trace));
             ownership_report(outcome, timeline)

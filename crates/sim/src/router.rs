@@ -19,7 +19,7 @@ use crate::plane::RunningPlane;
 use crate::rng::Rng;
 use crate::store::{Action, Cell, Key, Value, Verdict};
 
-/// Maximum number of open operations of one router's clients.
+/// Default of [`Router::open_max`].
 const OPEN_MAX: usize = 6;
 
 /// A request from a router to a node.
@@ -110,6 +110,8 @@ pub struct Router {
     pub timer: Option<Duration>,
     /// The claims that a router without a control plane follows.
     pub claims: BTreeMap<Partition, Arc<Claim>>,
+    /// Maximum number of open operations.
+    pub open_max: usize,
     router_id: u128,
     counter: u64,
     operations: BTreeMap<u64, Operation>,
@@ -141,6 +143,7 @@ impl Router {
             generation: 1,
             timer: None,
             claims: BTreeMap::new(),
+            open_max: OPEN_MAX,
             router_id: 0xa0 + index as u128,
             counter: 0,
             operations: BTreeMap::new(),
@@ -223,7 +226,7 @@ impl Router {
         wanted: Wanted,
         has_request_id: bool,
     ) -> Option<u64> {
-        if self.operations.len() >= OPEN_MAX {
+        if self.operations.len() >= self.open_max {
             return None;
         }
         self.operation_count += 1;
@@ -252,7 +255,7 @@ impl Router {
     /// The next attempt at an operation, and the node to send it to. `None` when the operation has ended or no owner is
     /// known.
     pub fn attempt(&mut self, now: Duration, rng: &mut Rng, number: u64) -> Option<(NodeId, Ask)> {
-        let first_open = self.operations.values().filter_map(|it| it.counter).min();
+        let first_open = self.operations.values().find_map(|it| it.counter);
         let operation = self.operations.get_mut(&number)?;
         operation.attempt += 1;
         let (to, epoch) = match &self.member {
@@ -496,7 +499,14 @@ impl Router {
         }
     }
 
-    fn give_up(&mut self, checkers: &mut Checkers, number: u64) {
+    /// Whether an operation is a write that may have been appended to a log.
+    pub(crate) fn may_have_applied(&self, number: u64) -> bool {
+        self.operations
+            .get(&number)
+            .is_some_and(|it| it.may_have_applied && matches!(it.wanted, Wanted::Write(_)))
+    }
+
+    pub(crate) fn give_up(&mut self, checkers: &mut Checkers, number: u64) {
         let Some(operation) = self.operations.remove(&number) else { return };
         if let Wanted::Write(action) = operation.wanted {
             let fate = if operation.may_have_applied { Fate::Unknown } else { Fate::Refused };

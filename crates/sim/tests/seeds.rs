@@ -14,13 +14,13 @@ use std::thread::available_parallelism;
 
 use ringway_sim::play::{Scenario, named, play, scenarios};
 use ringway_sim::sweep::for_each_seed;
-use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
+use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES, REFUSED_AS_OVERLOAD};
 
 /// Number of runs between two lines of progress.
 const PROGRESS: u64 = 100;
 
 /// What `cargo test` plays: a scenario, its number of seeds, and the events without which its runs prove nothing.
-const SHORT: [(&str, u64, &[&str]); 7] = [
+const SHORT: [(&str, u64, &[&str]); 8] = [
     (
         "schedule",
         300,
@@ -30,6 +30,7 @@ const SHORT: [(&str, u64, &[&str]); 7] = [
     ("mixture", 6, &["takeover", "move committed"]),
     ("mixed-links", 12, &["takeover", "crash", "slow"]),
     ("narrow-links", 6, &["takeover", "node flaps", LARGE_VALUES]),
+    ("overload", 8, &["takeover", REFUSED_AS_OVERLOAD]),
     ("membership-mixture", 6, &[]),
     (
         "announce",

@@ -1,5 +1,7 @@
 //! Plays a scenario of a whole cluster.
 
+mod overload;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -18,6 +20,8 @@ use crate::node::{NodeOptions, node_name};
 use crate::rng::Rng;
 use crate::story::{Timeline, names};
 use crate::world::{World, WorldOptions};
+
+pub use overload::overload;
 
 /// Time between two checks: the resolution of every figure.
 const TICK: Duration = ms(100);
@@ -66,19 +70,7 @@ pub fn play(scenario: &ClusterScenario, options: ExploreOptions, nodes: usize) -
         stage.run_until(start + *at);
         stage.apply(action);
     }
-    // Events with a duration end by themselves.
-    while stage.is_clean()
-        && let Some(((at, _), _)) = stage.cluster.tasks.first_key_value()
-    {
-        stage.run_until(*at);
-    }
-    stage.wait_for_rest();
-    let ClusterScenarioRun { cluster, figures, .. } = stage;
-    ClusterScenarioOutcome {
-        outcome: crate::explorer::outcome(cluster.world),
-        figures,
-        timeline: cluster.timeline,
-    }
+    stage.finish()
 }
 
 /// A crashed node, and the members that have not detected the crash yet.
@@ -168,6 +160,22 @@ impl<'a> ClusterScenarioRun<'a> {
             unserved: None,
             needlessly_unserved: BTreeMap::new(),
             figures: BTreeMap::new(),
+        }
+    }
+
+    fn finish(mut self) -> ClusterScenarioOutcome {
+        // Events with a duration end by themselves.
+        while self.is_clean()
+            && let Some(((at, _), _)) = self.cluster.tasks.first_key_value()
+        {
+            self.run_until(*at);
+        }
+        self.wait_for_rest();
+        let Self { cluster, figures, .. } = self;
+        ClusterScenarioOutcome {
+            outcome: crate::explorer::outcome(cluster.world),
+            figures,
+            timeline: cluster.timeline,
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod copies;
 mod faults;
+mod limited_work;
 mod looks;
 mod narrow;
 mod planes;
@@ -42,9 +43,11 @@ use crate::router::{Answer, Ask, Router, RouterTimeouts, Wanted};
 use crate::show::show_message;
 use crate::store::{Breach, Key, Value, Verdict};
 use crate::trace::Trace;
+use limited_work::LimitedWork;
 use narrow::NarrowLinks;
 use sessions::Sessions;
 
+pub use limited_work::{REFUSED_AS_OVERLOAD, SERVED_IN_TIME};
 pub use narrow::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
 
 /// Maximum number of events at one moment. More events indicate an endless loop.
@@ -185,6 +188,7 @@ pub struct World {
     same_time_events: u32,
     sessions: Sessions,
     narrow_links: NarrowLinks,
+    limited_work: Option<LimitedWork>,
 }
 
 impl World {
@@ -216,6 +220,7 @@ impl World {
             same_time_events: 0,
             sessions: Sessions::default(),
             narrow_links: NarrowLinks::default(),
+            limited_work: None,
             options,
         };
         world.schedule_workload();
@@ -370,6 +375,7 @@ impl World {
             }
             Happening::Answer(index, attempt, answer) => self.answered(index, attempt, &answer),
             Happening::AttemptTimeout(index, (number, attempt)) => {
+                self.end_attempt(index, (number, attempt), None);
                 let router = &mut self.routers[index - self.options.nodes];
                 let timeouts = &self.options.timeouts;
                 let next = router.timed_out(self.now, timeouts, &mut self.checkers, number, attempt);
@@ -496,8 +502,8 @@ impl World {
     }
 
     fn handle_request(&mut self, index: ProcessIndex, ask: Ask) {
-        let slow =
-            self.rng.chance(150_000).then(|| self.rng.time(Duration::ZERO, self.options.timeouts.attempt));
+        let is_slow = self.rng.chance(150_000) && self.limited_work.is_none();
+        let slow = is_slow.then(|| self.rng.time(Duration::ZERO, self.options.timeouts.attempt));
         let node = &mut self.nodes[index];
         let now = node.clock.at(self.now);
         let Some(engine) = &mut node.engine else { return };

@@ -53,15 +53,17 @@ impl World {
             return self.schedule_retry(index, number, next);
         };
         let timeout = Happening::AttemptTimeout(index, (number, ask.attempt));
-        self.after(self.options.timeouts.attempt, timeout);
-        let Some(to) = place_of(&to) else { return };
+        let Some(to) = place_of(&to) else { return self.after(self.options.timeouts.attempt, timeout) };
+        let Some((wait, time_limit)) = self.admit(to, &ask) else { return };
+        self.after(time_limit, timeout);
         // Requests use connections: they may be lost or late, but are not duplicated.
         if let Some(delay) = self.network.send(&mut self.rng, index, to)[0] {
-            self.after(delay, Happening::Node(to, None, Input::Ask(ask)));
+            self.after(delay + wait, Happening::Node(to, None, Input::Ask(ask)));
         }
     }
 
     pub(super) fn answered(&mut self, index: ProcessIndex, attempt: (u64, u32), answer: &Answer) {
+        self.end_attempt(index, attempt, Some(answer));
         let router = &mut self.routers[index - self.options.nodes];
         let timeouts = &self.options.timeouts;
         let next = router.answered(self.now, &mut self.rng, timeouts, &mut self.checkers, attempt, answer);
