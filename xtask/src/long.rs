@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::claim_burst;
 use crate::half_broken;
+use crate::overload;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
 use crate::redis;
@@ -29,7 +30,7 @@ const MESSAGES: usize = 100_000;
 const DATA_PLANE_SEEDS: u64 = 20_000;
 /// Number of random schedules that `schedules` runs.
 const SCHEDULES: u64 = 100_000;
-/// Number of small clusters that `seeds` simulates.
+/// Number of small clusters that `seeds` and `overload-seeds` simulate.
 const CLUSTERS: u64 = 1_000;
 /// Number of larger clusters that `mixture` simulates.
 const MIXTURES: u64 = 10_000;
@@ -48,6 +49,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["soak"] => ("soak", soak::SECONDS_DEFAULT),
         ["half-broken"] => ("half-broken", half_broken::SECONDS_DEFAULT),
         ["half-broken", fault] => return half_broken::run(fault, half_broken::SECONDS_DEFAULT),
+        ["overload", workload] => return overload::run(workload),
         ["claim-burst", other] => return claim_burst::run(Some(other)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
@@ -93,6 +95,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "upgrade" => upgrade::run(),
         "soak" => soak::run(seconds),
         "half-broken" => half_broken::run("", seconds),
+        "overload" => overload::run(""),
+        "overload-seeds" => sim::seeds("overload", CLUSTERS),
         "tables" => table_changes::run(),
         "deb" => package::test(),
         "advisories" => advisories(),
@@ -133,6 +137,8 @@ fn unknown(problem: &str) -> Result<()> {
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
+         overload [WORKLOAD]  a storage cluster at two and four times its highest rate, under an audit; needs root\n  \
+         overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
          seeds        {CLUSTERS} simulated whole clusters\n  \

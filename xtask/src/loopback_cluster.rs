@@ -30,7 +30,7 @@ impl LoopbackCluster {
     pub(crate) fn start(folder: &str, build: &Path, proxies: usize, partitions: u32) -> Result<Self> {
         let mut cluster = Self { dir: new_dir(folder)?, members: Vec::new() };
         for member in 0..NODES + proxies {
-            cluster.write(&name(member), &member_file(member, partitions))?;
+            cluster.write(&name(member), &member_file(member, NODES, partitions))?;
             cluster.members.push(cluster.start_member(member, build)?);
         }
         Ok(cluster)
@@ -78,16 +78,16 @@ pub(crate) fn settle(program: &Path, count: usize) -> Result<()> {
 }
 
 /// All builds read this file, so the first release must know each of its settings.
-fn member_file(member: usize, partitions: u32) -> String {
-    let seeds = (0..NODES).map(|node| format!("\"{}:{GOSSIP}\"", host(node))).collect::<Vec<_>>().join(", ");
-    let bootstrap = (0..NODES).map(name).collect::<Vec<_>>().join(", ");
+pub(crate) fn member_file(member: usize, nodes: usize, partitions: u32) -> String {
+    let seeds = (0..nodes).map(|node| format!("\"{}:{GOSSIP}\"", host(node))).collect::<Vec<_>>().join(", ");
+    let bootstrap = (0..nodes).map(name).collect::<Vec<_>>().join(", ");
     let (name, host) = (name(member), host(member));
     let shared = format!(
         "cluster: {{ name: loopback, partitions: {partitions}, replicas: 3, ownership: claimed }}\n\
          gossip: {{ seeds: [{seeds}] }}\n\
          listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
     );
-    if member >= NODES {
+    if member >= nodes {
         return format!("{shared} }}\n{ROUTES}");
     }
     format!(

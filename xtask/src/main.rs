@@ -15,6 +15,7 @@ mod instructions;
 mod locked;
 mod long;
 mod loopback_cluster;
+mod overload;
 mod package;
 mod peers;
 mod processes;

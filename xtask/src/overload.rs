@@ -1,0 +1,138 @@
+//! Offers a storage cluster more than it can serve, under an audit: `cargo xtask long overload [WORKLOAD]`.
+//!
+//! Three nodes share one core, and the proxy and the load share another. A refusal costs that core half as much as a served
+//! request. So the nodes get only a part of their core; otherwise the run would measure the load generator.
+
+mod cluster;
+mod cpu_limit;
+mod plot;
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use crate::profiles::RELEASE;
+use crate::run;
+use cluster::{Cluster, Proxy, Report};
+
+const OVERLOAD_FACTORS: [f64; 2] = [2.0, 4.0];
+/// The load that must be served whole, and the least service in overload, as shares of the highest rate.
+const USUAL_SHARE: f64 = 0.7;
+const SERVED_SHARE_MIN: f64 = 0.8;
+const REFUSAL_P99_MS_MAX: f64 = 500.0;
+
+/// One kind of request.
+struct Workload {
+    name: &'static str,
+    flags: &'static str,
+    /// The share of their core that the nodes get together.
+    cpu_percent: u32,
+    /// The search for the highest rate begins here.
+    first_rate: f64,
+}
+
+const WORKLOADS: [Workload; 3] = [
+    Workload { name: "reads", flags: "--read-ratio 1", cpu_percent: 18, first_rate: 1_200.0 },
+    Workload { name: "writes", flags: "--read-ratio 0", cpu_percent: 30, first_rate: 1_200.0 },
+    Workload {
+        name: "values of 64 KiB",
+        flags: "--read-ratio 0 --value-bytes 65536",
+        cpu_percent: 100,
+        first_rate: 200.0,
+    },
+];
+
+/// Offered and served requests per second.
+#[derive(Default)]
+struct Curves {
+    with_admission: Vec<(f64, f64)>,
+    without_admission: Vec<(f64, f64)>,
+}
+
+/// Measures every workload whose name contains `part`, and draws served against offered requests.
+pub(crate) fn run(part: &str) -> Result<()> {
+    let chosen: Vec<_> = WORKLOADS.iter().filter(|workload| workload.name.contains(part)).collect();
+    ensure!(!chosen.is_empty(), "no workload has `{part}` in its name: {:?}", WORKLOADS.map(|it| it.name));
+    run::check("cargo", &["build", "--profile", RELEASE, "--locked", "--package", "ringway"])?;
+    let program = run::target_dir().join(RELEASE).join("ringway");
+    let (mut panels, mut problems) = (Vec::new(), Vec::new());
+    for workload in chosen {
+        println!("{}", workload.name);
+        let (curves, found) = measure(&program, workload)?;
+        panels.push((workload.name, curves));
+        problems.extend(found.iter().map(|problem| format!("{}: {problem}", workload.name)));
+    }
+    let picture = run::target_dir().join("overload.svg");
+    fs::write(&picture, plot::svg(&panels))?;
+    println!("picture: {}", picture.display());
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)> {
+    let mut cluster = Cluster::start(&format!("overload/{}", workload.name), program, workload)?;
+    let epochs = cluster.epochs()?;
+    let mut curves = Curves { with_admission: rising_rates(&cluster, workload)?, ..Curves::default() };
+    let highest = curves.with_admission.iter().map(|(_, served)| *served).fold(0.0, f64::max);
+    let (usual, mut problems) = (highest * USUAL_SHARE, Vec::new());
+    println!("  the highest rate is {highest:.0}/s");
+    for rate in OVERLOAD_FACTORS.map(|factor| factor * highest) {
+        let report = cluster.load("overload", Proxy::Default, rate, "--duration 20s --audit")?;
+        curves.with_admission.push((rate, report.served));
+        problems.extend(problems_of_overload(&report, highest));
+    }
+    let recovered = std::thread::scope(|scope| {
+        let peak =
+            scope.spawn(|| cluster.load("peak", Proxy::Default, 4.0 * highest - usual, "--duration 5s"));
+        let report = cluster.load("recovery", Proxy::Default, usual, "--warmup 7s --duration 5s");
+        peak.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(report)
+    })?;
+    problems.extend((cluster.epochs()? > epochs).then(|| "a primary has changed".to_owned()));
+    let failover = cluster.load_with_crash(usual)?;
+    for (when, Report { errors, .. }) in [("2 s after the overload", recovered), ("in a failover", failover)]
+    {
+        problems.extend((errors > 0.0).then(|| format!("{errors} requests of the usual load failed {when}")));
+    }
+    // The comparison needs all nodes.
+    drop(cluster);
+    cluster = Cluster::start("overload/comparison", program, workload)?;
+    for rate in [USUAL_SHARE, 1.0].into_iter().chain(OVERLOAD_FACTORS).map(|factor| factor * highest) {
+        let report = cluster.load("no admission", Proxy::WithoutAdmission, rate, "--duration 6s")?;
+        curves.without_admission.push((rate, report.served));
+    }
+    Ok((curves, problems))
+}
+
+/// Raises the rate until a tenth of it is not served.
+fn rising_rates(cluster: &Cluster<'_>, workload: &Workload) -> Result<Vec<(f64, f64)>> {
+    let (mut points, mut rate) = (Vec::new(), workload.first_rate);
+    while points.last().is_none_or(|(offered, served)| *served >= 0.9 * offered) {
+        points.push((rate, cluster.load("search", Proxy::Default, rate, "--duration 6s")?.served));
+        rate *= 1.3;
+    }
+    Ok(points)
+}
+
+fn problems_of_overload(report: &Report, highest: f64) -> Vec<String> {
+    let Report { served, error_p99_ms, .. } = *report;
+    let problems = [
+        (served < highest * SERVED_SHARE_MIN)
+            .then(|| format!("{served:.0} of {highest:.0} requests/s are served")),
+        (error_p99_ms > REFUSAL_P99_MS_MAX).then(|| format!("the p99 of refusals is {error_p99_ms:.0} ms")),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_service_and_late_refusals_are_problems() {
+        let count = |served, error_p99_ms| {
+            problems_of_overload(&Report { served, errors: 9.0, error_p99_ms }, 1_000.0).len()
+        };
+        assert_eq!([count(800.0, 500.0), count(799.0, 1.0), count(1_000.0, 501.0)], [0, 1, 1]);
+    }
+}
