@@ -5,7 +5,8 @@
 //! 1. **Everything is admitted** while some responses are fast, or while the backlog does not grow. A burst, a pause of
 //!    the node and the held requests of a failover all leave a backlog that shrinks.
 //! 2. **Overload begins** when all responses are slow, and new requests have added half of `wait_max` to the backlog.
-//!    *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait.
+//!    *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait. If the load has not
+//!    risen, the node has only become slower, as after a pause or a failover. Such a node gets time to catch up.
 //! 3. **In overload**, the node gets as many open requests as it serves in a target time (Little's law). All routers aim
 //!    at a time, so they need no agreement.
 //! 4. **Overload ends** when for a while nothing was refused, and responses have met the target.
@@ -23,6 +24,10 @@ const RESPONSES_MIN: f64 = 8.0;
 const OPEN_MIN: u32 = 16;
 /// Each router may exceed its limit by this number. That moves the shares of all routers towards equal ones.
 const OPEN_EXTRA: u32 = 2;
+/// The load has risen if it exceeds the usual one by this factor. The loss of one node of three gives the others 1.5.
+const LOAD_RISE: f64 = 1.75;
+/// The time that a node gets to catch up with its usual load, as a multiple of `wait_max`.
+const CATCH_UP_WAITS: u32 = 4;
 /// Partitions whose numbers differ by a multiple of this count as one.
 const PARTITION_SLOTS: usize = 256;
 
@@ -73,9 +78,12 @@ struct Round {
 struct Backlog {
     /// By how many requests the arrivals are ahead of the responses.
     growth: u32,
-    /// The last round has found `growth` too large.
-    is_too_long: bool,
+    /// Since when every round has found `growth` too large.
+    too_long_since: Option<Duration>,
+    /// The usual rate of new requests before these rounds.
+    rate_before: f64,
     /// Sums in which older rounds weigh less.
+    arrivals: f64,
     responses: f64,
     seconds: f64,
     upload_seconds: f64,
@@ -133,7 +141,8 @@ impl AdmissionControl {
         let Some(overload) = &mut self.overload else { return true };
         let now = now();
         if now > overload.confirmed_at + overload.target + self.wait_max / 4 {
-            (self.overload, self.backlog) = (None, Backlog::default());
+            // The admitted rate was no usual one, so a relapse gets no time to catch up.
+            (self.overload, self.backlog, self.usual_rate) = (None, Backlog::default(), 0.0);
         } else if self.open + self.open_by_partition[slot(partition)] >= overload.open_max.max(self.floor) {
             overload.confirmed_at = now;
             return false;
@@ -192,16 +201,16 @@ impl AdmissionControl {
         let round = std::mem::replace(&mut self.round, Round::new(now));
         self.fastest = self.fastest.min(round.fastest);
         let length = (now - round.began).min(self.wait_max);
-        let rate = f64::from(round.arrivals) / length.as_secs_f64();
+        let rate = f64::from(round.arrivals) / (now - round.began).as_secs_f64();
         let is_surge = rate > 2.0 * self.usual_rate && round.arrivals / 2 > round.responses;
         self.surge_rounds = if is_surge { self.surge_rounds.saturating_add(1) } else { 0 };
         self.usual_rate += (rate - self.usual_rate) * length.div_duration_f64(2 * self.wait_max);
         if self.overload.is_none() && (round.responses == 0 || round.fastest < self.slow) {
-            self.backlog = Backlog::default();
+            self.backlog = Backlog { rate_before: self.usual_rate, ..Backlog::default() };
             return;
         }
-        self.backlog.add(&round, length, self.wait_max / 2);
-        if self.overload.is_none() && self.begins_overload(&round) {
+        self.backlog.add(&round, rate, length, self.wait_max / 2);
+        if self.overload.is_none() && self.begins_overload(&round, now) {
             let target = (self.fastest * 2).clamp(self.wait_max / 8, self.wait_max / 2);
             self.overload = Some(Overload { target, open_max: 0, confirmed_at: now });
         }
@@ -218,19 +227,21 @@ impl AdmissionControl {
         }
     }
 
-    fn begins_overload(&mut self, round: &Round) -> bool {
+    fn begins_overload(&mut self, round: &Round, now: Duration) -> bool {
         let backlog = &mut self.backlog;
         backlog.growth =
             backlog.growth.saturating_add(round.arrivals).saturating_sub(round.responses).min(self.open);
         // A disk that commits in groups has the arrivals of a whole round as its backlog.
         let growth = backlog.growth.saturating_sub(round.arrivals);
-        // After a pause or a failover a node is slower for a while, so the backlog of that time may double.
-        let inherited = (self.open - backlog.growth).saturating_sub(backlog.open_for(Duration::ZERO));
-        let is_too_long = growth > backlog.open_for(self.wait_max / 2).max(inherited).max(OPEN_MIN);
-        // The round after a pause shows whether the node catches up.
-        let was_too_long = std::mem::replace(&mut backlog.is_too_long, is_too_long);
-        let keeps_growing =
-            was_too_long && round.arrivals > round.responses && round.fastest >= self.wait_max / 4;
+        let is_too_long = growth > backlog.open_for(self.wait_max / 2).max(OPEN_MIN);
+        let too_long_since = backlog.too_long_since;
+        backlog.too_long_since = is_too_long.then(|| too_long_since.unwrap_or(now));
+        let has_load_risen = backlog.arrivals > LOAD_RISE * backlog.rate_before * backlog.seconds;
+        let catch_up = if has_load_risen { Duration::ZERO } else { CATCH_UP_WAITS * self.wait_max };
+        let keeps_growing = too_long_since.is_some_and(|since| now > since + catch_up)
+            && backlog.arrivals > backlog.responses
+            && round.arrivals > round.responses
+            && round.fastest >= self.wait_max / 4;
         // In a surge, these rounds would add seconds of work. A node that falters is given the time.
         let is_flooded = self.surge_rounds > 1
             && backlog.responses >= RESPONSES_MIN
@@ -255,9 +266,10 @@ impl Round {
 }
 
 impl Backlog {
-    /// Adds a round. The sums cover about the time `memory`.
-    fn add(&mut self, round: &Round, length: Duration, memory: Duration) {
+    /// Adds a round with its `rate` of new requests. The sums cover about the time `memory`.
+    fn add(&mut self, round: &Round, rate: f64, length: Duration, memory: Duration) {
         let weight = memory.div_duration_f64(memory + length);
+        self.arrivals = self.arrivals * weight + rate * length.as_secs_f64();
         self.responses = self.responses * weight + f64::from(round.responses);
         self.seconds = self.seconds * weight + length.as_secs_f64();
         self.upload_seconds = self.upload_seconds * weight + round.upload.as_secs_f64();

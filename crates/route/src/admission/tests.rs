@@ -130,7 +130,7 @@ fn overloaded_node_serves_at_its_rate_and_refusals_end_with_the_overload() {
 #[test]
 fn backlog_that_does_not_keep_growing_causes_no_refusal() {
     type Trouble = (&'static str, fn(u64) -> Moment);
-    let troubles: [Trouble; 10] = [
+    let troubles: [Trouble; 11] = [
         ("two seconds of work at once", |at| load(if at == 0 { 2_000.0 } else { 0.7 })),
         ("a peak of 200 ms", |at| load(if at < 200 { 3.0 } else { 0.7 })),
         ("a pause", |at| Moment { is_paused: at < 3_000, ..load(0.7) }),
@@ -139,15 +139,28 @@ fn backlog_that_does_not_keep_growing_causes_no_refusal() {
             ..load(0.7)
         }),
         ("a pause each second", |at| Moment { is_paused: at % 1_000 < 250, ..load(0.7) }),
-        ("a third of the rate", |at| Moment { is_paused: at < 400 && at % 3 > 0, ..load(0.7) }),
+        ("a third of the rate", |at| Moment { is_paused: at < 3_000 && at % 3 > 0, ..load(0.7) }),
         ("a failover", |at| Moment { held_load: if at < 500 { 4.0 } else { 0.0 }, ..load(0.7) }),
+        ("the share of a lost node, at half of the rate", |at| Moment {
+            is_paused: at < 3_000 && at % 2 > 0,
+            ..load(if at < 3_000 { 0.95 } else { 0.7 })
+        }),
         ("a distant quorum", |_| Moment { delay_ms: 400, ..load(0.7) }),
         ("a slow disk", |_| Moment { delay_ms: 800, commit_ms: 800, ..load(0.7) }),
         ("slow clients", |_| Moment { upload_ms: 3_000, delay_ms: 100, ..load(0.7) }),
     ];
     for (seed, (name, trouble)) in (0..SEEDS).flat_map(|seed| troubles.map(|it| (seed, it))) {
-        let run = run(seed, 11_000, |at| at.checked_sub(4_000 + seed * 37).map_or(load(0.7), trouble));
+        let run = run(seed, 18_000, |at| at.checked_sub(8_000 + seed * 37).map_or(load(0.7), trouble));
         assert_eq!(run.refused.len(), 0, "seed {seed}: {name}");
+    }
+}
+
+#[test]
+fn node_that_stays_too_slow_for_its_usual_load_is_overloaded() {
+    for (seed, divisor) in (0..SEEDS).flat_map(|seed| [2, 3].map(|divisor| (seed, divisor))) {
+        let run = run(seed, 30_000, |at| Moment { is_paused: at > 6_000 && at % divisor > 0, ..load(0.7) });
+        let found = (run.refused[0].at, run.served_percent(22_000..30_000) * divisor, run.longest_ms(22_000));
+        assert!(matches!(found, (10_000..13_500, 90.., ..=1_000)), "seed {seed}, 1/{divisor}: {found:?}");
     }
 }
 

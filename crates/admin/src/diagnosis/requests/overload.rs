@@ -39,7 +39,8 @@ impl Judge<'_> {
         let remedy = if this_node.is_some() {
             "send fewer requests, and send them through proxies, whose refusals cost the nodes nothing"
         } else if overloaded.len() < others.len() {
-            "most nodes keep up, so see whether a key is hot, and look at the CPU time and the disks of these nodes"
+            "most nodes keep up, so see whether a key is hot, and stop a node that lacks CPU time or has a slow disk: the \
+             others take its partitions over"
         } else {
             "send fewer requests, or give the nodes more CPU time or faster disks; add nodes once the load has fallen"
         };
