@@ -75,6 +75,8 @@ pub(crate) enum Mode {
     Leaving,
     /// An older process uses this member's id. This member stays silent, except that it still answers `WhoIs`.
     Muted,
+    /// Another process speaks for this member. This one sends only joins without state.
+    Standby,
 }
 
 /// How a message arrived: by datagram, or as request or response on a stream.
@@ -292,6 +294,7 @@ impl Gossip {
                 Timer::Flush => self.on_flush_due(now),
                 Timer::AntiEntropy => self.on_anti_entropy_due(now),
                 Timer::Isolation => self.on_isolation_due(now),
+                Timer::Standby => self.on_standby_due(now),
                 Timer::Contest => self.on_contest_due(now),
                 Timer::Suspicion(slot) => self.on_suspicion_expired(now, slot),
                 Timer::Forget(slot) => self.on_forget_due(slot),
@@ -757,6 +760,12 @@ impl Gossip {
     }
 
     pub(crate) fn transmit(&mut self, transmit: Transmit) {
+        if !self.is_standby() {
+            self.transmit_in_any_mode(transmit);
+        }
+    }
+
+    pub(crate) fn transmit_in_any_mode(&mut self, transmit: Transmit) {
         let transmit = self.admit(transmit, self.transmits.len());
         self.transmits.extend(transmit);
     }

@@ -61,7 +61,7 @@ impl Gossip {
     /// Joins beyond 64 in flight are dropped and counted. This member's own address is skipped. A newcomer sends no
     /// joins while its id is contested ([`contested_at`](Self::contested_at)).
     pub fn join(&mut self, now: Duration, seeds: &[SocketAddr]) {
-        if self.mode != Mode::Active || self.is_contested_newcomer() {
+        if !self.takes_part() && !self.is_standby() {
             return;
         }
         self.joins.retain(|_, expires_at| *expires_at > now);
@@ -74,9 +74,10 @@ impl Gossip {
             let nonce = self.rng.bits();
             self.joins.insert(nonce, now + JOIN_TIMEOUT);
             let (cluster, terms) = (self.cluster.clone(), self.terms.clone());
-            let updates = self.full_state();
+            let updates = if self.is_standby() { News::default() } else { self.full_state() };
             let payload = self.payload(&Body::Join { nonce, cluster: &cluster, terms: &terms }, &updates);
-            self.send_stream(to, &payload);
+            let bytes = self.seal_for(to, &payload);
+            self.transmit_in_any_mode(Transmit { to, via: Via::Stream, bytes });
         }
     }
 

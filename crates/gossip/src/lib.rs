@@ -26,6 +26,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `join` | join, leave, and the check whether another process uses this member's id |
+//! | `standby` | follows the group while another process speaks for this member |
 //! | `probe` | the failure detector: pings, indirect pings, local health |
 //! | `merge` | merges evidence about members, and records; declares members dead when a suspicion runs out |
 //! | `spread`, `tree` | sends changes: records along the broadcast tree, and the rest to random members |
@@ -52,6 +53,7 @@ mod probe;
 mod records;
 mod seal;
 mod spread;
+mod standby;
 mod stats;
 mod stranger;
 mod suspicion;

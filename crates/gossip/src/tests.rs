@@ -6,5 +6,6 @@ mod identity;
 mod keys;
 mod paths;
 mod spread;
+mod standby;
 mod swim;
 mod tree;

@@ -31,6 +31,8 @@ pub(crate) enum Timer {
     RelayNack(u32),
     /// A ping on behalf of another member is given up.
     RelayEnd(u32),
+    /// A member in standby asks for the group's state.
+    Standby,
 }
 
 /// The suspects in table order, from `first` on and then from the beginning.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, UdpSocket};
@@ -16,10 +17,30 @@ const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
 
 /// The UDP and the TCP socket of a member, on the same port.
 #[derive(Debug)]
-pub(crate) struct GossipSockets {
+pub struct GossipSockets {
     pub(crate) udp: UdpSocket,
     pub(crate) tcp: TcpListener,
     pub(crate) address: SocketAddr,
+}
+
+impl GossipSockets {
+    /// Uses the [`Self::descriptors`] of another process, or else binds `listen`.
+    ///
+    /// # Errors
+    /// [`StartError::Bind`].
+    pub fn open(listen: SocketAddr, inherited: Option<[OwnedFd; 2]>) -> Result<Self, StartError> {
+        let Some([udp, tcp]) = inherited else { return bind(listen) };
+        let sockets = UdpSocket::from_std(udp.into()).and_then(|udp| {
+            Ok(Self { address: udp.local_addr()?, udp, tcp: TcpListener::from_std(tcp.into())? })
+        });
+        sockets.map_err(|source| StartError::Bind { address: listen, protocol: "UDP", source })
+    }
+
+    /// Both sockets.
+    #[must_use]
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.udp.as_fd(), self.tcp.as_fd()]
+    }
 }
 
 /// Binds UDP and TCP on one port; port 0 lets the system choose it.

@@ -70,11 +70,23 @@ pub(crate) struct FileWriters {
     pub(crate) keyring: KeyringFileWriter,
 }
 
+/// A step in the life of a member. The methods of `Member` with these names describe them.
+#[derive(Debug)]
+pub(crate) enum Transition {
+    TakeOver,
+    HandOver(Goodbye),
+    Shutdown(Goodbye),
+}
+
 /// Drives one plane.
 #[derive(Debug)]
 pub(crate) struct Driver {
     plane: Plane,
-    sockets: GossipSockets,
+    address: SocketAddr,
+    /// `None` in standby, while another process reads the sockets.
+    sockets: Option<GossipSockets>,
+    /// The sockets until [`Transition::TakeOver`].
+    standby_sockets: Option<GossipSockets>,
     outputs: Outputs,
     inbox: Inbox,
     record_writer: Option<RecordFileWriter>,
@@ -106,7 +118,7 @@ enum Input {
     OutgoingEnded(Result<Outcome, JoinError>),
     Seeds(Vec<SocketAddr>),
     Moved(Box<MemberAddresses>),
-    Shutdown(Goodbye),
+    Transition(Transition),
     Announced,
     ClaimCapacity,
     Hint(ClaimHint),
@@ -131,7 +143,9 @@ impl Driver {
         let (requests_tx, requests) = mpsc::channel(REQUESTS_WAITING_MAX);
         Self {
             plane,
-            sockets,
+            address: sockets.address,
+            sockets: Some(sockets),
+            standby_sockets: None,
             outputs,
             inbox,
             record_writer: file_writers.records,
@@ -154,12 +168,17 @@ impl Driver {
         }
     }
 
+    pub(crate) fn stand_by(&mut self, now: Duration) {
+        self.plane.set_standby(now, true);
+        self.standby_sockets = self.sockets.take();
+    }
+
     /// Runs until the member is stopped or cannot continue.
     pub(crate) async fn run(
         mut self,
         mut seeds: mpsc::Receiver<Vec<SocketAddr>>,
         mut address_updates: mpsc::Receiver<MemberAddresses>,
-        mut shutdowns: mpsc::Receiver<Goodbye>,
+        mut transitions: mpsc::Receiver<Transition>,
     ) -> Result<(), Fatal> {
         loop {
             let now = Clock::now();
@@ -168,7 +187,7 @@ impl Driver {
                 self.finish(now).await;
                 return Ok(());
             }
-            let input = self.wait(now, &mut seeds, &mut address_updates, &mut shutdowns).await;
+            let input = self.wait(now, &mut seeds, &mut address_updates, &mut transitions).await;
             let now = Clock::now();
             self.handle_input(now, input);
             self.receive_pending(now)?;
@@ -184,7 +203,7 @@ impl Driver {
         now: Duration,
         seeds: &mut mpsc::Receiver<Vec<SocketAddr>>,
         address_updates: &mut mpsc::Receiver<MemberAddresses>,
-        shutdowns: &mut mpsc::Receiver<Goodbye>,
+        transitions: &mut mpsc::Receiver<Transition>,
     ) -> Input {
         let pause = self.next_due(now).saturating_sub(now);
         // If the ownership engine has stopped, its channel is closed, and would end every wait at once.
@@ -195,17 +214,18 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
+        let (udp, tcp) = self.sockets.as_ref().map(|sockets| (&sockets.udp, &sockets.tcp)).unzip();
         tokio::select! {
             // Ignore a socket error here: it appears again when the socket is read.
-            _ = self.sockets.udp.readable() => Input::Datagrams,
-            _ = self.sockets.udp.writable(), if !self.outbox.is_empty() => Input::Writable,
-            connection = self.sockets.tcp.accept(), if self.accept_not_before <= now => Input::Connection(connection),
+            Some(_) = async { Some(udp?.readable().await) } => Input::Datagrams,
+            Some(_) = async { Some(udp?.writable().await) }, if !self.outbox.is_empty() => Input::Writable,
+            Some(it) = async { Some(tcp?.accept().await) }, if self.accept_not_before <= now => Input::Connection(it),
             result = next_finished(&mut self.incoming.tasks) => Input::IncomingEnded(result),
             Some(request) = self.requests.recv() => Input::Request(request),
             result = next_finished(&mut self.outgoing.tasks) => Input::OutgoingEnded(result),
             Some(addresses) = seeds.recv() => Input::Seeds(addresses),
             Some(addresses) = address_updates.recv() => Input::Moved(Box::new(addresses)),
-            Some(goodbye) = shutdowns.recv() => Input::Shutdown(goodbye),
+            Some(transition) = transitions.recv() => Input::Transition(transition),
             () = self.inbox.announced.notified() => Input::Announced,
             Some(hint) = self.inbox.hints.recv() => Input::Hint(hint),
             Some(command) = self.inbox.commands.recv() => Input::Command(command),
@@ -240,7 +260,7 @@ impl Driver {
             Input::Request(request) => self.handle_request(now, request),
             Input::OutgoingEnded(result) => self.handle_reply(now, result),
             Input::Seeds(mut addresses) => {
-                let own = canonical(self.sockets.address);
+                let own = canonical(self.address);
                 addresses.retain(|address| *address != own);
                 if !addresses.is_empty() {
                     self.plane.handle_command(now, Command::Seeds(addresses));
@@ -258,11 +278,23 @@ impl Driver {
                 // Sending fails if the requester is gone.
                 let _ = reply.send(self.plane.order_keys(now, &order, force));
             }
-            Input::Shutdown(Goodbye::Leave) => {
+            Input::Transition(Transition::Shutdown(Goodbye::Leave)) => {
                 self.plane.handle_command(now, Command::Leave);
                 self.stop_at = Some(now + self.leave_linger);
             }
-            Input::Shutdown(Goodbye::Vanish) => self.stop_at = Some(now),
+            Input::Transition(Transition::Shutdown(Goodbye::Vanish)) => self.stop_at = Some(now),
+            Input::Transition(Transition::TakeOver) => {
+                self.sockets = self.sockets.take().or(self.standby_sockets.take());
+                self.plane.set_standby(now, self.sockets.is_none());
+            }
+            Input::Transition(Transition::HandOver(goodbye)) => {
+                if goodbye == Goodbye::Leave {
+                    self.plane.handle_command(now, Command::Leave);
+                    self.transmit();
+                }
+                self.sockets = None;
+                self.stand_by(now);
+            }
             Input::Written(result) => {
                 if let Some(record_writer) = &mut self.record_writer {
                     record_writer.handle_finished(now, result, &self.counters);
@@ -292,8 +324,9 @@ impl Driver {
     }
 
     fn receive(&mut self, now: Duration) -> Result<(), Fatal> {
+        let Some(sockets) = &self.sockets else { return Ok(()) };
         for _ in 0..DATAGRAMS_PER_TURN_MAX {
-            match self.sockets.udp.try_recv_from(&mut self.buffer) {
+            match sockets.udp.try_recv_from(&mut self.buffer) {
                 Ok((len, from)) => {
                     self.consecutive_receive_errors = 0;
                     self.plane.handle_datagram(now, canonical(from), &self.buffer[..len]);
@@ -442,9 +475,9 @@ impl Driver {
                 }
             }
         }
-        while let Some(transmit) = self.outbox.front() {
-            let to = for_socket(self.sockets.address, transmit.to);
-            match self.sockets.udp.try_send_to(&transmit.bytes, to) {
+        while let Some((transmit, sockets)) = self.outbox.front().zip(self.sockets.as_ref()) {
+            let to = for_socket(self.address, transmit.to);
+            match sockets.udp.try_send_to(&transmit.bytes, to) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => {
                     self.counters.datagrams_unsent.add_one();

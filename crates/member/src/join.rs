@@ -75,7 +75,7 @@ impl Member {
         let timed_out = |reason: String| JoinError::TimedOut { seeds, reason };
         let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
         let member = tokio::select! {
-            member = Self::start_with(options, expects_refusal) => member?,
+            member = Self::start_with(options, None, expects_refusal) => member?,
             () = &mut deadline => return Err(timed_out("host names are still being resolved".to_owned())),
         };
         let mut readiness = member.readiness();

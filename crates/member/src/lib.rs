@@ -64,7 +64,7 @@ mod seeds;
 mod stats;
 mod streams;
 
-pub use bind::advertise_ip;
+pub use bind::{GossipSockets, advertise_ip};
 pub use error::{Fatal, StartError};
 pub use join::JoinError;
 pub use member::{Goodbye, Member, MemberOptions};

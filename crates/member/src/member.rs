@@ -20,9 +20,9 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::advertise::{self, Listeners};
-use crate::bind::bind;
+use crate::bind::{GossipSockets, bind};
 use crate::clock::Clock;
-use crate::driver::{Driver, FileWriters, Outputs};
+use crate::driver::{Driver, FileWriters, Outputs, Transition};
 use crate::error::{Fatal, StartError};
 use crate::keyring_file::KeyringFileWriter;
 use crate::ownership::{ClaimFeed, MemberHandle, create_channels};
@@ -177,7 +177,7 @@ pub struct Member {
     listen: SocketAddr,
     advertised: SocketAddr,
     counters: Arc<Counters>,
-    shutdown: mpsc::Sender<Goodbye>,
+    transitions: mpsc::Sender<Transition>,
     tasks: Vec<AbortHandle>,
     supervisor: Option<JoinHandle<()>>,
 }
@@ -188,18 +188,33 @@ impl Member {
     /// # Errors
     /// [`StartError`]. In that case, nothing was sent and nothing on disk was changed.
     pub async fn start(options: MemberOptions) -> Result<Self, StartError> {
-        Self::start_with(options, false).await
+        Self::start_with(options, None, false).await
+    }
+
+    /// [`Self::start`] with open sockets. `is_standby`: another process still is this member, so this one only follows
+    /// the group until [`Self::take_over`].
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_on(
+        options: MemberOptions,
+        sockets: GossipSockets,
+        is_standby: bool,
+    ) -> Result<Self, StartError> {
+        Self::start_with(options, Some((sockets, is_standby)), false).await
     }
 
     /// `expects_refusal`: the end of the member is no error for the log.
     pub(crate) async fn start_with(
         options: MemberOptions,
+        opened: Option<(GossipSockets, bool)>,
         expects_refusal: bool,
     ) -> Result<Self, StartError> {
         let cluster = options.settings.name.clone();
         let read = |path| record_file::read(path, cluster.as_str());
         let restored = options.record_file.as_deref().map(read).transpose()?.unwrap_or_default();
-        let sockets = bind(options.gossip_listen)?;
+        let (sockets, is_standby) =
+            opened.map_or_else(|| bind(options.gossip_listen).map(|it| (it, false)), Ok)?;
         let listen = sockets.address;
         let ip = advertise::initial_ip(options.advertise.as_deref(), listen.ip(), &options.seeds).await;
         let listeners = Listeners { gossip: listen, record: options.local, admin: options.admin };
@@ -252,7 +267,7 @@ impl Member {
         let (seed_lookups_tx, seed_lookups) = watch::channel(0);
         let (seeds_tx, seeds) = mpsc::channel(1);
         let (address_updates_tx, address_updates) = mpsc::channel(1);
-        let (shutdown, shutdowns) = mpsc::channel(1);
+        let (transitions_tx, transitions) = mpsc::channel(1);
         let outputs = Outputs {
             snapshot: snapshot.clone(),
             view: view_tx,
@@ -267,9 +282,12 @@ impl Member {
         let records = options.record_file.map(|path| RecordFileWriter::new(path, cluster.to_string()));
         let keyring_writer = KeyringFileWriter::new(options.keyring_file, options.id.to_string());
         let file_writers = FileWriters { records, keyring: keyring_writer };
-        let driver =
+        let mut driver =
             Driver::new(plane, sockets, outputs, inbox, file_writers, Arc::clone(&counters), leave_linger);
-        let driver = tokio::spawn(driver.run(seeds, address_updates, shutdowns));
+        if is_standby {
+            driver.stand_by(now);
+        }
+        let driver = tokio::spawn(driver.run(seeds, address_updates, transitions));
         let resolver =
             tokio::spawn(resolve_on_request(options.seeds, seed_lookups, seeds_tx, Arc::clone(&counters)));
         let mut tasks = vec![driver.abort_handle(), resolver.abort_handle()];
@@ -294,7 +312,7 @@ impl Member {
             listen,
             advertised,
             counters,
-            shutdown,
+            transitions: transitions_tx,
             tasks,
             supervisor: Some(supervisor),
         })
@@ -424,10 +442,21 @@ impl Member {
         }
     }
 
+    /// Ends the standby of [`Self::start_on`].
+    pub async fn take_over(&self) {
+        let _ = self.transitions.send(Transition::TakeOver).await;
+    }
+
+    /// Closes the sockets, and only follows the group from then on. Use [`Goodbye::Vanish`] if another process continues
+    /// as this member.
+    pub async fn hand_over(&self, goodbye: Goodbye) {
+        let _ = self.transitions.send(Transition::HandOver(goodbye)).await;
+    }
+
     /// Stops the member. Returns once the sockets are closed and the record file is written.
     pub async fn shutdown(mut self, goodbye: Goodbye) {
         // Sending fails if the driver has already ended.
-        let _ = self.shutdown.send(goodbye).await;
+        let _ = self.transitions.send(Transition::Shutdown(goodbye)).await;
         if let Some(supervisor) = self.supervisor.take() {
             let _ = supervisor.await;
         }

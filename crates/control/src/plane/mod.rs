@@ -306,6 +306,11 @@ impl Plane {
         self.process_events(now);
     }
 
+    /// See [`Gossip::set_standby`].
+    pub fn set_standby(&mut self, now: Duration, is_standby: bool) {
+        self.gossip.set_standby(now, is_standby);
+    }
+
     /// The next packet to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.gossip.poll_transmit()

@@ -52,9 +52,9 @@ impl Plane {
 
     /// Whether this member must publish no records about itself. This is so while another process may have the same id
     /// and this member does not serve yet: its records could override those of the other process. A member that serves
-    /// continues to publish.
+    /// continues to publish, except in standby.
     pub(super) fn must_not_publish(&self) -> bool {
-        self.contested_at.is_some() && !self.readiness.is_ready()
+        if self.readiness.is_ready() { self.gossip.is_standby() } else { self.contested_at.is_some() }
     }
 
     /// Takes over this member's generation from gossip, which raises it if other members remember an equal or higher
