@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 use futures_util::future::Either;
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{
-    Accepted, ClientStream, Connection, DrainSignal, DrainWatch, Protocol, SILENT_GRACE, Transport,
-    WorkerHandle,
+    Accepted, ClientStream, Connection, DrainSignal, DrainWatch, Protocol, Transport, WorkerHandle,
+    silent_grace,
 };
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -204,7 +204,7 @@ async fn refuse_cleartext<S: WorkerService>(
 /// Finds out whether a client without TLS speaks HTTP/2. Reads until the bytes differ from the HTTP/2 connection preface
 /// or are all of it.
 ///
-/// When the worker drains, a connection without a single byte ends after [`SILENT_GRACE`]. Its client has lost no
+/// When the worker drains, a connection without a single byte ends after [`silent_grace`]. Its client has lost no
 /// request.
 async fn sniff(tcp: &mut TcpStream, drain: &mut DrainWatch) -> Result<(bool, SniffedBytes), ConnectionEnd> {
     let mut sniffed = SniffedBytes::default();
@@ -215,7 +215,7 @@ async fn sniff(tcp: &mut TcpStream, drain: &mut DrainWatch) -> Result<(bool, Sni
             let mut read = pin!(tcp.read(&mut sniffed.bytes[sniffed.len..]));
             poll_fn(|cx| match read.as_mut().poll(cx) {
                 Poll::Pending if is_empty && drain.is_draining(cx) => {
-                    let grace = grace.get_or_insert_with(|| Box::pin(sleep(SILENT_GRACE)));
+                    let grace = grace.get_or_insert_with(|| Box::pin(sleep(silent_grace())));
                     grace.as_mut().poll(cx).map(|()| Ok(0))
                 }
                 outcome => outcome,

@@ -15,7 +15,12 @@ pub(super) fn health_response<S: WorkerService>(
     uri: &Uri,
 ) -> Option<Box<Response<Body>>> {
     let is_health_check = worker.options.health_path.as_deref().is_some_and(|path| uri.path() == path);
-    is_health_check.then(|| readiness_response(worker.service.is_ready() && !worker.is_stopping()))
+    is_health_check.then(|| readiness_response(worker.service.is_ready() && !is_port_closing(worker)))
+}
+
+/// After a restart the port stays open, although this process drains.
+fn is_port_closing<S>(worker: &ConnectionContext<S>) -> bool {
+    worker.is_stopping() && !super::handover::has_other_owner()
 }
 
 #[cold]

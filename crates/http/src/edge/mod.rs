@@ -48,7 +48,7 @@ pub use options::{
 };
 pub use ringway_net::edge::{
     Accepted, BindError, DrainOutcome, Listener, ListenerOptions, Protocol, WorkerFailure, WorkerId,
-    check_address, check_addresses,
+    check_address, check_addresses, handover,
 };
 
 /// The request handler. Each worker makes one in its own thread, so a service need be neither `Send` nor `Sync`.

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::ListenerOptions;
-use super::drain::{DrainSignal, DrainWatch, SILENT_GRACE};
+use super::drain::{DrainSignal, DrainWatch, silent_grace};
 use super::proxy_protocol::{self, ProxyHeaderError, is_trusted};
 use super::stream::ClientStream;
 use super::unix::UNIX_ADDRESS;
@@ -131,7 +131,7 @@ impl Accepted {
         let read = poll_fn(|cx| match reading.as_mut().poll(cx) {
             // Balancers open connections before they need them. Closing one that has sent nothing loses no request.
             Poll::Pending if drain.is_draining(cx) => {
-                let grace = grace.get_or_insert_with(|| Box::pin(sleep(SILENT_GRACE)));
+                let grace = grace.get_or_insert_with(|| Box::pin(sleep(silent_grace())));
                 grace.as_mut().poll(cx).map(|()| Err(ProxyHeaderError::Nothing))
             }
             outcome => outcome,

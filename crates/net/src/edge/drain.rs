@@ -6,9 +6,21 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use super::handover::{self, Role};
+
 /// When a worker drains, how long a client that has never sent a byte may still send one. The kernel may already hold
 /// bytes for which the runtime has not processed an event yet.
 pub const SILENT_GRACE: Duration = Duration::from_millis(100);
+/// The same after a restart, for all idle connections. No load balancer has led the clients away, and a request that
+/// crosses the close would fail.
+const RESTART_GRACE: Duration = Duration::from_secs(10);
+
+/// How long a draining worker waits for the first byte of a request.
+#[cold]
+#[must_use]
+pub fn silent_grace() -> Duration {
+    if handover::role() == Role::Replaced { RESTART_GRACE } else { SILENT_GRACE }
+}
 
 /// One worker's drain flag. Reading it costs a load. Each connection registers its waker once.
 #[derive(Debug, Default)]

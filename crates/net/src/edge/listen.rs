@@ -11,6 +11,8 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use socket2::{Domain, Protocol, Socket, Type};
 use thiserror::Error;
 
+use super::handover;
+
 /// Connections that the kernel queues per socket until they are accepted (capped by `net.core.somaxconn`).
 pub(super) const LISTEN_BACKLOG: i32 = 4_096;
 
@@ -42,34 +44,41 @@ fn explain(error: &io::Error) -> String {
 pub(super) struct Listeners {
     /// The bound addresses.
     pub(super) addresses: Vec<SocketAddr>,
-    /// For each worker one non-blocking socket per address.
+    /// For each worker at least one non-blocking socket per address.
     pub(super) sockets: Vec<Vec<TcpListener>>,
 }
 
-/// Opens `workers` sockets on each address; port 0 takes one free port for all workers.
+/// Opens `workers` sockets on each address; port 0 takes one free port for all workers. A listener with a `name` takes
+/// part in the [`handover`].
 pub(super) fn bind(
     addresses: &[SocketAddr],
     workers: usize,
     purpose: &'static str,
+    name: Option<&str>,
 ) -> Result<Listeners, BindError> {
     let mut bound = Vec::new();
     let mut sockets: Vec<Vec<TcpListener>> = (0..workers).map(|_| Vec::new()).collect();
-    for &addr in addresses {
+    // Before the first address takes its sockets, which may overlap a later address.
+    let overlaps = Vec::from_iter(addresses.iter().copied().map(handover::overlaps_inherited));
+    for (index, &addr) in addresses.iter().enumerate() {
         let bind_error = |source| BindError { addr, purpose, source };
         let only_v6 = has_ipv4_twin(addr, addresses);
-        let mut shared = None;
-        for sockets in &mut sockets {
-            let socket = match shared {
+        let name = name.map(|name| handover::name(&format!("{name} {index}"), addr));
+        let mut group = Vec::from_iter(name.iter().flat_map(|it| handover::take(it)).map(TcpListener::from));
+        while group.len() < workers {
+            let socket = match group.first() {
+                Some(first) => first.local_addr().and_then(|bound| listen_shared(bound, only_v6)),
+                None if overlaps[index] => listen_shared(addr, only_v6),
                 None => listen_exclusively(addr, only_v6),
-                Some(bound) => listen_shared(bound, only_v6),
-            }
-            .map_err(bind_error)?;
-            if shared.is_none() {
-                shared = Some(socket.local_addr().map_err(bind_error)?);
-            }
-            sockets.push(socket);
+            };
+            group.push(socket.map_err(bind_error)?);
         }
-        bound.extend(shared);
+        bound.extend(group.first().map(TcpListener::local_addr).transpose().map_err(bind_error)?);
+        // The kernel gives connections to every socket, also if the predecessor had more workers.
+        for (socket, worker) in group.into_iter().zip((0..workers).cycle()) {
+            name.iter().try_for_each(|name| handover::offer(name, &socket)).map_err(bind_error)?;
+            sockets[worker].push(socket);
+        }
     }
     Ok(Listeners { addresses: bound, sockets })
 }
@@ -94,7 +103,8 @@ pub fn check_address(addr: SocketAddr, purpose: &'static str) -> Result<(), Bind
 /// # Errors
 /// As the start of the listener.
 pub fn check_addresses(addresses: &[SocketAddr], purpose: &'static str) -> Result<(), BindError> {
-    bind(addresses, 1, purpose).map(drop)
+    let new = Vec::from_iter(addresses.iter().copied().filter(|it| !handover::overlaps_inherited(*it)));
+    bind(&new, 1, purpose, None).map(drop)
 }
 
 /// Opens the first socket. Fails if another process listens on `addr`; allows sharing afterwards.
@@ -136,7 +146,7 @@ mod tests {
 
     #[test]
     fn all_workers_share_the_port_chosen_for_port_0() {
-        let listeners = bind(&[ANY_PORT, ANY_PORT], 3, "data").unwrap();
+        let listeners = bind(&[ANY_PORT, ANY_PORT], 3, "data", None).unwrap();
         let [first, second] = listeners.addresses[..] else { panic!("{listeners:?}") };
         assert!(first.port() != 0 && second.port() != 0 && first != second, "{first} {second}");
         assert_eq!(listeners.sockets.len(), 3);
@@ -153,16 +163,16 @@ mod tests {
         drop(free);
         let addresses = ["0.0.0.0", "[::]"].map(|ip| format!("{ip}:{port}").parse().unwrap());
         for addresses in [addresses, [addresses[1], addresses[0]]] {
-            let listeners = bind(&addresses, 2, "data").unwrap();
+            let listeners = bind(&addresses, 2, "data", None).unwrap();
             assert_eq!(listeners.addresses, addresses);
         }
     }
 
     #[test]
     fn port_in_use_is_refused_even_if_its_owner_set_reuse_port() {
-        let first = bind(&[ANY_PORT], 2, "data").unwrap();
+        let first = bind(&[ANY_PORT], 2, "data", None).unwrap();
         let addr = first.addresses[0];
-        let error = bind(&[ANY_PORT, addr], 2, "admin").unwrap_err();
+        let error = bind(&[ANY_PORT, addr], 2, "admin", None).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!("cannot listen on {addr} for the admin listener: another process listens there")
@@ -170,12 +180,12 @@ mod tests {
         check_address(addr, "data").unwrap_err();
         drop(first);
         check_address(addr, "data").unwrap();
-        bind(&[addr], 2, "admin").unwrap();
+        bind(&[addr], 2, "admin", None).unwrap();
     }
 
     #[test]
     fn error_for_a_listen_address_of_another_machine_names_the_address() {
-        let error = bind(&["192.0.2.1:80".parse().unwrap()], 1, "data").unwrap_err();
+        let error = bind(&["192.0.2.1:80".parse().unwrap()], 1, "data", None).unwrap_err();
         assert_eq!(
             error.to_string(),
             "cannot listen on 192.0.2.1:80 for the data listener: this machine has no such address"

@@ -9,6 +9,7 @@
 mod acceptor;
 mod connection;
 mod drain;
+pub mod handover;
 pub mod linger;
 mod listen;
 mod proxy_protocol;
@@ -37,7 +38,7 @@ use tasks::Tasks;
 use worker::{ConnectionGuard, OpenListener, WorkerCommand, WorkerContext, WorkerExit};
 
 pub use connection::{Accepted, Connection};
-pub use drain::{DrainSignal, DrainWatch, SILENT_GRACE};
+pub use drain::{DrainSignal, DrainWatch, SILENT_GRACE, silent_grace};
 pub use listen::{BindError, check_address, check_addresses};
 pub use proxy_protocol::is_trusted;
 pub use stream::{ClientStream, Transport};
@@ -135,6 +136,7 @@ pub struct Listener<W> {
     protocol: Arc<MakeProtocol<W>>,
     plain_addresses: Vec<SocketAddr>,
     socket: Option<PathBuf>,
+    name: String,
 }
 
 impl<W: 'static> Listener<W> {
@@ -155,7 +157,14 @@ impl<W: 'static> Listener<W> {
             protocol: Arc::new(protocol),
             plain_addresses: Vec::new(),
             socket: None,
+            name: "data".to_owned(),
         }
+    }
+
+    /// Sets the name by which a successor finds the sockets of addresses with port 0.
+    #[must_use]
+    pub fn named(self, name: String) -> Self {
+        Self { name, ..self }
     }
 
     /// Adds addresses and a Unix socket that speak no TLS. Both ends of a connection to the socket are 127.0.0.1:0.
@@ -263,11 +272,12 @@ impl Workers {
             Self { purpose, listeners: Vec::new(), command, exits, threads: Vec::new(), failure };
         let mut listeners_of_workers: Vec<Vec<OpenListener<W>>> =
             workers.iter().map(|_| Vec::new()).collect();
-        for Listener { options: listener, alpn, protocol, plain_addresses, socket } in listeners {
+        for Listener { options: listener, alpn, protocol, plain_addresses, socket, name } in listeners {
             let tls = listener.tls.as_ref().map(|tls| TlsCell::load(tls, alpn)).transpose()?;
-            let bound = listen::bind(&listener.addresses, workers.len(), purpose)?;
+            let bound = listen::bind(&listener.addresses, workers.len(), purpose, Some(&name))?;
             let listener = Arc::new(listener);
-            let plain = listen::bind(&plain_addresses, workers.len(), purpose)?;
+            let plain =
+                listen::bind(&plain_addresses, workers.len(), purpose, Some(&format!("{name} plain")))?;
             let socket_error = |error: std::io::Error| {
                 let cause = format!(
                     "cannot listen on the Unix socket {}: {error}",
@@ -275,7 +285,8 @@ impl Workers {
                 );
                 StartError::Worker { worker: 0, purpose, cause }
             };
-            let unix = socket.as_deref().map(unix::listen).transpose().map_err(socket_error)?;
+            let unix = socket.as_deref().map(|path| handover::unix_listener(path, unix::listen));
+            let unix = unix.transpose().map_err(socket_error)?;
             for ((open, sockets), plain_sockets) in
                 listeners_of_workers.iter_mut().zip(bound.sockets).zip(plain.sockets)
             {

@@ -71,7 +71,7 @@ pub(super) struct OpenListener<W> {
     pub(super) options: Arc<ListenerOptions>,
     pub(super) tls: Option<TlsCell>,
     pub(super) protocol: Arc<MakeProtocol<W>>,
-    /// One for each address, non-blocking.
+    /// At least one for each address, non-blocking.
     pub(super) sockets: Vec<std::net::TcpListener>,
     /// These speak no TLS.
     pub(super) plain_sockets: Vec<std::net::TcpListener>,

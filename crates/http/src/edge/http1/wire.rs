@@ -14,8 +14,9 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Buf as _;
+use ringway_net::edge::handover::{self, Role};
 use ringway_net::edge::tasks::register_waker;
-use ringway_net::edge::{SILENT_GRACE, Transport};
+use ringway_net::edge::{Transport, silent_grace};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -462,11 +463,13 @@ impl<T: Transport> Http1WireState<T> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_shutdown(cx))
     }
 
-    /// Ends a draining connection without input: [`BUSY_CLIENT_GRACE`] after its last response, or after [`SILENT_GRACE`]
-    /// if it has had none.
+    /// Ends a draining connection without input: [`BUSY_CLIENT_GRACE`] after its last response, or after [`silent_grace`]
+    /// if it has had none or the process is replaced.
     #[cold]
     fn poll_drain_end(&mut self, idle_since: Option<Instant>, cx: &mut Context<'_>) -> Poll<NextHead> {
-        let end = idle_since.map_or_else(|| Instant::now() + SILENT_GRACE, |since| since + BUSY_CLIENT_GRACE);
+        let idle_since = idle_since.filter(|_| handover::role() != Role::Replaced);
+        let end =
+            idle_since.map_or_else(|| Instant::now() + silent_grace(), |since| since + BUSY_CLIENT_GRACE);
         ready!(self.scan.grace.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(cx));
         Poll::Ready(NextHead::Over(ConnectionEnd::Finished))
     }
