@@ -186,6 +186,7 @@ impl Service {
         Listener::new(options, move |worker, service| {
             Worker::new(Arc::clone(&shared), worker.tasks.clone(), parts(service))
         })
+        .named(format!("pools.{}", self.shared.pool))
     }
 
     /// Tells the pool which addresses its listener has bound.
@@ -270,6 +271,13 @@ impl Service {
     /// No keys are moving, or the source does not take the order in time.
     pub async fn pause_move(&self, is_paused: bool) -> Result<(), CommitError> {
         self.operate(Operation::Pause(is_paused)).await
+    }
+
+    /// Leaves moves to other proxies. Returns when this process drives no move and no commit.
+    pub async fn retire(&self) {
+        let (done, is_done) = oneshot::channel();
+        let _ = self.orders.send(Order::Retire(done));
+        let _ = is_done.await;
     }
 
     /// How far the move is that is under way.

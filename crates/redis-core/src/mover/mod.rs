@@ -63,6 +63,8 @@ pub(crate) struct Mover {
     known_since: Option<Duration>,
     /// When the source has last missed an inspection.
     source_silent_at: Duration,
+    /// The process ends soon, and leaves moves to other proxies.
+    pub(crate) is_retired: bool,
 }
 
 impl Wish {
@@ -83,7 +85,13 @@ impl Mover {
             seen: None,
             known_since: None,
             source_silent_at,
+            is_retired: false,
         }
+    }
+
+    /// Whether the record names this proxy as the mover.
+    pub(crate) fn has_claimed(&self, state: &Move) -> bool {
+        state.mover == Some(self.attempt.as_ref().map_or(self.token, |attempt| attempt.token))
     }
 
     /// Takes the next steps of the move in force, if there is one.
@@ -148,6 +156,16 @@ impl Mover {
     /// Goes on with this proxy's attempt, or else ends or follows that of another proxy.
     fn drive(&mut self, io: &mut Io, scene: &Scene<'_>, watchers: &Watchers, servers: [&Watcher; 2]) -> Need {
         let Scene { state, since, .. } = *scene;
+        if self.is_retired {
+            // As for a pause, so another proxy continues at once. The token starts no further attempt.
+            self.token = self.attempt.as_ref().map_or(self.token, |attempt| attempt.token);
+            self.end_attempt(io);
+            return if self.has_claimed(state) {
+                Need::Decision(state.released().into())
+            } else {
+                Need::Nothing
+            };
+        }
         if state.mover == Some(self.token) {
             self.attempt = Some(Attempt::new(self.token, state, servers));
             self.token = self.random();

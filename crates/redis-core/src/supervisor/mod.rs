@@ -168,6 +168,17 @@ impl Supervisor {
         }
     }
 
+    /// Leaves moves to other proxies from the next tick on, because this process ends soon.
+    pub fn retire(&mut self) {
+        self.mover.is_retired = true;
+    }
+
+    /// Whether the end of this process would interrupt a commit or a move.
+    #[must_use]
+    pub fn is_changing_record(&self) -> bool {
+        self.commit.is_some() || self.keeper.moving().is_some_and(|(_, state)| self.mover.has_claimed(state))
+    }
+
     /// The next output. Take all after each tick.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.io.outputs.pop_front()

@@ -33,6 +33,8 @@ pub(crate) enum Order {
     Follow(mpsc::Receiver<Observation>, mpsc::Sender<Observation>),
     /// Carry out an operator's order.
     Operate(Operation, oneshot::Sender<Result<(), CommitError>>),
+    /// Leave moves to other proxies. The sender is dropped when the process may end.
+    Retire(oneshot::Sender<()>),
 }
 
 /// An operator's order.
@@ -86,6 +88,7 @@ impl Driver {
         let (mut lists, mut placed) = (mpsc::channel(1).1, mpsc::channel(1).0);
         let (shared, mut last_commit) = (Arc::clone(&self.shared), 0);
         let (mut options, mut is_new_source) = (shared.options.subscribe(), false);
+        let mut retiring = None;
         loop {
             tokio::select! {
                 order = orders.recv() => match order {
@@ -100,6 +103,10 @@ impl Driver {
                             Operation::Move(digest) => Input::Move(last_commit, digest),
                             Operation::Pause(is_paused) => Input::Pause(last_commit, is_paused),
                         });
+                    }
+                    Some(Order::Retire(done)) => {
+                        self.supervisor.retire();
+                        retiring = Some(done);
                     }
                     None => return,
                 },
@@ -124,6 +131,7 @@ impl Driver {
                 () = self.wait() => {}
             }
             self.tick();
+            retiring.take_if(|_| !self.supervisor.is_changing_record());
             if !std::mem::replace(&mut self.observations.1, true) {
                 for observation in self.observations.0.clone() {
                     let _ = placed.send(observation).await;
