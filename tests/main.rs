@@ -48,6 +48,7 @@ mod public_names;
 mod redis;
 mod reload;
 mod replicas;
+mod restart;
 mod routes;
 mod service;
 mod sim;

@@ -119,8 +119,9 @@ fn status_warns_of_changes_that_need_a_restart_and_of_an_invalid_file() {
     let text = fs::read_to_string(&file).unwrap();
     let other = text.replace("hold: { time: 1s }", "hold: { time: 2s }\nrouter: { zone: b }");
     fs::write(&file, other).unwrap();
-    assert_eq!(stdout_text(&reload(&proxy.admin)), "active: hold.time\nneeds a restart: router.zone\n");
-    assert_eq!(stdout_text(&reload(&proxy.admin)), "needs a restart: router.zone\n");
+    let deferred = "needs a restart: router.zone\nnext: run `ringway restart`, which refuses no connection\n";
+    assert_eq!(stdout_text(&reload(&proxy.admin)), format!("active: hold.time\n{deferred}"));
+    assert_eq!(stdout_text(&reload(&proxy.admin)), deferred);
     let status = || stdout_text(&run(&["status", "--admin", &proxy.admin]));
     let is_warned_of = |problem: &str| {
         let printed = status();

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::plain::{self, Server};
+use crate::support::restart::Successor;
 use crate::support::{Client, Process, TIMEOUT, eventually, finish, free_port, ringway};
 
 /// The socket on which systemd receives the messages of a service.
@@ -81,7 +82,7 @@ fn node_notifies_systemd_of_its_start_although_no_other_node_runs() {
 }
 
 #[test]
-fn proxy_reports_start_reload_and_stop_to_systemd() {
+fn proxy_reports_start_reload_restart_and_stop_to_systemd() {
     let dir = tempfile::tempdir().unwrap();
     let manager = NotifySocket::bind(dir.path());
     let server = Server::start("s1");
@@ -96,9 +97,14 @@ fn proxy_reports_start_reload_and_stop_to_systemd() {
     assert!(number(&reloading, "MONOTONIC_USEC") > 0);
     manager.wait_for("READY=1");
 
-    proxy.signal("TERM");
-    manager.wait_for("STOPPING=1");
+    let new = Successor::at(proxy.ready()["admin"].as_str().unwrap());
+    manager.wait_for(&format!("MAINPID={}", new.0));
+    manager.wait_for("READY=1");
     assert!(proxy.wait().success());
+
+    new.signal("TERM");
+    manager.wait_for("STOPPING=1");
+    new.wait();
 }
 
 /// logrotate files for nginx send SIGUSR1, and containers made for nginx stop with SIGQUIT.
@@ -124,22 +130,20 @@ fn signals_that_scripts_for_nginx_send_lose_no_request() {
     );
     let mut proxy = plain::with_file(dir.path(), &yaml);
     let url = proxy.url.clone();
-    for signals in [&["USR1", "USR2"][..], &["QUIT"]] {
+    for signal in ["USR1", "QUIT"] {
         let url = url.clone();
         let request = std::thread::spawn(move || Client::new().get(&url));
         arrivals.recv_timeout(TIMEOUT).unwrap();
         fs::rename(&log, dir.path().join("rotated.log")).unwrap();
-        for signal in signals {
-            proxy.process.signal(signal);
-            let what = format!("the log names SIG{signal}");
-            eventually(&what, || proxy.process.log().contains(&format!("SIG{signal}")).then_some(()));
-        }
-        if signals[0] == "USR1" {
+        proxy.process.signal(signal);
+        let what = format!("the log names SIG{signal}");
+        eventually(&what, || proxy.process.log().contains(&format!("SIG{signal}")).then_some(()));
+        if signal == "USR1" {
             eventually("the access log is opened anew", || log.exists().then_some(()));
         }
         release.send(()).unwrap();
         let answer = request.join().unwrap();
-        assert_eq!((answer.status, answer.text().as_str()), (200, "done"), "{signals:?}");
+        assert_eq!((answer.status, answer.text().as_str()), (200, "done"), "{signal}");
     }
     assert!(proxy.process.wait().success(), "SIGQUIT ends the process in order");
 }

@@ -4,7 +4,7 @@
 
 mod calls;
 mod faults;
-mod peers;
+pub(crate) mod peers;
 mod rooms;
 
 use tempfile::TempDir;

@@ -19,7 +19,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::support::{TIMEOUT, addr_of, free_port};
 
 /// The server's limit of streams on one connection.
-pub(super) const STREAMS_MAX: u32 = 32;
+pub(crate) const STREAMS_MAX: u32 = 32;
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
@@ -28,7 +28,7 @@ fn wait<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Lets a timer of the proxy expire.
-pub(super) fn sleep(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     wait(async { tokio::time::sleep(time).await });
 }
 
@@ -41,39 +41,39 @@ fn status(code: &str) -> HeaderMap {
 }
 
 #[derive(Default)]
-pub(super) struct ServerState {
-    pub(super) connections: AtomicUsize,
-    pub(super) began: AtomicUsize,
-    pub(super) ended: AtomicUsize,
+pub(crate) struct ServerState {
+    pub(crate) connections: AtomicUsize,
+    pub(crate) began: AtomicUsize,
+    pub(crate) ended: AtomicUsize,
     /// All calls end as `UNAVAILABLE` in trailers, and the health service says `NOT_SERVING`.
-    pub(super) is_sick: AtomicBool,
+    pub(crate) is_sick: AtomicBool,
     /// Ends the calls of `Wait` and `Watch`.
-    pub(super) release: watch::Sender<bool>,
+    pub(crate) release: watch::Sender<bool>,
     is_stopping: watch::Sender<bool>,
 }
 
 /// `Echo` and `Talk` return each message, and end with the code in `x-code`. `Watch` sends only a head, and `Wait` nothing.
 /// `Flood` sends 1 MiB.
-pub(super) struct GrpcServer {
-    pub(super) name: &'static str,
-    pub(super) address: SocketAddr,
-    pub(super) state: Arc<ServerState>,
+pub(crate) struct GrpcServer {
+    pub(crate) name: &'static str,
+    pub(crate) address: SocketAddr,
+    pub(crate) state: Arc<ServerState>,
     task: JoinHandle<()>,
 }
 
 impl GrpcServer {
-    pub(super) fn start(name: &'static str) -> Self {
+    pub(crate) fn start(name: &'static str) -> Self {
         let (address, state) = (SocketAddr::from(([127, 0, 0, 1], free_port())), Arc::default());
         Self { name, address, task: listen(name, address, &state), state }
     }
 
     /// Sends GOAWAY, ends the calls of `Talk`, and waits for the others.
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.state.is_stopping.send_replace(true);
         wait(&mut self.task).unwrap();
     }
 
-    pub(super) fn start_again(&mut self) {
+    pub(crate) fn start_again(&mut self) {
         self.state.is_stopping.send_replace(false);
         self.task = listen(self.name, self.address, &self.state);
     }
@@ -169,17 +169,17 @@ async fn respond_to(
 
 /// A client's connection.
 #[derive(Clone)]
-pub(super) struct Channel(SendRequest<Bytes>);
+pub(crate) struct Channel(SendRequest<Bytes>);
 
 /// A call. Dropping it cancels it.
-pub(super) struct Call {
+pub(crate) struct Call {
     upload: SendStream<Bytes>,
     pending: ResponseFuture,
     response: Option<Response<RecvStream>>,
 }
 
 impl Channel {
-    pub(super) fn open(url: &str) -> Option<Self> {
+    pub(crate) fn open(url: &str) -> Option<Self> {
         wait(async {
             let socket = TcpStream::connect(addr_of(url)).await.ok()?;
             socket.set_nodelay(true).ok()?;
@@ -198,7 +198,7 @@ impl Channel {
     }
 
     /// Sends the head of a call. `None` if the connection takes no more.
-    pub(super) fn begin(&self, method: &str, room: &str, metadata: &[(&str, &str)]) -> Option<Call> {
+    pub(crate) fn begin(&self, method: &str, room: &str, metadata: &[(&str, &str)]) -> Option<Call> {
         let fields = [("content-type", "application/grpc"), ("te", "trailers"), ("x-room", room)];
         let request = Request::post(format!("http://rooms.example/test.Rooms/{method}"));
         let fields = fields.iter().filter(|(name, _)| metadata.iter().all(|(other, _)| other != name));
@@ -208,19 +208,19 @@ impl Channel {
     }
 
     /// Sends a whole request with one message.
-    pub(super) fn send(&self, method: &str, room: &str, metadata: &[(&str, &str)]) -> Call {
+    pub(crate) fn send(&self, method: &str, room: &str, metadata: &[(&str, &str)]) -> Call {
         self.begin(method, room, metadata).unwrap().end_with(b"hello")
     }
 
     /// Opens a stream in both directions.
-    pub(super) fn talk(&self, room: &str) -> Option<Call> {
+    pub(crate) fn talk(&self, room: &str) -> Option<Call> {
         let mut call = self.begin("Talk", room, &[])?;
         call.echoes(b"hello").then_some(call)
     }
 }
 
 impl Call {
-    pub(super) fn end_with(mut self, text: &[u8]) -> Self {
+    pub(crate) fn end_with(mut self, text: &[u8]) -> Self {
         let _ = self.upload.send_data(message(text), true);
         self
     }
@@ -231,12 +231,12 @@ impl Call {
     }
 
     /// A field in the head of the response.
-    pub(super) fn field(&mut self, name: &str) -> String {
+    pub(crate) fn field(&mut self, name: &str) -> String {
         self.response().unwrap().headers().get(name).map_or("", |it| it.to_str().unwrap()).to_owned()
     }
 
     /// Whether the proxy has said that it does not process the call.
-    pub(super) fn is_refused(&mut self) -> bool {
+    pub(crate) fn is_refused(&mut self) -> bool {
         self.response().is_err_and(|error| error.is_go_away() && error.is_remote())
     }
 
@@ -246,7 +246,7 @@ impl Call {
     }
 
     /// Sends a message. Returns whether it comes back.
-    pub(super) fn echoes(&mut self, text: &[u8]) -> bool {
+    pub(crate) fn echoes(&mut self, text: &[u8]) -> bool {
         let (sent, mut received) = (message(text), Vec::new());
         let _ = self.upload.send_data(sent.clone(), false);
         while received.len() < sent.len()
@@ -258,7 +258,7 @@ impl Call {
     }
 
     /// Waits for the end of the call. Returns its code, and its message if it has one.
-    pub(super) fn status(&mut self) -> String {
+    pub(crate) fn status(&mut self) -> String {
         while self.read().is_some() {}
         let response = self.response().unwrap();
         let trailers =

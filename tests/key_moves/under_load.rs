@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::firms::{COPY, FIRM, FirmProxy, Firms, outcome};
+use crate::support::restart::Successor;
 use crate::support::{Client, Finally, Process, eventually, pause, timed};
 
 /// The environment variable with the number of moves. `cargo xtask long key-moves` sets it.
@@ -19,6 +20,41 @@ fn moves_with_a_table_in_etcd_lose_no_write_and_fail_no_request() {
 #[test]
 fn moves_with_a_table_in_the_store_lose_no_write_and_fail_no_request() {
     check_moves(&Firms::in_store());
+}
+
+#[test]
+#[ignore = "a part of `cargo xtask long restarts`"]
+fn hot_restart_at_any_step_of_a_move_loses_no_write_and_fails_no_request() {
+    const ROUNDS: usize = 20;
+    for firms in [Firms::in_etcd, Firms::in_store].into_iter().map(|start| start()) {
+        let (proxy, is_over, never) = (firms.proxy("one"), &AtomicBool::new(false), &AtomicBool::new(false));
+        let (url, admin) = (&proxy.proxy.url, &proxy.proxy.admin);
+        let mut serving = Successor::at(admin);
+        let mut written: Vec<_> = std::thread::scope(|scope| {
+            let writers = Vec::from_iter(
+                (0..WRITERS).map(|n| scope.spawn(move || write_until(url, n, is_over, never))),
+            );
+            let (end, firms, proxy) = (Finally(is_over), &firms, &proxy);
+            for (round, to) in (0..ROUNDS).zip(["south", "north"].into_iter().cycle()) {
+                // The restart begins from 0.1 s before the move to 0.3 s after it.
+                let mover = scope.spawn(move || {
+                    (0..5).for_each(|_| pause());
+                    firms.run_mover(proxy, to, &[], &format!("sleep 0.2; {COPY}"))
+                });
+                (0..round).for_each(|_| pause());
+                serving.restart(admin);
+                let (code, printed) = mover.join().unwrap();
+                assert_eq!(code, 0, "move {round}: {printed}");
+            }
+            drop(end);
+            writers.into_iter().flat_map(|writer| writer.join().unwrap()).map(|write| write.entry).collect()
+        });
+        let mut stored = firms.north.entries(FIRM);
+        eprintln!("{ROUNDS} moves with a restart: {} writes, {} stored", written.len(), stored.len());
+        written.sort();
+        stored.sort();
+        assert_eq!(stored, written);
+    }
 }
 
 fn check_moves(firms: &Firms) {

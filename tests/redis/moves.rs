@@ -3,6 +3,7 @@
 use super::auditor::Auditor;
 use super::client::assert_has;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use crate::support::restart::Successor;
 use crate::support::{eventually, refused, run};
 
 const KEYS: usize = 3_000;
@@ -87,6 +88,42 @@ fn keys_move_to_an_added_server_and_away_from_a_removed_one_without_a_failed_com
     assert_eq!(stored(&servers[..2]), one.client().call("KEYS *").split(' ').count());
     let events = one.operate(&["events"]);
     assert!(!events.contains("other settings"), "{events}");
+}
+
+#[test]
+#[ignore = "a part of `cargo xtask long restarts`"]
+fn hot_restart_hands_a_move_over_and_loses_no_key() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.client().fill(KEYS);
+    let (mut serving, mut restarts) = (Successor::at(&proxy.admin), 0);
+    let auditor = Auditor::start("a", proxy.addresses[0]);
+    let mover = || {
+        let record = servers[0].client().call("GET ringway:record");
+        record.split_once("\"mover\":")?.1.split([',', '}']).next()?.parse::<u64>().ok()
+    };
+    proxy.begin_move(&config(&servers, "", PATIENT));
+    eventually("a mover", mover);
+    while let Some(token) = mover() {
+        let old = std::mem::replace(&mut serving, Successor::at(&proxy.admin));
+        old.wait();
+        assert_ne!(mover(), Some(token), "the old process has not released the move");
+        restarts += 1;
+        (0..restarts * 5).for_each(|_| crate::support::pause());
+    }
+    proxy.finish_move();
+    let audit = auditor.finish(&mut proxy.client());
+    eprintln!(
+        "{restarts} restarts during a move: {} writes, {} reconnects",
+        audit.acknowledged,
+        audit.errors.len()
+    );
+    assert!(
+        audit.errors.len() <= restarts && audit.errors.iter().all(|it| it.ends_with("closed")),
+        "{audit:?}"
+    );
+    assert_eq!(proxy.client().found(KEYS), KEYS);
+    assert_eq!(stored(&servers), proxy.client().call("KEYS *").split(' ').count());
 }
 
 #[test]

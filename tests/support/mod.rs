@@ -8,6 +8,7 @@ pub mod etcd;
 pub mod manual;
 pub mod plain;
 pub mod relay;
+pub mod restart;
 pub mod workload;
 
 use std::fs;

@@ -92,6 +92,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "gossip-10000" => sim::gossip(10_000),
         "claim-burst" => claim_burst::run(None),
         "scale" => scale::run(),
+        "restarts" => restarts(),
         "upgrade" => upgrade::run(),
         "soak" => soak::run(seconds),
         "half-broken" => half_broken::run("", seconds),
@@ -127,6 +128,7 @@ fn unknown(problem: &str) -> Result<()> {
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
          kubernetes   the Helm chart and a rollout under load, with a real API server; needs micromamba\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
+         restarts     100 hot restarts of a proxy under an audited load; restarts during moves; a successor that hangs\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve libraries, client-side caches, and a rolling restart of proxies; needs micromamba\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
@@ -268,6 +270,13 @@ fn key_moves() -> Result<()> {
     let (options, count) =
         (["key_moves::under_load", "--nocapture", "--test-threads", "1"], KEY_MOVES.to_string());
     run_tests("test", &ALL_PROCESSES, &options, &[("RINGWAY_MOVES", &count)])
+}
+
+/// Runs the end-to-end tests of hot restarts that need long.
+fn restarts() -> Result<()> {
+    tools::test_tools()?;
+    let options = ["--ignored", "restart::", "::hot_restart_", "--nocapture", "--test-threads", "1"];
+    run_tests("test", &ALL_PROCESSES, &options, &[])
 }
 
 /// Runs the end-to-end tests of Redis with each further server.

@@ -20,6 +20,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may take to close for a new one. After that, another idle one is closed, too. If there was no
 /// idle one, the next search is this much later.
 const CLOSING_TIME: Duration = Duration::from_millis(100);
+/// After a restart, connections stay alive for this long, because a command sends several requests on one.
+const KEEP_ALIVE_AFTER_RESTART: Duration = Duration::from_secs(1);
 
 /// The open connections of one listener.
 pub(super) struct AdminConnections {
@@ -36,6 +38,8 @@ struct Places {
     /// The connections without a request, in the order in which they became idle. A notification closes one.
     idle: BTreeMap<u64, Arc<Notify>>,
     next_turn: u64,
+    /// Each response closes its connection.
+    is_draining: bool,
 }
 
 /// One open connection. Dropping this value frees its place.
@@ -75,6 +79,19 @@ impl AdminConnections {
         }
     }
 
+    /// Waits until all connections have ended, after a response or by their idle timeout.
+    pub(super) async fn drain(&self) {
+        loop {
+            let ended = self.ended.notified();
+            if self.places().open == 0 {
+                return;
+            }
+            if tokio::time::timeout(KEEP_ALIVE_AFTER_RESTART, ended).await.is_err() {
+                self.places().is_draining = true;
+            }
+        }
+    }
+
     fn places(&self) -> MutexGuard<'_, Places> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,7 +108,7 @@ impl AdminPlace {
         self.connections.places().idle.remove(&self.turn.load(Ordering::Relaxed));
         let mut response = response.await;
         let mut places = self.connections.places();
-        if places.open >= CONNECTIONS_MAX {
+        if places.open >= CONNECTIONS_MAX || places.is_draining {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             self.connections.closed.inc();
         }

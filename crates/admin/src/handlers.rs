@@ -23,7 +23,7 @@ use super::routes::AdminPage;
 use super::views::PartitionContext;
 use super::{
     AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, explain, explain_keys, force, hot, keys,
-    moves, orders, overview, plans, pools, protocols, ready, tables, views,
+    moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
 };
 use crate::NodeSources;
 use crate::ui;
@@ -150,6 +150,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         | AdminPage::Force
         | AdminPage::ForceOne(_)
         | AdminPage::Reload
+        | AdminPage::Restart
         | AdminPage::Pause(_)
         | AdminPage::InstallKey
         | AdminPage::Key(..)
@@ -197,6 +198,7 @@ async fn change(
             Err(refusal) => refusal.into_response(),
         },
         AdminPage::Reload => json_or_refusal(reload(sources, by).await),
+        AdminPage::Restart => json_or_refusal(restart::restart(sources.restart.as_ref(), &by).await),
         AdminPage::Pause(paused) => json_or_refusal(match protocols::pause(sources, *paused, &by).await {
             Some(result) => result,
             None => orders::pause(sources, &map, *paused, &by).await,
@@ -257,6 +259,7 @@ async fn reload(sources: &AdminSources, by: String) -> Result<ReloadView, AdminR
             "only a proxy that was started with a file can; restart a storage node to change its settings",
         ));
     };
+    sources.restart.iter().try_for_each(restart::RestartHandle::admit_reload)?;
     // Reload on a blocking thread, because reading files and certificates may take long on a slow disk.
     let reloaded = tokio::task::spawn_blocking(move || reloader.reload(&by)).await;
     let refuse = |problems| {

@@ -43,6 +43,7 @@ mod pools;
 mod protocols;
 mod ready;
 pub mod reports;
+mod restart;
 mod routes;
 mod sources;
 mod tables;
@@ -59,6 +60,7 @@ pub use moves::{HOLD_MAX_DEFAULT, RowOrderView, is_of_mover_name};
 pub use orders::{OrderView, PauseView};
 pub use plans::CommitView;
 pub use pools::{PoolSettingsView, PoolState};
+pub use restart::{RestartHandle, RestartState, RestartView};
 pub use routes::{DemoVerb, OrderVerb, RowVerb};
 pub use sources::{
     AdminSources, CertificateDates, ClusterSources, ConfigReloader, NodeSources, NodeStore, PoolSet,
@@ -80,6 +82,7 @@ use hyper_util::rt::TokioTimer;
 use prometheus::IntCounter;
 use ringway_backends::ClientTls;
 use ringway_config::{AdminSettings, AdminTls};
+use ringway_proxy::edge::handover;
 use ringway_proxy::metrics::Metrics;
 use ringway_topology::Map;
 use tokio::sync::watch;
@@ -110,7 +113,7 @@ pub const BODY_BYTES_MAX: usize = 8 << 20;
 pub struct Admin {
     addresses: AdminAddresses,
     draining: Arc<AtomicBool>,
-    _listeners: Listeners,
+    listeners: Listeners,
     _watching: BackgroundTask,
 }
 
@@ -171,15 +174,26 @@ impl Admin {
         )?;
         let begin = |socket| {
             let connections = AdminConnections::new(closed_connections.clone());
-            BackgroundTask(tokio::spawn(accept(socket, connections, state_receiver.clone())))
+            let task = tokio::spawn(accept(socket, Arc::clone(&connections), state_receiver.clone()));
+            (BackgroundTask(task), connections)
         };
-        let listeners = Listeners { _accepting: sockets.into_iter().map(begin).collect(), _file: file };
+        let listeners = Listeners { accepting: sockets.into_iter().map(begin).collect(), _file: file };
         Ok(BoundAdmin { addresses, tokens, state_sender, listeners, closed_connections })
     }
 
     /// The listeners' addresses.
     pub fn addresses(&self) -> AdminAddresses {
         self.addresses
+    }
+
+    /// Leaves new connections to a successor.
+    pub fn stop_accepting(&self) {
+        self.listeners.accepting.iter().for_each(|(task, _)| task.0.abort());
+    }
+
+    /// After [`Self::stop_accepting`], waits until all connections have ended.
+    pub async fn finish_requests(&self) {
+        futures_util::future::join_all(self.listeners.accepting.iter().map(|(_, open)| open.drain())).await;
     }
 
     /// Makes `/readyz` fail from now on, so that load balancers send no more requests.
@@ -199,7 +213,7 @@ impl Drop for BackgroundTask {
 
 /// The tasks that accept connections, and the file of the Unix socket.
 struct Listeners {
-    _accepting: Vec<BackgroundTask>,
+    accepting: Vec<(BackgroundTask, Arc<AdminConnections>)>,
     _file: Option<SocketFile>,
 }
 
@@ -233,7 +247,7 @@ impl BoundAdmin {
         let draining = Arc::clone(&state.draining);
         let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
         state_sender.send_replace(Some(state));
-        Ok(Admin { addresses, draining, _listeners: listeners, _watching: watching })
+        Ok(Admin { addresses, draining, listeners, _watching: watching })
     }
 }
 
@@ -272,8 +286,12 @@ impl AdminState {
 async fn accept(
     socket: AdminSocket,
     connections: Arc<AdminConnections>,
-    state_receiver: watch::Receiver<Option<Arc<AdminState>>>,
+    mut state_receiver: watch::Receiver<Option<Arc<AdminState>>>,
 ) {
+    // During a restart, the old process responds until this one has started.
+    if handover::has_other_owner() && state_receiver.wait_for(Option::is_some).await.is_err() {
+        return;
+    }
     loop {
         match socket.accept().await {
             Ok(connection) => {

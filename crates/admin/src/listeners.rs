@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use hyper_util::rt::TokioIo;
+use ringway_proxy::edge::handover;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
@@ -49,9 +50,14 @@ impl AdminSocket {
     /// # Errors
     /// The address is in use, or does not belong to this machine. The message names the address.
     pub(super) async fn tcp(listen: SocketAddr, entrance: Entrance) -> anyhow::Result<(Self, SocketAddr)> {
-        let listener = TcpListener::bind(listen)
-            .await
-            .with_context(|| format!("cannot listen on {listen} for admin requests"))?;
+        let name =
+            handover::name(if matches!(entrance, Entrance::Probes) { "probes" } else { "admin" }, listen);
+        let listener = match handover::take(&name).pop() {
+            Some(socket) => TcpListener::from_std(socket.into()),
+            None => TcpListener::bind(listen).await,
+        };
+        let listener = listener.with_context(|| format!("cannot listen on {listen} for admin requests"))?;
+        handover::offer(&name, &listener)?;
         let address = listener.local_addr()?;
         Ok((Self::Tcp(listener, entrance), address))
     }
@@ -119,6 +125,12 @@ impl SocketFile {
     /// # Errors
     /// The directory cannot be written, another process uses the socket, or another file has its name.
     pub(super) fn bind(path: &Path) -> anyhow::Result<(AdminSocket, Self)> {
+        let listener = UnixListener::from_std(handover::unix_listener(path, Self::create)?)?;
+        let inode = fs::symlink_metadata(path)?.ino();
+        Ok((AdminSocket::Unix(listener), Self { path: path.to_owned(), inode }))
+    }
+
+    fn create(path: &Path) -> anyhow::Result<std::os::unix::net::UnixListener> {
         let message = || format!("cannot listen on {} for admin requests", path.display());
         if let Ok(metadata) = fs::symlink_metadata(path) {
             anyhow::ensure!(
@@ -136,17 +148,18 @@ impl SocketFile {
         DirBuilder::new().mode(0o700).create(&private).with_context(message)?;
         let listener = UnixListener::bind(&unnamed).with_context(message)?;
         fs::set_permissions(&unnamed, Permissions::from_mode(SOCKET_MODE)).with_context(message)?;
-        let inode = fs::symlink_metadata(&unnamed).with_context(message)?.ino();
         fs::rename(&unnamed, path).with_context(message)?;
         fs::remove_dir(&private).with_context(message)?;
-        Ok((AdminSocket::Unix(listener), Self { path: path.to_owned(), inode }))
+        Ok(listener.into_std()?)
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
         // The next process may already have replaced the file.
-        if fs::symlink_metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode) {
+        if !handover::has_other_owner()
+            && fs::symlink_metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode)
+        {
             let _ = fs::remove_file(&self.path);
         }
     }

@@ -57,6 +57,8 @@ pub(super) enum AdminPage<'p> {
     ForceOne(&'p str),
     /// `/v1/reload`
     Reload,
+    /// `/v1/restart`
+    Restart,
     /// `/v1/pause` and `/v1/resume`
     Pause(bool),
     /// `/v1/keys`
@@ -190,6 +192,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "force"] => Self::Force,
             ["v1", "partitions", partition, "force"] => Self::ForceOne(partition),
             ["v1", "reload"] => Self::Reload,
+            ["v1", "restart"] => Self::Restart,
             ["v1", "pause"] => Self::Pause(true),
             ["v1", "resume"] => Self::Pause(false),
             ["v1", "keys"] => Self::Keys,
@@ -221,6 +224,7 @@ impl<'p> AdminPage<'p> {
                 | Self::Readyz
                 | Self::Metrics
                 | Self::Reload
+                | Self::Restart
                 | Self::Pools
                 | Self::CommitAndMove(_)
                 | Self::TableRows(_)
@@ -251,6 +255,7 @@ impl<'p> AdminPage<'p> {
                 | Self::Force
                 | Self::ForceOne(_)
                 | Self::Reload
+                | Self::Restart
                 | Self::Pause(_)
                 | Self::InstallKey
                 | Self::Key(..)
@@ -286,6 +291,7 @@ mod tests {
             "/v1/force",
             "/v1/partitions/7/force",
             "/v1/reload",
+            "/v1/restart",
             "/v1/pause",
             "/v1/resume",
             "/v1/keys/install",

@@ -29,6 +29,7 @@ use crate::events::{self, EventLog};
 use crate::hot::KeyRates;
 use crate::plans::RecentPlans;
 use crate::pools::PoolState;
+use crate::restart::RestartHandle;
 
 /// Returns the routing options in use.
 pub type Routing = Arc<dyn Fn() -> Arc<RoutingOptions> + Send + Sync>;
@@ -59,6 +60,8 @@ pub struct AdminSources {
     pub has_tls: bool,
     /// Reloads the configuration file; only in a proxy that was started with one.
     pub reloader: Option<Arc<dyn ConfigReloader>>,
+    /// Replaces the process; only in `ringway proxy`.
+    pub restart: Option<RestartHandle>,
     /// Recent events.
     pub events: EventLog,
     /// Spreads orders to the other members; `None` with listed backends.
@@ -100,6 +103,7 @@ impl AdminSources {
             tokens: None,
             has_tls: false,
             reloader: None,
+            restart: None,
             events,
             member,
             group,

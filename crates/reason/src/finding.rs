@@ -194,6 +194,8 @@ codes! {
     RowsOnHold: "rows_on_hold", "Rows of {} are on hold";
     /// The last reload was refused.
     ReloadRefused: "reload_refused", "The last reload was refused";
+    /// The last hot restart has failed.
+    RestartFailed: "restart_failed", "The last restart has failed";
     /// The file has changes that need a restart.
     RestartNeeded: "restart_needed", "Changes need a restart";
     /// The files of a certificate cannot be read.

@@ -33,7 +33,7 @@ const COMMON_OPTIONS: &str = "Common options";
 /// The commands in the groups in which `ringway --help` lists them.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Run", &["proxy", "announce", "kv", "demo"]),
-    ("Configure", &["init", "check", "reload", "schema", "completion"]),
+    ("Configure", &["init", "check", "reload", "restart", "schema", "completion"]),
     ("Watch", &["status", "top", "events", "explain", "members"]),
     (
         "Change a cluster",
@@ -209,6 +209,11 @@ pub(crate) enum Command {
     Schema,
     /// Let a proxy read its configuration file again without a restart. An invalid file changes nothing.
     Reload(AdminArgs),
+    /// Replace a proxy's process, for a new version or any setting. No connection is refused.
+    ///
+    /// The proxy repeats its own command line, and hands its sockets to the new process. If that fails, the old process
+    /// keeps serving. SIGUSR2 does the same.
+    Restart(AdminArgs),
     /// Show whether the cluster is ready, serves every partition and has all copies.
     #[command(after_help = "Examples:
   ringway status
@@ -270,6 +275,9 @@ pub(crate) enum Command {
     /// Become a backend that ends with its companion. For `announce`.
     #[command(hide = true)]
     AnnouncedChild(ChildArgs),
+    /// Start the new process of a proxy. For `restart`.
+    #[command(hide = true)]
+    LaunchSuccessor(crate::process::restart::successor::LaunchArgs),
 }
 
 /// Arguments of `demo`.

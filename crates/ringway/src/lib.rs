@@ -115,6 +115,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Keys(args) => commands::runtime()?.block_on(commands::keys::run(&args)),
         Command::Resume(args) => commands::runtime()?.block_on(commands::orders::pause(false, &args)),
         Command::Reload(args) => commands::runtime()?.block_on(commands::reload::run(&args)),
+        Command::Restart(args) => commands::runtime()?.block_on(commands::restart::run(&args)),
+        Command::LaunchSuccessor(args) => process::restart::successor::launch(&args),
         Command::Sim(args) => commands::sim::run(&args),
         Command::Completion(args) => commands::completion::run(&args),
         Command::Man(args) => commands::man::run(&args),

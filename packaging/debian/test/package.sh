@@ -63,7 +63,9 @@ before="$(main_pid ringway-kv) $(main_pid ringway-proxy)"
 dpkg --install next.deb < /dev/null
 [ "$before" = "$(main_pid ringway-kv) $(main_pid ringway-proxy)" ] || fail "a process was restarted"
 grep '# edited' /etc/ringway/kv.yaml || fail "an edited file was replaced"
-systemctl restart ringway-kv ringway-proxy
+systemctl restart ringway-kv
+restarted=$(ringway restart)
+[ "${restarted##* }" = "$(main_pid ringway-proxy)" ] || fail "systemd does not follow the new process"
 [ "$(get $key)" = hello ] || fail "the value after the upgrade"
 
 say "removal stops the services, and keeps data and settings"

@@ -23,6 +23,7 @@ mod pools;
 mod progress;
 pub(crate) mod proxy;
 pub(crate) mod reload;
+pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod sim;
 pub(crate) mod status;

@@ -13,6 +13,8 @@ use crate::commands::init::quoted;
 use crate::commands::{load_with_settings, print, runtime};
 use crate::exit::Failure;
 use crate::process::reload::ConfigFile;
+use crate::process::restart::channel::Inheritance;
+use crate::process::restart::predecessor;
 use crate::process::{self, Addresses};
 
 /// Runs a proxy until a signal ends it.
@@ -20,6 +22,10 @@ use crate::process::{self, Addresses};
 /// # Errors
 /// Exit code 2 for an invalid file or command line, 1 for other failures.
 pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
+    serve(args, predecessor::inherit()?).inspect_err(predecessor::report_failure)
+}
+
+fn serve(args: &ProxyArgs, inheritance: Option<Inheritance>) -> Result<ExitCode, Failure> {
     let (config, file) = match (args.file.as_ref().or(args.config.as_ref()), args.to.as_slice()) {
         (None, []) => {
             return Err(Failure::bad_input(
@@ -47,7 +53,7 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<ExitCode, Failure> {
     };
     let is_from_file = file.is_some();
     let start = async {
-        let started = process::proxy::start(config, file, None).await;
+        let started = process::proxy::start(config, file, None, inheritance).await;
         started.map_err(|error| if is_from_file { error } else { name_listen_option(error, args) })
     };
     let greet = |addresses: &Addresses| {

@@ -36,6 +36,9 @@ fn render(view: &ReloadView) -> String {
     for setting in &view.needs_restart {
         let _ = writeln!(out, "needs a restart: {setting}");
     }
+    if !view.needs_restart.is_empty() {
+        out.push_str("next: run `ringway restart`, which refuses no connection\n");
+    }
     if view.changed.is_empty() && view.needs_restart.is_empty() {
         out.push_str("nothing has changed\n");
     }

@@ -10,7 +10,8 @@ use ringway_config::{BackendSettings, GossipSettings, ListenAddresses};
 use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
 use ringway_control::{ClusterView, Readiness};
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_member::{Goodbye, Member, MemberHandle, MemberOptions};
+use ringway_member::{Goodbye, GossipSockets, Member, MemberHandle, MemberOptions};
+use ringway_proxy::edge::handover;
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, ClusterFeed};
 use ringway_topology::{ClusterSettings, Map, NodeId, SnapshotCell};
@@ -227,5 +228,8 @@ pub(super) async fn start_router(
     options.advertise = advertise;
     options.admin = Some(me.admin);
     options.version = VERSION.to_owned();
-    Ok(Member::start(options).await?)
+    let name = format!("gossip {listen}");
+    let sockets = GossipSockets::open(listen, handover::take(&name).try_into().ok())?;
+    sockets.descriptors().iter().try_for_each(|socket| handover::offer(&name, socket))?;
+    Ok(Member::start_on(options, sockets, handover::has_other_owner()).await?)
 }

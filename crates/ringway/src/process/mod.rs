@@ -17,6 +17,7 @@ pub(crate) mod ready_file;
 pub(crate) mod redis;
 pub(crate) mod reload;
 mod reload_counts;
+pub(crate) mod restart;
 pub(crate) mod service_manager;
 mod store;
 pub(crate) mod tables;
@@ -31,7 +32,7 @@ use std::time::Duration;
 
 use ringway_admin::AdminAddresses;
 use ringway_member::{Member, MemberKind, Readiness};
-use ringway_proxy::edge::{EdgeOptions, WorkerFailure};
+use ringway_proxy::edge::{EdgeOptions, WorkerFailure, handover};
 use ringway_topology::{Health, NodeId};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -39,6 +40,7 @@ use tokio::sync::watch;
 
 use crate::exit::Failure;
 use ready_file::ReadyFile;
+use restart::Restarts;
 
 pub(crate) use ringway_admin::control_metrics::{self, UnservedPartitions, observe};
 pub(crate) use ringway_admin::{ClusterSources, VERSION};
@@ -117,6 +119,10 @@ pub(crate) trait RunningProcess {
     fn ended(&self) -> impl Future<Output = ()> {
         std::future::pending()
     }
+    /// The process as a proxy, if it can hand its sockets to a successor.
+    fn replaceable(&self) -> Option<&proxy::RunningProxy> {
+        None
+    }
     /// Makes health checks fail and serves requests as before. Returns how long this should last before
     /// [`Self::stop`]. Storage nodes need no such time: they tell the other members that they stop.
     fn announce_stop(&self) -> Duration {
@@ -133,6 +139,8 @@ pub(crate) trait RunningProcess {
 pub(crate) struct Addresses {
     /// The process's id in the cluster.
     pub id: String,
+    /// The process id, which a restart changes.
+    pub pid: u32,
     /// URL of the data listener: the first one, if it has several addresses.
     pub url: String,
     /// The URLs of all addresses of the data listener.
@@ -164,6 +172,7 @@ impl Addresses {
         let urls: Vec<String> = data.iter().map(|data| format!("{scheme}://{data}")).collect();
         Self {
             id: id.to_owned(),
+            pid: std::process::id(),
             url: urls.first().cloned().unwrap_or_default(),
             urls,
             admin: format!("{}://{}", if admin.has_tls { "https" } else { "http" }, admin.admin),
@@ -192,8 +201,11 @@ pub(crate) async fn run<R: RunningProcess>(
 ) -> Result<ExitCode, Failure> {
     let mut signals = StopSignals::install()?;
     let mut file_signals = FileSignals::install()?;
+    let mut restarts = Restarts::install()?;
     let ready_file = ready_file.map(ReadyFile::claim).transpose()?;
-    service_manager::starting();
+    if !handover::has_other_owner() {
+        service_manager::starting();
+    }
     let running = tokio::select! {
         running = start => running?,
         signal = signals.next() => {
@@ -201,26 +213,54 @@ pub(crate) async fn run<R: RunningProcess>(
             return Ok(ExitCode::SUCCESS);
         }
     };
+    let mut is_signalled = false;
     let outcome = tokio::select! {
+        // In this order, so that the ready file is written before a predecessor reports the restart.
+        biased;
         outcome = serve(&running, ready_file.as_ref(), greet) => outcome,
         signal = signals.next() => {
             tracing::info!(%signal, "stopping; another signal skips the wait that is under way");
+            is_signalled = true;
             Ok(())
         }
         never = reopen_on_signal(&running, &mut file_signals) => match never {},
-        never = service_manager::report_readiness(running.readiness()) => match never {},
+        () = be_main_process(&running, &mut restarts, ready_file.as_ref()) => Ok(()),
     };
-    drop(ready_file);
-    let accept_grace = running.announce_stop();
-    service_manager::stopping(accept_grace + running.stop_time_max());
-    if outcome.is_ok() && !accept_grace.is_zero() {
-        keep_accepting(accept_grace, &running, &mut signals).await;
+    if let Some(proxy) = running.replaceable() {
+        restarts.cancel(proxy).await;
     }
+    drop(ready_file);
+    if !handover::has_other_owner() {
+        let accept_grace = running.announce_stop();
+        service_manager::stopping(accept_grace + running.stop_time_max());
+        if outcome.is_ok() && !accept_grace.is_zero() {
+            keep_accepting(accept_grace, &running, &mut signals).await;
+        }
+    }
+    let second_signal = async {
+        // A service manager's stop also reaches a replaced process, whose requests may finish, too.
+        if handover::has_other_owner() && !is_signalled {
+            let signal = signals.next().await;
+            tracing::info!(%signal, "this process is replaced, and drains; another signal skips the wait");
+        }
+        signals.next().await
+    };
     tokio::select! {
         () = running.stop() => tracing::info!("stopped"),
-        signal = signals.next() => tracing::warn!(%signal, "stopped without waiting for requests in flight"),
+        signal = second_signal => tracing::warn!(%signal, "stopped without waiting for requests in flight"),
     }
     outcome.map(|()| ExitCode::SUCCESS).map_err(Failure::from)
+}
+
+/// Speaks for the service from the end of a predecessor's turn. Returns when a successor has taken over.
+async fn be_main_process<R: RunningProcess>(running: &R, restarts: &mut Restarts, file: Option<&ReadyFile>) {
+    if let Some(proxy) = running.replaceable() {
+        restart::predecessor::take_over(proxy).await;
+    }
+    tokio::select! {
+        () = restarts.until_replaced(running.replaceable(), file) => {}
+        never = service_manager::report_readiness(running.readiness()) => match never {},
+    }
 }
 
 /// Lets a process serve for `edge.accept_grace` although it was told to stop. Load balancers notice meanwhile that the
@@ -282,31 +322,20 @@ async fn reopen_on_signal<R: RunningProcess>(running: &R, signals: &mut FileSign
 struct FileSignals {
     hangup: Signal,
     user1: Signal,
-    user2: Signal,
 }
 
 impl FileSignals {
     /// Installs the signal handlers. Call this before the process starts: without a handler, each of these signals ends
     /// the process.
     fn install() -> io::Result<Self> {
-        Ok(Self {
-            hangup: signal(SignalKind::hangup())?,
-            user1: signal(SignalKind::user_defined1())?,
-            user2: signal(SignalKind::user_defined2())?,
-        })
+        Ok(Self { hangup: signal(SignalKind::hangup())?, user1: signal(SignalKind::user_defined1())? })
     }
 
     /// Waits for the next signal and returns its name.
     async fn next(&mut self) -> &'static str {
-        loop {
-            tokio::select! {
-                _ = self.hangup.recv() => return "SIGHUP",
-                _ = self.user1.recv() => return "SIGUSR1",
-                // nginx replaces its program at this signal.
-                _ = self.user2.recv() => {
-                    tracing::warn!("SIGUSR2 has no effect; to run another version, install it and restart the process");
-                }
-            }
+        tokio::select! {
+            _ = self.hangup.recv() => "SIGHUP",
+            _ = self.user1.recv() => "SIGUSR1",
         }
     }
 }

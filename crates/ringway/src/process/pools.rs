@@ -153,6 +153,10 @@ impl Pools {
         replies
     }
 
+    pub(super) fn is_asleep(&self, name: &str) -> bool {
+        self.running().get(name).is_some_and(|pool| pool.is_asleep.load(Ordering::Relaxed))
+    }
+
     /// The pools of Redis servers.
     pub(crate) fn redis(&self) -> &RedisPools {
         &self.context.redis

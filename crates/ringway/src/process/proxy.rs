@@ -12,6 +12,7 @@ use ringway_config::{GroupSettings, ProxyConfig};
 use ringway_control::{Readiness, servers};
 use ringway_member::{Goodbye, Member};
 use ringway_proxy::edge::check_addresses;
+use ringway_proxy::edge::handover::{self, Role};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, Proxy};
 use ringway_table_source::TableContext;
@@ -24,12 +25,18 @@ use super::control_metrics::{self, ObservedList};
 use super::pools::{PoolContext, Pools, first_lists_read, names_for_http};
 use super::redis::RedisPools;
 use super::reload::{ConfigFile, ReloadableParts, Reloader};
+use super::restart::RestartStatus;
+use super::restart::baseline::Baseline;
+use super::restart::channel::Inheritance;
 use super::tables::Tables;
 use super::{
     Addresses, RunningProcess, VERSION, host_name, limits, process_metrics, random_router_id, scheme,
     worker_failure,
 };
 use crate::log;
+
+/// Shortest time that a replaced process gives its admin requests, such as the one for its restart.
+const ADMIN_DRAIN_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// A running proxy.
 pub(crate) struct RunningProxy {
@@ -45,10 +52,13 @@ pub(crate) struct RunningProxy {
     tables: Arc<Tables>,
     redis: RedisPools,
     admin: Admin,
+    pools: Arc<Pools>,
+    pub(super) restarts: RestartStatus,
 }
 
 /// Starts a proxy. Requests that arrive before the proxy's first map is complete wait for up to `hold.time`, and then
 /// get 503. `file` is the configuration file, for `ringway reload`. `demo` is the demo that this proxy is a part of.
+/// With an `inheritance`, the proxy accepts no connection before it is as ready as its predecessor.
 ///
 /// # Errors
 /// A port is in use, or an option is invalid. Nothing is left running.
@@ -56,6 +66,7 @@ pub(crate) async fn start(
     config: ProxyConfig,
     file: Option<ConfigFile>,
     demo: Option<DemoHandle>,
+    inheritance: Option<Inheritance>,
 ) -> anyhow::Result<RunningProxy> {
     let ProxyConfig {
         cluster: settings,
@@ -72,7 +83,7 @@ pub(crate) async fn start(
         tables,
         has_pools_only,
     } = config;
-    let id = router.id.map_or_else(random_router_id, Ok)?;
+    let id = router.id.or_else(|| inheritance.as_ref()?.id.parse().ok()).map_or_else(random_router_id, Ok)?;
     let admin = Admin::bind(listen.admin, &admin).await?;
     // Before it joins the cluster, which would otherwise remember a member that never served a request.
     proxy.edge.listen = listen.data;
@@ -132,6 +143,14 @@ pub(crate) async fn start(
     let pool_names = names_for_http(&pools);
     proxy.routing.pools = followed_pools.options(&pools);
     first_lists_read(followed_pools.set(pools)).await;
+    let baseline = || Baseline::of(&cluster, &followed_pools, &followed_tables);
+    if let Some(old) = &inheritance {
+        tokio::select! {
+            result = old.baseline.wait_until_met(baseline) => result?,
+            error = cluster.failure() => return Err(error),
+        }
+    }
+    let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools)?;
     proxy.routing.zone = router.zone;
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
@@ -144,11 +163,14 @@ pub(crate) async fn start(
     tables.add_to(&mut proxy.routing);
     followed_tables.set(tables);
     let listeners = redis.listeners(&proxy.edge);
-    let proxy = match Proxy::start_with(proxy, cluster.feed(hints), &metrics, listeners) {
+    let started = inheritance.map_or(Ok(()), |old| old.baseline.check(&baseline())).and_then(|()| {
+        Proxy::start_with(proxy, cluster.feed(hints), &metrics, listeners).context("the data listener")
+    });
+    let proxy = match started {
         Ok(proxy) => proxy,
         Err(error) => {
             followed_tables.stop().await;
-            return Err(error).context("the data listener");
+            return Err(error);
         }
     };
     redis.set_addresses(&proxy);
@@ -170,10 +192,11 @@ pub(crate) async fn start(
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
     sources.reloader = reload.transpose()?.map(|reloader| Arc::new(reloader) as _);
+    sources.restart = demo.is_none().then(|| restarts.handle.clone());
     (sources.demo, sources.unserved) = (demo, unserved);
     sources.certificates = certificates.reader();
     sources.hosts = admin_hosts;
-    (sources.pools, sources.has_pools_only) = (Some(followed_pools as _), has_pools_only);
+    (sources.pools, sources.has_pools_only) = (Some(followed_pools.clone() as _), has_pools_only);
     sources.tables = followed_tables.clone();
     let admin = admin.serve(sources, &metrics)?;
     let id = id.to_string();
@@ -189,6 +212,8 @@ pub(crate) async fn start(
         tables: followed_tables,
         redis,
         admin,
+        pools: followed_pools,
+        restarts,
     })
 }
 
@@ -238,6 +263,36 @@ impl RunningProxy {
     pub(crate) fn member(&self) -> Option<&Member> {
         self.cluster.member()
     }
+
+    /// The proxy's id, if it is a member of a storage cluster or of a group of companions.
+    pub(super) fn member_id(&self) -> Option<String> {
+        self.members().next().map(|_| self.id.clone())
+    }
+
+    pub(super) fn inheritance(&self) -> Inheritance {
+        Inheritance { id: self.id.clone(), baseline: Baseline::of(&self.cluster, &self.pools, &self.tables) }
+    }
+
+    /// Leaves admin requests and gossip to a successor with this [`Self::member_id`].
+    pub(super) async fn hand_over(&self, successor: Option<&str>) {
+        self.admin.stop_accepting();
+        for member in self.members() {
+            member
+                .hand_over(if successor == Some(&self.id) { Goodbye::Vanish } else { Goodbye::Leave })
+                .await;
+        }
+    }
+
+    /// Begins to gossip, after the predecessor's [`Self::hand_over`].
+    pub(super) async fn take_over(&self) {
+        for member in self.members() {
+            member.take_over().await;
+        }
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        self.member().into_iter().chain(&self.group)
+    }
 }
 
 impl RunningProcess for RunningProxy {
@@ -247,7 +302,7 @@ impl RunningProcess for RunningProxy {
             self.scheme,
             self.proxy.addrs(),
             self.admin.addresses(),
-            self.member().or(self.group.as_ref()),
+            self.members().next(),
         );
         Addresses { redis: self.redis.urls(), ..of_http }
     }
@@ -268,6 +323,10 @@ impl RunningProcess for RunningProxy {
         self.certificates.reload(&self.proxy);
     }
 
+    fn replaceable(&self) -> Option<&RunningProxy> {
+        (handover::role() != Role::Final).then_some(self)
+    }
+
     fn announce_stop(&self) -> Duration {
         self.admin.drain();
         self.proxy.announce_stop();
@@ -280,8 +339,16 @@ impl RunningProcess for RunningProxy {
 
     /// Lets requests in flight finish before it leaves the cluster, because they may need the map.
     async fn stop(self) {
-        self.admin.drain();
-        self.proxy.shutdown(self.drain_time).await;
+        let admin = async {
+            if handover::has_other_owner() {
+                self.admin.stop_accepting();
+                tokio::join!(self.admin.finish_requests(), self.redis.retire());
+            } else {
+                self.admin.drain();
+            }
+        };
+        let admin = tokio::time::timeout(self.drain_time.max(ADMIN_DRAIN_TIME_MIN), admin);
+        let _ = tokio::join!(admin, self.proxy.shutdown(self.drain_time));
         self.tables.stop().await;
         self.cluster.leave().await;
         if let Some(group) = self.group {

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use ringway_proxy::edge::handover;
 use serde::Serialize;
 
-/// A file that exists from the time when the process is first ready until the process stops.
+/// A file that exists from the time when the process is first ready until the process stops. It outlasts a restart.
 #[derive(Debug)]
 pub(crate) struct ReadyFile {
     path: PathBuf,
@@ -23,7 +24,7 @@ impl ReadyFile {
         if let Some(directory) = directory.filter(|directory| !directory.is_dir()) {
             bail!("cannot write the ready file {}: {} is no directory", path.display(), directory.display());
         }
-        match fs::remove_file(path) {
+        match remove(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot replace the ready file {}", path.display()))
             }
@@ -49,8 +50,12 @@ impl ReadyFile {
 impl Drop for ReadyFile {
     fn drop(&mut self) {
         // Ignore the error: the file may already have been removed.
-        let _ = fs::remove_file(&self.path);
+        let _ = remove(&self.path);
     }
+}
+
+fn remove(path: &Path) -> std::io::Result<()> {
+    if handover::has_other_owner() { Ok(()) } else { fs::remove_file(path) }
 }
 
 #[cfg(test)]

@@ -128,6 +128,11 @@ impl RedisPools {
         }
     }
 
+    /// [`Service::retire`] for all pools.
+    pub(super) async fn retire(&self) {
+        futures_util::future::join_all(self.0.values().map(|(service, _)| service.retire())).await;
+    }
+
     /// The URLs of each pool's listener.
     pub(super) fn urls(&self) -> BTreeMap<String, Vec<String>> {
         let urls = |(name, service, redis): (&String, &Service, &RedisOptions)| {

@@ -322,7 +322,7 @@ impl ConfigReloader for Reloader {
             None => Some(warning(
                 Code::RestartNeeded,
                 format!("{path} has changes that need a restart: {}", last.needs_restart.join(", ")),
-                "restart the proxy, or undo them and run `ringway reload`",
+                "run `ringway restart`, or undo them and run `ringway reload`",
             )),
         };
         let of_certificates = self.parts.certificates.failures().into_iter().map(|(setting, error)| {

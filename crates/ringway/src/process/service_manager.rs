@@ -29,6 +29,11 @@ pub(crate) async fn report_readiness(mut readiness: watch::Receiver<Readiness>) 
     std::future::pending().await
 }
 
+/// Names the process that is the service from now on. The service manager ignores later messages of this process.
+pub(super) fn hand_over(pid: u32) {
+    send(&[NotifyState::MainPid(pid)]);
+}
+
 /// Runs a reload, and reports its begin and its end. `systemctl reload` waits for the end.
 pub(super) fn report_reload(reload: impl FnOnce()) {
     match NotifyState::monotonic_usec_now() {

@@ -1,0 +1,152 @@
+//! Hot restart: a new process takes over the sockets of a proxy. docs/internals/restart.md has the steps.
+//!
+//! [`successor`] is the old process's handle of the new one, and [`predecessor`] is the reverse. [`channel`] has their
+//! messages, and [`baseline`] says when the new process is ready.
+
+pub(super) mod baseline;
+pub(crate) mod channel;
+pub(crate) mod predecessor;
+pub(crate) mod successor;
+
+use std::future::pending;
+use std::io;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+use ringway_admin::events::EventLog;
+use ringway_admin::{RestartHandle, RestartState, RestartView};
+use ringway_proxy::edge::handover::{self, Role};
+use ringway_proxy::metrics::{Metrics, RegisterError};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
+
+use self::successor::Successor;
+use super::proxy::RunningProxy;
+use super::ready_file::ReadyFile;
+use super::reload_counts::ReloadCounts;
+use super::{RunningProcess as _, service_manager};
+
+/// A successor that does not accept connections after this time is ended.
+pub(crate) const START_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Where operators request and see the restarts of a proxy.
+pub(super) struct RestartStatus {
+    pub(super) handle: RestartHandle,
+    events: EventLog,
+    counts: std::sync::Arc<ReloadCounts>,
+}
+
+impl RestartStatus {
+    pub(super) fn new(events: EventLog, metrics: &Metrics) -> Result<Self, RegisterError> {
+        let help = "Hot restarts, by outcome. The old process counts a failure, and the new one a success.";
+        let counts = ReloadCounts::register("restarts_total", help, metrics)?;
+        if handover::role() == Role::Successor {
+            counts.add(true);
+            events.add("restarted", "", format!("process {} has taken over", std::process::id()));
+        }
+        Ok(Self { handle: RestartHandle::default(), events, counts })
+    }
+
+    fn fail(&self, cause: String) {
+        tracing::error!("the restart has failed, and this process still serves: {cause}");
+        self.counts.add(false);
+        self.events.add("restart_failed", "", "a restart has failed; the log has the cause");
+        self.handle.0.send_replace(RestartState::Failed(cause));
+    }
+}
+
+/// Carries out the restarts of a process.
+pub(super) struct Restarts {
+    signal: Signal,
+    successor: Option<Successor>,
+}
+
+impl Restarts {
+    /// Installs the handler of SIGUSR2. Call this before the process starts: without a handler, the signal ends it.
+    pub(super) fn install() -> io::Result<Self> {
+        Ok(Self { signal: signal(SignalKind::user_defined2())?, successor: None })
+    }
+
+    /// Returns when a successor serves. Call [`Self::cancel`] after dropping the future.
+    pub(super) async fn until_replaced(&mut self, proxy: Option<&RunningProxy>, file: Option<&ReadyFile>) {
+        let Some(proxy) = proxy else {
+            while self.signal.recv().await.is_some() {
+                tracing::warn!("SIGUSR2 restarts only `ringway proxy`; stop and start this process instead");
+            }
+            return pending().await;
+        };
+        let follow_signals = async {
+            while self.signal.recv().await.is_some() {
+                if !proxy.restarts.handle.request("SIGUSR2") {
+                    tracing::warn!("SIGUSR2 is ignored, because a restart is under way");
+                }
+            }
+            pending().await
+        };
+        tokio::select! {
+            () = follow_signals => {}
+            () = follow_requests(&mut self.successor, proxy, file) => {}
+        }
+    }
+
+    /// Ends a successor that is starting, and refuses further restarts.
+    pub(super) async fn cancel(&mut self, proxy: &RunningProxy) {
+        if handover::role() == Role::Owner {
+            proxy.restarts.handle.0.send_replace(RestartState::Stopping);
+            handover::set_role(Role::Final);
+            end(&mut self.successor).await;
+        }
+    }
+}
+
+async fn follow_requests(successor: &mut Option<Successor>, proxy: &RunningProxy, file: Option<&ReadyFile>) {
+    let mut state = proxy.restarts.handle.0.subscribe();
+    loop {
+        let is_requested = |state: &RestartState| matches!(state, RestartState::Running(_));
+        if let Ok(RestartState::Running(by)) = state.wait_for(is_requested).await.as_deref() {
+            tracing::info!(by, "restarting");
+        }
+        match replace(successor, proxy).await {
+            Ok(view) => {
+                tracing::info!(pid = view.pid, version = view.version, "the new process serves; draining");
+                // The successor waits for the end of the channel.
+                *successor = None;
+                proxy.restarts.handle.0.send_replace(RestartState::Replaced(view));
+                return;
+            }
+            Err(error) => {
+                end(successor).await;
+                // The successor may have replaced or removed the file.
+                let file = file.filter(|_| proxy.readiness().borrow().is_ready());
+                if let Some(Err(error)) = file.map(|file| file.write(&proxy.addresses())) {
+                    tracing::warn!("{error:#}");
+                }
+                proxy.restarts.fail(format!("{error:#}"));
+            }
+        }
+    }
+}
+
+async fn replace(successor: &mut Option<Successor>, proxy: &RunningProxy) -> anyhow::Result<RestartView> {
+    ensure!(
+        std::process::id() != 1,
+        "this proxy is process 1, so its container would end with it; replace pods by a rollout instead"
+    );
+    let successor = successor.insert(Successor::start()?);
+    let accepting = timeout(START_TIME_MAX, successor.until_accepting(proxy)).await;
+    let (view, member) = accepting.map_err(|_| {
+        anyhow!("the new process did not take over within {START_TIME_MAX:?}, and was ended")
+    })??;
+    handover::set_role(Role::Replaced);
+    successor.detach();
+    service_manager::hand_over(view.pid);
+    proxy.hand_over(member.as_deref()).await;
+    Ok(view)
+}
+
+async fn end(successor: &mut Option<Successor>) {
+    if let Some(successor) = successor {
+        successor.end().await;
+    }
+    *successor = None;
+}
