@@ -19,6 +19,7 @@ fn proxy_serves_requests_again_after_a_restart_of_all_nodes() {
         Some(client.get(&readyz)).filter(|answer| answer.status == 503)
     });
     assert_eq!(refused.reason(), "no_node", "{}", refused.text());
+    assert_eq!(client.get(&format!("{}/readyz", other.url)).status, 503, "at the data listener");
 
     ["n1", "n2", "n3"].iter().for_each(|id| cluster.restart(id));
     cluster.wait_until_settled("the nodes serve again");

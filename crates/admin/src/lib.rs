@@ -82,7 +82,7 @@ use hyper_util::rt::TokioTimer;
 use prometheus::IntCounter;
 use ringway_backends::ClientTls;
 use ringway_config::{AdminSettings, AdminTls};
-use ringway_proxy::edge::handover;
+use ringway_proxy::edge::{ReadinessCheck, handover};
 use ringway_proxy::metrics::Metrics;
 use ringway_topology::Map;
 use tokio::sync::watch;
@@ -115,6 +115,7 @@ pub struct Admin {
     draining: Arc<AtomicBool>,
     listeners: Listeners,
     _watching: BackgroundTask,
+    _probing: BackgroundTask,
 }
 
 /// The addresses for admin requests.
@@ -232,6 +233,13 @@ impl BoundAdmin {
         self.addresses.admin
     }
 
+    /// The verdict of `/readyz`, for the data listener. A process is not ready before [`Self::serve`].
+    pub fn readiness(&self) -> ReadinessCheck {
+        let state = self.state_sender.subscribe();
+        let is_ready = |state: &AdminState| ready::why_not_ready(state).is_none();
+        ReadinessCheck(Arc::new(move || state.borrow().as_deref().is_some_and(is_ready)))
+    }
+
     /// Serves all pages from now on.
     ///
     /// # Errors
@@ -246,8 +254,9 @@ impl BoundAdmin {
         overview::observe(metrics, Arc::downgrade(&state))?;
         let draining = Arc::clone(&state.draining);
         let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
+        let probing = BackgroundTask(tokio::spawn(ready::keep_probing(Arc::clone(&state))));
         state_sender.send_replace(Some(state));
-        Ok(Admin { addresses, draining, listeners, _watching: watching })
+        Ok(Admin { addresses, draining, listeners, _watching: watching, _probing: probing })
     }
 }
 
@@ -256,6 +265,8 @@ struct AdminState {
     sources: AdminSources,
     overview: Overview,
     draining: Arc<AtomicBool>,
+    /// All storage nodes look dead, and none has accepted the last probe.
+    reaches_no_node: AtomicBool,
     /// `None` in the state of a pool.
     metrics: Option<Metrics>,
     /// In the state of a pool: that of its process.
@@ -265,7 +276,8 @@ struct AdminState {
 impl AdminState {
     fn new(sources: AdminSources) -> Self {
         let overview = Overview::new(sources.events.life());
-        Self { sources, overview, draining: Arc::default(), metrics: None, process: OnceLock::new() }
+        let (draining, reaches_no_node) = Default::default();
+        Self { sources, overview, draining, reaches_no_node, metrics: None, process: OnceLock::new() }
     }
 
     /// What decides about a node besides the map. `pool` is the name of this state's pool.

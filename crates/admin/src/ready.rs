@@ -1,6 +1,7 @@
-//! `/readyz`: whether a load balancer should send requests to this process.
+//! `/readyz`: whether a load balancer should send requests to this process. All listeners give this verdict.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -19,34 +20,59 @@ use super::answer::{AdminResponse, problem, text};
 const PROBES_MAX: usize = 8;
 /// Longest wait for a probed node to accept a connection. Health checks usually give `/readyz` one second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Pause between two rounds of probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn readyz(state: &AdminState) -> AdminResponse {
-    let refuse = |reason, detail| problem(StatusCode::SERVICE_UNAVAILABLE, reason, detail);
-    if state.draining.load(Ordering::Relaxed) {
-        return refuse("draining", "this process is finishing its last requests".to_owned());
+    probe_nodes(state).await;
+    match why_not_ready(state) {
+        Some((reason, detail)) => problem(StatusCode::SERVICE_UNAVAILABLE, reason, detail),
+        None if state.sources.has_pools_only => text(StatusCode::OK, "ready\n".to_owned()),
+        None => text(StatusCode::OK, readiness_words(&state.sources.snapshot.load())),
     }
-    let view = state.sources.view();
-    if let Readiness::NotReady { reason } = &view.readiness {
-        return refuse("not_ready", reason.clone());
+}
+
+/// The reason and its detail; `None` if the process is ready.
+pub(super) fn why_not_ready(state: &AdminState) -> Option<(&'static str, String)> {
+    if state.draining.load(Ordering::Relaxed) {
+        return Some(("draining", "this process is finishing its last requests".to_owned()));
+    }
+    if let Readiness::NotReady { reason } = &state.sources.view().readiness {
+        return Some(("not_ready", reason.clone()));
     }
     if let Some(reason) = super::protocols::why_not_ready(&state.sources) {
-        return refuse("not_ready", reason);
+        return Some(("not_ready", reason));
     }
     if let Some(table) = (state.sources.routing)().unread_table() {
-        return refuse(
+        return Some((
             "not_ready",
             format!("the table `{table}` has not been read; `ringway status` says why"),
+        ));
+    }
+    state.reaches_no_node.load(Ordering::Relaxed).then(|| {
+        let detail = format!(
+            "none of the {} storage nodes responds: start them; this process looks for them at gossip.seeds and at \
+             their last addresses",
+            state.sources.snapshot.load().nodes().len()
         );
+        ("no_node", detail)
+    })
+}
+
+/// Keeps the verdict current for the data listener, whose health checks cannot wait for a probe.
+pub(super) async fn keep_probing(state: Arc<AdminState>) {
+    loop {
+        probe_nodes(&state).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
-    let map = state.sources.snapshot.load();
+}
+
+async fn probe_nodes(state: &AdminState) {
     // Do not probe listed backends, because they have their own health checks.
-    if view.backends.is_none()
-        && let Some(detail) = no_node_reason(&map).await
-    {
-        return refuse("no_node", detail);
+    if state.sources.view().backends.is_none() {
+        let map = state.sources.snapshot.load();
+        state.reaches_no_node.store(reaches_no_node(&map).await, Ordering::Relaxed);
     }
-    let words = if state.sources.has_pools_only { "ready\n".to_owned() } else { readiness_words(&map) };
-    text(StatusCode::OK, words)
 }
 
 /// The body of a successful response. It mentions partitions that cannot be served. They do not change the status,
@@ -64,28 +90,22 @@ fn readiness_words(map: &Map) -> String {
     words
 }
 
-/// Why this process can serve no request; `None` if it can.
-///
 /// All nodes may look dead although only gossip fails. Requests are then still sent to the nodes. So this process first
 /// tries to connect to some nodes, and reports that it is not ready only if that fails, too.
-async fn no_node_reason(map: &Map) -> Option<String> {
+async fn reaches_no_node(map: &Map) -> bool {
     let nodes = map.nodes();
     let is_dead_or_left = |health| matches!(health, Health::Dead | Health::Left);
     if nodes.is_empty() || !nodes.iter().all(|node| is_dead_or_left(node.health)) {
-        return None;
+        return false;
     }
     let dead = nodes.iter().filter(|node| node.health == Health::Dead).take(PROBES_MAX);
     let mut probes: FuturesUnordered<_> = dead.map(|node| accepts_connections(node.data)).collect();
     while let Some(accepts) = probes.next().await {
         if accepts {
-            return None;
+            return false;
         }
     }
-    Some(format!(
-        "none of the {} storage nodes responds: start them; this process looks for them at gossip.seeds and at their \
-         last addresses",
-        nodes.len()
-    ))
+    true
 }
 
 async fn accepts_connections(address: SocketAddr) -> bool {

@@ -228,7 +228,7 @@ pub trait PoolSet: Send + Sync {
     /// Wakes a pool, because an operator wants to see it. `None` if there is no such pool, or it does not wake.
     fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>>;
 
-    /// Whether a pool follows a Kubernetes Service or gossip, and has not seen a server yet.
+    /// Whether a pool has not had a list from its source yet.
     fn awaits_servers(&self, name: &str) -> bool;
 
     /// The pools that are awake, by name.

@@ -442,10 +442,12 @@ impl Driver {
             let _ = self.events.send(event);
         }
         let since = now.saturating_sub(self.viewed_at);
-        if since >= VIEW_PERIOD || (self.is_view_stale && since >= VIEW_GAP) {
+        let readiness = self.plane.readiness();
+        // Health checks read the view, so it must not lag behind the readiness.
+        let is_urgent = self.readiness.borrow().is_ready() != readiness.is_ready();
+        if is_urgent || since >= VIEW_PERIOD || (self.is_view_stale && since >= VIEW_GAP) {
             self.publish_view(now);
         }
-        let readiness = self.plane.readiness();
         self.readiness.send_if_modified(|published| {
             let is_changed = *published != readiness;
             *published = readiness;

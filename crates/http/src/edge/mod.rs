@@ -41,6 +41,7 @@ pub use crate::body::idle::BodyIdle;
 pub use crate::http1::unparsed_head::InspectedHeaders;
 pub use crate::tls::{CertificateFiles, TlsOptions};
 pub use former_names::*;
+pub use health::ReadinessCheck;
 #[doc(hidden)]
 pub use memory::{serve_in_memory, serve_worker_in_memory};
 pub use options::{

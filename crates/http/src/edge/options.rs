@@ -9,6 +9,7 @@ use ringway_net::edge::{ListenerOptions, WorkerOptions};
 use thiserror::Error;
 
 use super::former_names;
+use super::health::ReadinessCheck;
 use crate::http1::head::FIELDS_MAX;
 use crate::tls::TlsOptions;
 
@@ -48,6 +49,9 @@ pub struct EdgeOptions {
     /// Path of the listener's own health check: 200 when the service is ready, 503 when not. It takes precedence over
     /// the service's own paths. Default: none.
     pub health_path: Option<String>,
+    /// Decides about health checks in place of [`WorkerService::is_ready`](super::WorkerService::is_ready), so that all
+    /// listeners of a process agree. Default: none.
+    pub readiness: Option<ReadinessCheck>,
     /// Whether an HTTP/1.1 client that closes its sending side counts as gone. If so, its request is dropped, and the
     /// connection to the node is closed. Default: off, because some clients half-close and still wait for their
     /// response; the request of such a client is dropped only when the client has left. Its write gets 503 if it has
@@ -106,6 +110,7 @@ impl Default for EdgeOptions {
             tls: None,
             proxy_protocol: Vec::new(),
             health_path: None,
+            readiness: None,
             abort_on_close: false,
             http1: former_names::Http1Path::default(),
             header_timeout: Duration::from_secs(10),

@@ -53,7 +53,7 @@ pub(crate) struct RunningNode {
 /// # Errors
 /// The data directory is damaged or belongs to another node, a port is in use, or an option is invalid. In these cases,
 /// nothing is left running, and no data was overwritten.
-pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
+pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     // Increments the generation on disk. This must happen before anything is sent with the new generation.
     let identity = Identity::open(&config.node.data_dir, &config.cluster.name, &config.node.id)?;
     let me = Owner { node: config.node.id.clone(), store: identity.store() };
@@ -63,6 +63,7 @@ pub(crate) async fn start(config: KvConfig) -> anyhow::Result<RunningNode> {
         Ownership::Derived => None,
     };
     let admin = Admin::bind(config.listen.admin, &config.admin).await?;
+    config.edge.readiness = Some(admin.readiness());
     limits::check_open_files(&config.edge, &config.routing.upstream);
     let ownership = config.cluster.ownership;
     let store = Store::open(ownership, &config.node.data_dir, me.store, config.store.clone()).await?;

@@ -241,7 +241,11 @@ impl PoolSet for Pools {
         self.running().get(name).is_some_and(|pool| {
             let has_list = pool.awake.borrow().iter().any(|it| it.backends.readiness().borrow().is_ready());
             let is_announced = pool.settings.iter().any(|it| matches!(it.backends.source, Source::Gossip(_)));
-            (pool.has_pods() || is_announced) && !has_list
+            // A pool with a fixed list has no map while it sleeps. A pool of Redis servers gives its own reason.
+            let needs_list =
+                pool.settings.iter().any(|it| !it.backends.source.is_fixed() && it.redis.is_none());
+            let is_unread = needs_list && pool.snapshot.load().nodes().is_empty();
+            (pool.has_pods() || is_announced || is_unread) && !has_list
         })
     }
 

@@ -153,6 +153,7 @@ pub(crate) async fn start(
     let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools)?;
     proxy.routing.zone = router.zone;
+    proxy.edge.readiness = Some(admin.readiness());
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
     let scheme = scheme(&proxy.edge);
     let certificates = Arc::new(Certificates::new(proxy.edge.tls.clone(), &metrics)?);
