@@ -251,7 +251,8 @@ impl Keyring {
     pub fn parse(text: &str) -> Result<Self, KeyringError> {
         let mut ring = Self::none();
         for (index, line) in text.lines().enumerate() {
-            let line = line.split('#').next().unwrap_or_default().trim();
+            // Each of several joined files may begin with a byte order mark.
+            let line = line.trim_start_matches('\u{feff}').split('#').next().unwrap_or_default().trim();
             if line.is_empty() {
                 continue;
             }

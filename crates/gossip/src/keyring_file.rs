@@ -38,6 +38,7 @@ pub struct KeyringFile {
 impl KeyringFile {
     /// Parses a file that a person or a member wrote.
     pub fn parse(text: &str) -> Result<Self, KeyringError> {
+        let text = text.trim_start_matches('\u{feff}');
         let keyring = Keyring::parse(text)?;
         let version_and_check =
             text.lines().find_map(|line| line.strip_prefix(VERSION_LINE)?.split_once(CHECK));
