@@ -188,8 +188,7 @@ fn stopping_proxy_fails_its_readiness_check_but_still_serves_requests() {
 
 #[test]
 fn all_listeners_fail_the_health_check_until_one_pool_has_a_list() {
-    let (server, dir) =
-        (crate::support::plain::Server::start("a"), tempfile::tempdir().expect("a directory"));
+    let (server, dir) = (Server::start("a"), tempfile::tempdir().expect("a directory"));
     let (file, shown) = (dir.path().join("proxy.yaml"), dir.path().display());
     let text = format!(
         "listen: {{ data: '127.0.0.1:0', admin: '127.0.0.1:0' }}\nedge: {{ health_path: /readyz }}\n\
@@ -197,12 +196,12 @@ fn all_listeners_fail_the_health_check_until_one_pool_has_a_list() {
          routes: [{{ match: {{ path: /a }}, pool: a }}, {{ pool: b }}]\n",
         free_port()
     );
-    std::fs::write(&file, text).expect("a file");
+    fs::write(&file, text).expect("a file");
     let mut proxy = Process::start(dir.path(), "proxy", &["proxy", file.to_str().expect("text")]);
     let ready = proxy.ready();
     let readiness =
         |name| Client::new().get(&format!("{}/readyz", ready[name].as_str().expect("a URL"))).status;
     assert_eq!(["url", "admin"].map(readiness), [503, 503]);
-    std::fs::write(dir.path().join("a.yaml"), format!("a: '{}'\n", server.address)).expect("a file");
+    fs::write(dir.path().join("a.yaml"), format!("a: '{}'\n", server.address)).expect("a file");
     eventually("both listeners are ready", || (["url", "admin"].map(readiness) == [200, 200]).then_some(()));
 }

@@ -203,8 +203,8 @@ fn expired_certificate_is_reported_with_a_remedy() {
         .proxy_with("tls", &format!("tls: [{{ certificate: {shown}/shop.pem, key: {shown}/shop.key }}]\n"));
     assert_named(
         &proxy.admin,
-        &["shop.pem expired", "renew it, and send SIGHUP"],
-        &["shop.pem expired", "Renew it, and send SIGHUP"],
+        &["shop.pem expired", "renew it; new files"],
+        &["shop.pem expired", "Renew it; new files"],
     );
     assert_event(&proxy.admin, &["shop.pem expired", "renew it"]);
     Targets(&[("proxy", &proxy.admin)]).assert_alerts(&["RingwayCertificateExpired"], wait);

@@ -9,6 +9,7 @@ mod announce;
 mod backends;
 mod bad_input;
 mod balancer;
+mod certificates;
 mod chaos;
 mod claimed;
 mod cluster;

@@ -194,9 +194,9 @@ const _: () = {
 };
 const _: () = {
     use ringway_proxy::tls::{
-        CertificateFiles, HandshakeError, NodeTls, Notice, TlsCell, TlsError, TlsOptions, UpstreamTls,
-        UpstreamTlsOptions, check, check_authorities, check_certificate, check_dates, check_private_key,
-        is_server_name, notices, validity,
+        CertificateFiles, CertificateName, ClientAuthOptions, ClientCertificate, HandshakeError, NodeTls,
+        Notice, TlsCell, TlsError, TlsOptions, UpstreamTls, UpstreamTlsOptions, check, check_authorities,
+        check_certificate, check_dates, check_private_key, is_server_name, notices, validity,
     };
 };
 const _: () = {

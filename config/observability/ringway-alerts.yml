@@ -254,7 +254,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.file }} at {{ $labels.instance }} has expired, so clients refuse the connection"
-          next: Renew it, and send SIGHUP to the proxy.
+          next: Renew it. New files are in use within 20 s.
 
       # Write a shorter time if your certificates are valid for a few days only.
       - alert: RingwayCertificateExpires
@@ -262,7 +262,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.file }} at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          next: Renew it, and send SIGHUP to the proxy.
+          next: Renew it. New files are in use within 20 s.
 
       - alert: RingwayFilesRunOut
         expr: process_open_fds{job="ringway"} > 0.7 * process_max_fds{job="ringway"}

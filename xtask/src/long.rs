@@ -68,6 +68,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
         "cuts" => cuts(),
         "lists" => lists(),
+        "certificates" => certificates(),
         "kubernetes" => kubernetes(),
         "key-moves" => key_moves(),
         "redis-servers" => redis_servers(),
@@ -126,6 +127,7 @@ fn unknown(problem: &str) -> Result<()> {
          chaos        moves, crashes and pauses of a whole cluster under an audited load, at full scale\n  \
          cuts         cut networks, in network namespaces; needs root\n  \
          lists        every source of a list of servers ends {LIST_OUTAGES} times under load; no key may move\n  \
+         certificates renewals under load, client certificates, and ten minutes of short-lived SPIFFE certificates\n  \
          kubernetes   the Helm chart and a rollout under load, with a real API server; needs micromamba\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          restarts     100 hot restarts of a proxy under an audited load; restarts during moves; a successor that hangs\n  \
@@ -331,6 +333,14 @@ fn companions() -> Result<()> {
 fn busy_servers() -> Result<()> {
     tools::test_tools()?;
     run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], &[])
+}
+
+/// Runs all tests of certificates side by side, because they mostly wait.
+fn certificates() -> Result<()> {
+    tools::test_tools()?;
+    tools::install_missing(&[tools::GRPCIO])?;
+    let options = ["certificates::", "--include-ignored", "--nocapture", "--test-threads", "16"];
+    run_tests("test", &ALL_PROCESSES, &options, &[])
 }
 
 /// Runs a module of `tests/moving_in/` at a larger size, one test after the other.

@@ -67,6 +67,8 @@ pub(crate) const FAULTS: [Program; 4] = [NETWORK[0], NETWORK[1], C_COMPILER, FAK
 
 /// The interpreter for which Debian's packages install their modules. A version manager may hide it on the path.
 pub(crate) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+/// A client and a server of gRPC.
+pub(crate) const GRPCIO: Program = (SYSTEM_PYTHON, &["-c", "import grpc"], &["python3-grpcio"]);
 /// The linter and the type checker for the Python in examples/.
 pub(crate) const PYTHON_LINTERS: [Program; 2] = [
     (SYSTEM_PYTHON, &["-m", "flake8", "--version"], &["python3-flake8"]),
@@ -74,12 +76,13 @@ pub(crate) const PYTHON_LINTERS: [Program; 2] = [
 ];
 
 /// What the tests call. `test_tools` installs further programs.
-const TESTS: [Program; 16] = [
+const TESTS: [Program; 17] = [
     GIT,
     C_COMPILER,
     FAKETIME,
     ("test", &["-e", WORDS], &["wamerican"]),
     ("curl", &["--version"], &["curl", "ca-certificates"]),
+    ("openssl", &["version"], &["openssl"]),
     // The shells that `ringway completion` has a script for.
     ("bash", &["-c", "exit"], &["bash"]),
     ("fish", &["-c", "exit"], &["fish"]),

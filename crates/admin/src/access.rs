@@ -93,7 +93,9 @@ impl TokenFile {
 pub fn read_tokens(path: &Path) -> anyhow::Result<Vec<String>> {
     let bytes = std::fs::read(path)
         .map_err(|error| anyhow::anyhow!("the token file {} cannot be read: {error}", path.display()))?;
-    parse_admin_tokens(&String::from_utf8_lossy(&bytes))
+    ringway_config::decode_secret(&bytes)
+        .map_err(str::to_owned)
+        .and_then(|text| parse_admin_tokens(&text))
         .map_err(|problem| anyhow::anyhow!("the token file {} cannot be used: {problem}", path.display()))
 }
 

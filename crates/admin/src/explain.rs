@@ -247,6 +247,9 @@ pub(super) async fn request(
         let detail =
             key_problem.unwrap_or_else(|| format!("no route matches; the routes are {}", names.join(", ")));
         let next = match reason {
+            Reason::KeyMissing if route.is_some_and(|at| routes[at].key.has_certificate()) => {
+                "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
+            }
             Reason::KeyMissing if sample.client.is_none() => {
                 "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
             }

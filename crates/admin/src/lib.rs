@@ -233,11 +233,11 @@ impl BoundAdmin {
         self.addresses.admin
     }
 
-    /// The verdict of `/readyz`, for the data listener. A process is not ready before [`Self::serve`].
-    pub fn readiness(&self) -> ReadinessCheck {
+    /// The verdict of `/readyz`, for the data listener. Until [`Self::serve`], it is `is_ready_now`.
+    pub fn readiness(&self, is_ready_now: bool) -> ReadinessCheck {
         let state = self.state_sender.subscribe();
         let is_ready = |state: &AdminState| ready::why_not_ready(state).is_none();
-        ReadinessCheck(Arc::new(move || state.borrow().as_deref().is_some_and(is_ready)))
+        ReadinessCheck(Arc::new(move || state.borrow().as_deref().map_or(is_ready_now, is_ready)))
     }
 
     /// Serves all pages from now on.

@@ -52,6 +52,8 @@ pub struct AdminSources {
     pub awaits_checks: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The certificates that the data listener shows to clients.
     pub certificates: ReadCertificates,
+    /// Warnings about certificate files that cannot be used.
+    pub certificate_findings: Arc<dyn Fn() -> Vec<Finding> + Send + Sync>,
     /// Host names that browsers may use for this listener, besides IP addresses and `localhost`.
     pub hosts: Vec<HostPattern>,
     /// The tokens of operators. `None`: requests need no token.
@@ -99,6 +101,7 @@ impl AdminSources {
             key_rates: Arc::new(BTreeMap::new),
             awaits_checks: Arc::new(|| false),
             certificates: Arc::new(Vec::new),
+            certificate_findings: Arc::new(Vec::new),
             hosts: Vec::new(),
             tokens: None,
             has_tls: false,

@@ -1,19 +1,22 @@
 //! TLS for `listen.admin`, with certificates for operators and members.
 
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::Context;
 use ringway_config::AdminTls;
+use ringway_proxy::tls::pem::{certificates, check_regular_file, private_key};
 use rustls::crypto::aws_lc_rs;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+
+/// Longest wait of a connection for the files.
+const READ_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The certificates of the admin listener. The files are read for each connection, so that renewed certificates are
 /// used at once.
@@ -22,6 +25,8 @@ pub(super) struct ListenerTls {
     files: AdminTls,
     /// The result of the last successful reading, which stays in use while a file is invalid.
     last: Mutex<Arc<ServerConfig>>,
+    /// Allows one reading at a time, so that a disk that hangs blocks one thread and delays one connection.
+    reader: Arc<Semaphore>,
 }
 
 impl ListenerTls {
@@ -31,7 +36,11 @@ impl ListenerTls {
     /// A file is missing or invalid. The message names it.
     pub(super) fn open(files: &AdminTls) -> anyhow::Result<Self> {
         let config = server_config(files).context("the certificates of the admin listener")?;
-        Ok(Self { files: files.clone(), last: Mutex::new(Arc::new(config)) })
+        Ok(Self {
+            files: files.clone(),
+            last: Mutex::new(Arc::new(config)),
+            reader: Arc::new(Semaphore::new(1)),
+        })
     }
 
     /// Starts TLS on a connection. Also returns whether the client has a certificate of the authority.
@@ -39,22 +48,35 @@ impl ListenerTls {
     /// # Errors
     /// The handshake fails, for example because the client's certificate comes from another authority.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, bool)> {
-        let stream = TlsAcceptor::from(self.current()).accept(stream).await?;
+        let stream = TlsAcceptor::from(self.current().await).accept(stream).await?;
         let has_certificate = stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty());
         Ok((stream, has_certificate))
     }
 
-    fn current(&self) -> Arc<ServerConfig> {
+    async fn current(&self) -> Arc<ServerConfig> {
+        let read = self.read_again().await;
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        match server_config(&self.files) {
-            Ok(config) => *last = Arc::new(config),
+        match read {
+            Ok(Some(config)) => *last = Arc::new(config),
+            Ok(None) => {}
             Err(error) => tracing::warn!(?error, "the admin listener uses its earlier certificates"),
         }
         Arc::clone(&last)
     }
+
+    /// `None` while another reading runs.
+    async fn read_again(&self) -> anyhow::Result<Option<ServerConfig>> {
+        let Ok(permit) = Arc::clone(&self.reader).try_acquire_owned() else { return Ok(None) };
+        let (files, (sender, receiver)) = (self.files.clone(), oneshot::channel());
+        // The end of the process would wait for a blocking task of the runtime.
+        std::thread::Builder::new().spawn(move || _ = sender.send((server_config(&files), permit)))?;
+        let read = tokio::time::timeout(READ_TIME_MAX, receiver).await.context("the files do not respond")?;
+        read?.0.map(Some)
+    }
 }
 
 fn server_config(files: &AdminTls) -> anyhow::Result<ServerConfig> {
+    [&files.ca, &files.certificate, &files.key].into_iter().try_for_each(|file| check_regular_file(file))?;
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&files.ca)? {
         roots.add(certificate).with_context(|| files.ca.display().to_string())?;
@@ -64,8 +86,7 @@ fn server_config(files: &AdminTls) -> anyhow::Result<ServerConfig> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .allow_unauthenticated()
         .build()?;
-    let key = PrivateKeyDer::from_pem_file(&files.key)
-        .map_err(|error| anyhow::anyhow!("{}: no private key: {error}", files.key.display()))?;
+    let key = private_key(&files.key)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
@@ -73,12 +94,4 @@ fn server_config(files: &AdminTls) -> anyhow::Result<ServerConfig> {
         .with_context(|| format!("{} with {}", files.certificate.display(), files.key.display()))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
-}
-
-/// The certificates in a file, at least one.
-fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = certificates.map_err(|error| anyhow::anyhow!("{}: {error}", file.display()))?;
-    anyhow::ensure!(!certificates.is_empty(), "{} holds no certificate in PEM form", file.display());
-    Ok(certificates)
 }

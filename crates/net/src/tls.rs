@@ -1,16 +1,18 @@
 //! TLS. For listeners: certificates are loaded, checked, chosen by host name and replaced without a restart. For nodes:
 //! see `upstream`.
 //!
-//! TLS 1.2 and 1.3 by rustls, with the cipher suites and key exchanges of aws-lc-rs. Listeners do not ask for client
-//! certificates.
+//! TLS 1.2 and 1.3 by rustls, with the cipher suites and key exchanges of aws-lc-rs.
 
 #[cfg(test)]
 pub(crate) mod authority;
+mod client_auth;
+mod loaded;
 mod notice;
 mod options;
-mod pem;
+pub mod pem;
 #[cfg(test)]
 mod self_signed;
+mod spiffe;
 mod upstream;
 
 use std::collections::BTreeMap;
@@ -23,15 +25,18 @@ use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self, Ticketer};
-use rustls::server::{ClientHello, ProducesTickets, ResolvesServerCert};
+use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use rustls_pki_types::CertificateDer;
 use thiserror::Error;
 use webpki::EndEntityCert;
 
+pub use client_auth::{CertificateName, ClientAuth, ClientAuthOptions, ClientCertificate, revocation_lists};
+pub use loaded::{ListenerPair, LoadedFiles};
 pub use notice::{Notice, check_dates, notices, validity};
 pub use options::{CertificateFiles, TlsOptions};
+pub use spiffe::SPIFFE_SCHEME;
 pub use upstream::{
     HandshakeError, NodeProtocol, NodeTls, UpstreamTls, UpstreamTlsOptions, check_authorities,
     is_refusal_of_client, is_server_name,
@@ -114,6 +119,7 @@ pub fn check_private_key(file: &Path) -> Result<(), TlsError> {
 #[derive(Debug, Clone)]
 pub struct TlsCell {
     current: Arc<ArcSwap<ListenerTls>>,
+    clients: Option<Arc<ClientAuthOptions>>,
     alpn: Alpn,
     /// Encrypts sessions into tickets that the clients keep. So the number of sessions has no limit, and a client can
     /// resume its session after a reload.
@@ -126,9 +132,23 @@ impl TlsCell {
     /// # Errors
     /// [`TlsError`].
     pub fn load(options: &TlsOptions, alpn: Alpn) -> Result<Self, TlsError> {
+        Self::load_with(options, None, alpn)
+    }
+
+    pub(crate) fn load_with(
+        options: &TlsOptions,
+        clients: Option<&ClientAuthOptions>,
+        alpn: Alpn,
+    ) -> Result<Self, TlsError> {
         let tickets = Ticketer::new().map_err(|error| TlsError::Setup(error.to_string()))?;
-        let current = ListenerTls::load(options, alpn, Arc::clone(&tickets))?;
-        Ok(Self { current: Arc::new(ArcSwap::from_pointee(current)), alpn, tickets })
+        let current =
+            ListenerTls::new(load_files(options, clients)?, options.handshake_timeout, alpn, &tickets)?;
+        Ok(Self {
+            current: Arc::new(ArcSwap::from_pointee(current)),
+            clients: clients.cloned().map(Arc::new),
+            alpn,
+            tickets,
+        })
     }
 
     /// Replaces the settings for new connections.
@@ -136,9 +156,25 @@ impl TlsCell {
     /// # Errors
     /// [`TlsError`]; the old settings stay.
     pub fn reload(&self, options: &TlsOptions) -> Result<(), TlsError> {
-        let tickets = Arc::clone(&self.tickets);
-        self.current.store(Arc::new(ListenerTls::load(options, self.alpn, tickets)?));
+        let files = load_files(options, self.clients.as_deref())?;
+        let new = ListenerTls::new(files, options.handshake_timeout, self.alpn, &self.tickets)?;
+        self.current.store(Arc::new(new));
         Ok(())
+    }
+
+    /// Uses `new` in place of `old` for new connections. Changes nothing if `old` is not in use.
+    pub fn renew(&self, old: &LoadedFiles, new: &LoadedFiles) {
+        self.current.rcu(|current| {
+            let files = current.files.iter().map(|it| if it == old { new } else { it }).cloned().collect();
+            // Files that have been loaded cause no error here.
+            let renewed = ListenerTls::new(files, current.handshake_timeout, self.alpn, &self.tickets);
+            renewed.map_or_else(|_| Arc::clone(current), Arc::new)
+        });
+    }
+
+    /// Whether the listener's protocol must refuse clients without a certificate.
+    pub(crate) fn requires_certificate(&self) -> bool {
+        self.clients.as_ref().is_some_and(|clients| clients.is_required)
     }
 
     /// The settings for the next handshake.
@@ -155,21 +191,43 @@ pub struct ListenerTls {
     pub config: Arc<ServerConfig>,
     /// [`TlsOptions::handshake_timeout`].
     pub handshake_timeout: Duration,
+    /// What `config` was made of.
+    pub files: Vec<LoadedFiles>,
 }
 
 impl ListenerTls {
-    fn load(options: &TlsOptions, alpn: Alpn, tickets: Arc<dyn ProducesTickets>) -> Result<Self, TlsError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let certificates = Certificates::load(&options.certificates, &provider)?;
-        let mut config = ServerConfig::builder_with_provider(provider)
+    fn new(
+        files: Vec<LoadedFiles>,
+        handshake_timeout: Duration,
+        alpn: Alpn,
+        tickets: &Arc<dyn ProducesTickets>,
+    ) -> Result<Self, TlsError> {
+        let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
-            .map_err(|error| TlsError::Setup(error.to_string()))?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(certificates));
+            .map_err(|error| TlsError::Setup(error.to_string()))?;
+        let clients =
+            files.iter().find_map(|it| if let LoadedFiles::Clients(it) = it { Some(it) } else { None });
+        let builder = match clients {
+            Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(Certificates::new(&files)?));
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-        config.ticketer = tickets;
-        Ok(Self { config: Arc::new(config), handshake_timeout: options.handshake_timeout })
+        match clients {
+            // A resumed session is not verified again, and gets new tickets. So it would outlive its certificate.
+            Some(_) => config.session_storage = Arc::new(NoServerSessionStorage {}),
+            None => config.ticketer = Arc::clone(tickets),
+        }
+        Ok(Self { config: Arc::new(config), handshake_timeout, files })
     }
+}
+
+fn load_files(
+    options: &TlsOptions,
+    clients: Option<&ClientAuthOptions>,
+) -> Result<Vec<LoadedFiles>, TlsError> {
+    let pairs = options.certificates.iter().map(|files| ListenerPair::load(files).map(LoadedFiles::Pair));
+    pairs.chain(clients.map(|options| ClientAuth::load(options).map(LoadedFiles::Clients))).collect()
 }
 
 /// Certificates by the host names in them.
@@ -198,16 +256,14 @@ impl Alternatives {
 }
 
 impl Certificates {
-    fn load(files: &[CertificateFiles], provider: &CryptoProvider) -> Result<Self, TlsError> {
+    fn new(files: &[LoadedFiles]) -> Result<Self, TlsError> {
         let mut first = None;
         let mut by_name: BTreeMap<String, Alternatives> = BTreeMap::new();
         for files in files {
-            let certified = Arc::new(load_pair(files, provider)?);
-            let names = certified.cert.first().map(|certificate| dns_names(certificate, &files.certificate));
-            let names = names.transpose()?.unwrap_or_default();
-            first.get_or_insert_with(|| (names.first().cloned(), Arc::clone(&certified)));
-            for name in names {
-                by_name.entry(name).or_default().0.push(Arc::clone(&certified));
+            let LoadedFiles::Pair(pair) = files else { continue };
+            first.get_or_insert_with(|| (pair.names.first().cloned(), Arc::clone(&pair.certified)));
+            for name in &pair.names {
+                by_name.entry(name.clone()).or_default().0.push(Arc::clone(&pair.certified));
             }
         }
         let (name, certified) = first.ok_or(TlsError::NoCertificate)?;
@@ -286,6 +342,10 @@ mod tests {
     use super::self_signed::certificate;
     use super::*;
 
+    fn load(files: &[CertificateFiles]) -> Certificates {
+        Certificates::new(&load_files(&TlsOptions::new(files.to_vec()), None).unwrap()).unwrap()
+    }
+
     #[test]
     fn sni_matches_exact_and_wildcard_certificate_names() {
         let dir = tempfile::tempdir().unwrap();
@@ -294,7 +354,7 @@ mod tests {
             certificate(dir.path(), "wild", &["*.shop.test"]),
             certificate(dir.path(), "exact", &["a.shop.test", "First.Test"]),
         ];
-        let chosen = Certificates::load(&files, &aws_lc_rs::default_provider()).unwrap();
+        let chosen = load(&files);
         let der = |index: usize| pem::certificates(&files[index].certificate).unwrap();
         for (name, index) in [
             ("first.test", 0),
@@ -333,7 +393,7 @@ mod tests {
         let ecdsa = certificate(dir.path(), "ecdsa", &["shop.test"]);
         let der = |files: &CertificateFiles| pem::certificates(&files.certificate).unwrap();
         for files in [[rsa.clone(), ecdsa.clone()], [ecdsa.clone(), rsa.clone()]] {
-            let chosen = Certificates::load(&files, &aws_lc_rs::default_provider()).unwrap();
+            let chosen = load(&files);
             for (schemes, expected) in
                 [(&[ECDSA][..], &ecdsa), (&[RSA], &rsa), (&[RSA, ECDSA], &ecdsa), (&[], &files[0])]
             {
@@ -345,7 +405,7 @@ mod tests {
             assert_eq!(notices(&TlsOptions::new(files.to_vec())), Ok(Vec::new()));
         }
         let files = [rsa.clone(), certificate(dir.path(), "other", &["other.test"])];
-        let chosen = Certificates::load(&files, &aws_lc_rs::default_provider()).unwrap();
+        let chosen = load(&files);
         let certified = chosen.find("unknown.test").choose(&[ECDSA, RSA]).unwrap();
         assert_eq!(certified.cert, der(&rsa), "the first certificate serves all other names");
     }
@@ -373,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_sessions_are_resumed_after_many_handshakes_and_a_reload() {
+    fn tls_sessions_are_resumed_after_a_reload_unless_clients_are_verified() {
         let dir = tempfile::tempdir().unwrap();
         let files = certificate(dir.path(), "shop", &["shop.test"]);
         let mut roots = rustls::RootCertStore::empty();
@@ -394,6 +454,11 @@ mod tests {
             assert!(resumes(&returning, &cell.current()), "{version:?} after 300 other clients");
             cell.reload(&options).unwrap();
             assert!(resumes(&returning, &cell.current()), "{version:?} after a reload");
+
+            let ca = options.certificates[0].certificate.clone();
+            let clients = ClientAuthOptions { ca, crl: None, is_required: false };
+            let verifying = TlsCell::load_with(&options, Some(&clients), &[]).unwrap().current();
+            assert!((0..3).all(|_| !resumes(&returning, &verifying)), "{version:?} with client certificates");
         }
     }
 

@@ -10,8 +10,8 @@ use prometheus::core::Collector;
 use ringway_proxy::edge::{DrainOutcome, Edge, EdgeError, EdgeOptions, WorkerFailure, WorkerId};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{
-    ADDED_BYTES_MAX, ADDED_FIELDS_MAX, AccessLog, ClusterFeed, KeyPart, KeySource, ReadConsistency,
-    RouteMatch, RouteOptions, RouterError, Routers, RoutingOptions,
+    ADDED_BYTES_MAX, ADDED_FIELDS_MAX, ClusterFeed, KeyPart, KeySource, ReadConsistency, RouteMatch,
+    RouteOptions, RouterError, Routers, RoutingOptions, TlsRenewer,
 };
 use ringway_topology::Owner;
 use thiserror::Error;
@@ -90,7 +90,7 @@ pub enum NodeError {
 pub struct Node {
     edge: Edge,
     owner: Option<OwnerThreads>,
-    access_log: Option<AccessLog>,
+    routers: Routers,
 }
 
 impl Node {
@@ -102,12 +102,12 @@ impl Node {
         let NodeParts { store, me, feed, metrics } = parts;
         register(&metrics, store.collectors())?;
         let (edge, contexts) = WorkerContextFactory::new(options, me, feed, &metrics)?;
-        let access_log = contexts.routers.access_log();
+        let routers = contexts.routers.clone();
         let edge = Edge::start(edge, &metrics, move |worker| DerivedService {
             store: Arc::clone(&store),
             context: contexts.make(worker),
         })?;
-        Ok(Self { edge, owner: None, access_log })
+        Ok(Self { edge, owner: None, routers })
     }
 
     /// Reads the store, opens the data listener and the peer listener, and serves in claimed ownership. The node
@@ -126,7 +126,7 @@ impl Node {
         register(&metrics, store.collectors())?;
         let snapshot = feed.snapshot.clone();
         let (edge, contexts) = WorkerContextFactory::new(options, me.clone(), feed, &metrics)?;
-        let access_log = contexts.routers.access_log();
+        let routers = contexts.routers.clone();
         let threads = OwnerThreads::start(&owner, owner_parts, Arc::clone(&store), me, snapshot, &metrics)?;
         let handle = threads.handle.clone();
         let value_memory = ValueMemory::new(owner.write_bytes_max);
@@ -142,7 +142,7 @@ impl Node {
             first_stamps,
         })?;
         threads.watch(edge.failure());
-        Ok(Self { edge, owner: Some(threads), access_log })
+        Ok(Self { edge, owner: Some(threads), routers })
     }
 
     /// The bound address of the data listener.
@@ -169,9 +169,15 @@ impl Node {
         self.owner.as_ref().map_or_else(|| self.edge.failure(), |owner| owner.failure.subscribe())
     }
 
+    /// A handle that replaces single certificates.
+    #[must_use]
+    pub fn tls_renewer(&self) -> TlsRenewer {
+        TlsRenewer::new(&self.edge, self.routers.clone())
+    }
+
     /// Reopens the file of the access log, if there is one, after log rotation has renamed the file.
     pub fn reopen_access_log(&self) {
-        if let Some(log) = &self.access_log {
+        if let Some(log) = self.routers.access_log() {
             log.reopen();
         }
     }
@@ -183,7 +189,7 @@ impl Node {
         if let Some(owner) = self.owner {
             owner.shutdown().await;
         }
-        if let Some(log) = &self.access_log {
+        if let Some(log) = self.routers.access_log() {
             log.close().await;
         }
         drained

@@ -404,16 +404,18 @@ impl<'r> Exchange<'r> {
             parts.headers.insert(X_REQUEST_ID, id.to_value());
         }
         let head = RoutingHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
-        let routing_key = key::routing_key_of(&options.routes, head, &|| Some(client.address)).map_err(
-            |(reason, route)| {
-                facts.set_route(route, core);
-                front_door::admit(core, head, &[], sender, facts).err().unwrap_or(reason)
-            },
-        )?;
+        let extensions = &parts.extensions;
+        let routing_key =
+            key::routing_key_from(&options.routes, head, &(|| Some(client.address), extensions)).map_err(
+                |(reason, route)| {
+                    facts.set_route(route, core);
+                    front_door::admit(core, head, &[], sender, extensions, facts).err().unwrap_or(reason)
+                },
+            )?;
         facts.set_route(Some(routing_key.route), core);
         let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
         if core.has_front_doors() || (limits.has_plain_servers && front_door::is_ambiguous(head.uri.path())) {
-            front_door::admit(core, head, routing_key.hashed(), sender, facts)?;
+            front_door::admit(core, head, routing_key.hashed(), sender, extensions, facts)?;
         }
         let mut is_keyless = routing_key.key.is_empty();
         let key = routing_key.hashed();
@@ -491,6 +493,12 @@ impl<'r> Exchange<'r> {
     /// The parts of the request that routing reads.
     pub(crate) fn head(&self) -> RoutingHead<'_> {
         RoutingHead { method: &self.parts.method, uri: &self.parts.uri, headers: &self.parts.headers }
+    }
+
+    /// The hashed part of the key, read again. The client's address is not known any more.
+    pub(crate) fn key(&self, routes: &[RouteOptions]) -> Option<Box<[u8]>> {
+        let key = key::routing_key_from(routes, self.head(), &(|| None, &self.parts.extensions));
+        Some(key.ok()?.hashed().into())
     }
 
     /// The host that the client has named, without its port.

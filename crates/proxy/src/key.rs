@@ -5,7 +5,8 @@ mod derived;
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use http::{HeaderMap, Method, Uri, header};
+use http::{Extensions, HeaderMap, Method, Uri, header};
+use ringway_http::tls::{CertificateName, ClientCertificate};
 use ringway_route::Reason;
 use ringway_topology::KEY_BYTES_MAX;
 
@@ -75,6 +76,33 @@ pub fn routing_key_of<'r>(
     head: RoutingHead<'r>,
     client: &dyn Fn() -> Option<IpAddr>,
 ) -> Result<RoutingKey<'r>, Unroutable> {
+    routing_key_from(routes, head, &(client, &Extensions::new()))
+}
+
+/// What the connection tells about the sender of a request.
+pub(crate) trait Sender {
+    fn address(&self) -> Option<IpAddr>;
+    fn name(&self, kind: CertificateName) -> Option<&str>;
+}
+
+/// A function that returns the address, and the extensions of the request.
+impl<F: Fn() -> Option<IpAddr>> Sender for (F, &Extensions) {
+    fn address(&self) -> Option<IpAddr> {
+        self.0()
+    }
+
+    fn name(&self, kind: CertificateName) -> Option<&str> {
+        self.1.get::<ClientCertificate>()?.name(kind)
+    }
+}
+
+/// As [`routing_key_of`], also for a key from the client's certificate.
+#[inline(always)]
+pub(crate) fn routing_key_from<'r>(
+    routes: &[RouteOptions],
+    head: RoutingHead<'r>,
+    client: &dyn Sender,
+) -> Result<RoutingKey<'r>, Unroutable> {
     let match_route = |(at, route): (usize, &_)| Some((at, matches(route, head)?));
     let Some((route, segment)) = routes.iter().enumerate().find_map(match_route) else {
         return Err((Reason::NoRoute, None));
@@ -128,7 +156,7 @@ pub(crate) fn is_match(route: &RouteOptions, method: &Method, uri: &Uri, host: O
 struct KeyLookup<'r, 'c> {
     route: &'c RouteOptions,
     head: RoutingHead<'r>,
-    client: &'c dyn Fn() -> Option<IpAddr>,
+    client: &'c dyn Sender,
 }
 
 impl<'r> KeyLookup<'r, '_> {
@@ -154,7 +182,7 @@ impl<'r> KeyLookup<'r, '_> {
             }
             KeySource::Target => Ok(Cow::Borrowed(target(head))),
             KeySource::Client => {
-                let address = (self.client)().ok_or(Reason::KeyMissing)?;
+                let address = self.client.address().ok_or(Reason::KeyMissing)?;
                 Ok(Cow::Owned(address.to_canonical().to_string().into_bytes()))
             }
             // The exchange reads the sticky cookie, because a client without one gets a new key.
@@ -167,9 +195,11 @@ impl<'r> KeyLookup<'r, '_> {
                 };
                 results.find(|result| !is_missing(result)).unwrap_or(Err(Reason::KeyMissing))
             }
-            KeySource::Token(_) | KeySource::Joined(_) | KeySource::Lower(_) | KeySource::Matched(..) => {
-                self.derive(source).map(Cow::Owned)
-            }
+            KeySource::Certificate(_)
+            | KeySource::Token(_)
+            | KeySource::Joined(_)
+            | KeySource::Lower(_)
+            | KeySource::Matched(..) => self.derive(source).map(Cow::Owned),
             KeySource::AsWritten(source) => self.find_as_written(source),
             KeySource::AsSent(source) => match &**source {
                 KeySource::Path(name) => self.raw_segment(name).map(Cow::Borrowed),
@@ -183,6 +213,7 @@ impl<'r> KeyLookup<'r, '_> {
     #[inline(never)]
     fn derive(self, source: &KeySource) -> Result<Vec<u8>, Reason> {
         match source {
+            KeySource::Certificate(kind) => self.client.name(*kind).map(Vec::from).ok_or(Reason::KeyMissing),
             KeySource::Token(claim) => {
                 let value = self.head.headers.get(header::AUTHORIZATION).ok_or(Reason::KeyMissing)?;
                 derived::token_claim(value.as_bytes().trim_ascii(), claim)
@@ -284,6 +315,7 @@ impl KeySource {
         let host = || without_port(key).unwrap_or(key);
         match self {
             Self::Lower(source) => source.spelling(key).to_ascii_lowercase(),
+            Self::Certificate(CertificateName::Dns) => key.to_ascii_lowercase(),
             Self::Host => host().strip_suffix('.').unwrap_or(host()).to_ascii_lowercase(),
             Self::Matched(source, _) | Self::AsWritten(source) | Self::AsSent(source)
                 if **source == Self::Host =>

@@ -118,6 +118,7 @@ mod table;
 pub mod template;
 #[cfg(test)]
 mod test_tls;
+mod tls_renewer;
 
 pub use access_log::{AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions, AccessLogOutput};
 pub use claim::Claim;
@@ -154,3 +155,4 @@ pub use table::{
     TableOptions, TableSource, Unlisted,
 };
 pub use template::{HostPattern, PathTemplate, TemplateError};
+pub use tls_renewer::TlsRenewer;

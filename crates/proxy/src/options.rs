@@ -12,7 +12,7 @@ pub use ringway_dispatch::hold::HoldOptions;
 use ringway_dispatch::pool::{GeneralOptions, PoolOptions, PoolSource};
 use ringway_http::client::{self, Client};
 use ringway_http::edge::EdgeOptions;
-use ringway_http::tls::{HTTP2, NodeProtocol, UpstreamTls};
+use ringway_http::tls::{CertificateName, HTTP2, NodeProtocol, UpstreamTls};
 use ringway_route::{BudgetOptions, OutlierOptions, Reason};
 use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
@@ -196,6 +196,8 @@ pub enum KeySource {
     Lower(Box<KeySource>),
     /// The group of a pattern in the inner source. Without a match there is no key.
     Matched(Box<KeySource>, KeyPattern),
+    /// This name in the client's certificate, which [`EdgeOptions::client_tls`] has verified.
+    Certificate(CertificateName),
 }
 
 impl KeySource {
@@ -229,13 +231,23 @@ impl KeySource {
 
     /// Whether the key may depend on a named part of the path.
     pub(crate) fn has_path(&self) -> bool {
+        self.has(|source| matches!(source, Self::Path(_)))
+    }
+
+    /// Whether the key may depend on the client's certificate.
+    #[must_use]
+    pub fn has_certificate(&self) -> bool {
+        self.has(|source| matches!(source, Self::Certificate(_)))
+    }
+
+    fn has(&self, is_wanted: fn(&Self) -> bool) -> bool {
         match self {
-            Self::First(sources) | Self::Joined(sources) => sources.iter().any(Self::has_path),
+            Self::First(sources) | Self::Joined(sources) => sources.iter().any(|it| it.has(is_wanted)),
             Self::AsWritten(source)
             | Self::AsSent(source)
             | Self::Lower(source)
-            | Self::Matched(source, _) => source.has_path(),
-            source => matches!(source, Self::Path(_)),
+            | Self::Matched(source, _) => source.has(is_wanted),
+            source => is_wanted(source),
         }
     }
 
@@ -257,7 +269,9 @@ impl KeySource {
             | Self::AsSent(source)
             | Self::Lower(source)
             | Self::Matched(source, _) => source.fields(),
-            Self::Path(_) | Self::Query(_) | Self::Target | Self::Unkeyed => Vec::new(),
+            Self::Path(_) | Self::Query(_) | Self::Target | Self::Certificate(_) | Self::Unkeyed => {
+                Vec::new()
+            }
         }
     }
 
@@ -300,6 +314,11 @@ impl fmt::Display for KeySource {
             Self::Host => f.write_str("the host"),
             Self::Target => f.write_str("the whole target"),
             Self::Client => f.write_str("the client's address"),
+            Self::Certificate(CertificateName::Uri) => f.write_str("the client certificate's URI"),
+            Self::Certificate(CertificateName::Dns) => f.write_str("the client certificate's DNS name"),
+            Self::Certificate(CertificateName::CommonName) => {
+                f.write_str("the client certificate's common name")
+            }
             Self::Unkeyed => f.write_str("none"),
             Self::Sticky(cookie) => write!(f, "the sticky cookie `{}`", cookie.name),
             Self::AsWritten(source) | Self::AsSent(source) | Self::Lower(source) => write!(f, "{source}"),

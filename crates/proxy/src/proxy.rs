@@ -12,10 +12,10 @@ use ringway_http::tls::{TlsCell, TlsError};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::PoolHold;
 use crate::metrics::Metrics;
 use crate::options::{ProxyOptions, RouteError, RoutingOptions};
 use crate::router::{ClusterFeed, Router, RouterError, Routers};
+use crate::{PoolHold, TlsRenewer};
 
 /// Why a proxy did not start. Nothing of it is left running.
 #[derive(Debug, Error)]
@@ -165,6 +165,12 @@ impl Proxy {
     /// [`TlsError`]; the certificates in use stay.
     pub fn reload_upstream_tls(&self) -> Result<(), TlsError> {
         self.routers.reload_upstream_tls()
+    }
+
+    /// A handle that replaces single certificates.
+    #[must_use]
+    pub fn tls_renewer(&self) -> TlsRenewer {
+        TlsRenewer::new(&self.edge, self.routers.clone())
     }
 
     /// Reopens the access log's file, if there is one. Call it after the file was renamed for log rotation.

@@ -186,13 +186,15 @@ impl Routers {
     pub fn reload_upstream_tls(&self) -> Result<(), TlsError> {
         let options = self.options();
         let own = options.upstream.tls.iter().chain(options.pools.values().flat_map(|pool| &pool.tls));
-        let read_again = own.map(UpstreamTls::read_again).collect::<Result<Vec<_>, _>>()?;
-        // A concurrent reload may publish options with other files, which it has just read.
+        let renewed: Result<Vec<_>, TlsError> = own.map(|old| Ok((old, old.read_again()?))).collect();
+        renewed?.iter().for_each(|(old, new)| self.renew_upstream_tls(old, new));
+        Ok(())
+    }
+
+    /// Uses `new` in place of `old`. Changes nothing if a reload has replaced `old` meanwhile.
+    pub(crate) fn renew_upstream_tls(&self, old: &UpstreamTls, new: &UpstreamTls) {
         let renew = |tls: &mut Option<UpstreamTls>| {
-            let known = tls.as_mut()?;
-            let new = read_again.iter().find(|new| known.has_files_of(new) && **new != *known)?;
-            *known = new.clone();
-            Some(())
+            tls.as_mut().filter(|known| *known == old && old != new).map(|known| known.clone_from(new))
         };
         self.published.rcu(|previous| {
             let mut options = RoutingOptions::clone(&previous.options);
@@ -207,7 +209,6 @@ impl Routers {
                 &self.source,
             ))
         });
-        Ok(())
     }
 
     /// The options in force.
@@ -403,14 +404,15 @@ impl WorkerService for Router {
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {
+        refuse_unread(&self.worker.current_core(), Reason::Overloaded, connection)
+    }
+
+    fn unauthenticated(&self, request: &Request<Body>, connection: ConnectionInfo) -> Response<Body> {
         let core = self.worker.current_core();
-        core.count_unread(Reason::Overloaded, "");
-        let mut response = Problem::new(Reason::Overloaded).response(&core.identity.pseudonym);
-        if let Some(worker_log) = &core.access_log {
-            let line = AccessLogLine::open_unread(worker_log, connection.peer, clock::now());
-            line.follow(&mut response, Some(Reason::Overloaded));
-        }
-        response
+        let head = RoutingHead { method: request.method(), uri: request.uri(), headers: request.headers() };
+        let visit = Visit::new(&core, head, (&connection, &core.client(head.headers, connection.peer.ip())));
+        let refuse = || refuse_unread(&core, Reason::CertificateRequired, connection);
+        visit.redirect_if_plain(&core).unwrap_or_else(refuse)
     }
 
     fn overloaded_by(&self, request: &Request<Body>, connection: ConnectionInfo) -> Response<Body> {
@@ -430,6 +432,17 @@ impl WorkerService for Router {
     fn refused(&self, reason: Reason, detail: &'static str, _: ConnectionInfo) -> Response<Body> {
         self.worker.current_core().respond_to_unparsed(reason, detail)
     }
+}
+
+/// Refuses, counts and logs a request that the edge has not admitted.
+fn refuse_unread(core: &RouterCore, reason: Reason, connection: ConnectionInfo) -> Response<Body> {
+    core.count_unread(reason, "");
+    let mut response = Problem::new(reason).response(&core.identity.pseudonym);
+    if let Some(worker_log) = &core.access_log {
+        let line = AccessLogLine::open_unread(worker_log, connection.peer, clock::now());
+        line.follow(&mut response, Some(reason));
+    }
+    response
 }
 
 impl fmt::Debug for Router {

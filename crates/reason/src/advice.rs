@@ -99,6 +99,10 @@ impl Reason {
                 "their clients closed the connection while the writes waited for a backend",
                 "see the other findings for the cause of the wait",
             ),
+            Self::CertificateRequired => (
+                "their clients have no certificate",
+                "give the clients one from `edge.client_tls.ca`; a proxy presents the one in `upstream.tls`",
+            ),
             Self::TlsRequired => ("they came without TLS", "make the clients use TLS"),
             Self::RequestBody | Self::RequestTimeout => {
                 ("their clients broke off or sent too slowly", "look at the clients and their network")

@@ -117,6 +117,7 @@ reasons! {
     ClientClosed: 503, "client_closed", "The client closed its connection while its write waited";
     /// The request was not sent, because it would have waited too long at its node.
     NodeOverloaded: 503, "node_overloaded", "The node of the key is overloaded";
+    CertificateRequired: 403, "certificate_required", "This port requires a client certificate";
 }
 
 impl Reason {
@@ -158,9 +159,11 @@ impl Reason {
             | Self::HeaderTooLarge
             | Self::TargetTooLong
             | Self::VersionUnsupported => "http_request_error",
-            Self::ConnectUnsupported | Self::HopsSpent | Self::AddressDenied | Self::RateLimited => {
-                "http_request_denied"
-            }
+            Self::ConnectUnsupported
+            | Self::HopsSpent
+            | Self::AddressDenied
+            | Self::CertificateRequired
+            | Self::RateLimited => "http_request_denied",
             Self::UpstreamStatus => "destination_unavailable",
             Self::UpgradeUnsupported => "http_upgrade_failed",
             Self::Loop => "proxy_loop_detected",

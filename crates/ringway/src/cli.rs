@@ -447,9 +447,15 @@ pub(crate) struct RestoreArgs {
     /// If several files hold a copy of the same partition, the newest copy counts.
     #[arg(value_name = "FILE", default_value = "-")]
     pub files: Vec<PathBuf>,
-    /// A proxy or any storage node to write to: `http://HOST:PORT`, or a URL with `{key}` in its path.
+    /// A proxy or any storage node to write to: `http[s]://HOST:PORT`, or a URL with `{key}` in its path.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080", value_parser = target_with_key)]
     pub target: Target,
+    /// The certificate of the authority, for a target with https.
+    #[arg(long, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// A file with your certificate and its private key, for a target that asks for one.
+    #[arg(long, value_name = "FILE", requires = "ca")]
+    pub certificate: Option<PathBuf>,
     /// Replace values that differ by those of the dump. Without it, the cluster keeps its own values.
     #[arg(long)]
     pub overwrite: bool,
@@ -467,8 +473,8 @@ pub(crate) struct RestoreArgs {
 /// Parses the URL of a cluster that can store values.
 fn target_with_key(url: &str) -> Result<Target, String> {
     let target: Target = url.parse().map_err(|error: OptionsError| error.to_string())?;
-    if target.is_redis() || target.uses_tls() {
-        return Err("only http:// URLs are understood".to_owned());
+    if target.is_redis() {
+        return Err("only http:// and https:// URLs are understood".to_owned());
     }
     if target.has_key_in_path() && !target.authority.contains('{') {
         return Ok(target);

@@ -72,6 +72,7 @@ resources:
 env: []
 envFrom: []
 # volumes and volumeMounts add files, such as certificates. Mount them outside /etc/ringway.
+# The proxy uses renewed certificates by itself. Do not mount them with subPath, which the kubelet never updates.
 volumes: []
 volumeMounts: []
 

@@ -128,7 +128,10 @@ const RULES: &[Rule] = &[
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
     shell("ringway-client", &[]),
     // `ringway-backends` uses only the clock of `ringway-member`.
-    shell("ringway-backends", &["ringway-client", "ringway-control", "ringway-member", "ringway-topology"]),
+    shell(
+        "ringway-backends",
+        &["ringway-client", "ringway-control", "ringway-member", "ringway-net", "ringway-topology"],
+    ),
     // `ringway-net` knows no protocol either. `sources.rs` checks that it names none.
     shell("ringway-net", &["ringway-reason"]),
     // `ringway-http` speaks the protocols. It does not choose the node for a request, so it knows no cluster.

@@ -274,7 +274,7 @@ fn certificate(dates: &CertificateDates, now: SystemTime) -> Option<Finding> {
         Code::Certificate,
         Subject::Process,
         fault,
-        "renew it, and send SIGHUP to the proxy",
+        "renew it; new files are in use within 20 s",
     );
     Some(if *not_after < now { Finding { severity: Severity::Problem, ..warning } } else { warning })
 }

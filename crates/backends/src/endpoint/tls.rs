@@ -3,18 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ringway_net::tls::{TlsError, pem};
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-
-use crate::file::read_whole;
-
-/// Largest PEM file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The certificates for `https://` endpoints. The files are read for every connection, so that renewed certificates are
 /// used at once.
@@ -57,7 +52,7 @@ impl ClientTls {
     fn config(&self) -> Result<ClientConfig, String> {
         let ca = self.ca.as_ref().ok_or("https needs `ca`, the certificate of the server's authority")?;
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(ca)? {
+        for certificate in read(ca, pem::certificates)? {
             roots.add(certificate).map_err(|error| format!("{}: {error}", ca.display()))?;
         }
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -65,24 +60,12 @@ impl ClientTls {
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);
         let Some((chain, key_file)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
-        let key = PrivateKeyDer::from_pem_slice(&read(key_file)?);
-        let key = key.map_err(|error| format!("{}: no private key: {error}", key_file.display()))?;
+        let key = read(key_file, pem::private_key)?;
         let unusable = |error| format!("{} with {}: {error}", chain.display(), key_file.display());
-        builder.with_client_auth_cert(certificates(chain)?, key).map_err(unusable)
+        builder.with_client_auth_cert(read(chain, pem::certificates)?, key).map_err(unusable)
     }
 }
 
-/// The certificates in a file, at least one.
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file)?).collect();
-    let certificates = certificates.map_err(|error| format!("{}: {error}", file.display()))?;
-    if certificates.is_empty() {
-        Err(format!("{} holds no certificate in PEM form", file.display()))
-    } else {
-        Ok(certificates)
-    }
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, String> {
-    read_whole(file, FILE_BYTES_MAX).map_err(|problem| format!("{}: {problem}", file.display()))
+fn read<T>(file: &Path, parse: fn(&Path) -> Result<T, TlsError>) -> Result<T, String> {
+    pem::check_regular_file(file).and_then(|()| parse(file)).map_err(|error| error.to_string())
 }

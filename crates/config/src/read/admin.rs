@@ -122,8 +122,8 @@ fn socket(field: &Field<'_>) -> Option<PathBuf> {
 pub fn parse_admin_tokens(text: &str) -> Result<Vec<String>, String> {
     let is_valid_byte = |b: u8| b.is_ascii_alphanumeric() || b"-._~+/=".contains(&b);
     let mut tokens = Vec::new();
-    for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let token = line.trim();
+    for (number, line) in text.lines().enumerate() {
+        let token = line.trim_start_matches('\u{feff}').trim();
         if token.is_empty() || token.starts_with('#') {
             continue;
         }

@@ -26,6 +26,7 @@ pub(super) fn check_common(
     ports(root, network, admin);
     exposure(root, network, admin);
     check_timeouts(root, edge, routing);
+    super::client_auth::check_listeners(root, edge, routing);
 }
 
 /// Refuses two listeners on one port. Gossip uses UDP *and* TCP, so its port must also differ from those of TCP
@@ -159,12 +160,6 @@ fn check_timeouts(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptio
 
 /// Checks for the file of a proxy that learns its nodes by gossip.
 pub(super) fn proxy(root: &Section<'_>, network: &Network, routing: &RoutingOptions) {
-    if routing.upstream.tls.is_some() {
-        root.warn_in("upstream", "tls", "is set, and the backends are found by gossip")
-            .accepted("`backends` in place of `gossip`, or nodes of your own that speak TLS")
-            .because("nodes that `ringway kv` runs speak in the clear, and every request to one gets 502")
-            .remedy("take `tls` out if the nodes are ringway's");
-    }
     if routing.upstream.protocol.multiplexing().is_some() && !root.has("", "pools") {
         root.warn_in("upstream", "protocol", "has no effect")
             .accepted("`http2` with `backends` or `pools`")

@@ -35,6 +35,12 @@ pub(super) fn rows() -> Row<EdgeOptions> {
                        Default /readyz.")
             .example("/readyz")
             .commented_out(),
+        R::custom("client_tls", |section, o| o.client_tls = super::client_auth::read(section))
+            .doc("Asks the clients of all listeners with `tls` for a certificate. `ca`: a PEM file with their \
+                  authorities. `crl`: a PEM file with a revocation list of each authority, if needed. `required: false` \
+                  also admits clients without a certificate. `health_path` needs none. Default none.")
+            .example("{ ca: ./clients.pem, crl: ./clients.crl, required: true }")
+            .commented_out(),
         R::flag("abort_on_close", |o| &mut o.abort_on_close)
             .doc("`true`: an HTTP/1.1 client that closes its sending side counts as gone. Its request is dropped at \
                   once, also at the backend. `false`: such a client still gets its response, as `nc -N` expects, and its \
@@ -105,12 +111,10 @@ pub(super) fn tls_row() -> Row<()> {
         .doc("TLS towards clients: certificates and keys in PEM files, at most 256 pairs. A client's SNI selects the \
               certificate by the names inside it. The first certificate serves all other names. Of an RSA and an \
               ECDSA certificate for the same name, each client gets one that it knows. Default none: cleartext \
-              HTTP/1.1 and HTTP/2 with prior knowledge. SIGHUP reads the files anew, for new connections. If one of \
-              them cannot be used, all old ones stay in use, and the log says why. `ringway_tls_reloads_total` \
-              counts the reloads.")
+              HTTP/1.1 and HTTP/2 with prior knowledge. New connections use changed files within 20 s, or at once \
+              after SIGHUP. If a pair cannot be used, the old pair stays in use, and the log says why.")
         .example("[{ certificate: ./cert.pem, key: ./key.pem }]")
         .commented_out()
-        .only(Role::Proxy)
 }
 
 /// Reads `edge:` and `tls:`, the settings of the data listener.

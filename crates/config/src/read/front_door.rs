@@ -228,7 +228,7 @@ fn header_changes(section: &Section<'_>, path: Option<&PathTemplate>) -> Vec<Hea
 
 fn header_value(field: &Field<'_>, path: Option<&PathTemplate>) -> Option<HeaderTemplate> {
     let accepted = "a text in quotes, with `{client}`, `{host}`, `{scheme}`, `{request_id}`, `{target}`, `{path}`, \
-                    `{query}` or a named segment of the route's path if needed";
+                    `{query}`, `{certificate}` or a named segment of the route's path if needed";
     let template = field.parsed_by(
         |text| HeaderTemplate::in_route(text, path),
         accepted,

@@ -1,6 +1,7 @@
 //! `key:` of a route names the part of a request that is its key. `without_key:` decides what happens to requests
 //! without a key.
 
+use ringway_proxy::tls::CertificateName::{CommonName, Dns, Uri};
 use ringway_proxy::{KeyPart, KeyPattern, KeySource, RouteMatch};
 use ringway_topology::ProxyRing;
 
@@ -11,9 +12,20 @@ use crate::section::{Field, Section};
 /// Largest number of places in which one route looks for a key.
 const SOURCES_MAX: usize = 8;
 /// The names of these places in a configuration file.
-const SOURCE_NAMES: [&str; 9] =
-    ["path", "header", "query", "cookie", "host", "target", "client", "token", "sticky_cookie"];
-const ACCEPTED: &str = "one of path, header, query, cookie, host, target, client, token or sticky_cookie";
+const SOURCE_NAMES: [&str; 10] = [
+    "path",
+    "header",
+    "query",
+    "cookie",
+    "host",
+    "target",
+    "client",
+    "token",
+    "certificate",
+    "sticky_cookie",
+];
+const ACCEPTED: &str =
+    "one of path, header, query, cookie, host, target, client, token, certificate or sticky_cookie";
 
 /// Reads the place of a route's key, and which part of the key is hashed.
 pub(super) fn read(
@@ -186,6 +198,10 @@ fn read_source(
         "path" => KeySource::Path(segment(key, matching)?),
         "sticky_cookie" => KeySource::Sticky(sticky::read(key)?),
         "token" => KeySource::Token(read_name(key, source)?),
+        "certificate" => {
+            let names = [("uri", Uri), ("dns", Dns), ("common_name", CommonName)];
+            KeySource::Certificate(key.choice(source, &names, "this name in the certificate is the key")?)
+        }
         "query" => KeySource::Query(read_name(key, source)?),
         _ => KeySource::Cookie(read_name(key, source)?),
     };

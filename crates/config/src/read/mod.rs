@@ -4,6 +4,7 @@ mod access_log;
 mod admin;
 mod backends;
 mod checks;
+mod client_auth;
 mod client_tls;
 mod cluster;
 mod edge;
@@ -32,6 +33,7 @@ mod upstream_tls;
 pub use admin::parse_admin_tokens;
 pub use group::listen_ip;
 use ringway_proxy::ProxyOptions;
+pub use secrets::decode_secret;
 pub(crate) use sources::check_server_list;
 
 use crate::problem::Report;
@@ -57,7 +59,7 @@ const COMMON_KEYS: [&str; 11] = [
 ];
 const PROXY_KEYS: [&str; 8] =
     ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables"];
-const KV_KEYS: [&str; 3] = ["node", "store", "ownership"];
+const KV_KEYS: [&str; 4] = ["node", "store", "ownership", "tls"];
 
 /// The sections that rows declare, in the order of the reference.
 pub(crate) fn describe(role: Role) -> Vec<Described> {
@@ -136,7 +138,6 @@ fn foreign_to_kv(key: &str) -> Option<&'static str> {
         }
         "pools" => "a storage node has no other backends behind it; `pools:` goes into a proxy's file",
         "tables" => "a storage node has no pools behind it; `tables:` goes into a proxy's file",
-        "tls" => "routers speak cleartext HTTP to nodes; TLS towards clients goes into the proxy's file",
         _ => return None,
     })
 }
@@ -199,6 +200,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     pools::drop_removed_at_once(&mut pools, &routing);
     other_server::keep_pools_awake(&mut pools, &routing);
     routes::check_reads(root, cluster.as_ref(), &routing);
+    client_auth::guard_routes(root, &mut routing);
     edge::default_health_path(&mut edge, &routing.routes);
     routing.zone.clone_from(&router.zone);
     checks::check_common(root, &network, &admin, &edge, &routing);
@@ -239,6 +241,7 @@ fn kv(root: &Section<'_>) -> Option<Config> {
     let store = store::read(root);
     let (ownership, imports) = ownership::read(root);
     checks::check_common(root, &network, &admin, &edge, &routing);
+    client_auth::check_node(root, &edge, &routing);
     checks::kv(root, cluster.as_ref(), node.as_ref(), &network);
     if let Some(cluster) = &cluster {
         ownership::check(root, cluster, node.as_ref(), &network, &routing, &store, &ownership);

@@ -238,6 +238,12 @@ pub(super) fn check_redis(
             .because("routes and tables are for HTTP, and clients of Redis come to `redis.listen`")
             .remedy("name another pool");
         }
+        if !options.has_tls && edge.client_tls.as_ref().is_some_and(|clients| clients.is_required) {
+            root.warn_in("pools", name, "its clients need no certificate, because `redis.tls` is not set")
+                .accepted("`tls: true` in `redis`")
+                .because("`edge.client_tls` holds only for listeners with TLS")
+                .remedy("add `tls: true`");
+        }
         if options.has_tls && !root.has("", "tls") {
             root.refuse_in("pools", name, "`redis.tls` is set, and the file has no certificates")
                 .accepted("`tls: [{ certificate: …, key: … }]` at the top of the file")

@@ -195,7 +195,7 @@ fn password(field: &Field<'_>) -> Option<Password> {
                 accepted,
                 "any user that can read it can log in",
             )?;
-            text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
+            text.trim_end_matches(['\r', '\n']).to_owned()
         }
     };
     if text.is_empty() || text.contains(['\r', '\n']) {
@@ -205,6 +205,14 @@ fn password(field: &Field<'_>) -> Option<Password> {
             .because("this is more often a wrong file or a missing variable than a password")
             .remedy("write the password alone into the file or the variable");
         return None;
+    }
+    let padding = (text.trim() != text).then_some("begins or ends with a space");
+    if let Some(doubt) = padding.or(text.contains(char::REPLACEMENT_CHARACTER).then_some("is not UTF-8")) {
+        field
+            .warn(format!("the password {doubt}"))
+            .accepted("UTF-8 text without spaces around it")
+            .because("a login fails unless both sides have the same bytes")
+            .remedy("save the password alone, as UTF-8");
     }
     Some(Password(text))
 }

@@ -133,17 +133,16 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
                   the timeouts that the file sets. Default http1.")
             .example("http1")
             .only(Role::Proxy),
-        // Storage nodes forward requests to each other without TLS.
         R::custom("tls", |section, o| o.tls = upstream_tls::read(section))
-            .doc("TLS to the backends of `backends`. Certificates are always verified. `ca`: a PEM file with the \
+            .doc("TLS to backends or storage nodes. Certificates are always verified. `ca`: a PEM file with the \
                   authorities to trust; without it those of the system. `certificate` and `key`: PEM files for \
                   backends that ask for a client certificate. `name`: the name that a backend's certificate must have, \
                   and that is sent as SNI; `{id}` stands for the backend's name. Default: the host in the list, \
-                  otherwise its IP address. `ringway reload` and SIGHUP read the files anew. Default none: \
+                  otherwise its IP address. A name with `spiffe://` must be the certificate's only URI. Changed \
+                  files are in use within 20 s. Default none: \
                   connections in the clear; `tls: {}` has all defaults.")
             .example(r#"{ ca: ./ca.pem, certificate: ./client.pem, key: ./client.key, name: "{id}.nodes.example" }"#)
-            .commented_out()
-            .only(Role::Proxy),
+            .commented_out(),
     ];
     R::section("upstream", rows)
         .doc("Connections to backends. Counts are per worker.")

@@ -16,8 +16,26 @@ const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn secret_file(field: &Field<'_>, path: &Path, accepted: &str, because: &str) -> Option<String> {
     let bytes = read_limited(field, path, accepted)?;
     warn_of_readers(field, path, because);
-    // Invalid UTF-8 is replaced here. The caller then refuses the key or token that contains it.
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    let refuse = |problem| {
+        field
+            .refuse(format!("`{}` cannot be used: {problem}", echo(&path.to_string_lossy())))
+            .accepted(accepted)
+            .because("the secret would be misread")
+            .remedy("convert it: iconv -f UTF-16 -t UTF-8");
+    };
+    decode_secret(&bytes).map_err(refuse).ok()
+}
+
+/// The text of a file with secrets, without a byte order mark. Invalid UTF-8 is replaced, so comments may have any
+/// encoding.
+///
+/// # Errors
+/// The file is UTF-16, which Windows PowerShell writes by default.
+pub fn decode_secret(bytes: &[u8]) -> Result<String, &'static str> {
+    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] = bytes {
+        return Err("it is UTF-16 text; save it as UTF-8");
+    }
+    Ok(String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Warns if users other than the owner may read a file with secrets.

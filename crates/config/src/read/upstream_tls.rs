@@ -26,6 +26,9 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
     let name = section.field("name").map(|_| name(&section));
     // An invalid value makes the whole section invalid.
     let (ca, identity, name) = (require_valid(ca)?, require_valid(identity)?, require_valid(name)?);
+    if name.as_ref().is_some_and(|name| name.starts_with(tls::SPIFFE_SCHEME)) {
+        section.required("ca", accepted, "the system's authorities vouch for no SPIFFE name")?;
+    }
     if let Some(files) = &identity
         && let Ok(Some(problem)) = tls::check_dates(&files.certificate)
     {
@@ -33,7 +36,7 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
             .warn("certificate", format!("the certificate {problem}"))
             .accepted("a certificate that is valid today")
             .because("backends refuse the connection")
-            .remedy("renew it, or set the clock of this machine; `ringway reload` reads the files again");
+            .remedy("renew it, or set the clock of this machine");
     }
     match UpstreamTls::load(UpstreamTlsOptions { ca, identity, name }) {
         Ok(tls) => Some(tls),
@@ -66,7 +69,7 @@ fn name(section: &Section<'_>) -> Option<String> {
     if !tls::is_server_name(name) {
         section
             .refuse("name", format!("`{}` cannot be a name in a certificate", echo(name)))
-            .accepted("a host or an IP address, in which `{id}` stands for the backend's name in the list")
+            .accepted("a host, an IP address or a SPIFFE ID, in which `{id}` stands for the backend's name in the list")
             .because("a backend's certificate must have this name")
             .remedy("write it like `web.example` or `\"{id}.nodes.example\"`");
         return None;

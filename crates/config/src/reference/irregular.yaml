@@ -51,6 +51,7 @@ routes:
     #   target: true   path and query as the client sent them
     #   client: true   the client's address; behind a proxy in `trusted`, the one that it names
     #   token: CLAIM   a claim of the bearer token, which is not verified
+    #   certificate: uri, dns or common_name   this name in the client's certificate; see `edge.client_tls`
     #   sticky_cookie: NAME   a cookie that the proxy makes, for backends that keep sessions in memory
     # Or a list of up to 8 of them: the first one that the request has is its key. docs/guide/routing-keys.md has `any`, `join`,
     # `pattern` and `lower`. Required, unless the route has `answer` or names its `pool`.

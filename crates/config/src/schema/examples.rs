@@ -105,6 +105,10 @@ routes:
   - { key: { host: true } }
   - { key: { target: true } }
   - { key: { client: true } }
+  - { key: { certificate: uri } }
+  - { key: { join: [{ certificate: uri }] } }
+  - { key: [{ certificate: uri }, { join: [{ certificate: uri }] }] }
+  - { key: { any: [{ certificate: uri }, { join: [{ certificate: uri }] }] } }
   - { key: { sticky_cookie: a } }
   - { key: { sticky_cookie: { name: a, domain: a, path: / } } }
   - { match: { path: '/{a}' }, key: [{ path: a }, { header: a }, { query: a, as: sent }] }

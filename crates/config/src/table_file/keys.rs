@@ -62,7 +62,10 @@ fn of_source(source: &KeySource, key: &str, is_part: bool) -> Option<&'static st
                 |rest: &str| rest.get(..2).is_some_and(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()));
             rule(key.split('%').skip(1).any(is_hex), "the key is read without its percent-encoding")
         }
-        KeySource::Token(_) | KeySource::Sticky(_) => None,
+        KeySource::Certificate(ringway_proxy::tls::CertificateName::Dns) => {
+            rule(has_upper_case(key), "a certificate's DNS name is read in lower case")
+        }
+        KeySource::Token(_) | KeySource::Certificate(_) | KeySource::Sticky(_) => None,
     }
 }
 

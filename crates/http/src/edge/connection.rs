@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::Either;
+use http::{Request, Response};
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{
     Accepted, ClientStream, Connection, DrainSignal, DrainWatch, Protocol, Transport, WorkerHandle,
@@ -17,21 +18,22 @@ use tokio::net::TcpStream;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::gate::{RequestGate, RequestHandler};
+use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
 use super::http1::{self, ClientPolicy, DateCache, Http1Wire};
 use super::http2;
 use super::options::EdgeOptions;
 use super::timing::{ConnectionClock, ConnectionTimeouts, SniffedBytes, sooner};
 use super::{ConnectionInfo, WorkerService};
-use crate::counters::{ConnectionEnd, ConnectionPhase, EdgeCounters, Label as _};
+use crate::body::Body;
+use crate::counters::{self, ConnectionEnd, ConnectionPhase, EdgeCounters, EdgeRejection, Label as _};
 use crate::http2::frame::PREFACE;
 use crate::task_yield;
-use crate::tls::Alpn;
+use crate::tls::{Alpn, ClientCertificate};
 
 /// HTTP/2 over TLS (RFC 9113 §3.2).
 const ALPN_HTTP2: &[u8] = b"h2";
 
-/// What all HTTP connections of one worker share.
+/// What all HTTP connections of one worker share. A connection with a client certificate has its own copy.
 pub(super) struct ConnectionContext<S> {
     pub(super) options: Arc<EdgeOptions>,
     limits: ConnectionTimeouts,
@@ -41,6 +43,7 @@ pub(super) struct ConnectionContext<S> {
     pub(super) date: Rc<DateCache>,
     /// The worker's tasks: one per connection, and one more per HTTP/2 stream.
     pub(super) tasks: Tasks,
+    certificate: Option<ClientCertificate>,
 }
 
 impl<S> ConnectionContext<S> {
@@ -52,12 +55,48 @@ impl<S> ConnectionContext<S> {
     ) -> Self {
         let (limits, date) = (ConnectionTimeouts::of(&options), Rc::default());
         let (drain, tasks) = (Rc::clone(&worker.drain), worker.tasks.clone());
-        Self { limits, options, counters, drain, service, date, tasks }
+        Self { limits, options, counters, drain, service, date, tasks, certificate: None }
+    }
+
+    #[cold]
+    fn with_certificate(&self, certificate: ClientCertificate) -> Self {
+        Self {
+            options: Arc::clone(&self.options),
+            limits: ConnectionTimeouts::of(&self.options),
+            counters: Arc::clone(&self.counters),
+            drain: Rc::clone(&self.drain),
+            service: Rc::clone(&self.service),
+            date: Rc::clone(&self.date),
+            tasks: self.tasks.clone(),
+            certificate: Some(certificate),
+        }
     }
 
     /// Whether the process stops, or will stop soon.
     pub(super) fn is_stopping(&self) -> bool {
         self.drain.is_announced()
+    }
+}
+
+impl<S: WorkerService> ConnectionContext<S> {
+    /// Admits or refuses a request at a gate that is not [open](RequestGate::is_open).
+    #[cold]
+    pub(super) fn admit<C: RequestHandler>(
+        &self,
+        gate: &RequestGate<C>,
+        mut request: Request<Body>,
+        info: ConnectionInfo,
+    ) -> Result<AdmittedRequest<C>, Box<Response<Body>>> {
+        if let Some(certificate) = &self.certificate {
+            request.extensions_mut().insert(certificate.clone());
+        } else if self.options.client_tls.as_ref().is_some_and(|clients| clients.is_required) {
+            return Err(Box::new(self.service.unauthenticated(&request, info)));
+        }
+        if gate.is_full() {
+            counters::count(&self.counters.worker.rejections, EdgeRejection::Concurrency);
+            return Err(Box::new(self.service.overloaded_by(&request, info)));
+        }
+        Ok(gate.enter(request, info))
     }
 }
 
@@ -69,6 +108,9 @@ pub(super) struct Http<S, C: RequestHandler> {
 
 impl<S: WorkerService, C: RequestHandler> Http<S, C> {
     pub(super) fn new(worker: ConnectionContext<S>, gate: RequestGate<C>) -> Self {
+        if worker.options.client_tls.is_some() {
+            gate.check_every_request();
+        }
         Self { worker: Rc::new(worker), gate }
     }
 }
@@ -84,14 +126,15 @@ impl<S: WorkerService, C: RequestHandler> Protocol for Http<S, C> {
 /// Serves one connection until it ends. Returns why it ended.
 async fn serve<S: WorkerService>(
     connection: Accepted,
-    worker: Rc<ConnectionContext<S>>,
+    mut worker: Rc<ConnectionContext<S>>,
     gate: RequestGate<impl RequestHandler>,
 ) -> ConnectionEnd {
     let mut phase = PhaseGuard::new(worker.counters.clone());
-    let OpenedConnection { stream, sniffed, info, drain, lacks_tls } = match open(connection, &worker).await {
-        Ok(opened) => opened,
-        Err(end) => return end,
-    };
+    let OpenedConnection { stream, sniffed, info, drain, lacks_tls } =
+        match open(connection, &mut worker).await {
+            Ok(opened) => opened,
+            Err(end) => return end,
+        };
     if lacks_tls {
         return Box::pin(refuse_cleartext(stream, info, worker, gate, drain)).await;
     }
@@ -114,11 +157,14 @@ struct OpenedConnection {
 /// A function of its own, because the future of [`serve`] would store all values that are borrowed here.
 async fn open<S>(
     connection: Accepted,
-    worker: &ConnectionContext<S>,
+    worker: &mut Rc<ConnectionContext<S>>,
 ) -> Result<OpenedConnection, ConnectionEnd> {
     // Every usual method of HTTP begins with a capital letter.
     let connection = connection.open(|first| first.is_ascii_uppercase()).await?;
-    let Connection { mut stream, peer, local, mut drain, lacks_tls } = connection;
+    let Connection { mut stream, peer, local, mut drain, lacks_tls, .. } = connection;
+    if let Some(certificate) = stream.certificate() {
+        *worker = Rc::new(worker.with_certificate(certificate));
+    }
     let (tls, (http2, sniffed)) = match &mut stream {
         ClientStream::Plain(tcp) if !lacks_tls => {
             let sniffing = timeout(worker.options.header_timeout, sniff(tcp, &mut drain));

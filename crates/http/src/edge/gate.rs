@@ -48,6 +48,8 @@ pub(super) struct RequestGate<C: RequestHandler> {
 struct RequestGateState<C: RequestHandler> {
     service: C,
     requests_max: usize,
+    /// The gate is open below this number of requests. So one comparison covers the limit and client certificates.
+    open_below: Cell<usize>,
     requests: Cell<usize>,
     free_slots: RefCell<Vec<FutureSlot<C::ResponseFuture>>>,
 }
@@ -69,7 +71,8 @@ pub(super) fn gate<S: WorkerService>(
 impl<C: RequestHandler> RequestGate<C> {
     fn new(service: C, requests_max: usize) -> Self {
         let (requests, free_slots) = (Cell::new(0), RefCell::default());
-        Self { inner: Rc::new(RequestGateState { service, requests_max, requests, free_slots }) }
+        let open_below = Cell::new(requests_max);
+        Self { inner: Rc::new(RequestGateState { service, requests_max, open_below, requests, free_slots }) }
     }
 
     /// Starts a request. The gate must not be [full](Self::is_full).
@@ -88,6 +91,16 @@ impl<C: RequestHandler> RequestGate<C> {
         assert!(slot.is_none(), "a free slot is empty");
         slot.set(Some(inner.service.serve(request, info)));
         admitted
+    }
+
+    /// Whether a request may enter without further checks.
+    pub(super) fn is_open(&self) -> bool {
+        self.inner.requests.get() < self.inner.open_below.get()
+    }
+
+    /// From now on, the gate is never [open](Self::is_open).
+    pub(super) fn check_every_request(&self) {
+        self.inner.open_below.set(0);
     }
 
     /// Whether the worker has as many requests as it may have.

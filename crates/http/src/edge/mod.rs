@@ -108,6 +108,12 @@ pub trait WorkerService: Sized + 'static {
         self.overloaded(connection)
     }
 
+    /// The response to a request without the certificate that [`EdgeOptions::client_tls`] requires.
+    fn unauthenticated(&self, request: &Request<Body>, connection: ConnectionInfo) -> Response<Body> {
+        let _ = request;
+        self.refused(Reason::CertificateRequired, "a proxy presents the one in `upstream.tls`", connection)
+    }
+
     /// The response to a malformed HTTP/1.1 request, after which the connection closes, and to an HTTP/2 request
     /// whose head is malformed or too large. `detail` names the mistake. A service that counts its own errors does so
     /// here.
@@ -247,6 +253,7 @@ impl Edge {
         });
         let workers = workers.collect();
         let (plain, socket) = (options.listen_plain.clone(), options.listen_socket.clone());
+        let clients = options.client_tls.clone();
         let options = Arc::new(options);
         let listener = Listener::new(listener_options, move |handle, worker: &Rc<EdgeWorker<S>>| {
             let (options, counters) = (Arc::clone(&options), Arc::clone(&worker.counters));
@@ -254,7 +261,8 @@ impl Edge {
                 (&worker.service, gate(Rc::clone(&worker.service), options.concurrency_max));
             Http::new(ConnectionContext::new(options, counters, handle, Rc::clone(service)), gate)
         });
-        let listeners = std::iter::once(listener.also_without_tls(plain, socket)).chain(others).collect();
+        let listeners = std::iter::once(listener.also_without_tls(plain, socket)).chain(others);
+        let listeners = listeners.map(|listener| listener.verifying(clients.clone())).collect();
         Ok(Self { workers: Workers::start(worker_options, listeners, workers)? })
     }
 

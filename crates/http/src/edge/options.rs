@@ -11,7 +11,7 @@ use thiserror::Error;
 use super::former_names;
 use super::health::ReadinessCheck;
 use crate::http1::head::FIELDS_MAX;
-use crate::tls::TlsOptions;
+use crate::tls::{ClientAuthOptions, TlsOptions};
 
 /// Maximum number of workers of one listener.
 pub const WORKERS_MAX: usize = 1_024;
@@ -42,6 +42,10 @@ pub struct EdgeOptions {
     pub workers: usize,
     /// Certificates, when the listener speaks TLS. Default: none.
     pub tls: Option<TlsOptions>,
+    /// Asks the clients of all TLS listeners for a certificate. A request has its
+    /// [`ClientCertificate`](crate::tls::ClientCertificate) as an extension. If a certificate is required, no request
+    /// without one reaches the service, whichever address it came to. Default: none.
+    pub client_tls: Option<ClientAuthOptions>,
     /// Address ranges of the load balancers in front. Their connections must begin with a PROXY header (version 1 or
     /// 2), which names the client. Connections from all other addresses are refused. Default: none, and PROXY headers
     /// are not understood.
@@ -108,6 +112,7 @@ impl Default for EdgeOptions {
             listen_socket: None,
             workers: 0,
             tls: None,
+            client_tls: None,
             proxy_protocol: Vec::new(),
             health_path: None,
             readiness: None,

@@ -13,7 +13,6 @@ use super::request::ResponseBody;
 use super::timing::{ConnectionClock, RequestTicket};
 use super::{ConnectionInfo, WorkerService};
 use crate::body::Body;
-use crate::counters::{self, EdgeRejection};
 use crate::http1::unparsed_head::MayTunnel;
 
 /// The future of a response.
@@ -54,11 +53,11 @@ impl<C: RequestHandler> PendingResponse<C> {
             .filter(|_| !MayTunnel::is_stream(request.extensions()));
         let source = if let Some(health) = health {
             ResponseSource::Refused(Some(health))
-        } else if !gate.is_full() {
+        } else if gate.is_open() {
             ResponseSource::Running(gate.enter(request, info))
         } else {
-            counters::count(&worker.counters.worker.rejections, EdgeRejection::Concurrency);
-            ResponseSource::Refused(Some(Box::new(worker.service.overloaded_by(&request, info))))
+            let refused = |response| ResponseSource::Refused(Some(response));
+            worker.admit(gate, request, info).map_or_else(refused, ResponseSource::Running)
         };
         Self { source, in_flight_request: Some(in_flight_request) }
     }

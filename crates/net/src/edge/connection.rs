@@ -68,6 +68,8 @@ pub struct Connection {
     pub drain: DrainWatch,
     /// The listener speaks TLS and this client does not. Refuse the client in its protocol, without TLS.
     pub lacks_tls: bool,
+    /// The listener requires a certificate and this client has none. Refuse the client in its protocol.
+    pub lacks_certificate: bool,
 }
 
 impl Accepted {
@@ -105,7 +107,9 @@ impl Accepted {
                 Box::pin(shake_hands(self.tcp, tls, is_cleartext, &self.listener.counters)).await?
             }
         };
-        Ok(Connection { stream, peer: self.peer, local, drain, lacks_tls })
+        let lacks_certificate = self.listener.tls.as_ref().is_some_and(TlsCell::requires_certificate)
+            && stream.certificate().is_none();
+        Ok(Connection { stream, peer: self.peer, local, drain, lacks_tls, lacks_certificate })
     }
 
     /// Reads the PROXY header that the connection must begin with. Returns the client's address.

@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::counters::{ConnectionEnd, WorkerReservation};
-use crate::tls::{Alpn, TlsCell, TlsError, TlsOptions};
+use crate::tls::{Alpn, ClientAuthOptions, TlsCell, TlsError, TlsOptions};
 use tasks::Tasks;
 use worker::{ConnectionGuard, OpenListener, WorkerCommand, WorkerContext, WorkerExit};
 
@@ -133,6 +133,7 @@ type MakeProtocol<W> = dyn Fn(&WorkerHandle, &Rc<W>) -> ServeConnection + Send +
 pub struct Listener<W> {
     options: ListenerOptions,
     alpn: Alpn,
+    clients: Option<ClientAuthOptions>,
     protocol: Arc<MakeProtocol<W>>,
     plain_addresses: Vec<SocketAddr>,
     socket: Option<PathBuf>,
@@ -154,6 +155,7 @@ impl<W: 'static> Listener<W> {
         Self {
             options,
             alpn: P::ALPN,
+            clients: None,
             protocol: Arc::new(protocol),
             plain_addresses: Vec::new(),
             socket: None,
@@ -165,6 +167,12 @@ impl<W: 'static> Listener<W> {
     #[must_use]
     pub fn named(self, name: String) -> Self {
         Self { name, ..self }
+    }
+
+    /// Asks the clients of TLS for a certificate. The protocol must refuse a client with [`Connection::lacks_certificate`].
+    #[must_use]
+    pub fn verifying(self, clients: Option<ClientAuthOptions>) -> Self {
+        Self { clients, ..self }
     }
 
     /// Adds addresses and a Unix socket that speak no TLS. Both ends of a connection to the socket are 127.0.0.1:0.
@@ -272,8 +280,14 @@ impl Workers {
             Self { purpose, listeners: Vec::new(), command, exits, threads: Vec::new(), failure };
         let mut listeners_of_workers: Vec<Vec<OpenListener<W>>> =
             workers.iter().map(|_| Vec::new()).collect();
-        for Listener { options: listener, alpn, protocol, plain_addresses, socket, name } in listeners {
-            let tls = listener.tls.as_ref().map(|tls| TlsCell::load(tls, alpn)).transpose()?;
+        for Listener { options: listener, alpn, clients, protocol, plain_addresses, socket, name } in
+            listeners
+        {
+            let tls = listener
+                .tls
+                .as_ref()
+                .map(|tls| TlsCell::load_with(tls, clients.as_ref(), alpn))
+                .transpose()?;
             let bound = listen::bind(&listener.addresses, workers.len(), purpose, Some(&name))?;
             let listener = Arc::new(listener);
             let plain =

@@ -9,6 +9,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::socket::{PeerWatch, TlsSocket};
 use crate::stream::Stream;
+use crate::tls::ClientCertificate;
 
 /// A stream that reports when it is readable, so that waiting needs no buffer.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
@@ -65,6 +66,13 @@ impl Transport for ClientStream {
 }
 
 impl ClientStream {
+    /// The client's certificate, which the TLS handshake has verified.
+    #[must_use]
+    pub fn certificate(&self) -> Option<ClientCertificate> {
+        let Self::Tls(tls) = self else { return None };
+        ClientCertificate::read(tls.get_ref().1.peer_certificates()?.first()?)
+    }
+
     /// The protocol that the client chose in the TLS handshake ([`Protocol::ALPN`](super::Protocol::ALPN)).
     #[must_use]
     pub fn alpn(&self) -> Option<&[u8]> {

@@ -53,7 +53,7 @@ fn notices_at(options: &TlsOptions, now: UnixTime) -> Result<Vec<Notice>, TlsErr
                 index,
                 problem: format!("{subject} {problem}"),
                 consequence: "clients refuse the connection",
-                remedy: "renew it, or set the clock of this machine; SIGHUP reads the files anew",
+                remedy: "renew it, or set the clock of this machine",
             })
         }));
         let Some(certificate) = chain.first() else { continue };
@@ -118,16 +118,18 @@ pub fn check_dates(file: &Path) -> Result<Option<String>, TlsError> {
 /// # Errors
 /// [`TlsError`].
 pub fn validity(file: &Path) -> Result<Option<(SystemTime, SystemTime)>, TlsError> {
-    let chain = pem::certificates(file)?;
-    let Some(certificate) = chain.first() else { return Ok(None) };
+    Ok(pem::certificates(file)?.first().and_then(dates))
+}
+
+pub(super) fn dates(certificate: &CertificateDer<'_>) -> Option<(SystemTime, SystemTime)> {
     let at = |seconds| check_validity(certificate, UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
     // The library reports a date only if a certificate is used outside its time.
-    let Some(OutOfDate::After(until)) = at(LAST_DATE + 1) else { return Ok(None) };
+    let Some(OutOfDate::After(until)) = at(LAST_DATE + 1) else { return None };
     let from = match at(0) {
         Some(OutOfDate::Before(from)) => system_time(from),
         _ => SystemTime::UNIX_EPOCH,
     };
-    Ok(Some((from, system_time(until))))
+    Some((from, system_time(until)))
 }
 
 /// Describes the problem if a certificate is expired or not valid yet.

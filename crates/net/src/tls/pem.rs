@@ -8,12 +8,12 @@ use std::path::Path;
 
 use memchr::memmem;
 use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::{TlsError, problem, unusable};
 
-/// Maximum number of bytes read from a file. A certificate with its chain has some 8 KiB.
-const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Largest file. A certificate with its chain has some 8 KiB.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The beginning of a section.
 const BEGIN: &[u8] = b"-----BEGIN ";
 /// Windows editors write this mark at the beginning of UTF-8 text.
@@ -47,7 +47,10 @@ const NO_KEY: [WrongContent; 3] = [
 ];
 
 /// All certificates in a file, in their order.
-pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+///
+/// # Errors
+/// [`TlsError`].
+pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read(file)?;
     let sections = CertificateDer::pem_slice_iter(&text);
     // An encrypted key in the same file is no error here. Its first lines are not base64.
@@ -62,7 +65,10 @@ pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// The first private key in a file.
-pub(super) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+///
+/// # Errors
+/// [`TlsError`].
+pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read(file)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
         pem::Error::NoItemsFound | pem::Error::Base64Decode(_) if is_encrypted(&text) => unusable(
@@ -75,10 +81,30 @@ pub(super) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsErro
     })
 }
 
+/// All revocation lists in a file, at least one.
+pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&read(file)?).collect();
+    let lists = Some(lists.map_err(|error| section_error(file, &error))?).filter(|lists| !lists.is_empty());
+    let remedy = "save it as ASCII text; for a binary list: openssl crl -inform der -in FILE -out NEW";
+    lists.ok_or_else(|| unusable(file, "holds no revocation list in PEM form", remedy))
+}
+
+/// Call this before a repeated reading: opening a named pipe would block until another process writes to it.
+///
+/// # Errors
+/// The path names something other than a file.
+pub fn check_regular_file(file: &Path) -> Result<(), TlsError> {
+    let is_other = file.metadata().is_ok_and(|metadata| !metadata.is_file());
+    if is_other { Err(problem(file, "is not a regular file".to_owned())) } else { Ok(()) }
+}
+
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
-    let result = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    let result = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     result.map_err(|error| problem(file, format!("cannot be read: {error}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(problem(file, format!("is larger than {FILE_BYTES_MAX} bytes")));
+    }
     Ok(split_joined_sections(&bytes))
 }
 
@@ -181,7 +207,7 @@ mod tests {
         assert_eq!(read(&[unended, &two]), both, "put together without a line's end between");
         assert_eq!(read(&[BYTE_ORDER_MARK, unended, BYTE_ORDER_MARK, &two]), both);
         assert_eq!(read(&[b"F\xfcr den Shop\r\n", &one, b"\xe4\n", &two]), both, "notes in Latin-1");
-        let crlf = String::from_utf8(one.clone()).unwrap().replace('\n', "\r\n");
+        let crlf = String::from_utf8(one.clone()).unwrap().replace('\n', " \r\n");
         assert_eq!(read(&[BYTE_ORDER_MARK, crlf.as_bytes()]), Ok(first.clone()));
         let note = b"# Keep the -----BEGIN CERTIFICATE----- line as it is\n";
         assert_eq!(read(&[note, &one]), Ok(first), "a line that only speaks of a section begins none");

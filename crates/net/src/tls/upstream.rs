@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::notice::date;
-use super::{CertificateFiles, TlsError, load_pair, pem, problem};
+use super::{CertificateFiles, SPIFFE_SCHEME, TlsError, load_pair, pem, problem, spiffe};
 use crate::socket::TlsSocket;
 
 /// Placeholder for the node's id in [`UpstreamTlsOptions::name`].
@@ -49,7 +49,8 @@ pub struct UpstreamTlsOptions {
     /// The client certificate that the router presents to nodes that ask for one. Default: none.
     pub identity: Option<CertificateFiles>,
     /// The name that a node's certificate must have. It is also sent as SNI. `{id}` stands for the node's id. Default:
-    /// the host name by which the node is listed, otherwise its IP address.
+    /// the host name by which the node is listed, otherwise its IP address. A name that begins with `spiffe://` must be
+    /// the only URI in the certificate, and needs `ca`.
     pub name: Option<String>,
 }
 
@@ -57,7 +58,8 @@ pub struct UpstreamTlsOptions {
 /// are equal.
 #[derive(Clone)]
 pub struct UpstreamTls {
-    options: UpstreamTlsOptions,
+    pub(super) options: UpstreamTlsOptions,
+    roots: Arc<RootCertStore>,
     authorities: Arc<[CertificateDer<'static>]>,
     /// The client certificate and its intermediates. They also identify the key, because only one key fits.
     chain: Arc<[CertificateDer<'static>]>,
@@ -86,13 +88,17 @@ impl UpstreamTls {
     pub fn load(options: UpstreamTlsOptions) -> Result<Self, TlsError> {
         let (authorities, roots) = match &options.ca {
             Some(file) => authorities(file)?,
+            None if options.name.as_ref().is_some_and(|name| name.starts_with(SPIFFE_SCHEME)) => {
+                return Err(TlsError::Setup("the system's authorities vouch for no SPIFFE name".to_owned()));
+            }
             None => authorities_of_system()?,
         };
+        let roots = Arc::new(roots);
         let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::Setup(error.to_string()))?
-            .with_root_certificates(roots);
+            .with_root_certificates(Arc::clone(&roots));
         let (mut config, chain) = match &options.identity {
             None => (builder.with_no_client_auth(), Vec::new()),
             Some(files) => {
@@ -102,7 +108,13 @@ impl UpstreamTls {
             }
         };
         config.resumption = Resumption::in_memory_sessions(CACHED_SERVERS_MAX * TICKETS_PER_SERVER);
-        Ok(Self { options, authorities: authorities.into(), chain: chain.into(), config: Arc::new(config) })
+        Ok(Self {
+            options,
+            roots,
+            authorities: authorities.into(),
+            chain: chain.into(),
+            config: Arc::new(config),
+        })
     }
 
     /// Loads the files again.
@@ -111,6 +123,12 @@ impl UpstreamTls {
     /// The first [`TlsError`].
     pub fn read_again(&self) -> Result<Self, TlsError> {
         Self::load(self.options.clone())
+    }
+
+    /// Whether a client certificate is presented.
+    #[must_use]
+    pub fn has_certificate(&self) -> bool {
+        self.options.identity.is_some()
     }
 
     /// Whether `other` has the same options and files. The contents of the files may differ.
@@ -127,14 +145,25 @@ impl UpstreamTls {
             (None, Some(host)) => host.trim_end_matches('.').to_owned(),
             (None, None) => ip.to_canonical().to_string(),
         };
-        NodeTls { config: Arc::clone(&self.config), name, protocol: NodeProtocol::UNNAMED }
+        let config = match name.starts_with(SPIFFE_SCHEME) {
+            true => spiffe::config(&self.config, Arc::clone(&self.roots), name.clone()),
+            false => Arc::clone(&self.config),
+        };
+        NodeTls { config, name, protocol: NodeProtocol::UNNAMED }
     }
 }
 
 /// Whether a certificate can contain `name`, in which `{id}` stands for a node's id.
 #[must_use]
 pub fn is_server_name(name: &str) -> bool {
-    ServerName::try_from(name.replace(ID, "node")).is_ok()
+    let name = name.replace(ID, "node");
+    let is_segment = |text: &str| {
+        !text.is_empty() && text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
+    };
+    match name.strip_prefix(SPIFFE_SCHEME) {
+        Some(id) => id.split('/').all(is_segment),
+        None => ServerName::try_from(name).is_ok(),
+    }
 }
 
 /// Loads and checks a file with certificates of authorities.
@@ -147,7 +176,7 @@ pub fn check_authorities(file: &Path) -> Result<(), TlsError> {
 
 type Authorities = (Vec<CertificateDer<'static>>, RootCertStore);
 
-fn authorities(file: &Path) -> Result<Authorities, TlsError> {
+pub(super) fn authorities(file: &Path) -> Result<Authorities, TlsError> {
     let authorities = pem::certificates(file)?;
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
@@ -215,7 +244,9 @@ impl NodeTls {
     }
 
     pub(crate) async fn handshake(&self, socket: TcpStream) -> Result<NodeTlsStream, HandshakeError> {
-        let Ok(name) = ServerName::try_from(self.name.clone()) else {
+        // The verifier of a SPIFFE name ignores this address, for which no SNI is sent.
+        let without_sni = self.name.starts_with(SPIFFE_SCHEME).then(|| Ipv4Addr::UNSPECIFIED.into());
+        let Some(name) = without_sni.or_else(|| ServerName::try_from(self.name.clone()).ok()) else {
             return Err(HandshakeError::new(
                 TlsFault::Nameless,
                 format!("no certificate can be for `{}`", self.name),
@@ -250,6 +281,9 @@ impl NodeTls {
             CertificateError::NotValidForNameContext { presented, .. } => {
                 let names = presented.iter().take(NAMES_SHOWN_MAX).map(|name| plain_name(name));
                 let names = names.collect::<Vec<_>>().join(", ");
+                if self.name.starts_with(SPIFFE_SCHEME) {
+                    return format!("its URIs are [{names}], and `upstream.tls.name` expects only {}", self.name);
+                }
                 let names = if names.is_empty() { "no host at all" } else { &names };
                 format!("it is for {names}, and {} is expected; `upstream.tls.name` can change that", self.name)
             }

@@ -3,12 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::IpAddr;
 
 use http::{Method, StatusCode, Uri};
 use ringway_route::Reason;
 
-use crate::key::{self, RoutingHead};
+use crate::key::{self, RoutingHead, Sender};
 use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 use crate::template::is_literal_byte;
@@ -105,7 +104,7 @@ pub(super) fn others(
     core: &RouterCore,
     head: RoutingHead<'_>,
     (own, own_key): (usize, &[u8]),
-    client: IpAddr,
+    client: &dyn Sender,
 ) -> Result<Vec<Reading>, Reason> {
     let (routes, host) = (&core.options.routes, key::host(head));
     let decoded_host = host
@@ -147,7 +146,7 @@ pub(super) fn others(
         }
         for (uri, method) in uris.iter().flat_map(|uri| methods.iter().flatten().map(move |it| (uri, *it))) {
             let (route, key) =
-                match key::routing_key_of(routes, RoutingHead { method, uri, ..head }, &|| Some(client)) {
+                match key::routing_key_from(routes, RoutingHead { method, uri, ..head }, client) {
                     Ok(found) => (Some(found.route), found.hashed().to_vec()),
                     Err((_, route)) => (route, Vec::new()),
                 };

@@ -5,11 +5,12 @@ use std::str::FromStr;
 
 use http::HeaderValue;
 use http::uri::PathAndQuery;
+use ringway_http::tls::ClientCertificate;
 
 use crate::template::PathTemplate;
 
 /// The value of a header. `{client}`, `{host}`, `{scheme}`, `{request_id}`, `{target}`, `{path}` and `{query}` stand for
-/// those of the request.
+/// those of the request. `{certificate}` stands for [`ClientCertificate::main_name`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderTemplate(Vec<Piece>);
 
@@ -17,6 +18,7 @@ pub struct HeaderTemplate(Vec<Piece>);
 enum Piece {
     Text(String),
     Client,
+    Certificate,
     Host,
     Scheme,
     RequestId,
@@ -38,6 +40,7 @@ pub struct HeaderTemplateError(String);
 pub(super) struct Variables {
     /// `None` if the client is not known.
     pub(super) client: Option<IpAddr>,
+    pub(super) certificate: Option<ClientCertificate>,
     pub(super) host: String,
     pub(super) is_tls: bool,
     pub(super) request_id: Vec<u8>,
@@ -73,6 +76,7 @@ impl HeaderTemplate {
                 ("scheme", _) => Some(Piece::Scheme),
                 ("request_id", _) => Some(Piece::RequestId),
                 (_, Some(path)) => Some(Piece::Segment(path.clone(), segment.to_owned())),
+                ("certificate", _) => Some(Piece::Certificate),
                 ("target", _) => Some(Piece::Target),
                 ("path", _) => Some(Piece::Path),
                 ("query", _) => Some(Piece::Query),
@@ -94,6 +98,12 @@ impl HeaderTemplate {
         Ok(Self(pieces))
     }
 
+    /// Whether the value names the client's certificate.
+    #[must_use]
+    pub fn has_certificate(&self) -> bool {
+        self.0.contains(&Piece::Certificate)
+    }
+
     /// `None` if a variable has no value, or the result cannot be the value of a header.
     pub(super) fn fill(&self, variables: &Variables) -> Option<HeaderValue> {
         let (mut value, target) = (Vec::new(), variables.target());
@@ -108,6 +118,7 @@ impl HeaderTemplate {
                 Piece::Query => value.extend(query.as_bytes()),
                 Piece::Text(text) => value.extend(text.as_bytes()),
                 Piece::Client => value.extend(variables.client?.to_string().as_bytes()),
+                Piece::Certificate => value.extend(variables.certificate.as_ref()?.main_name()?.as_bytes()),
                 Piece::Host => value.extend(variables.host.as_bytes()),
                 Piece::Scheme => value.extend(if variables.is_tls { &b"https"[..] } else { b"http" }),
                 Piece::RequestId => value.extend(&variables.request_id),

@@ -1,6 +1,6 @@
 //! One request at the front door: the checks before it is forwarded, and the changes of its response.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
 use ringway_http::body::Body;
@@ -56,10 +56,11 @@ pub(crate) fn admit(
     head: RoutingHead<'_>,
     key: &[u8],
     (connection, client): (&ConnectionInfo, &Client),
+    extensions: &Extensions,
     facts: &mut RequestFacts,
 ) -> Result<(), Reason> {
     let readings = match facts.route.filter(|route| !core.has_answer(*route)) {
-        Some(route) => readings::others(core, head, (route, key), client.address),
+        Some(route) => readings::others(core, head, (route, key), &(|| Some(client.address), extensions)),
         None => Ok(Vec::new()),
     };
     let own = core.front_door(facts.route).map(|door| Guards { door, key, reading: None });
@@ -76,6 +77,7 @@ pub(crate) fn admit(
         return has_route;
     }
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
+    visit.variables.certificate = extensions.get().cloned();
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
     let result = has_route.and_then(|()| visit.check(core, head, client, &guards, facts));
@@ -240,6 +242,11 @@ impl Visit {
     fn answer(&mut self, response: Response<Body>) -> Result<(), Reason> {
         self.response = Some(response);
         Err(Reason::Internal)
+    }
+
+    /// The redirect to `https`, if the request came to a plain port.
+    pub(crate) fn redirect_if_plain(&self, core: &RouterCore) -> Option<Response<Body>> {
+        self.redirect(core.options.https_port.filter(|_| self.is_redirected)?).ok()
     }
 
     /// The same URL with `https`. 308 keeps the method and the body.

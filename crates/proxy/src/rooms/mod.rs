@@ -98,8 +98,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
     let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
     let key = state.map(|state| state.key.clone()).filter(|key| !key.is_empty());
     let key = key.or_else(|| facts.sticky_session.as_ref().map(|session| session.key().into_bytes().into()));
-    let key =
-        key.or_else(|| Some(key::routing_key(&core.options.routes, exchange.head()).ok()?.hashed().into()));
+    let key = key.or_else(|| exchange.key(&core.options.routes));
     let limits = &core.limits[facts.route?];
     let (side, pool, hash) = match state.filter(|state| state.is_at_backup) {
         Some(state) => {
@@ -201,8 +200,10 @@ impl LongConnection {
         let host = self.host.iter().filter_map(|host| Some((header::HOST, host.parse().ok()?)));
         let head = RoutingHead { method: &self.method, uri: &self.target, headers: &host.collect() };
         let key = key::routing_key(&core.options.routes, head);
-        let needs_headers =
-            |route: usize| core.options.routes[route].key.fields().iter().any(|name| name != header::HOST);
+        let needs_headers = |route: usize| {
+            let source = &core.options.routes[route].key;
+            source.has_certificate() || source.fields().iter().any(|name| name != header::HOST)
+        };
         !(self.has_room() && key.is_ok_and(|key| *key.hashed() == *self.key && !needs_headers(key.route)))
     }
 

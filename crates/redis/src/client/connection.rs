@@ -40,9 +40,12 @@ const GIVE_UP_TIME: Duration = Duration::from_millis(250);
 
 /// Serves a client until it leaves or the worker stops.
 pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> ConnectionEnd {
-    let Connection { mut stream, peer, local, drain, lacks_tls } = connection;
-    if lacks_tls {
-        let refusal = write::error("ERR ringway: this port accepts only TLS; use rediss:// or --tls");
+    let Connection { mut stream, peer, local, drain, lacks_tls, lacks_certificate } = connection;
+    if lacks_tls || lacks_certificate {
+        let refusal = write::error(match lacks_tls {
+            true => "ERR ringway: this port accepts only TLS; use rediss:// or --tls",
+            false => "ERR ringway: this port requires a client certificate; use --cert and --key",
+        });
         let _ = stream.write_all(&refusal).await;
         Box::pin(linger(&mut stream)).await;
         return ConnectionEnd::Protocol;

@@ -205,20 +205,21 @@ fn render(view: &KeysView) -> String {
 
 /// Reads a file that must contain exactly one key. No message may quote the file.
 fn read(file: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let source: std::io::Result<Box<dyn Read>> = if file == Path::new("-") {
         Ok(Box::new(std::io::stdin()))
     } else {
         std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>)
     };
     let file_name = file.display();
-    source.and_then(|source| source.take(FILE_BYTES_MAX).read_to_string(&mut text)).map_err(|error| {
+    source.and_then(|source| source.take(FILE_BYTES_MAX).read_to_end(&mut bytes)).map_err(|error| {
         Failure::bad_input(format!(
             "--file {file_name}: cannot read it: {}; check the name and the permissions",
             error.kind()
         ))
     })?;
-    one_key(&text).map_err(|problem| Failure::bad_input(format!("--file {file_name}: {problem}")))
+    let key = ringway_config::decode_secret(&bytes).and_then(|text| one_key(&text));
+    key.map_err(|problem| Failure::bad_input(format!("--file {file_name}: {problem}")))
 }
 
 /// Returns the only key in a text. `#` starts a comment, as in a keyring file.

@@ -1,16 +1,26 @@
-//! Reloads the TLS certificates of a proxy: the certificates for its clients, and those for its connections to nodes.
+//! Follows the files of a process's certificates: those for its clients, and those for its connections to backends.
+//!
+//! Files are read by their paths and compared by their contents. Change notices and modification times miss swapped
+//! links and shared volumes. Each reading has its own thread, so a disk that hangs delays nothing else.
+
+mod renewal;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
 
-use ringway_admin::{CertificateDates, ReadCertificates};
-use ringway_proxy::Proxy;
-use ringway_proxy::edge::TlsOptions;
+use ringway_admin::{AdminSources, CertificateDates};
+use ringway_proxy::TlsRenewer;
 use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
-use ringway_proxy::tls::validity;
+use ringway_proxy::tls::LoadedFiles;
+use ringway_reason::finding::{Code, Finding, Subject};
 
+use self::renewal::Renewal;
 use super::reload_counts::ReloadCounts;
+
+/// Time between two rounds of readings.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 const EXPIRY: &[Metric<Vec<CertificateDates>>] = &[Metric::gauge(
     "tls_certificate_expiry_timestamp_seconds",
@@ -28,112 +38,131 @@ const RELOADS: [&str; 2] = [
     "Reloads of certificates and keys, by outcome. After a failure the old ones stay in use.",
 ];
 
-/// The certificate files of a proxy, and the number of reloads.
+/// The certificates of a proxy or a storage node.
 pub(super) struct Certificates {
-    /// The files of the data listener; `None` if the listener was started without TLS.
-    listener: Option<Mutex<TlsOptions>>,
-    /// The dates of the certificates in use.
-    dates: Arc<Mutex<Vec<CertificateDates>>>,
+    renewer: TlsRenewer,
+    renewals: Mutex<Vec<Renewal<LoadedFiles>>>,
+    next_round: AtomicU64,
     counts: Arc<ReloadCounts>,
-    /// Why the files of a setting could not be reloaded. The old certificates stay in use.
-    failures: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl Certificates {
-    /// `listener` names the files in the `tls` section. Registers the metrics of certificates.
+    /// Follows the files until the result is dropped. Registers the metrics of certificates.
     ///
     /// # Errors
     /// The metrics are already registered.
-    pub(super) fn new(listener: Option<TlsOptions>, metrics: &Metrics) -> Result<Self, RegisterError> {
+    pub(super) fn follow(renewer: TlsRenewer, metrics: &Metrics) -> Result<Arc<Self>, RegisterError> {
         let [name, help] = RELOADS;
         let counts = ReloadCounts::register(name, help, metrics)?;
-        let dates = Arc::new(Mutex::new(listener.as_ref().map(dates).unwrap_or_default()));
-        let failures = Mutex::default();
-        let certificates = Self { listener: listener.map(Mutex::new), dates, counts, failures };
-        let read = certificates.reader();
-        metrics.declare(EXPIRY, move || read())?;
-        Ok(certificates)
+        let this = Arc::new(Self { renewer, renewals: Mutex::default(), next_round: 0.into(), counts });
+        let shown = Arc::downgrade(&this);
+        metrics.declare(EXPIRY, move || shown.upgrade().map(|it| it.dates()).unwrap_or_default())?;
+        tokio::spawn(keep_reading(Arc::downgrade(&this)));
+        Ok(this)
     }
 
-    /// Returns a function that returns the certificates in use.
-    pub(super) fn reader(&self) -> ReadCertificates {
-        let dates = Arc::clone(&self.dates);
-        Arc::new(move || dates.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    /// Lets the admin listener warn of certificates that expire, and of unusable files.
+    pub(super) fn show_in(self: &Arc<Self>, sources: &mut AdminSources) {
+        let (for_dates, for_findings) = (Arc::clone(self), Arc::clone(self));
+        sources.certificates = Arc::new(move || for_dates.dates());
+        sources.certificate_findings = Arc::new(move || for_findings.findings());
     }
 
     /// Whether the data listener speaks TLS.
     pub(super) fn has_listener(&self) -> bool {
-        self.listener.is_some()
-    }
-
-    /// Sets the files that the data listener uses from now on.
-    pub(super) fn set_files(&self, files: TlsOptions) {
-        if let Some(listener) = &self.listener {
-            *self.dates.lock().unwrap_or_else(PoisonError::into_inner) = dates(&files);
-            *listener.lock().unwrap_or_else(PoisonError::into_inner) = files;
-        }
-    }
-
-    /// The settings whose files could not be reloaded, with the error.
-    pub(super) fn failures(&self) -> BTreeMap<&'static str, String> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.renewer.in_use().iter().any(|files| matches!(files, LoadedFiles::Pair(_)))
     }
 
     /// Call this after a reload of the configuration file, which has read all files again.
     pub(super) fn forget_failures(&self) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.renewals().retain(|renewal| renewal.problem().is_none());
     }
 
-    /// The files of the data listener.
-    #[cfg(test)]
-    pub(super) fn files(&self) -> Option<TlsOptions> {
-        Some(self.listener.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    /// Starts to read all files, and uses them without a second reading.
+    pub(super) fn reload(self: &Arc<Self>) {
+        self.begin_round(true);
     }
 
-    /// Reads all files again. The files of the listener form one set, and the files for connections to nodes form
-    /// another. New connections use the new version of a set only if all its files are valid, so that a half-copied
-    /// file does not remove a certificate.
-    pub(super) fn reload(&self, proxy: &Proxy) {
-        let listener = self.listener.as_ref().map(|files| {
-            let files = files.lock().unwrap_or_else(PoisonError::into_inner);
-            let outcome = proxy.reload_tls(&files);
-            if outcome.is_ok() {
-                *self.dates.lock().unwrap_or_else(PoisonError::into_inner) = dates(&files);
+    fn begin_round(self: &Arc<Self>, is_forced: bool) {
+        let mut renewals = self.renewals();
+        let (in_use, round) = (self.renewer.in_use(), self.next_round.fetch_add(1, Ordering::Relaxed));
+        renewals.retain(|renewal| in_use.contains(&renewal.in_use));
+        for files in in_use {
+            if !renewals.iter().any(|renewal| renewal.in_use == files) {
+                renewals.push(Renewal::new(files));
             }
-            outcome
-        });
-        let routing = proxy.reloader().routing();
-        let has_tls = routing.upstream.tls.is_some() || routing.pools.values().any(|pool| pool.tls.is_some());
-        let upstream = has_tls.then(|| proxy.reload_upstream_tls());
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        failures.clear();
-        for (setting, outcome) in [("tls", listener), ("upstream.tls", upstream)] {
-            match outcome {
-                None => {}
-                Some(Ok(())) => {
-                    self.counts.add(true);
-                    tracing::info!(setting, "certificates and keys were reloaded");
-                }
-                Some(Err(error)) => {
-                    self.counts.add(false);
-                    failures.insert(setting, error.to_string());
-                    tracing::error!(
-                        setting,
-                        %error,
-                        "certificates and keys could not be reloaded; the old ones stay in use. Correct the files and send SIGHUP again"
-                    );
-                }
+        }
+        // A setting without paths has only the system's authorities, which are many files that seldom change.
+        for renewal in renewals.iter_mut().filter(|it| is_forced || !it.in_use.paths().is_empty()) {
+            let (this, old) = (Arc::clone(self), renewal.in_use.clone());
+            if renewal.begin(round, is_forced)
+                && let Err(error) =
+                    std::thread::Builder::new().spawn(move || this.read(&old, round, is_forced))
+            {
+                renewal.end(round, is_forced, Err(format!("no thread can be started: {error}")));
             }
         }
     }
+
+    fn read(&self, old: &LoadedFiles, round: u64, is_forced: bool) {
+        let read = old.read_again().map_err(|error| error.to_string());
+        let mut renewals = self.renewals();
+        let renewal = renewals.iter_mut().find(|renewal| renewal.in_use == *old);
+        let Some(outcome) = renewal.and_then(|it| it.end(round, is_forced, read)) else { return };
+        let setting = setting(old);
+        match &outcome {
+            Ok(new) => {
+                self.renewer.renew(old, new);
+                tracing::info!(setting, files = ?old.paths(), "certificates and keys were reloaded");
+            }
+            Err(error) => tracing::error!(
+                setting,
+                %error,
+                "certificates and keys could not be reloaded; the old ones stay in use until the files are corrected"
+            ),
+        }
+        self.counts.add(outcome.is_ok());
+    }
+
+    /// The dates of the certificates that clients get, once for each file.
+    fn dates(&self) -> Vec<CertificateDates> {
+        let dates = self.renewer.in_use().into_iter().filter_map(|files| {
+            let LoadedFiles::Pair(pair) = files else { return None };
+            let (file, (not_before, not_after)) = (pair.files.certificate.clone(), pair.validity?);
+            Some((file.clone(), CertificateDates { file, not_before, not_after }))
+        });
+        dates.collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let finding = |renewal: &Renewal<LoadedFiles>| {
+            let (setting, problem) = (setting(&renewal.in_use), renewal.problem()?);
+            let fault =
+                format!("the files in `{setting}` cannot be used, and a restart would fail: {problem}");
+            let paths: Vec<_> = renewal.in_use.paths().iter().map(|path| path.to_string_lossy()).collect();
+            let remedy = format!("check {}; the old contents stay in use meanwhile", paths.join(" and "));
+            Some(Finding::warning(Code::CertificateUnreadable, Subject::Process, fault, remedy))
+        };
+        self.renewals().iter().filter_map(finding).collect()
+    }
+
+    fn renewals(&self) -> MutexGuard<'_, Vec<Renewal<LoadedFiles>>> {
+        self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// The dates of these certificates. A file that cannot be read is left out; loading the certificates has reported it.
-fn dates(options: &TlsOptions) -> Vec<CertificateDates> {
-    let dates = options.certificates.iter().filter_map(|files| {
-        let file = files.certificate.clone();
-        let (not_before, not_after) = validity(&file).ok()??;
-        Some(CertificateDates { file, not_before, not_after })
-    });
-    dates.collect()
+async fn keep_reading(certificates: Weak<Certificates>) {
+    loop {
+        tokio::time::sleep(READ_INTERVAL).await;
+        let Some(certificates) = certificates.upgrade() else { return };
+        certificates.begin_round(false);
+    }
+}
+
+fn setting(files: &LoadedFiles) -> &'static str {
+    match files {
+        LoadedFiles::Pair(_) => "tls",
+        LoadedFiles::Clients(_) => "edge.client_tls",
+        LoadedFiles::Upstream(_) => "upstream.tls",
+    }
 }

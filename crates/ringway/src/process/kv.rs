@@ -22,6 +22,7 @@ use ringway_topology::{Map, NodeId, Owner, Ownership, Phase, SnapshotCell};
 use tokio::sync::watch;
 
 use super::binding::bind;
+use super::certificates::Certificates;
 use super::limits;
 use super::links::{self, Links};
 use super::store::Store;
@@ -41,6 +42,8 @@ pub(crate) struct RunningNode {
     drain_time: Duration,
     stop_timeout: Duration,
     node: Node,
+    scheme: &'static str,
+    certificates: Arc<Certificates>,
     store: Store,
     member: Member,
     admin: Admin,
@@ -63,7 +66,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
         Ownership::Derived => None,
     };
     let admin = Admin::bind(config.listen.admin, &config.admin).await?;
-    config.edge.readiness = Some(admin.readiness());
+    config.edge.readiness = Some(admin.readiness(false));
     limits::check_open_files(&config.edge, &config.routing.upstream);
     let ownership = config.cluster.ownership;
     let store = Store::open(ownership, &config.node.data_dir, me.store, config.store.clone()).await?;
@@ -84,6 +87,8 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     let NodeSettings { stop_timeout, replace_after, .. } = config.node;
     let import_bytes_per_second = config.imports.bytes_per_second;
     let drain_time = config.edge.drain_time;
+    let scheme = super::scheme(&config.edge);
+    let certificates = Certificates::follow(data.tls_renewer(), &metrics)?;
     let hosts = config.admin_hosts.clone();
 
     let mut options = membership(config, &me, &data, &identity);
@@ -105,6 +110,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     let mut sources = AdminSources::new(id, (&member).into(), Arc::new(move || Arc::clone(&routing)));
     sources.unserved = unserved;
     sources.hosts = hosts;
+    certificates.show_in(&mut sources);
     if let Some(owner) = data.owner() {
         events::follow_owner(owner, sources.events.clone());
     }
@@ -122,6 +128,8 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
         drain_time,
         stop_timeout,
         node: data,
+        scheme,
+        certificates,
         store,
         member,
         admin,
@@ -302,7 +310,7 @@ impl RunningProcess for RunningNode {
     fn addresses(&self) -> Addresses {
         let addresses = Addresses::new(
             self.id.as_str(),
-            "http",
+            self.scheme,
             self.node.addrs(),
             self.admin.addresses(),
             Some(&self.member),
@@ -324,6 +332,7 @@ impl RunningProcess for RunningNode {
 
     fn reopen_files(&self) {
         self.node.reopen_access_log();
+        self.certificates.reload();
     }
 
     /// Waits until the node was drained, owns nothing, and no undecided claim can name it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use ringway_admin::demo::DemoHandle;
 use ringway_admin::events::EventLog;
-use ringway_admin::{Admin, AdminSources};
+use ringway_admin::{Admin, AdminSources, PoolSet as _};
 use ringway_config::{GroupSettings, ProxyConfig};
 use ringway_control::{Readiness, servers};
 use ringway_member::{Goodbye, Member};
@@ -153,15 +153,19 @@ pub(crate) async fn start(
     let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools)?;
     proxy.routing.zone = router.zone;
-    proxy.edge.readiness = Some(admin.readiness());
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
     let scheme = scheme(&proxy.edge);
-    let certificates = Arc::new(Certificates::new(proxy.edge.tls.clone(), &metrics)?);
     // Last, because a proxy that has registered at a table must leave it again. A table that cannot be read costs its own
     // requests alone, and has logged the problem.
     let followed = Arc::clone(&followed_tables);
     let mut tables = tokio::task::spawn_blocking(move || followed.prepare(tables, pool_names)).await?;
     tables.add_to(&mut proxy.routing);
+    // Health checks can arrive a moment before the admin listener has its sources.
+    let has_list = match has_pools_only {
+        true => proxy.routing.pools.keys().any(|pool| !followed_pools.awaits_servers(pool)),
+        false => cluster.readiness().borrow().is_ready(),
+    };
+    proxy.edge.readiness = Some(admin.readiness(has_list && proxy.routing.unread_table().is_none()));
     followed_tables.set(tables);
     let listeners = redis.listeners(&proxy.edge);
     let started = inheritance.map_or(Ok(()), |old| old.baseline.check(&baseline())).and_then(|()| {
@@ -176,6 +180,7 @@ pub(crate) async fn start(
     };
     redis.set_addresses(&proxy);
     let reloader = proxy.reloader();
+    let certificates = Certificates::follow(proxy.tls_renewer(), &metrics)?;
     // Nothing else sets it.
     let _ = data_plane.set(reloader.clone());
     let routing = reloader.clone();
@@ -195,7 +200,7 @@ pub(crate) async fn start(
     sources.reloader = reload.transpose()?.map(|reloader| Arc::new(reloader) as _);
     sources.restart = demo.is_none().then(|| restarts.handle.clone());
     (sources.demo, sources.unserved) = (demo, unserved);
-    sources.certificates = certificates.reader();
+    certificates.show_in(&mut sources);
     sources.hosts = admin_hosts;
     (sources.pools, sources.has_pools_only) = (Some(followed_pools.clone() as _), has_pools_only);
     sources.tables = followed_tables.clone();
@@ -321,7 +326,7 @@ impl RunningProcess for RunningProxy {
 
     fn reopen_files(&self) {
         self.proxy.reopen_access_log();
-        self.certificates.reload(&self.proxy);
+        self.certificates.reload();
     }
 
     fn replaceable(&self) -> Option<&RunningProxy> {

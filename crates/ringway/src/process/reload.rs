@@ -146,7 +146,12 @@ impl Reloader {
         let ProxyConfig { cluster, mut proxy, backends, group, pools, tables, has_pools_only, .. } = *config;
         let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         let differing = current.changed(&settings);
+        let is_of_clients = |name: &String| name.starts_with("edge.client_tls");
         let deferred = match has_pools_only == self.parts.has_pools_only {
+            // The file's routes may rely on the new setting to keep clients out.
+            _ if self.initial.changed(&settings).iter().any(is_of_clients) => DeferredSections::all(
+                "`edge.client_tls` has changed: nothing of the file is active before a restart",
+            ),
             true if group.is_some() && self.parts.group.is_none() => DeferredSections::all(
                 "the proxy joins a group of companions only at its start: nothing of the file is active before a restart",
             ),
@@ -206,9 +211,6 @@ impl Reloader {
                 .reload(proxy.routing, proxy.edge.tls.as_ref())
                 .map_err(|error| error.to_string())?;
             self.parts.tables.set(tables);
-            if let Some(tls) = proxy.edge.tls {
-                self.parts.certificates.set_files(tls);
-            }
             self.parts.pools.redis().describe_reload(&pools, &mut changed, &mut warnings);
             let mut at_once = pools.clone();
             for (_, pool) in at_once.iter_mut().filter(|(name, _)| holds.contains_key(&Some((*name).clone())))
@@ -325,11 +327,7 @@ impl ConfigReloader for Reloader {
                 "run `ringway restart`, or undo them and run `ringway reload`",
             )),
         };
-        let of_certificates = self.parts.certificates.failures().into_iter().map(|(setting, error)| {
-            let fault = format!("the files in `{setting}` cannot be used, and a restart would fail: {error}");
-            warning(Code::CertificateUnreadable, fault, "correct them, and send SIGHUP to the proxy")
-        });
-        of_file.into_iter().chain(of_certificates).collect()
+        of_file.into_iter().collect()
     }
 }
 

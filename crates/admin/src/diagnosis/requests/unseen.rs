@@ -160,8 +160,12 @@ impl Judge<'_> {
             "the TLS handshake failed on {failed} of {connections} new connections in the last minute ({})",
             text::printable(example)
         );
-        let remedy =
-            "see that the clients use TLS, and that the certificate has their host name and its whole chain";
+        let remedy = match example.starts_with("invalid peer certificate") {
+            true => "renew the certificates of these clients, or correct `ca` and `crl` in `edge.client_tls`",
+            false => {
+                "see that the clients use TLS, and that the certificate has their host name and its whole chain"
+            }
+        };
         let is_outage = failed * 2 >= connections && failed >= self.latest.all.since(before.all).requests;
         let severity = if is_outage { Severity::Problem } else { Severity::Warning };
         let finding = Finding::warning(Code::HandshakesFail, Subject::Process, fault, remedy);

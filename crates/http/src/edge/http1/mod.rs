@@ -34,7 +34,7 @@ use super::timing::ConnectionClock;
 use super::{ConnectionInfo, WorkerService};
 use crate::body::{Body, UnparsedHead};
 use crate::clock;
-use crate::counters::{self, ConnectionEnd, EdgeCounters, EdgeRejection, TunnelEnd};
+use crate::counters::{ConnectionEnd, EdgeCounters, TunnelEnd};
 use crate::interim;
 use crate::task_yield;
 use half_closed::NextOutput;
@@ -170,10 +170,10 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
             None => {
                 let request =
                     Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
-                if self.gate.is_full() {
-                    Err(self.overloaded(&request))
-                } else {
+                if self.gate.is_open() {
                     Ok(self.gate.enter(request, self.info))
+                } else {
+                    self.worker.admit(&self.gate, request, self.info)
                 }
             }
         };
@@ -218,13 +218,6 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
         }
         let is_body_read = !has_body || discard_upload(&self.wire, facts.awaits_continue).await;
         pin!(send(&self.wire, &mut response, &facts, facts.persists && is_body_read, &self.worker)).await
-    }
-
-    /// The response to a request beyond the concurrency limit.
-    #[cold]
-    fn overloaded(&self, request: &Request<Body>) -> Box<Response<Body>> {
-        counters::count(&self.worker.counters.worker.rejections, EdgeRejection::Concurrency);
-        Box::new(self.worker.service.overloaded_by(request, self.info))
     }
 
     /// Answers a request whose head was refused. The connection cannot be used afterwards.

@@ -208,7 +208,7 @@ fn read_keyring(path: &Path) -> anyhow::Result<KeyringFile> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than {} KiB", FILE_BYTES_MAX >> 10);
-    Ok(KeyringFile::parse(&String::from_utf8_lossy(&bytes))?)
+    Ok(KeyringFile::parse(&ringway_config::decode_secret(&bytes).map_err(anyhow::Error::msg)?)?)
 }
 
 /// Whether this member is the first seed, or has none. Waits until that seed's name resolves.

@@ -58,6 +58,9 @@ pub(crate) struct LoadArgs {
     /// The certificate of the authority that has signed the targets' certificates. Default: those of the system.
     #[arg(long, help_heading = REQUESTS, value_name = "FILE")]
     ca: Option<PathBuf>,
+    /// A file with your certificate and its private key, for targets that ask for one.
+    #[arg(long, help_heading = REQUESTS, value_name = "FILE")]
+    certificate: Option<PathBuf>,
     /// Connect to this address. `Host` and the name in the certificate stay those of the URL.
     #[arg(long, help_heading = REQUESTS, value_name = "HOST[:PORT]")]
     connect_to: Option<String>,
@@ -201,8 +204,12 @@ enum Ycsb {
 impl LoadArgs {
     pub(super) fn into_settings(self, access: AdminAccess) -> Result<(Options, Experiment), Failure> {
         let targets = self.targets().map_err(Failure::bad_input)?;
-        if self.ca.is_some() && !targets.iter().any(Target::uses_tls) {
-            return Err(Failure::bad_input("--ca is for a target that begins with https:// or rediss://"));
+        let tls_flag =
+            self.ca.as_ref().map(|_| "--ca").or(self.certificate.as_ref().map(|_| "--certificate"));
+        if let Some(flag) = tls_flag.filter(|_| !targets.iter().any(Target::uses_tls)) {
+            return Err(Failure::bad_input(format!(
+                "{flag} is for a target that begins with https:// or rediss://"
+            )));
         }
         if let Some(Latency { max, has_unit: false }) = self.p99 {
             let number = max.as_secs_f64();
@@ -257,6 +264,7 @@ impl LoadArgs {
         let configure = |target: &Target| {
             let mut target =
                 target.clone().with_redis_password(password.clone()).with_authorities(self.ca.clone());
+            target = target.with_certificate(self.certificate.clone());
             target = headers.iter().cloned().fold(target, Target::with_header);
             target = self.reads.into_iter().fold(target, Target::with_reads);
             type Switch = fn(Target) -> Target;

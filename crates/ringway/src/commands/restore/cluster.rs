@@ -9,6 +9,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, IF_MATCH, IF_
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use ringway_admin::percent_encode;
+use ringway_backends::ClientTls;
 use ringway_client::{Connection, read};
 use ringway_load::Target;
 use tokio::net::TcpStream;
@@ -58,6 +59,7 @@ pub(super) enum Outcome {
 /// A connection to the cluster through a proxy or any node.
 pub(super) struct RestoreClient {
     target: Target,
+    tls: Option<ClientTls>,
     mode: Mode,
     connection: Option<Connection>,
 }
@@ -70,8 +72,8 @@ enum Stored {
 }
 
 impl RestoreClient {
-    pub(super) fn new(target: Target, mode: Mode) -> Self {
-        Self { target, mode, connection: None }
+    pub(super) fn new(target: Target, tls: Option<ClientTls>, mode: Mode) -> Self {
+        Self { target, tls, mode, connection: None }
     }
 
     /// Writes a value according to the mode. The write is conditional, so that no concurrent write of the key is lost.
@@ -178,7 +180,7 @@ impl RestoreClient {
         let body = if is_put { entry.value.clone() } else { Bytes::new() };
         let mut connection = match self.connection.take().filter(|connection| !connection.is_closed()) {
             Some(connection) => connection,
-            None => connect(&self.target.authority).await?,
+            None => connect(&self.target.authority, self.tls.as_ref()).await?,
         };
         let response =
             read(connection.send(request.body(Full::new(body))?).await?, PROBLEM_BYTES_MAX).await?;
@@ -198,10 +200,13 @@ fn is_temporary(status: StatusCode) -> bool {
     )
 }
 
-async fn connect(authority: &str) -> anyhow::Result<Connection> {
+async fn connect(authority: &str, tls: Option<&ClientTls>) -> anyhow::Result<Connection> {
     let stream = TcpStream::connect(authority).await.with_context(|| {
         format!("no server responds at {authority}; name a proxy or a storage node with --target")
     })?;
+    let Some(tls) = tls else { return Ok(Connection::new(stream, authority).await?) };
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let stream = tls.connect(host, stream).await.map_err(anyhow::Error::msg)?;
     Ok(Connection::new(stream, authority).await?)
 }
 

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ringway_admin::text::bytes;
+use ringway_backends::ClientTls;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -136,6 +137,10 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
         (_, true) => Mode::Overwrite,
         _ => Mode::Keep,
     };
+    if args.target.uses_tls() != args.ca.is_some() {
+        return Err(Failure::bad_input("--ca FILE and a target with https:// need each other"));
+    }
+    client_tls(args).iter().try_for_each(ClientTls::check).map_err(Failure::bad_input)?;
     let (files, incomplete) = (args.files.clone(), args.incomplete);
     let dumps = tokio::task::spawn_blocking(move || Dumps::open(&files, incomplete)).await?;
     let dumps = Arc::new(dumps.map_err(|error| Failure::from(error).of_input())?);
@@ -159,6 +164,11 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     Ok(if summary.is_complete() { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
 }
 
+fn client_tls(args: &RestoreArgs) -> Option<ClientTls> {
+    let identity = args.certificate.clone().map(|file| (file.clone(), file));
+    args.target.uses_tls().then(|| ClientTls { ca: args.ca.clone(), identity, name: None })
+}
+
 /// Writes every JSON value whose key does not exist yet, through a proxy or a node. The other keys stay as they are.
 ///
 /// # Errors
@@ -167,7 +177,7 @@ pub(crate) async fn write_missing(
     server: SocketAddr,
     values: impl Iterator<Item = (String, String)>,
 ) -> anyhow::Result<()> {
-    let mut cluster = RestoreClient::new(format!("http://{server}").parse()?, Mode::Keep);
+    let mut cluster = RestoreClient::new(format!("http://{server}").parse()?, None, Mode::Keep);
     for (key, value) in values {
         let content_type = "application/json".to_owned();
         // Only a value from a dump has a checksum to compare.
@@ -189,7 +199,7 @@ async fn restore(
     let mut tasks: JoinSet<anyhow::Result<()>> = JoinSet::new();
     for _ in 0..CONNECTIONS {
         let (entry_receiver, summary) = (Arc::clone(&entry_receiver), Arc::clone(summary));
-        let mut cluster = RestoreClient::new(args.target.clone(), mode);
+        let mut cluster = RestoreClient::new(args.target.clone(), client_tls(args), mode);
         tasks.spawn(async move {
             loop {
                 let next = entry_receiver.lock().await.recv().await;

@@ -6,7 +6,8 @@ use std::path::Path;
 use ringway_admin::events::EventLog;
 use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListedBackend, Source};
 use ringway_control::Readiness;
-use ringway_proxy::edge::TlsOptions;
+use ringway_proxy::edge::CertificateFiles;
+use ringway_proxy::tls::LoadedFiles;
 use ringway_proxy::{ClaimHints, ClusterFeed, Proxy};
 
 use super::super::pools::PoolContext;
@@ -129,7 +130,7 @@ const BAD: [(&str, &str, &str); 24] = [
 #[derive(Debug, PartialEq)]
 struct ProxyState {
     routing: String,
-    certificates: TlsOptions,
+    certificates: Vec<CertificateFiles>,
     backends: BackendSettings,
     nodes: Vec<(String, SocketAddr)>,
 }
@@ -141,7 +142,6 @@ struct ReloadFixture {
     addresses: Vec<(&'static str, String)>,
     cluster: Backends,
     proxy: Proxy,
-    certificates: Arc<Certificates>,
     reloader: Reloader,
 }
 
@@ -172,7 +172,6 @@ impl ReloadFixture {
         let cluster = Backends::start(options);
         cluster.readiness().wait_for(Readiness::is_ready).await.unwrap();
         let metrics = Metrics::new("1", Vec::new()).unwrap();
-        let certificates = Arc::new(Certificates::new(proxy.edge.tls.clone(), &metrics).unwrap());
         let feed = ClusterFeed {
             snapshot: cluster.snapshot(),
             changed: cluster.map_changed(),
@@ -196,11 +195,11 @@ impl ReloadFixture {
             tables: Arc::new(Tables::new(table_context(&pools, EventLog::default()))),
             pools,
             has_pools_only: false,
-            certificates: Arc::clone(&certificates),
+            certificates: Certificates::follow(proxy.tls_renewer(), &metrics).unwrap(),
             placement,
         };
         let reloader = Reloader::new(ConfigFile { path, settings }, parts, &metrics).unwrap();
-        Self { dir, addresses, cluster, proxy, certificates, reloader }
+        Self { dir, addresses, cluster, proxy, reloader }
     }
 
     fn write(&self, text: &str) {
@@ -209,10 +208,8 @@ impl ReloadFixture {
 
     fn running(&self) -> ProxyState {
         let map = self.cluster.snapshot().load();
-        let certificates = self.certificates.files().unwrap();
-        let watched = (self.certificates.reader())().into_iter().map(|dates| dates.file);
-        let in_use = certificates.certificates.iter().map(|files| files.certificate.clone());
-        assert!(watched.eq(in_use), "warnings are about the certificates in use");
+        let pair = |files| if let LoadedFiles::Pair(pair) = files { Some(pair.files.clone()) } else { None };
+        let certificates = self.proxy.tls_renewer().in_use().into_iter().filter_map(pair).collect();
         ProxyState {
             routing: format!("{:?}", self.proxy.reloader().routing()),
             certificates,
@@ -237,7 +234,7 @@ impl ReloadFixture {
         };
         ProxyState {
             routing: format!("{:?}", proxy.routing),
-            certificates: proxy.edge.tls.unwrap(),
+            certificates: proxy.edge.tls.unwrap().certificates,
             backends,
             nodes,
         }
@@ -330,25 +327,4 @@ fn change_of_the_placement_or_node_discovery_needs_a_restart() {
     assert_eq!((&fixture.running().nodes, &fixture.running().backends), (&running.nodes, &running.backends));
     fixture.write(&file(&[]));
     assert_eq!(fixture.reloader.reload("a test").unwrap().changed, ["hold.time"], "the list was not changed");
-}
-
-#[test]
-fn failed_certificate_reload_is_a_warning_until_a_reload_succeeds() {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let _entered = runtime.enter();
-    let servers = ["ONE", "TWO"].map(|name| (name, TcpListener::bind("127.0.0.1:0").unwrap()));
-    let addresses = servers.iter().map(|(name, server)| (*name, server.local_addr().unwrap().to_string()));
-    let fixture = runtime.block_on(ReloadFixture::start(addresses.collect()));
-    let warnings_after_signal = || {
-        fixture.certificates.reload(&fixture.proxy);
-        fixture.reloader.findings()
-    };
-    assert_eq!(warnings_after_signal(), []);
-    let path = fixture.dir.path().join("a.pem");
-    let certificate = std::fs::read(&path).unwrap();
-    std::fs::write(&path, "half a certif").unwrap();
-    let warnings = warnings_after_signal();
-    assert!(warnings.len() == 1 && warnings[0].fault.contains("a.pem"), "{warnings:?}");
-    std::fs::write(&path, certificate).unwrap();
-    assert_eq!(warnings_after_signal(), []);
 }

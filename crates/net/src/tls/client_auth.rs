@@ -1,0 +1,166 @@
+//! Certificates of clients: which ones a listener accepts, and the names in them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::crypto::aws_lc_rs;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
+
+use super::upstream::authorities;
+use super::{TlsError, pem, unusable};
+
+/// The object identifier of a common name in DER (2.5.4.3).
+const COMMON_NAME: &[u8] = b"\x06\x03\x55\x04\x03";
+
+/// Which certificates of clients a listener accepts. Any other certificate fails the handshake.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientAuthOptions {
+    /// PEM file with the authorities that may have issued a client's certificate.
+    pub ca: PathBuf,
+    /// PEM file with one revocation list of each authority, intermediate ones included.
+    pub crl: Option<PathBuf>,
+    /// Whether clients without a certificate are refused.
+    pub is_required: bool,
+}
+
+/// [`ClientAuthOptions`] with all files loaded.
+#[derive(Debug)]
+pub struct ClientAuth {
+    pub(super) options: ClientAuthOptions,
+    contents: (Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>),
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl PartialEq for ClientAuth {
+    fn eq(&self, other: &Self) -> bool {
+        self.options == other.options && self.contents == other.contents
+    }
+}
+
+impl ClientAuth {
+    pub(super) fn load(options: &ClientAuthOptions) -> Result<Arc<Self>, TlsError> {
+        let (authorities, roots) = authorities(&options.ca)?;
+        let lists = options.crl.as_deref().map(revocation_lists).transpose()?.unwrap_or_default();
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        // Health checks have no certificate. So each protocol refuses such clients itself, and names the cause.
+        let verifier = builder.with_crls(lists.clone()).allow_unauthenticated().build();
+        let verifier = verifier.map_err(|error| TlsError::Setup(error.to_string()))?;
+        Ok(Arc::new(Self { options: options.clone(), contents: (authorities, lists), verifier }))
+    }
+}
+
+/// Loads and checks a file with certificate revocation lists.
+///
+/// # Errors
+/// [`TlsError`].
+pub fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let (lists, mut scopes) = (pem::revocation_lists(file)?, BTreeSet::new());
+    for list in &lists {
+        let remedy =
+            "make a list of version 2; for `openssl ca -gencrl`, set `crlnumber` in its configuration";
+        let unreadable = |error| unusable(file, format!("not a usable revocation list: {error}"), remedy);
+        let list = CertRevocationList::from(BorrowedCertRevocationList::from_der(list).map_err(unreadable)?);
+        // The verifier would read only the first list, and miss the revocations in an appended one.
+        if !scopes.insert([list.issuer(), list.issuing_distribution_point().unwrap_or_default()].concat()) {
+            return Err(unusable(
+                file,
+                "holds two revocation lists of one authority",
+                "keep only the newest",
+            ));
+        }
+    }
+    Ok(lists)
+}
+
+/// A kind of name in a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateName {
+    /// The first URI, such as a SPIFFE ID.
+    Uri,
+    /// The first DNS name, in lower case.
+    Dns,
+    /// The last common name of the subject, which is the most specific one.
+    CommonName,
+}
+
+/// The names in a client's verified certificate, in the order of [`CertificateName`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientCertificate(Arc<[Option<String>; 3]>);
+
+impl ClientCertificate {
+    pub(crate) fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let certificate = EndEntityCert::try_from(certificate).ok()?;
+        let names = [
+            certificate.valid_uri_names().next().map(str::to_owned),
+            certificate.valid_dns_names().next().map(str::to_ascii_lowercase),
+            common_name(certificate.subject()).map(str::to_owned),
+        ];
+        // A backend could take `admin ` or `admin\0.example` for `admin`.
+        let is_unambiguous = |name: &String| name.trim() == name && !name.contains(char::is_control);
+        Some(Self(Arc::new(names.map(|name| name.filter(is_unambiguous)))))
+    }
+
+    /// The name of this kind, if the certificate has one.
+    #[must_use]
+    pub fn name(&self, kind: CertificateName) -> Option<&str> {
+        self.0[kind as usize].as_deref()
+    }
+
+    /// The URI, else the DNS name, else the common name.
+    #[must_use]
+    pub fn main_name(&self) -> Option<&str> {
+        self.0.iter().find_map(Option::as_deref)
+    }
+}
+
+/// A subject is a list of sets of attributes (RFC 5280 §4.1.2.4).
+fn common_name(subject: &[u8]) -> Option<&str> {
+    let attributes = der_values(subject).flat_map(der_values);
+    let name = attributes.filter_map(|attribute| attribute.strip_prefix(COMMON_NAME)).last()?;
+    str::from_utf8(der_values(name).next()?).ok()
+}
+
+/// The contents of consecutive DER values of up to 64 KiB.
+fn der_values(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = match bytes {
+            [_, length @ 0..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => (u16::from(*length), rest),
+            [_, 0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
+            _ => return None,
+        };
+        let (content, rest) = rest.split_at_checked(length.into())?;
+        bytes = rest;
+        Some(content)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::DnType;
+
+    use super::*;
+    use crate::tls::authority::Authority;
+
+    #[test]
+    fn common_name_is_read_from_its_own_attribute_only() {
+        let authority = Authority::new();
+        let names =
+            [("Zoë", true), ("a, CN=b", true), ("admin ", false), ("admin\0.x", false), ("a\r\nb: c", false)];
+        for (length, (name, is_read)) in (0..300).step_by(3).zip(names.into_iter().cycle()) {
+            let files = authority.issue_with(&[], |params| {
+                let lookalike = format!("\x06\x03\x55\x04\x03\x0c\x05admin{}", "x".repeat(length));
+                params.distinguished_name = rcgen::DistinguishedName::new();
+                params.distinguished_name.push(DnType::OrganizationName, lookalike.as_str());
+                params.distinguished_name.push(DnType::CommonName, name);
+                params.distinguished_name.push(DnType::LocalityName, lookalike);
+            });
+            let read = ClientCertificate::read(&pem::certificates(&files.certificate).unwrap()[0]).unwrap();
+            assert_eq!(read.main_name(), is_read.then_some(name), "beside {length} bytes");
+        }
+    }
+}
