@@ -195,13 +195,17 @@ fn restarted_proxy_stays_the_same_gossip_member_and_a_node_refuses_the_restart()
 }
 
 #[test]
-fn process_1_of_a_container_refuses_a_restart() {
-    let (dir, any) = (tempfile::tempdir().unwrap(), "127.0.0.1:0");
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--pid", "--kill-child"]).arg(ringway().get_program());
-    let args = ["proxy", "--to", "127.0.0.1:1", "--listen", any, "--admin-listen", any];
-    let proxy = wait_until_ready(Process::start_as(command, dir.path(), "proxy", &args));
-    assert_has(&refused(&["restart", "--admin", &proxy.admin]), "rollout");
+fn main_process_of_a_container_refuses_a_restart_with_and_without_an_init() {
+    for init in [r#"exec "$@""#, r#""$@"; exit"#] {
+        let (dir, any) = (tempfile::tempdir().unwrap(), "127.0.0.1:0");
+        let mut command = Command::new("unshare");
+        command
+            .args(["--map-root-user", "--pid", "--kill-child", "sh", "-c", init, "sh"])
+            .arg(ringway().get_program());
+        let args = ["proxy", "--to", "127.0.0.1:1", "--listen", any, "--admin-listen", any];
+        let proxy = wait_until_ready(Process::start_as(command, dir.path(), "proxy", &args));
+        assert_has(&refused(&["restart", "--admin", &proxy.admin]), "rollout");
+    }
 }
 
 #[test]

@@ -9,8 +9,9 @@ pub(crate) mod predecessor;
 pub(crate) mod successor;
 
 use std::future::pending;
-use std::io;
+use std::os::unix::process::parent_id;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{anyhow, ensure};
 use ringway_admin::events::EventLog;
@@ -129,8 +130,8 @@ async fn follow_requests(successor: &mut Option<Successor>, proxy: &RunningProxy
 
 async fn replace(successor: &mut Option<Successor>, proxy: &RunningProxy) -> anyhow::Result<RestartView> {
     ensure!(
-        std::process::id() != 1,
-        "this proxy is process 1, so its container would end with it; replace pods by a rollout instead"
+        !is_main_process_of_container(),
+        "this proxy's container would end with this process; replace pods by a rollout instead"
     );
     let successor = successor.insert(Successor::start()?);
     let accepting = timeout(START_TIME_MAX, successor.until_accepting(proxy)).await;
@@ -142,6 +143,20 @@ async fn replace(successor: &mut Option<Successor>, proxy: &RunningProxy) -> any
     service_manager::hand_over(view.pid);
     proxy.hand_over(member.as_deref()).await;
     Ok(view)
+}
+
+/// Whether this is process 1, or the program that an init such as tini has started: its oldest child. A successor is
+/// neither, although process 1 has adopted it.
+fn is_main_process_of_container() -> bool {
+    let is_oldest_child = || {
+        // The ids in /proc may be those of an outer namespace.
+        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", field("PPid:")?)).ok()?;
+        Some(children.split_whitespace().next() == field("Pid:"))
+    };
+    let is_successor = std::env::var_os(channel::VARIABLE).is_some();
+    std::process::id() == 1 || (parent_id() == 1 && !is_successor && is_oldest_child() == Some(true))
 }
 
 async fn end(successor: &mut Option<Successor>) {
