@@ -1,4 +1,4 @@
-//! When a new process may take over: it must serve all that the old process serves.
+//! When a new process may take over: it must serve all of its lists and tables.
 //!
 //! A running proxy keeps its last lists and rows while their source is down. A restart must not lose them. A part that
 //! fails in the old process, too, is no obstacle.
@@ -74,10 +74,10 @@ impl Baseline {
         }
     }
 
-    /// Fails if a part serves here and not in the new process.
+    /// Fails if the new process cannot serve a part, unless that part fails here, too.
     pub(crate) fn check(&self, new: &Self) -> anyhow::Result<()> {
         for (part, problem) in &new.parts {
-            if let (Some(None), Some(problem)) = (self.parts.get(part), problem) {
+            if let (None | Some(None), Some(problem)) = (self.parts.get(part), problem) {
                 bail!("the new process cannot serve `{part}`: {problem}");
             }
         }
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn restart_fails_only_for_a_part_that_the_old_process_serves() {
+    async fn restart_fails_for_a_part_that_fails_only_in_the_new_process() {
         let states = [("absent", None), ("served", Some(None)), ("failing", Some(Some("down".to_owned())))];
         let with = |state: &Option<Option<String>>| Baseline {
             parts: state.iter().map(|it| ("pools.a".to_owned(), it.clone())).collect(),
@@ -115,7 +115,7 @@ mod tests {
         for (before, old) in &states {
             for (after, new) in &states {
                 let result = with(old).wait_until_met(|| with(new)).await;
-                assert_eq!(result.is_err(), (*before, *after) == ("served", "failing"), "{before}, {after}");
+                assert_eq!(result.is_err(), *before != "failing" && *after == "failing", "{before}, {after}");
             }
         }
     }
