@@ -88,6 +88,20 @@ fn bookmark_and_410_are_no_problems_and_a_new_list_brings_the_missed_changes() {
     assert!(!proxy.process.log().contains("cannot be used"), "{}", proxy.process.log());
 }
 
+/// The proxy's own pauses after these two failures are at most 1 s and 2 s.
+#[test]
+fn retry_after_of_a_response_or_a_watch_delays_the_next_request() {
+    let api = FakeApi::start();
+    api.state().retry_after = Some(2);
+    let (_pod, proxy) = one_pod(&api, "");
+    let status = json!({ "kind": "Status", "code": 429, "details": { "retryAfterSeconds": 3 } });
+    send_event(&api.take_watch(), &json!({ "type": "ERROR", "object": status }));
+    proxy.process.log_with("Retry-After: 3 s");
+    let _next = api.take_watch();
+    let pauses: Vec<_> = api.state().requests.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect();
+    assert!(pauses[0] >= 2 && pauses[2] >= 3, "seconds between the requests: {pauses:?}");
+}
+
 #[test]
 fn silent_watch_is_replaced() {
     let api = FakeApi::start();

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
+use ringway_member::clock::Clock;
 use serde_json::{Value, json};
 
 use crate::support::eventually;
@@ -41,6 +43,10 @@ pub(super) struct ApiState {
     pub(super) forbidden_verb: Option<&'static str>,
     /// Every connection is closed without a response.
     pub(super) is_away: bool,
+    /// The next request gets 429 with this `Retry-After`.
+    pub(super) retry_after: Option<u64>,
+    /// When each request has arrived.
+    pub(super) requests: Vec<Duration>,
 }
 
 /// The entry of a pod in a Service with `publishNotReadyAddresses`.
@@ -176,6 +182,10 @@ fn serve(shared: &Mutex<ApiState>, mut stream: &TcpStream) -> Option<()> {
     let (selector, verb) =
         (&query["labelSelector"], if query.contains_key("watch") { "watch" } else { "list" });
     let mut state = shared.lock().ok().filter(|state| !state.is_away)?;
+    state.requests.push(Clock::now());
+    if let Some(seconds) = state.retry_after.take() {
+        return write!(stream, "HTTP/1.1 429 -\r\nRetry-After: {seconds}\r\ncontent-length: 0\r\n\r\n").ok();
+    }
     if let Some((code, message)) = state.refusal(&head, verb) {
         return respond(stream, code, &json!({ "kind": "Status", "code": code, "message": message }));
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -35,6 +35,8 @@ const WATCH_TIME_MIN: Duration = Duration::from_secs(40);
 const WATCH_JITTER: Duration = Duration::from_secs(10);
 /// A watch that is still open this long after its time is dead.
 const WATCH_GRACE: Duration = Duration::from_secs(5);
+/// Longest `Retry-After` that is obeyed in full. A wrong one must not keep the addresses of gone pods in use for hours.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// Where the API of Kubernetes is. Without `endpoint`, the pod's service account gives all that is missing.
@@ -64,6 +66,17 @@ pub(super) enum ApiError {
     /// 410: the server has forgotten the version. A new list helps.
     Expired,
     Problem(String),
+    /// A problem, and the time for which the server wants no further request.
+    Throttled(String, Duration),
+}
+
+impl ApiError {
+    fn new(problem: String, retry_after_seconds: Option<u64>) -> Self {
+        match retry_after_seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX)) {
+            Some(time) => Self::Throttled(format!("{problem} (Retry-After: {} s)", time.as_secs()), time),
+            None => Self::Problem(problem),
+        }
+    }
 }
 
 impl From<String> for ApiError {
@@ -94,6 +107,7 @@ enum WatchEvent {
 struct Status {
     code: u16,
     message: String,
+    details: serde_json::Value,
 }
 
 /// A slice in its newest form.
@@ -173,7 +187,11 @@ impl Api {
         match response.status() {
             StatusCode::OK => Ok(response),
             StatusCode::GONE => Err(ApiError::Expired),
-            status => Err(self.refusal(status, &error_body(response).await).into()),
+            status => {
+                let seconds =
+                    response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
+                Err(ApiError::new(self.refusal(status, &error_body(response).await), seconds))
+            }
         }
     }
 
@@ -230,10 +248,10 @@ impl SliceWatch<'_> {
                 WatchEvent::Error(status) if status.code == StatusCode::GONE => {
                     return Err(ApiError::Expired);
                 }
-                WatchEvent::Error(Status { message, .. }) => {
-                    return Err(
-                        format!("{} ended the watch: {}", self.endpoint, quoted(message.as_bytes())).into()
-                    );
+                WatchEvent::Error(Status { message, details, .. }) => {
+                    let problem =
+                        format!("{} ended the watch: {}", self.endpoint, quoted(message.as_bytes()));
+                    return Err(ApiError::new(problem, details["retryAfterSeconds"].as_u64()));
                 }
             };
             return Ok(Some(SliceChange { slice, is_deleted }));

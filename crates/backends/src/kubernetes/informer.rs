@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api::{Api, ApiError, SliceChange};
 use super::slices::{Slice, Slices};
-use crate::retry::{Backoff, READ_INTERVAL_MIN};
+use crate::retry::{Backoff, READ_INTERVAL_MIN, random_up_to};
 
 /// Time in which the pools of one start or reload subscribe, so that one request serves all.
 const GATHER_TIME: Duration = Duration::from_millis(20);
@@ -36,7 +36,9 @@ pub(super) struct Informer {
     api: Api,
     /// A new Service is a change. The removal of one is not.
     services: watch::Sender<Services>,
-    running: tokio::sync::Mutex<()>,
+    /// The task that runs the informer holds this lock. The value is the end of the last `Retry-After`, which must
+    /// outlast a reload.
+    running: tokio::sync::Mutex<Instant>,
 }
 
 impl Informer {
@@ -46,7 +48,8 @@ impl Informer {
         all.retain(|informer| informer.strong_count() > 0);
         let known = all.iter().filter_map(Weak::upgrade).find(|informer| informer.api == api);
         known.unwrap_or_else(|| {
-            let informer = Arc::new(Self { api, services: watch::Sender::default(), running: ().into() });
+            let informer =
+                Arc::new(Self { api, services: watch::Sender::default(), running: Instant::now().into() });
             all.push(Arc::downgrade(&informer));
             informer
         })
@@ -64,7 +67,7 @@ impl Informer {
 
     /// Every subscriber must run this. It never ends.
     pub(super) async fn run(&self) {
-        let _turn = self.running.lock().await;
+        let mut not_before = self.running.lock().await;
         let mut wanted = self.services.subscribe();
         loop {
             sleep(GATHER_TIME).await;
@@ -74,18 +77,25 @@ impl Informer {
             });
             let services = wanted.borrow_and_update().clone();
             tokio::select! {
-                () = self.follow(&services) => {}
+                () = self.follow(&services, &mut not_before) => {}
                 _ = wanted.changed() => {}
             }
         }
     }
 
-    async fn follow(&self, services: &Services) {
+    async fn follow(&self, services: &Services, not_before: &mut Instant) {
         let mut backoff = Backoff::default();
         loop {
+            sleep_until(*not_before).await;
             let next_list_at = Instant::now() + READ_INTERVAL_MIN;
             match self.list_and_watch(services).await {
                 Ok(()) | Err(ApiError::Expired) => backoff = Backoff::default(),
+                Err(ApiError::Throttled(problem, time)) => {
+                    set_problem(services, Some(&problem));
+                    // All proxies get the same time, so it needs jitter.
+                    *not_before =
+                        Instant::now() + backoff.pause_up_to(PAUSE_MAX).max(time + random_up_to(time / 4));
+                }
                 Err(ApiError::Problem(problem)) => {
                     set_problem(services, Some(&problem));
                     sleep(backoff.pause_up_to(PAUSE_MAX)).await;
