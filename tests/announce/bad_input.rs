@@ -302,6 +302,19 @@ fn hand_over_that_never_ends_fails_the_companion() {
 }
 
 #[test]
+fn hand_over_fails_when_the_last_active_server_leaves_too() {
+    let group = Group::new();
+    let mut last = group.cache(1, "web", "--leave");
+    let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1h");
+    let process = leaving.process.as_mut().unwrap();
+    process.signal("TERM");
+    group.proxy("p1", PROXY).wait_for_list("s1 s2:leaving");
+    last.stop();
+    assert_eq!(process.wait().code(), Some(1));
+    process.log_with("no active backend is left");
+}
+
+#[test]
 fn value_that_arrives_after_the_hand_over_fails_the_companion() {
     let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
     let _first = group.cache(1, "web", "");

@@ -56,7 +56,7 @@ fn order_that_no_companion_would_store_is_refused() {
     let digest = proxy.wait_for_list("s1 s2");
     companions.iter_mut().for_each(Companion::kill);
     proxy.wait_for_status("no companion responds");
-    for order in ["drain s2", "evict s2", "plan --weight s2=3 --commit"] {
+    for order in ["drain s2", "evict s2", "evict --vanished", "plan --weight s2=3 --commit"] {
         let line = format!("{order} --admin {}", proxy.admin);
         assert_has(&refused(&line.split(' ').collect::<Vec<_>>()), "reaches no companion");
     }
@@ -84,6 +84,40 @@ fn cache_with_evict_after_leaves_while_it_is_gone() {
     caches[0].process.as_ref().unwrap().log_with("by=\"127.0.0.1");
     caches[2].start(&group);
     proxy.wait_for_status("s3 runs, and is evicted");
+}
+
+#[test]
+fn status_names_a_suspended_eviction_and_one_command_ends_it_in_all_pools() {
+    let group = Group::new();
+    let mut caches = [(1, "web"), (2, "web"), (3, "api")]
+        .map(|(number, pool)| group.cache(number, pool, "--evict-after 1h"));
+    let proxy = group.proxy("p1", POOL);
+    proxy.wait_for_list("s1 s2");
+    caches[1..].iter_mut().for_each(Companion::stop);
+    let status = proxy.wait_for_status("`ringway evict --vanished` evicts s2, s3");
+    assert_has(&status, "--evict-after is suspended");
+    assert_has(&proxy.operate("evict --vanished"), "evicted s2, s3;");
+    proxy.wait_for_list("s1");
+    eventually("status forgets them", || (!proxy.operate("status --wait").contains("s2")).then_some(()));
+}
+
+#[test]
+fn drained_server_serves_while_none_is_active_unless_the_pool_has_misses() {
+    let group = Group::new();
+    let (mut active, _drained) = (group.cache(1, "web", "--leave"), group.cache(2, "web", ""));
+    let with_misses = POOL.replace("GROUP", "GROUP, replicas: 1, misses: {}") + "\nhold: { time: 100ms }";
+    let proxies @ [cache, store] = &[group.proxy("p1", POOL), group.proxy("p2", &with_misses)];
+    cache.wait_for_list("s1 s2");
+    cache.operate("drain s2");
+    active.stop();
+    proxies.iter().for_each(|proxy| _ = proxy.wait_for_list("s2:leaving"));
+    cache.wait_for_status("requests go to the drained s2");
+    assert_has(&Client::new().get(&cache.url).text(), "s2");
+    store.wait_for_status("no backend is active, so the pool serves no request");
+    assert_eq!(Client::new().get(&store.url).status, 503);
+    active.start(&group);
+    proxies.iter().for_each(|proxy| _ = proxy.wait_for_list("s1 s2:leaving"));
+    assert_eq!(cache.map()["nodes"][1]["owned"], 0);
 }
 
 #[test]

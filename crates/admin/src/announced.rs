@@ -3,27 +3,39 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringway_control::servers::{self, AnnouncedServer};
-use ringway_control::{ClusterView, OrderPhase};
+use ringway_control::servers::{self, AnnouncedServer, Suspension};
+use ringway_control::{ClusterView, CompanionCommand, OrderPhase};
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_topology::{Health, Map, NodeEntry, Phase};
+use serde::{Deserialize, Serialize};
 
 use crate::answer::AdminRefusal;
 use crate::api::{CompanionView, MapView};
 use crate::routes::AdminPage;
-use crate::{AdminState, pools, text};
+use crate::{AdminSources, AdminState, pools, text};
+
+/// Largest number of backends that one finding names.
+const NAMED_MAX: usize = 8;
+
+/// The result of `ringway evict --vanished`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EvictedView {
+    /// The names of the evicted backends.
+    pub evicted: Vec<String>,
+}
 
 /// The pool that a page is about although the request names none. A server's name is unique in its group, and all pools
 /// of the group have one keyring.
 pub(super) fn pool_for(process: &Arc<AdminState>, page: &AdminPage<'_>) -> Option<String> {
     let is_meant = |view: &ClusterView| match (page, &view.servers) {
         (AdminPage::Order(id, _), Some(all)) => all.iter().any(|server| server.id().as_str() == *id),
-        (AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..), Some(_)) => true,
-        _ => false,
+        (_, all) => all.is_some(),
     };
-    let is_of_group =
-        matches!(page, AdminPage::Order(..) | AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..));
-    if !is_of_group || process.sources.member.is_some() || is_meant(&process.sources.view()) {
+    let is_of_keys = matches!(page, AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..));
+    // A storage cluster has orders and keys of its own.
+    let is_of_group = *page == AdminPage::EvictVanished
+        || (process.sources.member.is_none() && (is_of_keys || matches!(page, AdminPage::Order(..))));
+    if !is_of_group || is_meant(&process.sources.view()) {
         return None;
     }
     pools::awake(process).into_iter().find(|(_, pool)| is_meant(&pool.sources.view())).map(|(name, _)| name)
@@ -39,6 +51,21 @@ pub(super) fn require_companion(view: &ClusterView) -> Result<(), AdminRefusal> 
         )),
         _ => Ok(()),
     }
+}
+
+/// Evicts the vanished servers of all pools. Those of pools that this proxy does not use count in the quorum, too.
+pub(super) async fn evict_vanished(sources: &AdminSources, by: &str) -> Result<EvictedView, AdminRefusal> {
+    let group = sources.group.as_ref().ok_or_else(|| {
+        let detail = "--vanished is for announced backends, and this process has none";
+        AdminRefusal::conflict("not_announced", detail, "name a dead node: `ringway evict NODE`")
+    })?;
+    let view = group.view();
+    require_companion(&view)?;
+    let vanished = view.servers.iter().flatten().filter(|server| server.has_vanished());
+    let (ids, evicted) = vanished.map(|server| (server.id().clone(), server.id().to_string())).unzip();
+    tracing::info!(?evicted, by, "admin command: evict --vanished");
+    group.companion(CompanionCommand::EvictVanished(ids)).await;
+    Ok(EvictedView { evicted })
 }
 
 /// An announced server that the map lacks: it is evicted, or waits for a commit.
@@ -103,4 +130,53 @@ pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
         Some(Finding::warning(code, Subject::Backend(id.to_string()), fault, remedy))
     };
     all.iter().filter_map(finding).collect()
+}
+
+/// The warning that `--evict-after` leaves vanished servers in the list of `view`.
+pub(crate) fn suspended_eviction(view: &ClusterView, group: &ClusterView) -> Option<Finding> {
+    // A proxy without any companion may be cut off, and the finding about the list says so.
+    require_companion(group).ok()?;
+    let (own, all) = (view.servers.as_ref()?, group.servers.as_ref()?);
+    let cause = match Suspension::of(all, own.iter().find(|server| server.has_vanished())?)? {
+        Suspension::NoQuorum { present, listed } => {
+            format!(
+                "{present} of the group's {listed} backends are no quorum, and cannot tell a loss from a split"
+            )
+        }
+        Suspension::NoHeir => "no active backend of the pool runs".to_owned(),
+    };
+    let vanished = names(all.iter().filter(|it| it.has_vanished()).map(|it| it.id().as_str()));
+    let fault = format!("--evict-after is suspended: {cause}");
+    let remedy = format!("unless the network is split, `ringway evict --vanished` evicts {vanished}");
+    Some(Finding::warning(Code::EvictionSuspended, Subject::Pool, fault, remedy))
+}
+
+/// The finding about a pool whose servers are all drained or evicted. See [`servers::fall_back`].
+pub(crate) fn no_active_server(view: &ClusterView, map: &MapView) -> Option<Finding> {
+    if view.servers.is_none() || map.nodes.is_empty() || map.nodes.iter().any(|it| it.phase == "active") {
+        return None;
+    }
+    let running = || map.nodes.iter().filter(|node| node.health == "alive");
+    let activation = running().next().map(|it| format!(", or end a drain: `ringway activate {}`", it.id));
+    let remedy = format!("start a backend{}", activation.unwrap_or_default());
+    let in_use = names(running().filter(|node| node.owned > 0).map(|node| node.id.as_str()));
+    Some(if in_use.is_empty() {
+        Finding::problem(
+            Code::NoActiveBackend,
+            Subject::Pool,
+            "no backend is active, so the pool serves no request",
+            remedy,
+        )
+    } else {
+        let fault = format!("no backend is active, so requests go to the drained {in_use}");
+        Finding::warning(Code::NoActiveBackend, Subject::Pool, fault, remedy)
+    })
+}
+
+fn names<'a>(mut all: impl Iterator<Item = &'a str>) -> String {
+    let first = all.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    match all.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }

@@ -22,8 +22,8 @@ use super::api::{HereView, ReloadView};
 use super::routes::AdminPage;
 use super::views::PartitionContext;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, browser, desired, explain, explain_keys, force, hot, keys,
-    moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
+    AdminSources, AdminState, BODY_BYTES_MAX, announced, browser, desired, explain, explain_keys, force, hot,
+    keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
 };
 use crate::NodeSources;
 use crate::ui;
@@ -147,6 +147,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         | AdminPage::Commit(_)
         | AdminPage::CommitAndMove(_)
         | AdminPage::Order(..)
+        | AdminPage::EvictVanished
         | AdminPage::Force
         | AdminPage::ForceOne(_)
         | AdminPage::Reload
@@ -187,6 +188,7 @@ async fn change(
             json_or_refusal(protocols::commit_and_move(sources, digest, &by).await)
         }
         AdminPage::Order(id, verb) => json_or_refusal(orders::order(sources, &map, id, *verb, &by).await),
+        AdminPage::EvictVanished => json_or_refusal(announced::evict_vanished(sources, &by).await),
         AdminPage::Force => match force::parse(&body) {
             Ok(request) => json_or_refusal(force::force_partitions(sources, &map, &request, &by).await),
             Err(refusal) => refusal.into_response(),

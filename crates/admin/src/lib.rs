@@ -53,6 +53,7 @@ mod ui;
 mod views;
 
 pub use access::{TokenFile, read_tokens};
+pub use announced::EvictedView;
 pub use explain::percent_encode;
 pub use force::{ForceRequest, ForceView, ForcedRow, RefusedRow};
 pub use keys::{InstallRequest, KeyMemberView, KeyRequest, KeyVerb, KeyView, KeysOrderView, KeysView};

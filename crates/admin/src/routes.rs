@@ -51,6 +51,8 @@ pub(super) enum AdminPage<'p> {
     CommitAndMove(&'p str),
     /// `/v1/members/{id}/{drain,evict,activate}`
     Order(&'p str, OrderVerb),
+    /// `/v1/vanished/evict`
+    EvictVanished,
     /// `/v1/force`
     Force,
     /// `/v1/partitions/{partition}/force`
@@ -189,6 +191,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "members", id, "drain"] => Self::Order(id, OrderVerb::Drain),
             ["v1", "members", id, "evict"] => Self::Order(id, OrderVerb::Evict),
             ["v1", "members", id, "activate"] => Self::Order(id, OrderVerb::Activate),
+            ["v1", "vanished", "evict"] => Self::EvictVanished,
             ["v1", "force"] => Self::Force,
             ["v1", "partitions", partition, "force"] => Self::ForceOne(partition),
             ["v1", "reload"] => Self::Reload,
@@ -252,6 +255,7 @@ impl<'p> AdminPage<'p> {
             Self::Commit(_)
                 | Self::CommitAndMove(_)
                 | Self::Order(..)
+                | Self::EvictVanished
                 | Self::Force
                 | Self::ForceOne(_)
                 | Self::Reload
@@ -288,6 +292,7 @@ mod tests {
             assert_eq!(AdminPage::of(none), None, "{none}");
         }
         for path in [
+            "/v1/vanished/evict",
             "/v1/force",
             "/v1/partitions/7/force",
             "/v1/reload",

@@ -353,7 +353,7 @@ impl Driver {
             self.publish_changes(now);
             self.reply_to_reloads(now);
             let pause = self.pause(now);
-            let is_announced = matches!(self.settings.borrow().source, Source::Gossip(_));
+            let is_announced = self.settings.borrow().source.gossip().is_some();
             tokio::select! {
                 Some(()) = async { group.as_mut()?.changed().await.ok() }, if is_announced => self.is_view_stale = true,
                 observation = self.observations.recv(), if !source_ended => {
@@ -463,8 +463,7 @@ impl Driver {
             backends.unusable = unusable.get();
             backends.renamed = renamed.get();
         }
-        if let (Source::Gossip(options), Some(group)) =
-            (&self.settings.borrow().source, &self.additions.group)
+        if let (Some(options), Some(group)) = (self.settings.borrow().source.gossip(), &self.additions.group)
         {
             options.complete(&mut view, &group.borrow());
         }

@@ -55,6 +55,7 @@ impl GossipOptions {
 /// Sends the list for each view of the group, until the receiver is dropped.
 pub(crate) async fn follow_group(
     options: GossipOptions,
+    may_use_drained: bool,
     group: Option<GroupViews>,
     readings: mpsc::Sender<Reading>,
 ) {
@@ -79,6 +80,7 @@ pub(crate) async fn follow_group(
             }
             Err(problem) => (servers::kept_list(all, &in_use), Some(problem)),
         };
+        let list = servers::fall_back(list, may_use_drained);
         // A list ends a problem, so during a problem only a changed list is sent.
         let is_due = std::mem::replace(&mut last_list, list.clone()) != list || problem.is_none();
         let listing =

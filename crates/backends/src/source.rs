@@ -37,6 +37,8 @@ pub enum Source {
     Gossip(GossipOptions),
     /// The pods of a Service in Kubernetes.
     Kubernetes(KubernetesOptions),
+    /// Like [`Self::Gossip`], but drained servers get the keys while none is active. Not for servers that store values.
+    GossipWithFallback(GossipOptions),
 }
 
 /// The setting that names the source, for messages.
@@ -49,7 +51,7 @@ impl fmt::Display for Source {
             Self::Etcd(_) => "backends.etcd",
             Self::Consul(_) => "backends.consul",
             Self::ZooKeeper(_) => "backends.zookeeper",
-            Self::Gossip(_) => "backends.gossip",
+            Self::Gossip(_) | Self::GossipWithFallback(_) => "backends.gossip",
             Self::Kubernetes(_) => "backends.kubernetes",
         })
     }
@@ -61,6 +63,16 @@ impl Source {
     pub fn setting_in(&self, section: &str) -> String {
         let setting = self.to_string();
         setting.strip_prefix("backends").map_or_else(|| setting.clone(), |key| format!("{section}{key}"))
+    }
+
+    /// The options of a source that reads a gossip group.
+    #[must_use]
+    pub fn gossip(&self) -> Option<&GossipOptions> {
+        if let Self::Gossip(options) | Self::GossipWithFallback(options) = self {
+            Some(options)
+        } else {
+            None
+        }
     }
 
     /// Whether the list never changes: it is in the configuration, and has only IP addresses.
@@ -78,7 +90,9 @@ impl Source {
     /// Like [`Self::run`], but applies `additions` to every list.
     pub(crate) async fn run_with(self, additions: ListAdditions, observations: mpsc::Sender<Observation>) {
         let resolver = match &self {
-            Self::List(_) | Self::Gossip(_) | Self::Kubernetes(_) => ResolverOptions::default(),
+            Self::List(_) | Self::Gossip(_) | Self::GossipWithFallback(_) | Self::Kubernetes(_) => {
+                ResolverOptions::default()
+            }
             Self::File(options) => options.resolver.clone(),
             Self::TolerantFile(options) => options.resolver.clone(),
             Self::Dns(options) => options.resolver.clone(),
@@ -105,7 +119,10 @@ impl Source {
             Self::Etcd(options) => etcd::follow_prefix(options, readings).await,
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
-            Self::Gossip(options) => gossip::follow_group(options, additions.group, readings).await,
+            Self::Gossip(options) => gossip::follow_group(options, false, additions.group, readings).await,
+            Self::GossipWithFallback(options) => {
+                gossip::follow_group(options, true, additions.group, readings).await
+            }
             Self::Kubernetes(options) => kubernetes::follow_service(options, additions, readings).await,
         }
     }

@@ -207,12 +207,6 @@ impl Directory {
         *self.server_weights.entries.get(id)?
     }
 
-    /// Whether one node can take the keys of another. In a group of companions, both must announce the same pool.
-    pub(crate) fn are_in_one_pool(&self, one: &NodeId, other: &NodeId) -> bool {
-        let pool = |id| self.servers.entries.get(id).map(|record| &record.server.pool);
-        pool(one) == pool(other)
-    }
-
     /// The store with which a node ended.
     pub(crate) fn ended(&self, id: &NodeId) -> Option<StoreId> {
         self.ended.entries.get(id).copied()

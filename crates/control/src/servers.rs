@@ -113,6 +113,12 @@ impl AnnouncedServer {
         }
     }
 
+    /// Whether the server waits for its eviction by `--evict-after`.
+    #[must_use]
+    pub fn has_vanished(&self) -> bool {
+        self.record.server.evict_after.is_some() && self.is_listed() && !self.has_companion()
+    }
+
     /// The server as an entry of a list.
     #[must_use]
     pub fn backend(&self) -> Backend {
@@ -159,9 +165,12 @@ pub(crate) fn settle_addresses(servers: &mut [AnnouncedServer]) {
 /// # Errors
 /// No server of the pool is listed. The message names the other pools.
 pub fn of_pool(all: &[AnnouncedServer], pool: Option<&ClusterName>) -> Result<Vec<AnnouncedServer>, String> {
+    // A list without a name must not change to another pool while the servers of its own are away.
+    let may_be_meant = |it: &AnnouncedServer| pool.is_none() && it.order.iter().any(ends_with_return);
+    let has_any = all.iter().any(AnnouncedServer::is_listed);
     let pools: BTreeSet<&str> = all
         .iter()
-        .filter(|server| server.is_listed())
+        .filter(|server| server.is_listed() || (has_any && may_be_meant(server)))
         .map(|server| server.record.server.pool.as_str())
         .collect();
     let names = || pools.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
@@ -193,11 +202,67 @@ pub fn kept_list(all: &[AnnouncedServer], former: &[AnnouncedServer]) -> Vec<Bac
     }
     let current = |id: &NodeId| all.iter().find(|it| it.id() == id && it.record.server.pool == *pool);
     let follow = |old: &AnnouncedServer| match current(old.id()) {
+        Some(now) if now.phase() == OrderPhase::Evicted && now.order.iter().any(is_automatic) => {
+            now.backend().stopped("it is evicted")
+        }
         Some(now) => AnnouncedServer { order: old.order.clone(), ..now.clone() }.backend(),
         None => Backend { address: address_of_none(old.id()), ..old.backend() }
             .stopped("it is in another pool now"),
     };
     former.iter().filter(|it| it.is_listed()).map(follow).collect()
+}
+
+/// Gives the keys of a list without an active server to its drained servers. Their drains stay in force.
+///
+/// `may_serve`: the pool stores no values, so a drained server may get requests. Otherwise only a list of stopped servers
+/// gets the keys, so that requests go to a backup or fail at once.
+#[must_use]
+pub fn fall_back(mut list: Vec<Backend>, may_serve: bool) -> Vec<Backend> {
+    if list.iter().all(|it| it.drain && (may_serve || it.stop_reason().is_some())) {
+        list.iter_mut().for_each(|it| it.drain = false);
+    }
+    list
+}
+
+/// The other active servers in the pool of `server`, which would get its keys.
+pub fn heirs<'a>(
+    all: &'a [AnnouncedServer],
+    server: &Announcement,
+) -> impl Iterator<Item = &'a AnnouncedServer> {
+    all.iter().filter(|it| {
+        it.record.server.pool == server.pool && *it.id() != server.id && it.phase() == OrderPhase::Active
+    })
+}
+
+/// Why `--evict-after` does not count the absence of a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suspension {
+    /// At most half of the group runs. The others may be across a split, whose sides must not evict each other.
+    NoQuorum {
+        /// The listed servers that run, with a companion that is alive.
+        present: usize,
+        /// The listed servers of all pools.
+        listed: usize,
+    },
+    /// No server could take its keys, and a starting proxy would have no list.
+    NoHeir,
+}
+
+impl Suspension {
+    /// The suspension for one of `all` servers of a group, if there is one.
+    #[must_use]
+    pub fn of(all: &[AnnouncedServer], server: &AnnouncedServer) -> Option<Self> {
+        // A companion that only claims a name may have a namesake on the other side.
+        let is_present = |it: &&AnnouncedServer| {
+            it.companion == Some(State::Alive) && !it.record.is_stopped && !it.has_moved
+        };
+        let listed = all.iter().filter(|it| it.is_listed());
+        let (present, listed) = (listed.clone().filter(is_present).count(), listed.count());
+        if 2 * present <= listed {
+            return Some(Self::NoQuorum { present, listed });
+        }
+        (!heirs(all, &server.record.server).any(AnnouncedServer::has_companion)).then_some(Self::NoHeir)
+    }
 }
 
 /// The [`Announcement::name_turn`] of a new directory. It follows the clock, because a founder knows no earlier turn.
@@ -278,13 +343,14 @@ mod tests {
     use super::*;
     use crate::backends::ListProblem;
 
-    /// `NAME:POOL:PORT:TURN`, then any of `stopped`, `alive`, `moved`, `drained`, `evicted`, `expiring` and
-    /// `replacement`.
+    /// `NAME:POOL:PORT:TURN`, then any of `stopped`, `alive`, `moved`, `drained`, `evicted`, `expiring`,
+    /// `replacement`, and the sender of an automatic order.
     fn server(text: &str) -> AnnouncedServer {
         let parts: Vec<&str> = text.split(':').collect();
         let (id, has): (NodeId, _) = (parts[0].parse().unwrap(), |word| parts.contains(&word));
         let phase = [("drained", OrderPhase::Leaving), ("evicted", OrderPhase::Evicted)];
-        let order = |phase| Order { node: id.clone(), store: STORE, phase, weight: None, by: String::new() };
+        let by = [BY_LEAVE, BY_ABSENCE].into_iter().find(|by| has(by)).unwrap_or_default();
+        let order = |phase| Order { node: id.clone(), store: STORE, phase, weight: None, by: by.to_owned() };
         let server = Announcement {
             id: id.clone(),
             pool: parts[1].parse().unwrap(),
@@ -345,6 +411,47 @@ mod tests {
         assert_eq!(count("a:p:1:1 c:q:3:1", "q"), Ok(1));
         assert!(count("a:p:1:1 c:q:3:1", "").unwrap_err().contains("the pools `p`, `q`"));
         assert!(count("a:p:1:1", "q").unwrap_err().contains("`--pool q`; the group has `p`"));
+    }
+
+    #[test]
+    fn list_without_a_name_does_not_change_its_pool_when_the_last_server_leaves() {
+        let problem = |text| of_pool(&group(text), None).unwrap_err();
+        assert!(problem("a:p:1:1:drained:stopped:--leave c:q:3:1").contains("the pools `p`, `q`"));
+        assert!(problem("a:p:1:1:drained:stopped:--leave").contains("has no backend"));
+    }
+
+    #[test]
+    fn drained_server_gets_requests_only_without_active_servers_and_stored_values() {
+        let states = ["", "stopped", "drained", "drained:stopped", "evicted"];
+        for (a, b) in states.into_iter().flat_map(|a| states.map(|b| (a, b))) {
+            let listed = list(&group(&format!("a:p:1:1:{a} b:p:2:1:{b} c:p:3:1:drained")));
+            let has_active = [a, b].iter().any(|state| ["", "stopped"].contains(state));
+            assert_eq!(fall_back(listed.clone(), false), listed, "{a}, {b}");
+            assert_eq!(fall_back(listed, true).pop().unwrap().drain, has_active, "{a}, {b}");
+        }
+    }
+
+    #[test]
+    fn keys_of_an_empty_pool_stay_with_its_last_server_which_gets_no_requests() {
+        for (former, now) in [("drained:--leave", "drained:stopped:--leave"), ("", "evicted:--evict-after")] {
+            let [former, now] = [former, now].map(|state| group(&format!("a:p:1:1:{state}")));
+            let kept = fall_back(kept_list(&now, &former), false);
+            assert!(!kept[0].drain && kept[0].stop_reason().is_some(), "{kept:?}");
+        }
+    }
+
+    #[test]
+    fn eviction_needs_a_quorum_of_the_group_and_an_heir_in_the_pool() {
+        let no_quorum = |present, listed| Some(Suspension::NoQuorum { present, listed });
+        for (others, expected) in [
+            ("b:p:2:1:alive", no_quorum(1, 2)),
+            ("b:p:2:1:alive c:q:3:1:alive d:q:4:1", no_quorum(2, 4)),
+            ("b:p:2:1:alive c:q:3:1:alive d:q:4:1:evicted", None),
+            ("b:p:2:1:alive:drained c:q:3:1:alive", Some(Suspension::NoHeir)),
+        ] {
+            let all = group(&format!("a:p:1:1:expiring {others}"));
+            assert_eq!(Suspension::of(&all, &all[0]), expected, "{others}");
+        }
     }
 
     #[test]

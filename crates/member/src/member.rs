@@ -260,7 +260,7 @@ impl Member {
         let (cluster_uuid_tx, cluster_uuid) = watch::channel(plane.formed());
         let (drained_tx, drained) = watch::channel(false);
         let (keyring_tx, keyring) = watch::channel(plane.keyring().clone());
-        let (handle, claims, inbox) = create_channels(&counters);
+        let (handle, claims, inbox) = create_channels(&counters, view.clone());
         let events = inbox.events.clone();
         let first_events = Mutex::new(Some(events.subscribe()));
         let (fatal_tx, fatal) = watch::channel(None);

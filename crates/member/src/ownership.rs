@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ringway_control::ownership::Claim;
 use ringway_control::{
-    ClaimHint, Command, CompanionCommand, Impairment, KeyOrder, KeyRefusal, KeysOrdered, Nonce, Order, Pause,
-    PlaneEvent, ReplicaOrder,
+    ClaimHint, ClusterView, Command, CompanionCommand, Impairment, KeyOrder, KeyRefusal, KeysOrdered, Nonce,
+    Order, Pause, PlaneEvent, ReplicaOrder,
 };
 use ringway_topology::{Owner, Partition};
-use tokio::sync::{Notify, broadcast, mpsc, oneshot};
+use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 
 use crate::stats::Counters;
 
@@ -45,6 +45,7 @@ pub struct MemberHandle {
     commands: mpsc::Sender<Command>,
     keys: mpsc::Sender<KeysRequest>,
     counters: Arc<Counters>,
+    views: watch::Receiver<Arc<ClusterView>>,
 }
 
 /// An order about the cluster's keys, and the channel for its outcome.
@@ -56,6 +57,12 @@ pub(crate) struct KeysRequest {
 }
 
 impl MemberHandle {
+    /// The group as the member has last seen it.
+    #[must_use]
+    pub fn view(&self) -> Arc<ClusterView> {
+        Arc::clone(&self.views.borrow())
+    }
+
     /// Spreads a claim that this node's engine decided or learned of
     /// ([`Event::Decided`](ringway_control::ownership::Event)). Never blocks. A later claim of the same
     /// partition replaces an earlier one that is still queued.
@@ -164,7 +171,10 @@ pub(crate) struct Inbox {
 }
 
 /// Creates both ends of the channels.
-pub(crate) fn create_channels(counters: &Arc<Counters>) -> (MemberHandle, ClaimFeed, Inbox) {
+pub(crate) fn create_channels(
+    counters: &Arc<Counters>,
+    views: watch::Receiver<Arc<ClusterView>>,
+) -> (MemberHandle, ClaimFeed, Inbox) {
     let announced = Arc::new(AnnouncedClaims::default());
     let (hints_tx, hints) = mpsc::channel(HINTS_WAITING_MAX);
     let (commands_tx, commands) = mpsc::channel(COMMANDS_WAITING_MAX);
@@ -176,6 +186,7 @@ pub(crate) fn create_channels(counters: &Arc<Counters>) -> (MemberHandle, ClaimF
         commands: commands_tx,
         keys: keys_tx,
         counters: Arc::clone(counters),
+        views,
     };
     let events = broadcast::Sender::new(EVENTS_BEHIND_MAX);
     (handle, ClaimFeed(claims_rx), Inbox { announced, hints, commands, keys, claims, events })
@@ -227,6 +238,7 @@ mod tests {
 
     use super::*;
     use ringway_control::ownership::Position;
+    use ringway_control::servers::group_settings;
     use ringway_topology::{Epoch, Owner, StoreId};
     use tokio::time::timeout;
 
@@ -257,7 +269,9 @@ mod tests {
     #[tokio::test]
     async fn ownership_hints_beyond_the_queue_limit_are_dropped_and_counted() {
         let counters = Arc::new(Counters::default());
-        let (handle, _feed, _inbox) = create_channels(&counters);
+        let options = crate::MemberOptions::router(group_settings(), "r1".parse().unwrap(), 1);
+        let views = crate::Member::start(options).await.unwrap().views();
+        let (handle, _feed, _inbox) = create_channels(&counters, views);
         let hint = ClaimHint { partition: Partition(1), epoch: Epoch(2), owners: Vec::new().into() };
         for _ in 0..HINTS_WAITING_MAX + 3 {
             handle.hint(hint.clone());

@@ -150,6 +150,10 @@ codes! {
     BackendDown: "backend_down", "{} is down";
     /// A server runs, and the process that announces it does not.
     CompanionDown: "companion_down", "The companion of {} is down";
+    /// Announced backends have vanished, and their companions' group must not evict them.
+    EvictionSuspended: "eviction_suspended", "Vanished backends are not evicted";
+    /// All announced backends of a pool are drained or evicted.
+    NoActiveBackend: "no_active_backend", "No backend is active";
     /// So many nodes look dead that all are tried.
     HealthIgnored: "health_ignored", "Most backends look dead";
     /// The source of the list fails, and an earlier list stays in use.

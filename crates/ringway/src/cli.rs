@@ -253,7 +253,7 @@ pub(crate) enum Command {
     /// Move all partitions away from a running node, which then ends, or from an announced backend.
     Drain(OrderArgs),
     /// Remove a dead node or announced backend for good. A node's partitions are copied to other nodes.
-    Evict(OrderArgs),
+    Evict(EvictArgs),
     /// Undo a drain or an eviction.
     Activate(OrderArgs),
     /// Last resort, loses data: serve partitions from one surviving copy after the quorum is lost for good.
@@ -693,13 +693,30 @@ pub(crate) struct CommitArgs {
     pub admin: AdminArgs,
 }
 
-/// Arguments of `drain`, `evict` and `activate`.
+/// Arguments of `drain` and `activate`.
 #[derive(Debug, Args)]
 pub(crate) struct OrderArgs {
     /// The node's id.
     #[arg(value_name = "NODE")]
     pub node: String,
     /// Wait until everything has moved, and after a drain until the node has ended. Shows the progress.
+    #[arg(long)]
+    pub wait: bool,
+    /// Admin listener and output format.
+    #[command(flatten)]
+    pub admin: AdminArgs,
+}
+
+/// Arguments of `evict`.
+#[derive(Debug, Args)]
+pub(crate) struct EvictArgs {
+    /// The node's id.
+    #[arg(value_name = "NODE", required_unless_present = "vanished")]
+    pub node: Option<String>,
+    /// Evict each announced backend with --evict-after whose companion is gone, in all pools. Its return undoes that.
+    #[arg(long, conflicts_with_all = ["node", "wait"])]
+    pub vanished: bool,
+    /// Wait until everything has moved. Shows the progress.
     #[arg(long)]
     pub wait: bool,
     /// Admin listener and output format.

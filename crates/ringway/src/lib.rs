@@ -106,7 +106,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Commit(args) => commands::runtime()?.block_on(commands::plan::commit(&args)),
         Command::Move(args) => commands::runtime()?.block_on(commands::move_key::run(&args)),
         Command::Drain(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Drain, &args)),
-        Command::Evict(args) => commands::runtime()?.block_on(commands::orders::run(OrderVerb::Evict, &args)),
+        Command::Evict(args) => commands::runtime()?.block_on(commands::orders::evict(args)),
         Command::Activate(args) => {
             commands::runtime()?.block_on(commands::orders::run(OrderVerb::Activate, &args))
         }

@@ -84,6 +84,12 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
     findings.extend(cluster::stopped_owners(members, map, &own));
     findings.extend(nodes.iter().flat_map(|nodes| cluster::report_findings(nodes, map)));
     findings.extend(of_requests);
+    if own.iter().any(|finding| finding.code == Code::NoActiveBackend && !finding.is_warning()) {
+        // These only follow from it, and would name backends that have left the pool.
+        findings.retain(|finding| {
+            !matches!(finding.code, Code::Unserved | Code::BackendDown | Code::HealthIgnored)
+        });
+    }
     findings.sort_by_key(Finding::is_warning);
     Diagnosis { findings, own }
 }

@@ -33,6 +33,8 @@ const HOT_RATE_MIN: f64 = 100.0;
 pub struct OwnFacts<'f> {
     pub(crate) now: SystemTime,
     pub(crate) view: &'f ClusterView,
+    /// The group of companions, with the servers of all its pools.
+    pub(crate) group: Option<&'f ClusterView>,
     pub(crate) requests: &'f RequestHistory,
     pub(crate) latency: &'f LatencyHistory,
     pub(crate) unusual_nodes: &'f [UnusualNode],
@@ -72,7 +74,11 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
             .for_each(|slow| slow.remedy = Some(remedy.to_owned()));
     }
     findings.extend(hot_key);
-    findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, own.view)));
+    match announced::no_active_server(own.view, map).filter(|_| members.protocol().fails_over) {
+        Some(finding) => findings.push(finding),
+        None => findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, own.view))),
+    }
+    findings.extend(own.group.and_then(|group| announced::suspended_eviction(own.view, group)));
     findings.extend(announced::findings(own.view, map));
     if let Some(backends) = &own.view.backends {
         findings.extend(unresolved_hosts(&backends.unresolved));

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use ringway_control::{ClusterView, Impairment, OwnershipView};
+use ringway_member::MemberHandle;
 use ringway_member::clock::wall_generation;
 use ringway_reason::advice::SLOW;
 use ringway_reason::finding::{Finding, Subject};
@@ -62,9 +63,11 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
     let unusual_nodes = past.traffic.unusual_nodes(|id| weights.get(id).copied().unwrap_or(1.0));
     let hottest = hot.keys.first().map(|key| key.hash.clone());
     let hot_row = past.hot_row.as_ref().filter(|(hash, _)| Some(format!("{hash:016x}")) == hottest);
+    let group = sources.group.as_ref().map(MemberHandle::view);
     let own = OwnFacts {
         now: SystemTime::UNIX_EPOCH + Duration::from_millis(wall_generation()),
         view: &view,
+        group: group.as_deref(),
         requests: &past.requests,
         latency: &past.latency,
         unusual_nodes: &unusual_nodes,

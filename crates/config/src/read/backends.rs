@@ -91,9 +91,12 @@ pub(super) fn of_section(
     if let Source::Kubernetes(options) = &mut source {
         options.pods.have_data = routing.ask_former_owner.is_some();
     }
-    if matches!(source, Source::Gossip(_)) {
+    if let Source::Gossip(options) = &source {
         group::warn_of_hold_removed(section);
         hold_removed = Duration::ZERO;
+        if routing.ask_former_owner.is_none() && !section.has("", "redis") {
+            source = Source::GossipWithFallback(options.clone());
+        }
     }
     Some(BackendSettings { source, ring_name, hold_removed, health })
 }

@@ -108,3 +108,27 @@ pub fn listen_ip(seeds: &[String]) -> IpAddr {
         (false, true) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, load_str};
+
+    #[test]
+    fn pool_with_misses_or_redis_never_falls_back_to_drained_servers() {
+        let falls_back = |more: &str| {
+            let routes =
+                if more.contains("redis") { "" } else { "routes: [{ pool: a, key: { host: true } }]" };
+            let text =
+                format!("pools: {{ a: {{ gossip: {{ seeds: ['127.0.0.1:1'] }}, {more} }} }}\n{routes}");
+            let Config::Proxy(config) = load_str("f.yaml", &text).unwrap().config else {
+                panic!("the file is a proxy's")
+            };
+            matches!(config.pools["a"].backends.source, Source::GossipWithFallback(_))
+        };
+        assert_eq!(
+            ["", "misses: {}", "redis: { listen: '127.0.0.1:2' }"].map(falls_back),
+            [true, false, false]
+        );
+    }
+}

@@ -387,16 +387,18 @@ impl Plane {
     /// Takes the drain of this node back if too few nodes would remain. A member checks a drain only against the orders
     /// that it knows. So two drains at the same moment, or on both sides of a cut network, are both accepted.
     ///
-    /// If several nodes leave, the one with the greatest name stays.
+    /// If several nodes leave, the one with the greatest name stays. A companion takes no drain back, because its
+    /// server may be under repair: see [`crate::servers::fall_back`].
     pub(super) fn withdraw_excess_drain(&mut self, now: Duration) {
+        if crate::servers::is_group(&self.settings) {
+            return;
+        }
         let Some(order) = self.order_here().filter(|order| order.phase == OrderPhase::Leaving) else {
             return;
         };
         let phase_of = |id: &NodeId| self.directory.order(id).map_or(OrderPhase::Active, |order| order.phase);
-        let is_peer_in =
-            |phase, id: &NodeId| phase_of(id) == phase && self.directory.are_in_one_pool(id, &order.node);
         let remaining =
-            self.directory.nodes().filter(|node| is_peer_in(OrderPhase::Active, &node.id)).count();
+            self.directory.nodes().filter(|node| phase_of(&node.id) == OrderPhase::Active).count();
         // In `derived` ownership, further owners are only stand-ins.
         let needed = if self.claimed.is_some() { usize::from(self.map.settings().replicas) } else { 1 };
         if remaining >= needed {
@@ -404,7 +406,7 @@ impl Plane {
         }
         let is_leaving = |node: &&NodeEntry| {
             matches!(node.health, Health::Alive | Health::Suspect)
-                && is_peer_in(OrderPhase::Leaving, &node.id)
+                && phase_of(&node.id) == OrderPhase::Leaving
         };
         if self.map.nodes().iter().filter(is_leaving).map(|node| &node.id).max() == Some(&order.node) {
             let by = format!("{}: too few nodes would remain", order.node);

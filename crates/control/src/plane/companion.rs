@@ -13,7 +13,7 @@ use crate::records::{
     Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, SERVER_KEY_PREFIX, ServerRecord,
     WEIGHT_KEY_PREFIX,
 };
-use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE};
+use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE, Suspension};
 
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
 const PROBE_TIME: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const REPLACEMENT_VERSION_STEP: u64 = 1 << 16;
 /// settings of a claim never outrank later ones.
 const SETTINGS_VERSION_STEP: u64 = 1 << 20;
 
-/// What a companion tells its plane.
+/// What a member of a group of companions tells its plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CompanionCommand {
     /// The [turn](Announcement::name_turn) of this companion's directory, which decides between two processes with its name.
@@ -48,6 +48,9 @@ pub enum CompanionCommand {
     Leave,
     /// The server stops, and keeps its keys.
     Stop,
+    /// An operator confirms that these servers have [vanished](AnnouncedServer::has_vanished). They are evicted as by
+    /// `--evict-after`, whatever [`Suspension`] there is.
+    EvictVanished(Vec<NodeId>),
 }
 
 #[derive(Debug, Default)]
@@ -124,6 +127,12 @@ impl Plane {
                 let is_active = self.order_here().is_none_or(|order| order.phase == OrderPhase::Active);
                 if let Some(id) = self.node.clone().filter(|_| is_active && self.companion.record.is_some()) {
                     self.order_server(now, id, OrderPhase::Leaving, BY_LEAVE);
+                }
+            }
+            CompanionCommand::EvictVanished(ids) => {
+                let all = self.announced_servers().unwrap_or_default();
+                for server in all.iter().filter(|it| it.has_vanished() && ids.contains(it.id())) {
+                    self.evict_server(now, server);
                 }
             }
             CompanionCommand::Stop => {
@@ -273,7 +282,7 @@ impl Plane {
         self.evict_absent_servers(now, &all);
     }
 
-    /// Both sides of a split network must not evict each other, so time counts only while a majority is present.
+    /// An absence counts only while there is no [`Suspension`].
     fn evict_absent_servers(&mut self, now: Duration, all: &[AnnouncedServer]) {
         let mut before = std::mem::take(&mut self.companion.absent_since);
         if now > std::mem::replace(&mut self.companion.counted_at, now) + COUNT_GAP_MAX {
@@ -281,41 +290,32 @@ impl Plane {
         }
         self.companion.due = None;
         let expected = || all.iter().filter(|server| server.is_listed());
-        // A companion that only claims a name may have a namesake on the other side.
-        let is_present = |it: &&AnnouncedServer| {
-            it.companion == Some(State::Alive) && !it.record.is_stopped && !it.has_moved
-        };
-        if 2 * expected().filter(is_present).count() <= expected().count() {
-            return;
-        }
         let round_time = PROBE_TIME * expected().count() as u32;
         // A member whose own probes fail may be cut off, and then finds that out more slowly.
         let has_doubt =
             self.gossip.health() > 0 || expected().any(|server| server.companion == Some(State::Suspect));
-        for server in all.iter().filter(|server| server.is_listed() && !server.has_companion()) {
+        for server in all.iter().filter(|server| server.has_vanished()) {
             let Some(evict_after) = server.record.server.evict_after else { continue };
-            // An empty list changes nothing in a running proxy, and a new one would have no list.
-            let is_heir = |it: &AnnouncedServer| {
-                it.record.server.pool == server.record.server.pool
-                    && it.phase() == OrderPhase::Active
-                    && it.has_companion()
-            };
-            if !all.iter().any(is_heir) {
+            if Suspension::of(all, server).is_some() {
                 continue;
             }
             let since = before.get(server.id()).copied().unwrap_or(now);
             let end = since + evict_after.max(round_time);
-            // An operator's drain must outlast the server's return.
-            let is_drained =
-                server.order.as_ref().is_some_and(|it| it.phase == OrderPhase::Leaving && it.by != BY_LEAVE);
             if end > now || has_doubt {
                 self.companion.absent_since.insert(server.id().clone(), since);
                 self.companion.due = Some(now + COUNT_INTERVAL);
             } else {
-                let by = if is_drained { "--evict-after, after a drain" } else { BY_ABSENCE };
-                self.order_server(now, server.id().clone(), OrderPhase::Evicted, by);
+                self.evict_server(now, server);
             }
         }
+    }
+
+    fn evict_server(&mut self, now: Duration, server: &AnnouncedServer) {
+        // An operator's drain must outlast the server's return.
+        let is_drained =
+            server.order.as_ref().is_some_and(|it| it.phase == OrderPhase::Leaving && it.by != BY_LEAVE);
+        let by = if is_drained { "--evict-after, after a drain" } else { BY_ABSENCE };
+        self.order_server(now, server.id().clone(), OrderPhase::Evicted, by);
     }
 
     fn order_server(&mut self, now: Duration, node: NodeId, phase: OrderPhase, by: &str) {

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use ringway_admin::api::{MapView, MembersView};
 use ringway_admin::client::{AdminClient, TIMEOUT};
-use ringway_admin::{OrderVerb, OrderView, PauseView};
+use ringway_admin::{EvictedView, OrderVerb, OrderView, PauseView};
 
-use crate::cli::{AdminArgs, OrderArgs};
+use crate::cli::{AdminArgs, EvictArgs, OrderArgs};
 use crate::commands::progress::{self, Goal};
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
@@ -35,6 +35,26 @@ pub(crate) async fn run(verb: OrderVerb, args: &OrderArgs) -> Result<ExitCode, F
             OrderVerb::Activate => Goal::settled(std::slice::from_ref(&order)),
         };
         progress::wait_for(&mut admin, &goal, args.admin.json).await?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Evicts one node, or all vanished backends.
+///
+/// # Errors
+/// Like [`run`].
+pub(crate) async fn evict(EvictArgs { node, vanished, wait, admin }: EvictArgs) -> Result<ExitCode, Failure> {
+    if let (Some(node), false) = (node, vanished) {
+        return run(OrderVerb::Evict, &OrderArgs { node, wait, admin }).await;
+    }
+    let mut client = AdminClient::connect(&admin.admin).await?;
+    let view: EvictedView = client.change("/v1/vanished/evict", String::new(), TIMEOUT).await?;
+    match view.evicted.join(", ").as_str() {
+        _ if admin.json => print_json(&view)?,
+        "" => print("no backend with --evict-after has vanished; `ringway evict NAME` evicts another one\n")?,
+        names => print(&format!(
+            "evicted {names}; a backend that returns gets its keys back, unless it was drained\n"
+        ))?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -240,7 +240,7 @@ impl PoolSet for Pools {
     fn awaits_servers(&self, name: &str) -> bool {
         self.running().get(name).is_some_and(|pool| {
             let has_list = pool.awake.borrow().iter().any(|it| it.backends.readiness().borrow().is_ready());
-            let is_announced = pool.settings.iter().any(|it| matches!(it.backends.source, Source::Gossip(_)));
+            let is_announced = pool.settings.iter().any(|it| it.backends.source.gossip().is_some());
             // A pool with a fixed list has no map while it sleeps. A pool of Redis servers gives its own reason.
             let needs_list =
                 pool.settings.iter().any(|it| !it.backends.source.is_fixed() && it.redis.is_none());

@@ -327,7 +327,14 @@ impl Companion<'_> {
     /// Drains the server, and waits until it has handed its values over. Returns the command that has said so.
     /// Fails if that takes too long.
     async fn leave(&self) -> Result<Option<&OsString>, &'static str> {
-        self.member.handle().companion(CompanionCommand::Leave).await;
+        let has_heir = || {
+            let view = self.member.view();
+            servers::heirs(view.servers.as_deref().unwrap_or_default(), &self.server).count() > 0
+        };
+        // The last store keeps its keys with its values. Otherwise the next one to start would respond with 404.
+        if self.args.handed_over.is_none() || has_heir() {
+            self.member.handle().companion(CompanionCommand::Leave).await;
+        }
         let deadline = Instant::now() + self.args.leave_timeout;
         sleep(self.args.grace.max(HAND_OVER_INTERVAL)).await;
         loop {
@@ -343,6 +350,7 @@ impl Companion<'_> {
                     tracing::info!("the backend has handed its values over");
                     return Ok(Some(command));
                 }
+                Ok(false) if !has_heir() => return Err("no active backend is left to take the values"),
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
                 _ => return Err("--leave-timeout has passed"),
             }
