@@ -326,7 +326,8 @@ fn redis_moves() -> Result<()> {
 /// Measures a large group of companions, and simulates small ones.
 fn companions() -> Result<()> {
     run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], &[])?;
-    sim::seeds("announce", COMPANION_SEEDS)
+    sim::seeds("announce", COMPANION_SEEDS)?;
+    sim::seeds("autoscaler", COMPANION_SEEDS)
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.

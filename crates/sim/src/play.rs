@@ -63,7 +63,7 @@ enum ScenarioKind {
     Mixture(ClusterSizes),
     Drawn(fn(ExploreOptions) -> stage::ClusterScenarioOutcome),
     Schedule,
-    Companions,
+    Companions(fn(u64, Trace) -> Report),
     Redis(fn(u64, Trace) -> redis::Outcome),
 }
 
@@ -199,9 +199,16 @@ pub fn scenarios() -> Vec<Scenario> {
         nodes: None,
         nodes_range: None,
         converges_within: companions::CONVERGENCE_MAX,
-        kind: ScenarioKind::Companions,
+        kind: ScenarioKind::Companions(companions::run),
     };
-    membership.chain([announced]).chain(clusters).chain(random).collect()
+    let autoscaled = Scenario {
+        name: "autoscaler".to_owned(),
+        about: "announced pools grow, halve, go to zero and return under new names, beside drains and splits",
+        converges_within: companions::autoscaler::SETTLING_MAX,
+        kind: ScenarioKind::Companions(companions::autoscaler::run),
+        ..announced.clone()
+    };
+    membership.chain([announced, autoscaled]).chain(clusters).chain(random).collect()
 }
 
 /// The scenario with this name. Otherwise the most similar names, best first.
@@ -342,7 +349,7 @@ fn run_once(scenario: &Scenario, seed: u64, nodes: Option<usize>, trace: Trace) 
             let (outcome, timeline) = explorer::explore_with_timeline(options(seed, trace));
             ownership_report(outcome, timeline)
         }
-        ScenarioKind::Companions => companions::run(seed, trace),
+        ScenarioKind::Companions(run) => run(seed, trace),
         ScenarioKind::Redis(run) => redis_report(run(seed, trace)),
     };
     let report = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {

@@ -20,7 +20,7 @@ use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES
 const PROGRESS: u64 = 100;
 
 /// What `cargo test` plays: a scenario, its number of seeds, and the events without which its runs prove nothing.
-const SHORT: [(&str, u64, &[&str]); 8] = [
+const SHORT: [(&str, u64, &[&str]); 9] = [
     (
         "schedule",
         300,
@@ -32,6 +32,7 @@ const SHORT: [(&str, u64, &[&str]); 8] = [
     ("narrow-links", 6, &["takeover", "node flaps", LARGE_VALUES]),
     ("overload", 8, &["takeover", REFUSED_AS_OVERLOAD]),
     ("membership-mixture", 6, &[]),
+    ("autoscaler", 40, &["halve", "return from zero", "leave", "order", "eviction seen", "suspension shown"]),
     (
         "announce",
         100,

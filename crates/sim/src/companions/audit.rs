@@ -58,10 +58,9 @@ impl Audit {
     }
 
     pub(super) fn note_order(&mut self, member: usize, order: &Order) {
-        let is_withdrawal = order.by.contains("too few");
         if order.by == OPERATOR && order.phase != OrderPhase::Active {
             self.seen_ordered[member].insert(order.node.clone());
-        } else if order.by == OPERATOR || is_withdrawal {
+        } else if order.by == OPERATOR {
             self.reactivated.insert(order.node.clone());
         }
     }
@@ -175,7 +174,7 @@ impl Audit {
     }
 }
 
-fn describe(all: &[AnnouncedServer]) -> String {
+pub(super) fn describe(all: &[AnnouncedServer]) -> String {
     let one = |it: &AnnouncedServer| {
         let (by, stopped) = (
             it.order.as_ref().map_or("", |order| &order.by),

@@ -29,7 +29,7 @@ const SEEDS: [usize; 2] = [0, 1];
 pub(super) struct Group {
     pub(super) rng: Rng,
     pub(super) audit: Audit,
-    now: Duration,
+    pub(super) now: Duration,
     trace: Trace,
     network: Network,
     members: Vec<Member>,
@@ -114,6 +114,22 @@ impl Group {
         }
     }
 
+    /// The present name of a member.
+    pub(super) fn name(&self, at: usize) -> NodeId {
+        self.members[at].server.as_ref().map_or_else(|| name(at), |server| server.id.clone())
+    }
+
+    /// Starts a new cache with the name of this number, in place of a stopped companion.
+    pub(super) fn start_new(&mut self, at: usize, number: usize) {
+        self.members[at].directory.clear();
+        if let Some(server) = &mut self.members[at].server {
+            (server.id, server.evict_after) = (name(number), Some(EVICT_AFTER));
+            // Every second one inherits the address.
+            server.address.set_port(server.address.port() + self.rng.below(2) as u16);
+        }
+        self.start(at);
+    }
+
     /// Starts a member, unless it runs. A paused one goes on.
     pub(super) fn start(&mut self, at: usize) {
         if let Some(plane) = self.members[at].paused.take() {
@@ -126,7 +142,7 @@ impl Group {
             settings: servers::group_settings(),
             gossip: Config::default(),
             identity: Identity {
-                id: name(at).as_str().into(),
+                id: self.name(at).as_str().into(),
                 generation: self.now.as_millis() as u64,
                 addr: gossip_address(at),
             },
@@ -268,6 +284,11 @@ impl Group {
         self.now = self.now.max(end);
     }
 
+    /// Whether a member runs and takes admin commands.
+    pub(super) fn is_ready(&self, at: usize) -> bool {
+        self.members[at].plane.as_ref().is_some_and(|plane| plane.readiness().is_ready())
+    }
+
     /// The servers that a member knows.
     pub(super) fn servers_at(&self, at: usize) -> Vec<servers::AnnouncedServer> {
         self.members[at].plane.as_ref().and_then(|plane| plane.view(self.now).servers).unwrap_or_default()
@@ -278,6 +299,10 @@ impl Group {
         let running: Vec<_> =
             self.members.iter().filter(|it| it.is_announced).filter_map(|it| it.server.as_ref()).collect();
         self.audit.check_end(self.now, &views, &running);
+        self.into_report()
+    }
+
+    pub(super) fn into_report(self) -> Report {
         let violation = self.audit.violation.map(|(rule, at, what)| ReportedViolation {
             rule: rule.to_owned(),
             at,

@@ -2,6 +2,7 @@
 //! [`ringway_control::servers`]: no server leaves a list without an order, and all proxies end with the same lists.
 
 mod audit;
+pub mod autoscaler;
 mod group;
 #[cfg(test)]
 mod tests;
@@ -90,7 +91,8 @@ fn leave(group: &mut Group, companion: usize) {
 
 /// Gives an operator's order at a proxy.
 fn order(group: &mut Group, proxy: usize, companion: usize, phase: OrderPhase) {
-    let order = Order { node: name(companion), store: STORE, phase, weight: None, by: OPERATOR.to_owned() };
+    let order =
+        Order { node: group.name(companion), store: STORE, phase, weight: None, by: OPERATOR.to_owned() };
     group.audit.is_ordered[companion] |= phase != OrderPhase::Active;
     group.command(proxy, "order", Command::Order(order));
 }

@@ -232,3 +232,42 @@ fn weight_neither_ends_an_automatic_order_nor_makes_it_last() {
         });
     }
 }
+
+#[test]
+fn leave_of_the_last_active_server_lasts_until_its_return_and_ends_no_drain() {
+    let pool = [1, 3, 5];
+    for last in pool {
+        play(0, |group| {
+            let active = |group: &mut Group| {
+                group.run(MINUTE);
+                pool.map(|at| group.servers_at(COMPANIONS)[at].phase() == OrderPhase::Active)
+            };
+            for other in pool.into_iter().filter(|at| *at != last) {
+                order(group, COMPANIONS, other, OrderPhase::Leaving);
+            }
+            group.run(MINUTE);
+            leave(group, last);
+            assert_eq!(active(group), [false; 3]);
+            group.start(last);
+            assert_eq!(active(group), pool.map(|at| at == last));
+        });
+    }
+}
+
+#[test]
+fn eviction_of_vanished_servers_spares_running_ones_and_those_without_evict_after() {
+    play(1, |group| {
+        (1..5).for_each(|at| group.crash(at));
+        group.run(3 * MINUTE);
+        assert!(group.servers_at(0).iter().all(|server| server.is_listed()));
+        let command = CompanionCommand::EvictVanished((0..COMPANIONS).map(name).collect());
+        group.command(COMPANIONS, "evict --vanished", Command::Companion(command));
+        let listed: Vec<_> = group.servers_at(COMPANIONS).iter().map(|server| server.is_listed()).collect();
+        assert_eq!(listed, [true, true, false, false, false, true, true]);
+        // The rest is a quorum for the next loss.
+        group.start(1);
+        group.crash(6);
+        group.run(3 * MINUTE);
+        assert!(!group.servers_at(COMPANIONS)[6].is_listed());
+    });
+}
