@@ -27,6 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Baseline {
     /// Each list and table by its section, with the reason if it serves no request.
     parts: BTreeMap<String, Option<String>>,
+    /// The backends in use, each as `PART/NAME`.
+    backends: BTreeSet<String>,
+    /// The listed backends that are not in use, with the reason.
+    left_out: BTreeMap<String, String>,
+    /// The backends and rows that are in use although their source does not give them, with the reason.
+    remembered: BTreeMap<String, String>,
     /// The backends whose last health check has failed, and those without a check so far.
     down: BTreeSet<String>,
     unchecked: BTreeSet<String>,
@@ -52,6 +58,9 @@ impl Baseline {
         }
         for table in tables.views() {
             let is_unread = table.seconds.is_none() && !table.is_directory;
+            if let Some(problem) = table.problem.as_ref().filter(|_| table.is_directory && table.rows > 0) {
+                baseline.remembered.insert(format!("tables.{}/rows", table.name), problem.fault.clone());
+            }
             let problem =
                 table.problem.map_or_else(|| "its source does not respond".to_owned(), |it| it.fault);
             baseline.parts.insert(format!("tables.{}", table.name), is_unread.then_some(problem));
@@ -74,22 +83,39 @@ impl Baseline {
         }
     }
 
-    /// Fails if the new process cannot serve a part, unless that part fails here, too.
+    /// Fails if the new process cannot serve a part, unless that part fails here, too. Also fails if the new process
+    /// would lose a backend or rows that its file has not removed: their keys would move, or fail.
     pub(crate) fn check(&self, new: &Self) -> anyhow::Result<()> {
         for (part, problem) in &new.parts {
             if let (None | Some(None), Some(problem)) = (self.parts.get(part), problem) {
                 bail!("the new process cannot serve `{part}`: {problem}");
             }
         }
-        Ok(())
+        let has_part =
+            |item: &str| item.split_once('/').is_some_and(|(part, _)| new.parts.contains_key(part));
+        let forgotten = self.remembered.iter().filter(|(it, _)| has_part(it) && !new.backends.contains(*it));
+        let left_out = new.left_out.iter().filter(|(it, _)| self.backends.contains(*it));
+        match forgotten.chain(left_out).next() {
+            Some((item, reason)) => bail!("the new process would lose `{item}`: {reason}"),
+            None => Ok(()),
+        }
     }
 
     fn add_list(&mut self, part: &str, view: &ClusterView) {
         self.parts.insert(part.to_owned(), reason(&view.readiness));
-        for backend in view.backends.iter().flat_map(|list| &list.backends) {
+        let Some(list) = &view.backends else { return };
+        let left_out = list.unresolved.iter().filter(|it| it.last_address.is_none());
+        self.left_out.extend(left_out.map(|it| (format!("{part}/{}", it.id), it.problem.clone())));
+        for backend in &list.backends {
+            let name = format!("{part}/{}", backend.id);
+            self.backends.insert(name.clone());
+            if backend.missing_since.is_some() {
+                let reason = "the list lacks this backend, which keeps its keys until `hold_removed` ends";
+                self.remembered.insert(name.clone(), reason.to_owned());
+            }
             match (&backend.check_problem, backend.last_check) {
-                (Some(_), _) => self.down.insert(format!("{part}/{}", backend.id)),
-                (None, None) => self.unchecked.insert(format!("{part}/{}", backend.id)),
+                (Some(_), _) => self.down.insert(name),
+                (None, None) => self.unchecked.insert(name),
                 (None, Some(_)) => continue,
             };
         }
@@ -118,6 +144,25 @@ mod tests {
                 assert_eq!(result.is_err(), *before != "failing" && *after == "failing", "{before}, {after}");
             }
         }
+    }
+
+    #[test]
+    fn restart_fails_if_it_would_lose_a_backend_that_the_file_has_not_removed() {
+        let states = ["no pool", "unlisted", "listed", "remembered", "left out"];
+        let with = |state: &str| {
+            let item =
+                |states: &[&str]| states.contains(&state).then(|| ("pools.a/b".to_owned(), String::new()));
+            Baseline {
+                parts: (state != "no pool").then(|| ("pools.a".to_owned(), None)).into_iter().collect(),
+                backends: item(&["listed", "remembered"]).into_iter().map(|it| it.0).collect(),
+                left_out: item(&["left out"]).into_iter().collect(),
+                remembered: item(&["remembered"]).into_iter().collect(),
+                ..Baseline::default()
+            }
+        };
+        let pairs = states.into_iter().flat_map(|old| states.map(|new| (old, new)));
+        let refused: Vec<_> = pairs.filter(|(old, new)| with(old).check(&with(new)).is_err()).collect();
+        assert_eq!(refused, [("listed", "left out"), ("remembered", "unlisted"), ("remembered", "left out")]);
     }
 
     #[tokio::test(start_paused = true)]
