@@ -365,12 +365,15 @@ impl Driver {
                 Some(change) = self.changes.recv() => {
                     source_ended &= !self.change(Clock::now(), change);
                 }
-                Some(check_result) = self.checks.join_next() => {
-                    // If a check panics, this task must end, too. Otherwise the backend would never be checked again.
-                    let (order, result) = check_result.expect("a check ends");
-                    // Another success changes nothing that a view shows.
-                    self.is_view_stale |= result.is_err() || self.plane.has_check_problem(&order.id);
-                    self.plane.handle_check(Clock::now(), &order, result);
+                Some(first) = self.checks.join_next() => {
+                    // Results that have arrived together cost one map.
+                    for ended in std::iter::successors(Some(first), |_| self.checks.try_join_next()) {
+                        // If a check panics, this task must end, too. Otherwise the backend would never be checked again.
+                        let (order, result) = ended.expect("a check ends");
+                        // Another success changes nothing that a view shows.
+                        self.is_view_stale |= result.is_err() || self.plane.has_check_problem(&order.id);
+                        self.plane.handle_check(Clock::now(), &order, result);
+                    }
                 }
                 () = sleep(pause) => {}
             }

@@ -18,7 +18,7 @@ const FEW_NODES: usize = 8;
 
 /// Computes desired owners from the nodes of a map. The runner retains the last placement, and the next run only
 /// updates it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct PlacementRunner {
     settings: Arc<ClusterSettings>,
     placement: Option<Placement>,

@@ -310,6 +310,8 @@ pub struct Map {
     nodes: Arc<[NodeEntry]>,
     ring_names: Arc<RingNames>,
     host_names: Arc<BTreeMap<NodeId, String>>,
+    /// By partition. Empty if no partition has one.
+    stand_ins: Arc<[u16]>,
     /// Digest of the settings and the node table.
     nodes_digest: u64,
     digest: MapDigest,
@@ -333,6 +335,7 @@ impl Map {
             nodes: nodes.into(),
             ring_names: Arc::default(),
             host_names: Arc::default(),
+            stand_ins: Arc::default(),
             nodes_digest,
         }
     }
@@ -439,6 +442,23 @@ impl Map {
     pub fn with_health(&self, mut health: impl FnMut(&NodeEntry) -> Health) -> Self {
         let nodes = self.nodes.iter().map(|n| NodeEntry { health: health(n), ..n.clone() }).collect();
         Self { nodes, ..self.clone() }
+    }
+
+    /// The same map, in which the primaries of `others` stand in for each primary that `is_absent`. Like health,
+    /// stand-ins are no part of the digest.
+    #[must_use]
+    pub fn with_stand_ins(&self, others: &ClaimTable, is_absent: impl Fn(NodeIndex) -> bool) -> Self {
+        let stand_in = |partition| {
+            let absent = self.owners(partition).primary().filter(|owner| is_absent(*owner));
+            absent.and_then(|_| others.row(partition).primary()).map_or(EMPTY_SLOT, |node| node.0)
+        };
+        Self { stand_ins: self.partitions().map(stand_in).collect(), ..self.clone() }
+    }
+
+    /// For a partition whose primary does not serve: its primary among the backends that serve.
+    #[must_use]
+    pub fn stand_in(&self, partition: Partition) -> Option<NodeIndex> {
+        self.stand_ins.get(partition.0 as usize).copied().filter(|node| *node != EMPTY_SLOT).map(NodeIndex)
     }
 
     /// The location of a key.

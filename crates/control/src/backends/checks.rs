@@ -73,6 +73,8 @@ pub(super) struct BackendHealth {
     /// Whether the backend has had a check result. The first result decides the health by itself. Otherwise a backend
     /// that is down at the start would be used until `fall` checks have failed.
     is_decided: bool,
+    /// The backend has joined after the first list, and awaits its first result. It may still be starting.
+    is_new: bool,
     /// The number of results in a row that contradict `is_alive`.
     contradictions: u32,
     /// The number of the check in progress.
@@ -121,6 +123,7 @@ impl Checks {
             self.schedule.insert((due, id.clone()));
             (backend.is_alive, backend.round, backend.contradictions) = (is_alive, None, 0);
             backend.is_decided &= rules.is_some();
+            backend.is_new &= rules.is_some();
             backend.problem = backend.problem.take().filter(|_| rules.is_some());
         }
         self.backends = backends;
@@ -137,12 +140,14 @@ impl Checks {
         let mut previous = std::mem::take(&mut self.backends);
         let mut schedule: BTreeMap<NodeId, Duration> =
             std::mem::take(&mut self.schedule).into_iter().map(|(due, id)| (id, due)).collect();
+        let checks_joins = self.rules.is_some() && !previous.is_empty();
         for listed @ Backend { id, address, host, .. } in backends {
             let is_stopped = listed.stop_reason().is_some();
             let is_same = |it: &BackendHealth| {
                 let stop_reason = it.problem.as_deref().filter(|_| it.is_stopped);
                 (it.address, &it.host, stop_reason) == (*address, host, listed.stop_reason())
             };
+            let is_new = checks_joins && !is_stopped && !previous.contains_key(id);
             let known = previous.remove(id).filter(is_same);
             let due = match &known {
                 Some(_) => schedule.remove(id),
@@ -155,6 +160,7 @@ impl Checks {
                 is_alive: true,
                 is_stopped,
                 is_decided: false,
+                is_new,
                 contradictions: 0,
                 round: None,
                 check_began: now,
@@ -206,7 +212,7 @@ impl Checks {
             (true, true) => rules.fall,
             (true, false) => rules.rise,
         };
-        backend.is_decided = true;
+        (backend.is_decided, backend.is_new) = (true, false);
         let has_changed = backend.contradictions >= threshold;
         if has_changed {
             backend.is_alive = succeeded;
@@ -222,6 +228,10 @@ impl Checks {
 
     pub(super) fn health(&self, id: &NodeId) -> Health {
         self.backends.get(id).map_or(Health::Alive, BackendHealth::health)
+    }
+
+    pub(super) fn is_new(&self, id: &NodeId) -> bool {
+        self.backends.get(id).is_some_and(|backend| backend.is_new)
     }
 
     pub(super) fn get(&self, id: &NodeId) -> Option<&BackendHealth> {

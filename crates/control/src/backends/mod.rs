@@ -11,6 +11,7 @@
 //! | `pods` | the list for the endpoints of a Kubernetes Service |
 //! | `ring` | the names that another proxy's ring hashes for backends |
 //! | `checks` | health checks: their schedule, and what results mean |
+//! | `stand_ins` | which backend gets the keys of one that does not serve |
 //! | `plane` | the state machine: placement, maps, events |
 //! | `view` | the status of listed backends |
 //!
@@ -25,6 +26,7 @@ mod list;
 mod plane;
 mod pods;
 mod ring;
+mod stand_ins;
 mod view;
 
 use std::collections::BTreeMap;

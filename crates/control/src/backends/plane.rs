@@ -10,6 +10,7 @@ use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, Phase, S
 
 use super::checks::{CheckOrder, CheckRules, Checks};
 use super::list::{BackendEntry, BackendList, ListChanges};
+use super::stand_ins::StandIns;
 use super::view::{BackendStatus, BackendsView};
 use super::{Backend, Observation, fixed_partitions, ring};
 use crate::owners::PlacementRunner;
@@ -133,8 +134,10 @@ pub struct BackendPlane {
     list: BackendList,
     checks: Checks,
     placement_runner: PlacementRunner,
-    map: Arc<Map>,
-    unpublished: Option<Arc<Map>>,
+    stand_ins: StandIns,
+    /// Without stand-ins.
+    map: Map,
+    is_published: bool,
 
     read_at: Option<Duration>,
     /// Whether the list in use comes from the previous source.
@@ -162,8 +165,9 @@ impl BackendPlane {
             list: BackendList::new(settings.algorithm.ring(), options.hold_removed),
             checks: Checks::new(options.checks, options.seed),
             placement_runner: PlacementRunner::new(&settings),
-            map: Arc::new(Map::empty(Arc::clone(&settings))),
-            unpublished: None,
+            stand_ins: StandIns::default(),
+            map: Map::empty(Arc::clone(&settings)),
+            is_published: true,
             settings,
             read_at: None,
             is_former_list: false,
@@ -229,6 +233,7 @@ impl BackendPlane {
     /// results contradict it. `None` disables the checks, and every backend counts as alive. Results of earlier
     /// checks are ignored and need not be reported.
     pub fn set_checks(&mut self, now: Duration, rules: Option<CheckRules>) {
+        self.is_published &= !self.map.nodes().iter().any(|node| self.checks.is_new(&node.id));
         self.checks.set_rules(now, rules);
         self.update_health();
     }
@@ -236,6 +241,7 @@ impl BackendPlane {
     /// Processes the result of a health check. An error says why the check failed.
     pub fn handle_check(&mut self, now: Duration, order: &CheckOrder, result: Result<(), String>) {
         let problem = result.as_ref().err().cloned().unwrap_or_default();
+        self.is_published &= !self.checks.is_new(&order.id);
         let Some(health) = self.checks.handle_result(now, order, result) else { return };
         let id = order.id.clone();
         self.events.push_back(match health {
@@ -272,10 +278,15 @@ impl BackendPlane {
     }
 
     /// The map to publish, if there is a newer one than the last one returned.
+    ///
+    /// *Cost*: a placement if a backend does not serve.
     pub fn poll_publish(&mut self) -> Option<Arc<Map>> {
-        let map = self.unpublished.take()?;
+        if std::mem::replace(&mut self.is_published, true) {
+            return None;
+        }
         self.maps_published += 1;
-        Some(map)
+        let serves = |node: &NodeEntry| !node.health.is_down() && !self.checks.is_new(&node.id);
+        Some(Arc::new(self.stand_ins.add_to(&self.map, &self.placement_runner, serves)))
     }
 
     /// The next event, oldest first.
@@ -405,8 +416,7 @@ impl BackendPlane {
             && map.host_names() == self.map.host_names()
             && map.ring_names() == self.map.ring_names();
         if !is_unchanged {
-            self.map = Arc::new(map);
-            self.unpublished = Some(Arc::clone(&self.map));
+            (self.map, self.is_published) = (map, false);
         }
     }
 
