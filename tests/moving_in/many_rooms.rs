@@ -1,5 +1,5 @@
 //! benches/recipes.md: rooms under a rolling restart, a join and a drain. The servers record for how long a room
-//! is at two of them.
+//! is at two of them. `RINGWAY_SLOW_START=20s` gives the pool a slow start.
 
 #![expect(clippy::print_stdout, reason = "the long run reports its figures")]
 
@@ -112,8 +112,9 @@ impl Choir {
             format!("    r{at}: {{ address: '{}', drain: {} }}\n", self.addresses[at], drained == Some(at))
         };
         let list: String = (0..listed).map(line).collect();
+        let slow_start = std::env::var("RINGWAY_SLOW_START").unwrap_or_else(|_| "0s".to_owned());
         format!(
-            "routes: [{{ match: {{ path: '/{{room}}/**' }}, key: {{ path: room }} }}]\nbackends:\n  list:\n{list}"
+            "routes: [{{ match: {{ path: '/{{room}}/**' }}, key: {{ path: room }} }}]\nbackends:\n  slow_start: {slow_start}\n  list:\n{list}"
         )
     }
 

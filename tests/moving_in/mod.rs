@@ -13,6 +13,7 @@ mod keys;
 mod many_rooms;
 mod pages;
 mod rooms;
+mod scaling;
 mod spellings;
 
 use std::fs;

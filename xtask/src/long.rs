@@ -28,6 +28,8 @@ const KEY_MOVES: u32 = 400;
 const MESSAGES: usize = 100_000;
 /// Number of seeds that `data-plane` simulates.
 const DATA_PLANE_SEEDS: u64 = 20_000;
+/// Number of seeds that `scaling` simulates.
+const SCALING_SEEDS: u64 = 5_000;
 /// Number of random schedules that `schedules` runs.
 const SCHEDULES: u64 = 100_000;
 /// Number of small clusters that `seeds` and `overload-seeds` simulate.
@@ -62,6 +64,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "words" => words(),
         "messages" => messages(),
         "data-plane" => data_plane(),
+        "scaling" => scaling(),
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
         "resources" => resources(),
@@ -121,6 +124,7 @@ fn unknown(problem: &str) -> Result<()> {
          words        the whole word list through five nodes and a proxy, in the build that ships\n  \
          messages     {MESSAGES} generated requests and as many responses, valid and broken, through a proxy\n  \
          data-plane   {DATA_PLANE_SEEDS} simulated runs of the request path, with faults of clients, backends and links\n  \
+         scaling      where the keys are in {SCALING_SEEDS} simulated days of an autoscaler, with and without slow start\n  \
          full-disk    the store on a file system that is really full; mounts a tmpfs, needs root\n  \
          failing-disk a disk that fails to write, then a power cut; makes a loop device, needs root\n  \
          resources    memory and CPU time of an idle node, and memory with slow clients of the store and of Redis\n  \
@@ -196,6 +200,16 @@ fn data_plane() -> Result<()> {
     let seeds = format!("0..{DATA_PLANE_SEEDS}");
     let options = ["--exact", "seeds_keep_every_invariant", "--nocapture"];
     run_tests("test", &["ringway-proxy", "--test", "sim"], &options, &[("RINGWAY_SEEDS", &seeds)])
+}
+
+fn scaling() -> Result<()> {
+    let seeds = format!("0..{SCALING_SEEDS}");
+    run_tests(
+        "test",
+        &["ringway-control", "--test", "scaling"],
+        &["--nocapture"],
+        &[("RINGWAY_SEEDS", &seeds)],
+    )
 }
 
 /// Runs the store's test on a full file system. Other commands skip it, because not every machine allows it to mount

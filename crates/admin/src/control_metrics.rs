@@ -141,6 +141,18 @@ const LIST_METRICS: &[Metric<Vec<ObservedList>>] = &[
             })
         },
     ),
+    Metric::gauge(
+        "backend_slow_start_ratio",
+        "For each warming backend, the elapsed share of `slow_start`: 0 to 1.",
+        |lists| {
+            by_list(lists, |list| {
+                let warming = list.ramp.iter().flat_map(|ramp| ramp.warming(&list.map));
+                warming
+                    .map(|(id, it)| Series::new(f64::from(it) / 100.0).node(&list.node_name(&id)))
+                    .collect()
+            })
+        },
+    ),
     Metric::gauge("backend_up", "Whether the health checks of a listed backend succeed: 1 or 0.", |lists| {
         by_list(lists, |list| {
             let servers = list.view.members.iter().filter(|member| member.kind == Some(MemberKind::Node));
@@ -235,6 +247,8 @@ pub struct ObservedList {
     pub map: Arc<Map>,
     /// Their health.
     pub view: Arc<ClusterView>,
+    /// Their slow starts.
+    pub ramp: Option<Arc<ringway_dispatch::SharedRamp>>,
 }
 
 impl ObservedList {

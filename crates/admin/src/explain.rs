@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
+use ringway_dispatch::SharedRamp;
 use ringway_proxy::key::{RoutingHead, routing_key_of};
 use ringway_proxy::{KeySource, Reason, RouteOptions, StickySession};
 use ringway_route::Access;
+use ringway_route::candidates::{Candidate, PoolOrder, Preferred, Reach};
 use ringway_route::pick::{
     HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,
 };
@@ -141,6 +143,8 @@ pub(super) struct RoutingState {
     pub(super) has_stand_ins: bool,
     /// Ordinary servers that only fail, so that the next owners get their requests.
     pub(super) spared: BTreeSet<NodeIndex>,
+    /// `None` for storage nodes and with `misses`, where the owners come first.
+    pub(super) ramp: Option<Arc<SharedRamp>>,
 }
 
 /// Requests in flight do not count, because an explanation holds for longer than they take.
@@ -328,7 +332,9 @@ fn explain_session(
     let key = session.key();
     let mut explanation = explain(map, state, Some(route), key.as_bytes());
     let location = map.locate(key.as_bytes());
-    if let Some(owners) = session.owners(map, location.owners.as_slice()) {
+    if session.preferred_server().is_some_and(|server| server.find(map, &[]).is_some()) {
+        let of_key = location.owners.as_slice();
+        let owners = session.owners(map, of_key).unwrap_or_else(|| of_key.to_vec());
         let (choice, why) = choose(map, location.partition, &owners, state, true);
         explanation.substitute = substitute(map, choice, location.owners.as_slice());
         (explanation.choice, explanation.why) = (choice.map(|node| node.id.to_string()), why);
@@ -371,9 +377,32 @@ fn choose<'m>(
     if state.has_stand_ins && outcome == PickOutcome::NoLiveOwner {
         outcome = pick_stand_in(&pick_context, partition, state);
     }
+    let interim =
+        state.ramp.as_ref().and_then(|ramp| ramp.interim((map, state.health), partition, !is_sticky));
+    let order = PoolOrder {
+        map,
+        partition,
+        health: state.health,
+        preferred: owners.first().filter(|_| is_sticky).map(|&node| Preferred { node, has_session: false }),
+        interim: interim.map(|it| it.node),
+        stand_in: state.ramp.as_ref().and(map.stand_in(partition)),
+        reach: Reach::Owners,
+        loads: state,
+        now: Duration::ZERO,
+    };
+    if let Some(Candidate { node, position, why }) =
+        order.interim.or(order.stand_in).and_then(|_| order.servers().next())
+    {
+        outcome = PickOutcome::Owner { position, node, why };
+    }
     match outcome {
         PickOutcome::Owner { position, node, why } => {
-            let why = if is_sticky && position == 0 { PickReason::StickyCookie } else { why };
+            let is_named =
+                is_sticky && owners.first() == Some(&node) && map.owners(partition).primary() != Some(node);
+            let why = if is_named { PickReason::StickyCookie } else { why };
+            let time =
+                interim.filter(|_| why == PickReason::Interim).map(|it| it.moves_in.as_secs_f64().ceil());
+            let time = time.map(|seconds| format!(" in {seconds} s")).unwrap_or_default();
             let node = map.node(node);
             let health = node.map_or(Health::Unknown, |node| node.health);
             let spared =
@@ -383,7 +412,7 @@ fn choose<'m>(
                 [] => String::new(),
                 ids => format!("; all recent requests failed at {}", ids.join(" and ")),
             };
-            (node, format!("{}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
+            (node, format!("{}{time}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
         }
         PickOutcome::NoOwner => (None, "the partition has no owner: no backend is known yet".to_owned()),
         PickOutcome::NoLiveOwner => {
@@ -433,8 +462,12 @@ mod tests {
         };
         let map = Map::empty(settings.into());
         let route = routes.first();
-        let state =
-            RoutingState { health: HealthView::of(&map), has_stand_ins: false, spared: BTreeSet::new() };
+        let state = RoutingState {
+            health: HealthView::of(&map),
+            has_stand_ins: false,
+            spared: BTreeSet::new(),
+            ramp: None,
+        };
         let explain = |key: &[u8]| explain(&map, &state, route, key);
         let (whole, part) = (explain(b"user7"), explain(b"user7:cart"));
         assert_eq!((whole.hashed, part.hashed.as_deref()), (None, Some("user7")));

@@ -291,7 +291,8 @@ impl AdminState {
             .map_or(routing.ask_former_owner, |it| it.ask_former_owner);
         let has_stand_ins = are_plain && (misses.is_none() || map.settings().replicas > 1);
         let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
-        RoutingState { health: self.sources.health_view(map), has_stand_ins, spared }
+        let ramp = self.sources.ramp.clone().filter(|_| are_plain && misses.is_none());
+        RoutingState { health: self.sources.health_view(map), has_stand_ins, spared, ramp }
     }
 }
 

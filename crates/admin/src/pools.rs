@@ -43,6 +43,7 @@ impl PoolState {
         let fails_over = protocol.traits().fails_over;
         sources.awaits_checks = Arc::new(move || fails_over && settings.borrow().has_health_checks);
         sources.protocol = protocol;
+        sources.ramp = Some(Arc::clone(source.ramp()));
         sources.key_rates = Arc::new(move || source.key_rates());
         Self(Arc::new(AdminState::new(sources)))
     }
@@ -111,7 +112,7 @@ fn options_of(pool: &str, all: &RoutingOptions) -> RoutingOptions {
     let headers = HeaderOptions { plain_backends: true, ..HeaderOptions::default() };
     let mut own = RoutingOptions { routes, policies, headers, ..RoutingOptions::default() };
     if let Some(options) = all.pools.get(pool) {
-        own.outlier = options.outlier;
+        (own.outlier, own.ask_former_owner) = (options.outlier, options.ask_former_owner);
     }
     own
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use ringway_backends::Backends;
 use ringway_control::ClusterView;
-use ringway_dispatch::PoolProtocol;
+use ringway_dispatch::{PoolProtocol, SharedRamp};
 use ringway_kv::LiveDump;
 use ringway_member::{Member, MemberHandle};
 use ringway_node::{OwnerHandle, StoreError};
@@ -48,6 +48,8 @@ pub struct AdminSources {
     pub routing: Routing,
     /// Request rates by key, from a sample of the last minute.
     pub key_rates: KeyRates,
+    /// The slow starts of the backends; only in a proxy.
+    pub ramp: Option<Arc<SharedRamp>>,
     /// Whether the nodes have health checks, so that they count as unchecked until one has passed.
     pub awaits_checks: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The certificates that the data listener shows to clients.
@@ -99,6 +101,7 @@ impl AdminSources {
             unserved: Arc::default(),
             routing,
             key_rates: Arc::new(BTreeMap::new),
+            ramp: None,
             awaits_checks: Arc::new(|| false),
             certificates: Arc::new(Vec::new),
             certificate_findings: Arc::new(Vec::new),

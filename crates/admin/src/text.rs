@@ -27,6 +27,13 @@ pub fn state_of(health: &str) -> String {
     }
 }
 
+/// A backend's state, or the progress of its slow start if the backend is well.
+pub fn with_warming(state: &str, percent: Option<&u32>) -> String {
+    percent
+        .filter(|_| state == "alive")
+        .map_or_else(|| state.to_owned(), |percent| format!("warming, {percent} %"))
+}
+
 /// A node's phase.
 pub fn phase(phase: Phase) -> &'static str {
     match phase {

@@ -296,6 +296,7 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         age_seconds: view.confirmed_at.map(|at| view.taken_at.saturating_sub(at).as_secs_f64()),
         missing: missing.map(|backend| backend.id.to_string()).collect(),
         failing: failing.collect(),
+        warming: BTreeMap::new(),
         companions: crate::announced::companions(view),
         answers: Vec::new(),
     }

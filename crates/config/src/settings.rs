@@ -139,6 +139,8 @@ pub struct PoolSettings {
     pub outlier: OutlierOptions,
     /// [`PoolOptions::ask_former_owner`](ringway_proxy::PoolOptions::ask_former_owner)
     pub ask_former_owner: Option<Duration>,
+    /// [`PoolOptions::slow_start`](ringway_proxy::PoolOptions::slow_start)
+    pub slow_start: Duration,
     /// The shares of failed requests from which on the pool's state counts as faulty.
     pub failures: FailureLimits,
     /// Whether the pool may have no map and no health checks while it gets no requests. The first request then waits for
@@ -165,6 +167,7 @@ impl PoolSettings {
             budget: self.budget,
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
+            slow_start: self.slow_start,
             multiplexing: self.protocol.multiplexing(),
             stream_timeouts: self.grpc_timeouts,
             checks_responses: self

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::dispatcher::Dispatcher;
 use crate::pool::Pool;
+use crate::ramp::SharedRamp;
 use crate::recent::RecentMap;
 use crate::request::PreferredServer;
 
@@ -79,7 +80,7 @@ impl Pool {
         let hash = key.map(|(hash, _)| hash).filter(|_| !options.remember.is_zero());
         let mut open = self.count_open();
         open.key = hash.map(|hash| (Arc::clone(route), hash, options.remember));
-        let server = self.with_map(|map| {
+        let server = self.with_map_and_health(|map, _, health| {
             let is_up = |(index, node): &(NodeIndex, &NodeEntry)| {
                 !matches!(node.health, Health::Dead | Health::Left)
                     && !self.nodes.is_spared(*index, dispatcher.now())
@@ -91,10 +92,21 @@ impl Pool {
                 Some((_, node)) => node,
                 None => {
                     let servers = (0..).map(NodeIndex).zip(map.nodes()).filter(is_up);
-                    let servers: Vec<_> = servers.filter(|(_, node)| node.phase == Phase::Active).collect();
+                    let mut servers: Vec<_> =
+                        servers.filter(|(_, node)| node.phase == Phase::Active).collect();
                     match key {
-                        Some(key) => loads.first_with_room(map, &servers, key, options.above_percent)?,
-                        None => loads.least_loaded(&servers, dispatcher.random_word())?,
+                        Some((hash, partition)) => {
+                            servers.retain(|(_, node)| !self.ramp.is_awaited(node, partition));
+                            let interim =
+                                self.ramp.interim((map, health), partition, false).map(|it| it.node);
+                            let owners = map.owners(partition);
+                            let first = [interim, owners.primary(), self.stand_in(map, partition)];
+                            let order = first.iter().flatten().chain(owners.as_slice());
+                            let with_room =
+                                loads.first_with_room(map, &servers, (hash, order), options.above_percent);
+                            with_room.or_else(|| loads.least_loaded(&servers, hash, &self.ramp))?
+                        }
+                        None => loads.least_loaded(&servers, dispatcher.random_word(), &self.ramp)?,
                     }
                 }
             };
@@ -117,11 +129,11 @@ impl Loads {
     }
 
     /// The first server with room in the order of a key: its owners, then the others by a hash. All proxies have this order.
-    fn first_with_room<'m>(
+    fn first_with_room<'m, 'o>(
         &self,
         map: &Map,
         servers: &[(NodeIndex, &'m NodeEntry)],
-        (hash, partition): (u64, Partition),
+        (hash, owners): (u64, impl Iterator<Item = &'o NodeIndex> + Clone),
         above_percent: u32,
     ) -> Option<&'m NodeEntry> {
         let weights: u64 = servers.iter().map(|(_, node)| u64::from(node.weight.get())).sum();
@@ -130,19 +142,22 @@ impl Loads {
             let limit = (all_open + 1) * u64::from(node.weight.get()) * u64::from(above_percent);
             self.open_at(node) == 0 || (self.open_at(node) + 1) * weights * 100 <= limit
         };
-        let owners = map.owners(partition);
         let rank = |(index, node): &&(NodeIndex, &NodeEntry)| {
-            let position = owners.as_slice().iter().position(|owner| owner == index).unwrap_or(usize::MAX);
+            let position = owners.clone().position(|owner| owner == index).unwrap_or(usize::MAX);
             (position, (PreferredServer::hash_of(map, &node.id) ^ hash).wrapping_mul(0x9e37_79b9_7f4a_7c15))
         };
-        let first = servers.iter().filter(has_room).min_by_key(rank).map(|(_, node)| *node);
-        first.or_else(|| self.least_loaded(servers, hash))
+        servers.iter().filter(has_room).min_by_key(rank).map(|(_, node)| *node)
     }
 
     /// The server with the fewest open requests for its weight. `start` decides among equal ones.
-    fn least_loaded<'m>(&self, servers: &[(NodeIndex, &'m NodeEntry)], start: u64) -> Option<&'m NodeEntry> {
+    fn least_loaded<'m>(
+        &self,
+        servers: &[(NodeIndex, &'m NodeEntry)],
+        start: u64,
+        ramp: &SharedRamp,
+    ) -> Option<&'m NodeEntry> {
         let (before, after) = servers.split_at((start as usize).checked_rem(servers.len())?);
-        let load = |node: &&NodeEntry| (self.open_at(node) << 20) / u64::from(node.weight.get());
+        let load = |node: &&NodeEntry| (self.open_at(node) << 30) / ramp.weight(node);
         after.iter().chain(before).map(|(_, node)| *node).min_by_key(load)
     }
 

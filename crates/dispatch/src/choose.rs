@@ -71,9 +71,17 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             now: if needs_time { dispatcher.now() } else { Duration::ZERO },
             coin: if is_any_read { dispatcher.random_word() } else { 0 },
         };
-        let is_usual = !(pool.is_plain && request.needs_candidates());
+        let is_usual = !(pool.is_plain
+            && (request.needs_candidates()
+                || (pool.ramp.is_running() && follow_ramp(request, &mut context))));
         let mut outcome = if is_usual { pick(&context, &*pool.nodes) } else { PickOutcome::NoLiveOwner };
-        if outcome == PickOutcome::NoLiveOwner {
+        let needs_other = match outcome {
+            PickOutcome::Owner { why: PickReason::NextOwner, .. } => {
+                pool.is_plain && pool.stand_in(map, request.partition).is_some()
+            }
+            outcome => outcome == PickOutcome::NoLiveOwner,
+        };
+        if needs_other {
             outcome = match claimed {
                 true => pick_dead_primary(dispatcher, pool, &context),
                 false if pool.is_plain => pick_candidate(dispatcher, request, map, health),
@@ -125,6 +133,20 @@ impl RoutedRequest<'_> {
     fn needs_candidates(&self) -> bool {
         self.progress.is_keyless || self.preferred_server.is_some() || !self.failed_servers.is_empty()
     }
+}
+
+/// Returns whether a request needs its candidates during a ramp. An `any` read only avoids the owners that are awaited.
+#[cold]
+fn follow_ramp(request: &RoutedRequest<'_>, context: &mut PickContext<'_>) -> bool {
+    if request.access != Access::ReadAny {
+        return true;
+    }
+    for (position, owner) in (0..).zip(context.owners) {
+        if context.map.node(*owner).is_some_and(|it| request.pool.ramp.is_awaited(it, request.partition)) {
+            context.tried.insert(position);
+        }
+    }
+    false
 }
 
 /// The first candidate that has not failed the request, or else the first one that it has reached.

@@ -91,6 +91,7 @@ impl Nodes {
         owner_history: Arc<OwnerHistory>,
     ) -> Self {
         owner_history.record_map(&map);
+        pool.options.source.ramp().refresh();
         let outlier = pool.options.outlier;
         let by_index = vec![None; map.nodes().len()];
         let health = HealthView::judge(&map, outlier.dead_percent_max);
@@ -124,6 +125,9 @@ impl Nodes {
     #[cold]
     fn replace_map(&self, table: &mut NodeTable, map: &Arc<Map>) {
         self.owner_history.record_map(map);
+        if self.are_plain {
+            self.source.ramp().refresh();
+        }
         let before = std::mem::replace(&mut table.map, Arc::clone(map));
         table.health = HealthView::judge(map, self.outlier.dead_percent_max);
         table.map_version += 1;

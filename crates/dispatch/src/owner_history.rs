@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotCell};
 use tokio::time::Instant;
 
-use crate::rooms::{FORMER_OWNER_TIME, Rooms};
+use crate::rooms::FORMER_OWNER_TIME;
 
 /// Maximum number of earlier maps that are kept, and of the bytes of their tables. The oldest ones are dropped.
 const EARLIER_MAPS_MAX: usize = 64;
@@ -22,7 +22,6 @@ pub struct OwnerHistory {
     is_asked: AtomicBool,
     /// Maps are recorded because the pool has had rooms, or tells its servers of former owners.
     is_kept: AtomicBool,
-    rooms: Arc<Rooms>,
     origin: Instant,
     /// When a server last began to lack values that another server has, in milliseconds after `origin`.
     changed_ms: AtomicU64,
@@ -45,8 +44,6 @@ struct EarlierMap {
     replaced: Instant,
     /// [`OwnerHistory::has_failures`] while the map was in use.
     had_failures: bool,
-    /// The pool had rooms when the map was replaced.
-    had_rooms: bool,
 }
 
 /// Servers that took requests for a partition before.
@@ -59,11 +56,10 @@ pub struct EarlierServers {
 }
 
 impl OwnerHistory {
-    pub(crate) fn new(rooms: Arc<Rooms>) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             is_asked: AtomicBool::new(false),
             is_kept: AtomicBool::new(false),
-            rooms,
             origin: Instant::now(),
             changed_ms: AtomicU64::new(0),
             has_failures: AtomicBool::new(false),
@@ -141,12 +137,7 @@ impl OwnerHistory {
             maps.earlier.iter().position(|earlier| is_asked && earlier.map.digest() == previous.digest());
         let had_failures = had_failures | same.is_some_and(|at| maps.earlier.remove(at).had_failures);
         maps.earlier.retain(|earlier| is_asked || now < earlier.replaced + FORMER_OWNER_TIME);
-        maps.earlier.push(EarlierMap {
-            map: previous,
-            replaced: now,
-            had_failures,
-            had_rooms: !self.rooms.is_empty(),
-        });
+        maps.earlier.push(EarlierMap { map: previous, replaced: now, had_failures });
         let bytes =
             |maps: &Maps| maps.earlier.iter().map(|earlier| earlier.map.claims().bytes()).sum::<usize>();
         while maps.earlier.len() > EARLIER_MAPS_MAX
@@ -180,24 +171,6 @@ impl OwnerHistory {
             add(map, map.owners(partition).as_slice());
         }
         EarlierServers { ids, is_incomplete: since.elapsed() < time }
-    }
-
-    /// The map that was in use `delay` ago, if it was replaced while the pool had rooms. `None` also if the partition
-    /// has returned to its owner before it was due to leave.
-    pub(crate) fn delayed_map(&self, partition: Partition, delay: Duration) -> Option<Arc<Map>> {
-        let maps = self.lock();
-        let owner = &primary(&maps.current.as_ref()?.0, partition)?.id;
-        let is_at_owner =
-            |earlier: &&EarlierMap| primary(&earlier.map, partition).is_some_and(|it| it.id == *owner);
-        let mut away = maps.earlier.iter().rev().skip_while(is_at_owner);
-        if let (Some(last), Some(before)) = (away.next(), away.find(is_at_owner))
-            && before.had_rooms
-            && last.replaced < before.replaced + delay
-        {
-            return None;
-        }
-        let is_delayed = |earlier: &&EarlierMap| earlier.had_rooms && earlier.replaced.elapsed() < delay;
-        maps.earlier.iter().rev().take_while(is_delayed).last().map(|earlier| Arc::clone(&earlier.map))
     }
 
     /// The last other first owner of a partition within [`FORMER_OWNER_TIME`], and its address.
@@ -239,7 +212,7 @@ mod tests {
     }
 
     /// Records a map in which one server has the only partition.
-    fn record(history: &OwnerHistory, id: &str, port: u16, health: Health) -> Partition {
+    fn record(history: &OwnerHistory, id: &str, port: u16, health: Health) {
         let node = NodeEntry {
             id: id.parse().unwrap(),
             zone: "z".parse().unwrap(),
@@ -255,30 +228,6 @@ mod tests {
         let map = Arc::new(Map::new(Arc::new(settings), vec![node], Arc::new(claims)));
         history.is_kept.store(true, Ordering::Relaxed);
         history.record_map(&map);
-        history.lock().earlier.iter_mut().for_each(|earlier| earlier.had_rooms = true);
-        map.partitions().next().unwrap()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn delayed_partition_never_leaves_an_owner_that_has_returned() {
-        for (absence, delay) in (1..12).flat_map(|absence| (1..10).map(move |delay| (absence, delay))) {
-            let (history, mut is_away) = (OwnerHistory::new(Arc::default()), Vec::new());
-            let partition = record(&history, "a", 1, Health::Alive);
-            record(&history, "b", 2, Health::Alive);
-            tokio::time::advance(Duration::from_secs(absence)).await;
-            record(&history, "a", 3, Health::Alive);
-            for _ in 0..=delay {
-                let map = history.delayed_map(partition, Duration::from_secs(delay));
-                is_away.push(map.is_some_and(|map| map.nodes()[0].data == address(2)));
-                tokio::time::advance(Duration::from_secs(1)).await;
-            }
-            is_away.dedup();
-            assert_eq!(
-                is_away,
-                if absence < delay { &[false][..] } else { &[true, false] },
-                "{absence} {delay}"
-            );
-        }
     }
 
     #[test]
@@ -286,7 +235,7 @@ mod tests {
         for (port, health, is_void) in
             [(1, Health::Left, true), (3, Health::Alive, true), (1, Health::Dead, false)]
         {
-            let history = OwnerHistory::new(Arc::default());
+            let history = OwnerHistory::new();
             record(&history, "a", 1, Health::Alive);
             for (id, port, health) in [("a", port, health), ("b", 2, Health::Alive)] {
                 record(&history, id, port, health);

@@ -23,6 +23,7 @@ use crate::metrics::sampler::KeySampler;
 use crate::metrics::{KeyRate, WorkerMetrics};
 use crate::nodes::Nodes;
 use crate::owner_history::OwnerHistory;
+use crate::ramp::SharedRamp;
 use crate::release::ReleaseGates;
 use crate::request::RequestLimits;
 use crate::rooms::Rooms;
@@ -53,6 +54,8 @@ pub struct PoolOptions {
     /// For how long requests may also go to servers that owned the key before, if the servers keep values. The time begins
     /// with the start, with each change of the list of servers, and when a server was down. `None`: never.
     pub ask_former_owner: Option<Duration>,
+    /// The time over which a new or returning backend gets its partitions. Ignored with `ask_former_owner`.
+    pub slow_start: Duration,
     /// Whether a server passes its health checks only if it responds to a request.
     pub checks_responses: bool,
     /// The protocol of the servers, if requests share connections in it.
@@ -113,6 +116,7 @@ struct SharedPool {
     /// For routes with [`BusyOptions`](crate::BusyOptions).
     loads: SharedLoads,
     rooms: Arc<Rooms>,
+    ramp: Arc<SharedRamp>,
     reloads: Mutex<Reloads>,
     release_gates: ReleaseGates,
 }
@@ -163,10 +167,11 @@ impl PoolSource {
 
     fn build(feed: MapFeed, has_own_listener: bool) -> Self {
         let rooms = Arc::new(Rooms::default());
-        let owner_history = Arc::new(OwnerHistory::new(Arc::clone(&rooms)));
+        let owner_history = Arc::new(OwnerHistory::new());
         let (origin, used_ms, map_wanted) = (Instant::now(), AtomicU64::new(0), Notify::new());
         let (samplers, tunnels) = (Mutex::default(), Arc::default());
         Self(Arc::new(SharedPool {
+            ramp: SharedRamp::new(feed.clone(), Arc::clone(&rooms)),
             feed,
             owner_history,
             origin,
@@ -272,6 +277,12 @@ impl PoolSource {
         self.0.has_own_listener
     }
 
+    /// The pool's slow starts and moving rooms.
+    #[must_use]
+    pub fn ramp(&self) -> &Arc<SharedRamp> {
+        &self.0.ramp
+    }
+
     pub(crate) fn rooms(&self) -> &Arc<Rooms> {
         &self.0.rooms
     }
@@ -349,6 +360,9 @@ pub struct Pool {
     pub ask_former_owner: Option<Duration>,
     checks_responses: bool,
     pub(crate) source: PoolSource,
+    /// [`PoolSource::ramp`].
+    pub ramp: Arc<SharedRamp>,
+    pub(crate) has_slow_start: bool,
     /// The nodes of the pool, as this worker knows them.
     pub nodes: Rc<Nodes>,
     /// Changes its value with every map ([`MapFeed::changed`]).
@@ -397,6 +411,8 @@ impl Pool {
             ask_former_owner: options.ask_former_owner,
             checks_responses: options.checks_responses,
             source: options.source.clone(),
+            ramp: Arc::clone(options.source.ramp()),
+            has_slow_start: !options.slow_start.is_zero(),
             nodes,
             map_changes: feed.changed.clone(),
             reader: RefCell::new(reader),
@@ -415,6 +431,12 @@ impl Pool {
     #[must_use]
     pub fn is_silent(&self, node: NodeIndex, page: Option<u32>) -> bool {
         !self.checks_responses && self.nodes.is_silent(node, page)
+    }
+
+    /// [`Map::stand_in`], unless the backends store values: a value at a stand-in would not be found again.
+    #[must_use]
+    pub fn stand_in(&self, map: &Map, partition: Partition) -> Option<NodeIndex> {
+        map.stand_in(partition).filter(|_| self.ask_former_owner.is_none())
     }
 
     /// Reads the current map.
@@ -592,7 +614,7 @@ impl Pool {
         });
         let loads = healthy.take(SERVERS_COMPARED_MAX).map(|at| {
             let index = NodeIndex(at as u16);
-            (index, u64::from(map.nodes()[at].weight.get()), u64::from(self.nodes.outstanding(index)))
+            (index, self.ramp.weight(&map.nodes()[at]), u64::from(self.nodes.outstanding(index)))
         });
         let loads: Vec<_> = loads.collect();
         // a/b < c/d is a*d < c*b.

@@ -107,6 +107,12 @@ pub fn record_failure(
         AttemptFailure::ConnectionFault(reason) if was_sent => AttemptOutcome::Lost(reason),
         AttemptFailure::ConnectionFault(reason) => AttemptOutcome::NotSent(reason),
         AttemptFailure::NotSent(reason) => {
+            if reason == Reason::UpstreamRefused
+                && request.pool.has_slow_start
+                && !request.pool.has_withdrawn(node)
+            {
+                request.pool.ramp.record_refusal(&node.id);
+            }
             count_failure(request, node, reason);
             request.pool.nodes.report(node, || dispatcher.now(), false);
             AttemptOutcome::NotSent(reason)

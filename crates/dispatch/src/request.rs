@@ -181,6 +181,8 @@ pub struct RoutedRequest<'r> {
     pub(crate) is_at_session: bool,
     /// The request leaves state at its server although it only reads, as a long connection does.
     pub is_stateful: bool,
+    /// After a change of the list, the request waits with the rooms of its partition.
+    pub follows_rooms: bool,
     /// A hash of what the request asks for, such as its path. It is set before a failure is recorded, so that one broken page
     /// does not count as a silent server.
     pub page: Option<u32>,
@@ -244,6 +246,7 @@ impl<'r> RoutedRequest<'r> {
             preferred_server,
             is_at_session: false,
             is_stateful: false,
+            follows_rooms: false,
             page: None,
             other_pool: None,
             awaits_redial: Cell::new(false),
@@ -338,7 +341,20 @@ impl<'r> RoutedRequest<'r> {
             self.pool.ask_former_owner.is_some() && map.settings().replicas == 1 && !self.progress.is_keyless;
         let reach = if is_only_copy { Reach::OnlyOwners } else { self.reach_in(self.pool) };
         let (partition, loads) = (self.partition, &*self.pool.nodes);
-        PoolOrder { map, partition, health, preferred, reach, loads, now: dispatcher.now() }
+        let has_home = !self.progress.is_keyless && self.access != Access::ReadAny;
+        let interim = has_home.then(|| self.pool.ramp.interim((map, health), partition, self.follows_rooms));
+        let (interim, stand_in) = (interim.flatten().map(|it| it.node), self.pool.stand_in(map, partition));
+        PoolOrder {
+            map,
+            partition,
+            health,
+            preferred,
+            interim,
+            stand_in,
+            reach,
+            loads,
+            now: dispatcher.now(),
+        }
     }
 
     /// Records that a node may have processed the request.

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use ringway_route::candidates::Side;
-use ringway_route::{HealthView, PickReason, room};
-use ringway_topology::{Map, NodeId, NodeIndex, Partition};
+use ringway_route::{HealthView, PickReason};
+use ringway_topology::{Map, NodeId, NodeIndex};
 use tokio::time::Instant;
 
 use crate::nodes::Node;
@@ -22,8 +22,6 @@ pub const FORMER_OWNER_TIME: Duration = Duration::from_secs(300);
 const SHARDS: usize = 16;
 /// A pool remembers the former servers of about this many rooms, and of at most twice as many.
 const MOVED_ROOMS_MIN: usize = 64 << 10;
-/// [`OwnerHistory::has_recent_change`](crate::owner_history::OwnerHistory::has_recent_change) can be this much too early.
-const CHANGE_PRECISION: Duration = Duration::from_secs(2);
 
 /// The rooms of a pool, also those that are at the backup of one of its routes.
 #[derive(Debug, Default)]
@@ -172,31 +170,6 @@ impl Pool {
         drop(shard);
         former.inspect(|former| former.end());
         Some(room)
-    }
-
-    /// Whether a partition may still be waiting for its moment after a change of the list.
-    #[must_use]
-    pub fn is_moving_rooms(&self, spread: Duration) -> bool {
-        self.has_rooms() && self.owner_history().has_recent_change(spread + CHANGE_PRECISION)
-    }
-
-    /// The former owner of a partition whose [moment](room::delay) after a change of the list has not come, if that server
-    /// is still listed and may be tried.
-    #[must_use]
-    pub fn delayed_owner(
-        &self,
-        (map, health): (&Map, HealthView),
-        partition: Partition,
-        spread: Duration,
-    ) -> Option<NodeIndex> {
-        let earlier = self
-            .is_moving_rooms(spread)
-            .then(|| self.owner_history().delayed_map(partition, room::delay(partition, spread)));
-        let earlier = earlier.flatten().filter(|earlier| earlier.settings() == map.settings())?;
-        let owners = earlier.owners(partition);
-        let mut listed =
-            owners.as_slice().iter().filter_map(|owner| map.node_by_id(&earlier.node(*owner)?.id));
-        listed.find(|(index, _)| health.admits(map, *index)).map(|(index, _)| index)
     }
 
     /// The address of the server that had the request's key before `server`, for [`FORMER_OWNER_TIME`] after a move. While

@@ -23,6 +23,8 @@ enum NodeState {
     Dead,
     /// Requests for the partition go to other nodes for good.
     Replaced,
+    /// The node has left the list, and keeps its last state.
+    Unlisted,
 }
 
 /// The node of a tunnel, as the map names it.
@@ -35,6 +37,8 @@ struct TunnelNode {
     /// the node is no longer an owner. The node may become the primary meanwhile.
     was_primary: bool,
     dead_percent_max: u32,
+    /// The tunnel stays when its node leaves the list.
+    outlives_listing: bool,
 }
 
 impl TunnelNode {
@@ -51,6 +55,9 @@ impl TunnelNode {
 
     fn state(&self, map: &Map) -> NodeState {
         match self.position(map) {
+            None if self.outlives_listing && map.node_by_id(&self.id).is_none() => {
+                return NodeState::Unlisted;
+            }
             None => return NodeState::Replaced,
             Some(1..) if self.was_primary => return NodeState::Replaced,
             Some(_) => {}
@@ -86,17 +93,21 @@ impl Pool {
     ///
     /// `silence_max`: how long a node that counts as dead may send nothing before its tunnels end. Its health checks can be
     /// wrong, so a tunnel in which the node still sends stays open.
+    ///
+    /// `outlives_listing`: the tunnel also stays at a node that was alive when it left the list.
     pub fn withdrawal(
         &self,
         partition: Option<Partition>,
         node: Option<&Node>,
         has_received: Rc<Cell<bool>>,
         silence_max: Duration,
+        outlives_listing: bool,
     ) -> Pin<Box<dyn Future<Output = ()>>> {
         let Some(node) = node else { return Box::pin(pending()) };
         let dead_percent_max = self.dead_percent_max;
         let (id, addr) = (node.id.clone(), node.addr);
-        let mut node = TunnelNode { id, addr, partition, was_primary: false, dead_percent_max };
+        let mut node =
+            TunnelNode { id, addr, partition, was_primary: false, dead_percent_max, outlives_listing };
         node.was_primary = self.with_map(|map| node.position(map)) == Some(0);
         // The future has its own reader of the map, because a tunnel outlives the state of the pool that opened it.
         let (mut reader, mut map_changes) = (self.map_reader(), self.map_changes.clone());
@@ -113,7 +124,8 @@ impl Pool {
                         silent_until = None;
                         ordered(map_changes.changed()).await
                     }
-                    NodeState::Dead => {
+                    NodeState::Unlisted if silent_until.is_none() => ordered(map_changes.changed()).await,
+                    NodeState::Dead | NodeState::Unlisted => {
                         let until = *silent_until.get_or_insert_with(|| {
                             has_received.set(false);
                             Instant::now() + silence_max

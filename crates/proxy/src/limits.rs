@@ -39,6 +39,8 @@ pub(crate) struct RouteLimits {
     pub(crate) sticky_cookie: Option<Box<RouteCookie>>,
     /// [`RoutePolicy::errors_expected`].
     pub(crate) errors_expected: bool,
+    /// [`RoutePolicy::keeps_streams`].
+    pub(crate) keeps_streams: bool,
     pub(crate) other_server: Option<Box<OtherServerRules>>,
     /// The limits of gRPC calls. `None` if the backends do not speak HTTP/2.
     pub(crate) calls: Option<CallLimits>,
@@ -137,6 +139,7 @@ impl RouteLimits {
             session_cookie: policy.session_cookie.clone(),
             sticky_cookie: None,
             errors_expected: policy.errors_expected,
+            keeps_streams: policy.keeps_streams,
             other_server: None,
             calls: None,
         }

@@ -79,6 +79,8 @@ pub struct RoutingOptions {
     /// The time begins with the start, with each change of the list of nodes, and when a node was down. During that time
     /// the owner may lack the key's value. docs/guide/rebalancing.md has the rules. Default: never.
     pub ask_former_owner: Option<Duration>,
+    /// [`PoolOptions::slow_start`]. Default: zero.
+    pub slow_start: Duration,
     /// [`PoolOptions::checks_responses`]. Default: `false`.
     pub checks_responses: bool,
     /// The access log, which has one line per request. Default: none. Without a log, each request still costs three
@@ -98,6 +100,7 @@ impl GeneralOptions for RoutingOptions {
             budget: self.budget,
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
+            slow_start: self.slow_start,
             checks_responses: self.checks_responses,
             multiplexing: upstream.protocol.multiplexing(),
             stream_timeouts: upstream.grpc_timeouts,

@@ -22,7 +22,6 @@ use crate::RoutePolicy;
 use crate::exchange::Exchange;
 use crate::follow_body::follow_body;
 use crate::limits::RouteLimits;
-use crate::rooms::MOVE_SPREAD;
 use crate::router_core::RouterCore;
 
 type NodeResponse = Response<UpstreamBody>;
@@ -214,7 +213,8 @@ fn order_pools(
         let (reach, loads, now) = (request.reach_in(pool), &*pool.nodes, core.dispatcher.now());
         let server = session.and_then(|server| server.find(map, map.owners(partition).as_slice()));
         let preferred = server.map(|node| Preferred { node, has_session: true });
-        PoolOrder { map, partition, health: *health, preferred, reach, loads, now }
+        let stand_in = pool.stand_in(map, partition);
+        PoolOrder { map, partition, health: *health, preferred, interim: None, stand_in, reach, loads, now }
     });
     let first = candidates(&own, Some(&backup), is_room_at_backup).next().map_or(Side::Own, |(side, _)| side);
     let other = if first == Side::Own { &backup } else { &own };
@@ -269,21 +269,16 @@ fn avoid_busy_servers(
     exchange.facts.other_server.get_or_insert_default().open = Some(open);
 }
 
-/// Sends a request to the server of its key's room, or else to the former owner of a partition that has not moved yet.
+/// Sends a request to the server of its key's room, or else lets it wait with the rooms of its partition.
 fn prefer_room(exchange: &mut Exchange<'_>, room: Option<&Room>, is_at_backup: bool) {
     let request = &mut exchange.routed;
     let room = room.filter(|room| (room.side == Side::Backup) == is_at_backup);
-    let may_be_delayed = !is_at_backup && exchange.facts.sticky_session.is_none();
+    request.follows_rooms = !is_at_backup && exchange.facts.sticky_session.is_none();
     request.pool.with_map_and_health(|map, _, health| {
         let server =
             |node| map.node(node).map(|node| PreferredServer(PreferredServer::hash_of(map, &node.id)));
         if let Some(server) = room.and_then(|room| room.server_in(map, health)).and_then(server) {
             request.prefer_session(server);
-        } else if may_be_delayed
-            && let Some(server) =
-                request.pool.delayed_owner((map, health), request.partition, MOVE_SPREAD).and_then(server)
-        {
-            request.prefer(server);
         }
     });
 }

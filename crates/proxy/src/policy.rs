@@ -44,6 +44,8 @@ pub struct RoutePolicy {
     pub backup_pool: Option<String>,
     /// Whether ordinary servers get `Ringway-Partition`, and after a move `Ringway-Former-Owner`.
     pub owner_headers: bool,
+    /// Whether streams and WebSockets stay at their backend when their key moves (`follow_key: false`). They form no rooms.
+    pub keeps_streams: bool,
 }
 
 impl RoutePolicy {

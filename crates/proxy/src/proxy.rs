@@ -69,6 +69,12 @@ impl ProxyReloader {
         self.routers.hold_for_new_tls(routing)
     }
 
+    /// The slow starts in the pool of all routes that name none.
+    #[must_use]
+    pub fn ramp(&self) -> Arc<ringway_dispatch::SharedRamp> {
+        Arc::clone(self.routers.source.ramp())
+    }
+
     /// The routing options in use.
     #[must_use]
     pub fn routing(&self) -> Arc<RoutingOptions> {

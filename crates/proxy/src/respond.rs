@@ -68,6 +68,7 @@ struct TunnelEnds<'a> {
     /// `None`: the tunnel stays while its server is listed.
     partition: Option<Partition>,
     connection: Option<Rc<LongConnection>>,
+    keeps_streams: bool,
 }
 
 /// Why a request whose row can move stays open after the head of its response. `None`: it does not.
@@ -144,6 +145,7 @@ impl RouterCore {
         }
         // A tunnel that no key brought to its server stays until the server is no longer listed.
         let has_no_key = progress.is_keyless
+            || exchange.limits.keeps_streams
             || facts.sticky_session.is_some()
             || facts.other_server.as_ref().is_some_and(|state| state.has_chosen());
         let partition = (!(has_no_key && pool.is_plain)).then_some(routed.partition);
@@ -158,6 +160,7 @@ impl RouterCore {
                     node: progress.node.as_deref(),
                     partition,
                     connection: connection.take_if(|_| is_switched),
+                    keeps_streams: exchange.limits.keeps_streams && pool.is_plain,
                 },
             )
         {
@@ -202,7 +205,7 @@ impl RouterCore {
         response: &mut Response<Body>,
         request: TunnelRequest,
         open: &mut Option<OpenRequest>,
-        TunnelEnds { pool, node, partition, connection }: TunnelEnds<'_>,
+        TunnelEnds { pool, node, partition, connection, keeps_streams }: TunnelEnds<'_>,
     ) -> Result<(), UpstreamResponseError> {
         let TunnelRequest { protocol, permit, handshake } = request;
         let succeeded = response.status().is_success();
@@ -223,7 +226,13 @@ impl RouterCore {
         });
         tunnel.set_terms(TunnelTerms {
             idle_timeout,
-            withdrawal: pool.withdrawal(partition, node, Rc::clone(&has_received), DEAD_NODE_SILENCE_MAX),
+            withdrawal: pool.withdrawal(
+                partition,
+                node,
+                Rc::clone(&has_received),
+                DEAD_NODE_SILENCE_MAX,
+                keeps_streams,
+            ),
             interruption: Some(Box::pin(interruption)),
             has_received,
             closing_spread: MOVE_SPREAD,

@@ -83,7 +83,7 @@ pub enum RouterError {
 pub struct Routers {
     published: Arc<ArcSwap<PublishedOptions>>,
     /// The source of the pool of all routes that name none.
-    source: PoolSource,
+    pub(crate) source: PoolSource,
     /// [`EdgeOptions::concurrency_max`](crate::edge::EdgeOptions::concurrency_max).
     open_requests_max: usize,
     identity: Identity,

@@ -46,8 +46,10 @@ impl PublishedOptions {
         source: &PoolSource,
     ) -> Self {
         let pools = published_pools(&options, source);
-        for PublishedPool { options, .. } in &pools {
+        for PublishedPool { options, is_plain, .. } in &pools {
             options.source.set_ask_former_owner(options.ask_former_owner);
+            let may_warm = *is_plain && options.ask_former_owner.is_none();
+            options.source.ramp().set_slow_start(if may_warm { options.slow_start } else { Duration::ZERO });
         }
         for policy in options.policies.values().filter(|policy| policy.owner_headers) {
             let is_used = |pool: &&PublishedPool| policy.pool_by_key.is_some() || pool.name == policy.pool;

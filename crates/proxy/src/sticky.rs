@@ -222,7 +222,8 @@ impl StickySession {
     }
 
     /// The server that answered last. It may have a session of the client in memory.
-    pub(crate) fn preferred_server(&self) -> Option<PreferredServer> {
+    #[must_use]
+    pub fn preferred_server(&self) -> Option<PreferredServer> {
         self.server.map(PreferredServer)
     }
 

@@ -1,9 +1,10 @@
 //! The ordinary servers that may get a request, in their order:
 //!
 //! 1. the server of its session or room, or the one that is remembered for its key,
-//! 2. the key's owners,
-//! 3. the pool's other servers,
-//! 4. the same in the backup pool.
+//! 2. the key's [interim backend](crate::ramp),
+//! 3. the key's owners, with the [stand-in](Map::stand_in) behind the first one,
+//! 4. the pool's other servers,
+//! 5. the same in the backup pool.
 //!
 //! Each attempt takes the first candidate that has not had the request. [`repeat`] says whether the request goes on.
 
@@ -44,12 +45,30 @@ pub struct PoolOrder<'a, L> {
     pub health: HealthView,
     /// The server that comes first.
     pub preferred: Option<Preferred>,
+    /// The partition's [`Interim`](crate::ramp::Interim) backend.
+    pub interim: Option<NodeIndex>,
+    /// [`Map::stand_in`], unless the backends store values.
+    pub stand_in: Option<NodeIndex>,
     /// The servers that the request may get.
     pub reach: Reach,
     /// Which servers keep failing.
     pub loads: &'a L,
     /// Monotonic time.
     pub now: Duration,
+}
+
+/// The loads of a pool in which no backend keeps failing.
+#[derive(Debug)]
+pub struct WithoutLoads;
+
+impl NodeLoads for WithoutLoads {
+    fn outstanding(&self, _: NodeIndex) -> u32 {
+        0
+    }
+
+    fn admits(&self, _: NodeIndex, _: Duration) -> bool {
+        true
+    }
 }
 
 /// A server that may get a request.
@@ -153,6 +172,25 @@ pub fn repeat(setback: Setback, context: &RepeatContext) -> Option<Repeat> {
     }
 }
 
+impl<'a> PoolOrder<'a, WithoutLoads> {
+    /// The order of all backends by the map alone.
+    #[must_use]
+    pub fn by_health(map: &'a Map, health: HealthView, partition: Partition) -> Self {
+        let (stand_in, reach, now) = (map.stand_in(partition), Reach::AllServers, Duration::ZERO);
+        Self {
+            map,
+            partition,
+            health,
+            preferred: None,
+            interim: None,
+            stand_in,
+            reach,
+            loads: &WithoutLoads,
+            now,
+        }
+    }
+}
+
 impl<L: NodeLoads> PoolOrder<'_, L> {
     /// The candidates in this pool, each once. Those that keep failing follow the others of their group.
     ///
@@ -173,18 +211,21 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
         if is_up { PoolHealth::Up } else { PoolHealth::Down }
     }
 
-    /// The preferred server and the owners, unless they are dead.
+    /// The preferred server, the interim backend, the owners and the stand-in, unless they are dead.
     fn near(&self) -> impl Iterator<Item = Candidate> {
-        let (owners, preferred) = (self.map.owners(self.partition), self.preferred.map(|it| it.node));
-        let why = |is_primary| if is_primary { PickReason::Primary } else { PickReason::StickyCookie };
-        let first =
-            preferred.map(|node| Candidate { node, position: 0, why: why(owners.primary() == Some(node)) });
-        let owners = (0..owners.as_slice().len()).map(move |at| {
-            let why = if at == 0 { PickReason::Primary } else { PickReason::NextOwner };
-            Candidate { node: owners.as_slice()[at], position: at as u8, why }
-        });
-        let all = first.into_iter().chain(owners.filter(move |owner| Some(owner.node) != preferred));
-        all.filter(|candidate| self.health.admits(self.map, candidate.node))
+        let owners = self.map.owners(self.partition);
+        let first = [self.preferred.map(|it| it.node), self.interim, owners.primary(), self.stand_in];
+        (0..first.len() + owners.as_slice().len()).filter_map(move |at| {
+            let node = first.get(at).copied().unwrap_or_else(|| Some(owners.as_slice()[at - first.len()]))?;
+            let is_repeated = first[..at.min(first.len())].contains(&Some(node));
+            let (position, why) = match (at, owners.as_slice().iter().position(|owner| *owner == node)) {
+                (_, Some(0)) => (0, PickReason::Primary),
+                (0, _) => (0, PickReason::StickyCookie),
+                (1, _) => (0, PickReason::Interim),
+                (_, position) => (position.unwrap_or(REPLICAS_MAX) as u8, PickReason::NextOwner),
+            };
+            (!is_repeated && self.health.admits(self.map, node)).then_some(Candidate { node, position, why })
+        })
     }
 
     fn others_max(&self) -> usize {
@@ -202,7 +243,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
             self.health.admits(self.map, node)
                 && self.map.node(node).is_some_and(|entry| entry.phase == Phase::Active)
                 && !owners.as_slice().contains(&node)
-                && self.preferred.is_none_or(|preferred| preferred.node != node)
+                && ![self.preferred.map(|it| it.node), self.interim, self.stand_in].contains(&Some(node))
         };
         let nth = move |step| NodeIndex(((self.partition.0 as usize + step) % count) as u16);
         let all = move || (0..count).map(nth).filter(move |node| is_other(*node));

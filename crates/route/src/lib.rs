@@ -49,6 +49,7 @@ pub mod hold;
 pub mod next_step;
 pub mod outlier;
 pub mod pick;
+pub mod ramp;
 pub mod room;
 pub mod verdict;
 

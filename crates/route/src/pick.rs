@@ -163,6 +163,8 @@ pub enum PickReason {
     LooksDead,
     /// The primary cannot be reached from here, so this node forwards the request to it.
     Detour,
+    /// It keeps the partition during a slow start, or until the partition's rooms move.
+    Interim,
 }
 
 impl PickReason {
@@ -177,6 +179,7 @@ impl PickReason {
             Self::StandIn => "all owners are down",
             Self::StickyCookie => "named by the sticky cookie, by `busy` or by the key's open connections",
             Self::LooksDead => "still the primary, although it looks dead",
+            Self::Interim => "keeps the key until its turn to move",
             Self::Detour => "forwards to the primary, which cannot be reached from here",
         }
     }

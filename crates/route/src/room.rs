@@ -19,8 +19,8 @@ pub struct RoomContext {
     pub is_server_up: bool,
     /// The room's server is its home.
     pub is_at_home: bool,
-    /// The room's server was the key's first owner when it was last its home. The other home is then due to a change of
-    /// the list, which has had its [`delay`], and not to the end of an outage.
+    /// The room's server was the key's first owner or interim backend when it was last its home. The other home is then
+    /// due to a change that has had its [`delay`], and not to the end of an outage.
     pub was_at_owner: bool,
     /// For how long the home has been taking connections, if that has been tried.
     pub home_up_for: Option<Duration>,
@@ -31,7 +31,7 @@ pub struct RoomContext {
 pub enum RoomVerdict {
     /// The room is where it belongs.
     Stay,
-    /// The room belongs elsewhere. Try connections to its home, and ask again.
+    /// The room belongs elsewhere, now or soon. Try connections to its home, and ask again.
     Wait,
     /// Close the room's connections now.
     Move,

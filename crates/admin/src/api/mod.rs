@@ -318,6 +318,9 @@ pub struct OverviewNode {
     /// The node's health, or `failing`, or `errors` if it fails many requests.
     #[serde(default)]
     pub state: String,
+    /// The elapsed time of the backend's slow start, in percent.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub warming: Option<u32>,
     /// How much attention the node needs.
     #[serde(default)]
     pub level: Level,
@@ -517,6 +520,9 @@ pub struct BackendsView {
     pub missing: Vec<String>,
     /// The problem of each backend whose last health check failed.
     pub failing: BTreeMap<String, String>,
+    /// For each backend in its slow start, the elapsed time in percent.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub warming: BTreeMap<String, u32>,
     /// The companion of each server, if the source is `gossip`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub companions: BTreeMap<String, CompanionView>,

@@ -46,6 +46,7 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
         let protocol = ProtocolView::from(sources.protocol.traits());
         backends.flags.extend(protocol.flag().map(|flag| (flag, true.into())));
         (backends.protocol, backends.notes) = (Some(protocol), sources.protocol.notes());
+        backends.warming.extend(sources.ramp.iter().flat_map(|ramp| ramp.warming(&map)));
     }
     let mut reported = sources.protocol.findings();
     reported.extend(sources.reloader.iter().flat_map(|reloader| reloader.findings()));

@@ -186,6 +186,7 @@ fn nodes(state: &AdminState, assessment: &Assessment) -> Vec<OverviewNode> {
             since_ms: statuses.get(node.id.as_str()).map(|status| wall_time(status.since)),
             failing,
             state: state.to_owned(),
+            warming: members.backends.as_ref().and_then(|list| list.warming.get(&node.id).copied()),
             level,
             per_second: rates.per_second,
             p90_ms: rates.p90_ms,

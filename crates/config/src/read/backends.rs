@@ -48,7 +48,7 @@ const ADDRESS: &str = "HOST:PORT, with a name or an IP address, and a port from 
 /// The settings of a list of servers.
 pub(super) fn keys() -> Vec<&'static str> {
     let sources = SOURCES.map(|(name, _)| name);
-    [&sources[..], &["ring_name", "hold_removed", "health", "misses", "failures"]].concat()
+    [&sources[..], &["ring_name", "hold_removed", "health", "misses", "failures", "slow_start"]].concat()
 }
 
 /// Reads the section. Some of its settings belong to `routing`. Returns `None` if the section is missing or does not
@@ -73,6 +73,7 @@ pub(super) fn of_section(
     let health = health(section, &routing.upstream);
     routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
     routing.ask_former_owner = ask_former_owner(section);
+    routing.slow_start = slow_start(section, routing.ask_former_owner.is_some());
     failures(section, &mut routing.failures);
     let given_sources: Vec<_> =
         SOURCES.into_iter().filter_map(|(name, read)| Some((name, read, section.field(name)?))).collect();
@@ -119,6 +120,20 @@ fn ask_former_owner(section: &Section<'_>) -> Option<Duration> {
     let mut time = HOUR * 168;
     misses.time("ask_former_owner", &mut time, SECOND..=HOUR * 24 * 365, because);
     Some(time)
+}
+
+fn slow_start(section: &Section<'_>, has_misses: bool) -> Duration {
+    let mut time = Duration::ZERO;
+    let because = "a new or returning backend gets its keys one by one during this time";
+    section.time("slow_start", &mut time, Duration::ZERO..=HOUR, because);
+    if has_misses && !time.is_zero() {
+        section
+            .refuse("slow_start", "cannot be used together with `misses`")
+            .accepted("one of `slow_start` and `misses`")
+            .because("a write to backends that store values must reach the owner of its key")
+            .remedy("take `slow_start` out");
+    }
+    time
 }
 
 /// Refuses settings that do not work with listed backends.

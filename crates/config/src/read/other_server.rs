@@ -1,4 +1,5 @@
-//! `busy:`, `retry_on:`, `backup:` and `owner_headers:` of a route: when a request goes to another server than its key's owner.
+//! `busy:`, `retry_on:`, `backup:`, `owner_headers:` and `follow_key:` of a route: when a request is at another server
+//! than its key's owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::settings::PoolSettings;
 
-pub(super) const KEYS: [&str; 4] = ["busy", "retry_on", "backup", "owner_headers"];
+pub(super) const KEYS: [&str; 5] = ["busy", "retry_on", "backup", "owner_headers", "follow_key"];
 
 /// Largest number of statuses in `retry_on`.
 const STATUSES_MAX: usize = 16;
@@ -24,6 +25,10 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
     policy.backup_pool = route.field("backup").and_then(|field| pools::named(&field, root));
     let because = "backends then get a key's partition, and after a move the address of its former owner";
     route.flag("owner_headers", &mut policy.owner_headers, because);
+    let mut follows_key = true;
+    let because = "with `false`, streams and WebSockets stay at their backend when their key moves";
+    route.flag("follow_key", &mut follows_key, because);
+    policy.keeps_streams = !follows_key;
     for setting in KEYS.into_iter().filter(|setting| route.has("", setting)) {
         let because = match setting {
             _ if !is_plain => "storage nodes serve only their own keys",

@@ -103,6 +103,8 @@ routes:
     # backup: spare
     # `true`: backends get `Ringway-Partition`, and after a move `Ringway-Former-Owner`. Default false.
     # owner_headers: false
+    # `false`: streams and WebSockets stay at their backend when their key moves, and form no rooms. Default true.
+    # follow_key: true
     # The proxy's own response to all requests of the route, which then needs no key. A route can also have the settings
     # of `front_door`. Default none.
     # answer: { status: 200, body: fine, type: text/plain }

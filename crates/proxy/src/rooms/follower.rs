@@ -11,7 +11,7 @@ use ringway_route::room::RoomVerdict;
 use ringway_table::Version;
 use tokio::time::{Instant, sleep};
 
-use super::{LongConnection, MOVE_SPREAD};
+use super::LongConnection;
 use crate::router::RouterWorker;
 use crate::router_core::RouterCore;
 
@@ -55,15 +55,14 @@ impl Follower {
         }
     }
 
-    /// Ends with the last connection. A round without a change looks only at the connections that wait for a server.
+    /// Ends with the last connection. A round without a change looks only at the connections that wait.
     async fn run(self: Rc<Self>, worker: Weak<RouterWorker>) {
         let (mut settled, mut unsettled, mut probes) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut seen, mut swept_at) = (None, Instant::now());
         while let Some(core) = worker.upgrade().map(|worker| worker.current_core()) {
             // The weak reference keeps another core from getting this address.
             let former = seen.replace((Stamp::of(&core), Rc::downgrade(&core)));
-            let mut has_changed = former.as_ref().map(|it| &it.0) != seen.as_ref().map(|it| &it.0)
-                || core.dispatcher.pools.iter().any(|pool| pool.is_moving_rooms(MOVE_SPREAD));
+            let mut has_changed = former.as_ref().map(|it| &it.0) != seen.as_ref().map(|it| &it.0);
             if swept_at.elapsed() >= DIRECTORY_PAUSE {
                 has_changed |= core.options.tables.values().any(|table| table.source.directory().is_some());
                 settled.retain(|connection: &Weak<LongConnection>| connection.strong_count() > 0);

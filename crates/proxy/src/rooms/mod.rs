@@ -17,10 +17,10 @@ use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{Node, Pool};
 use ringway_http::body::Body;
 use ringway_http::http1::unparsed_head::response_values;
-use ringway_route::candidates::{PoolOrder, Preferred, Reach, Side};
+use ringway_route::candidates::{PoolOrder, Side};
+pub(crate) use ringway_route::ramp::MOVE_SPREAD;
 use ringway_route::room::{RoomContext, RoomVerdict, room_verdict};
-use ringway_route::{NodeLoads, Reason, candidates};
-use ringway_topology::{NodeIndex, Partition};
+use ringway_route::{Reason, candidates};
 
 pub(crate) use self::follower::Follower;
 use crate::exchange::{EVENT_STREAM, Exchange};
@@ -30,9 +30,6 @@ use crate::limits::RouteLimits;
 use crate::other_server::follows_rooms;
 use crate::router_core::RouterCore;
 use crate::table::{KeyDetails, NoPool, PendingPool};
-
-/// The time over which the rooms of a changed list move, and over which the tunnels of a process that stops are closed.
-pub(crate) const MOVE_SPREAD: Duration = Duration::from_secs(10);
 
 /// A WebSocket, an event stream or a gRPC stream at an ordinary server.
 pub(crate) struct LongConnection {
@@ -57,19 +54,6 @@ pub(crate) struct LongConnection {
     waker: Cell<Option<Waker>>,
 }
 
-/// Errors of its server do not move a room.
-struct WithoutLoads;
-
-impl NodeLoads for WithoutLoads {
-    fn outstanding(&self, _: NodeIndex) -> u32 {
-        0
-    }
-
-    fn admits(&self, _: NodeIndex, _: Duration) -> bool {
-        true
-    }
-}
-
 /// Follows the key of a request whose response opens a tunnel or an event stream. A response to a `POST` is never cut.
 #[cold]
 pub(crate) fn follow(
@@ -91,9 +75,12 @@ pub(crate) fn follow(
     join(core, exchange)
 }
 
-/// Makes a request that has its response a member of its key's room.
+/// Makes a request that has its response a member of its key's room, unless its route has `follow_key: false`.
 #[cold]
 pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<LongConnection>> {
+    if exchange.limits.keeps_streams {
+        return None;
+    }
     let (request, facts) = (&exchange.routed, &exchange.facts);
     let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
     let key = state.map(|state| state.key.clone()).filter(|key| !key.is_empty());
@@ -237,26 +224,24 @@ impl LongConnection {
         let ((map, health), of_backup) =
             (state(pool), backup.map(|pool| (pool.locate(&self.key).0, state(pool))));
         let partition = ringway_topology::KeyHasher::new(map.settings()).partition_of(self.hash);
-        let delayed = pool.delayed_owner((&map, health), partition, MOVE_SPREAD);
-        let order = |map, partition: Partition, health, preferred| PoolOrder {
-            map,
-            partition,
-            health,
-            preferred,
-            reach: Reach::Owners,
-            loads: &WithoutLoads,
-            now: Duration::ZERO,
+        // Errors of its server do not move a room.
+        let order = |pool: &Pool, (map, health), partition, side| {
+            let interim = pool.ramp.interim((map, health), partition, side == Side::Own);
+            let (node, stand_in) = (interim.map(|it| it.node), pool.stand_in(map, partition));
+            (PoolOrder { interim: node, stand_in, ..PoolOrder::by_health(map, health, partition) }, interim)
         };
-        let own = order(&map, partition, health, delayed.map(|node| Preferred { node, has_session: false }));
-        let of_backup =
-            of_backup.as_ref().map(|(partition, (map, health))| order(map, *partition, *health, None));
+        let (own, interim) = order(pool, (&*map, health), partition, Side::Own);
+        let of_backup = backup.zip(of_backup.as_ref()).map(|(pool, (partition, (map, health)))| {
+            order(pool, (&**map, *health), *partition, Side::Backup).0
+        });
         let at = if room.side == Side::Own { Some(&own) } else { of_backup.as_ref() };
         let server = at.and_then(|at| room.server_in(at.map, at.health)).map(|server| (room.side, server));
         let home = candidates(&own, of_backup.as_ref(), false).next().map(|(side, it)| (side, it.node));
         let is_at_home = home.is_none() || home == server;
         if is_at_home {
+            let kept = interim.filter(|it| !it.is_after_refusal).map(|it| it.node);
             self.was_at_owner
-                .set(server == delayed.or(map.owners(partition).primary()).map(|it| (Side::Own, it)));
+                .set(server == kept.or(map.owners(partition).primary()).map(|it| (Side::Own, it)));
         }
         let (is_server_up, was_at_owner) = (server.is_some(), self.was_at_owner.get());
         let mut context =
@@ -265,6 +250,10 @@ impl LongConnection {
             context.home_up_for =
                 backup.filter(|_| side == Side::Backup).unwrap_or(pool).nodes.at(home).and_then(up_for);
         }
-        room_verdict(&context)
+        match room_verdict(&context) {
+            // No new map announces the end of a delay.
+            RoomVerdict::Stay if at.is_some_and(|at| at.interim.is_some()) => RoomVerdict::Wait,
+            verdict => verdict,
+        }
     }
 }

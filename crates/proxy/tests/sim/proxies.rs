@@ -190,6 +190,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
     options.hold.time = Duration::from_millis(HOLD_TIME);
     options.hold.limits.requests = setup.held_requests_max;
     options.outlier.ejection_max = Duration::from_millis(EJECTION_MAX);
+    options.slow_start = Duration::from_millis(setup.slow_start);
     let upstream = &mut options.upstream;
     upstream.connect_timeout = Duration::from_millis(CONNECT_TIMEOUT);
     upstream.total_timeout = Duration::from_millis(setup.total_timeout);
@@ -206,6 +207,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
         pool: Some(MAIN.to_owned()),
         backup_pool: setup.has_backup.then(|| SPARE.to_owned()),
         retry_statuses: Vec::from_iter(setup.retries_on_503.then_some(StatusCode::SERVICE_UNAVAILABLE)),
+        keeps_streams: setup.keeps_streams,
         ..RoutePolicy::default()
     };
     match setup.routing {

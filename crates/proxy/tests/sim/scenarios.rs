@@ -329,6 +329,88 @@ fn websocket_to_a_backend_declared_dead_ends_only_if_the_backend_is_silent() {
     }
 }
 
+/// The share of [`warming`]'s slow start after which backend 1 takes key 1.
+const KEY_1_DELAY: Millis = 12_343;
+
+#[test]
+fn slow_start_moves_a_key_at_one_moment_for_all_workers_even_after_idle_time_and_a_reload() {
+    for (absence, replicas) in
+        [(Listing::Dead, 1), (Listing::Stopped, 2), (Listing::Drained, 2), (Listing::Removed, 1)]
+    {
+        let plan = plan(Setup { replicas, proxies: 2, workers_per_proxy: 2, ..warming() })
+            .change(100, Change::List(1, absence))
+            .change(1_000, Change::List(1, Listing::Active))
+            .change(9_000, Change::Reload { renews_connections: true });
+        let post = |step: usize| Request { worker: step % 4, ..of_key_1(step as Millis * 100, Post) };
+        let history = (50..250).map(post).fold(plan, Plan::with).run();
+        history.expect(0.., |it| it.served_by() == Some(if it.began < 1_000 + KEY_1_DELAY { 2 } else { 1 }));
+    }
+}
+
+#[test]
+fn refused_connection_starts_a_slow_start_and_an_ejection_does_not() {
+    for (fault, at_10_s) in [(Restart, 2), (Errors, 1)] {
+        let plan = plan(warming()).fault_at(1, fault, 50..3_000);
+        let history = (0..200).map(|step| of_key_1(step * 100, Get)).fold(plan, Plan::with).run();
+        assert_eq!(
+            [0, 100, 199].map(|at| history.records[at].served_by()),
+            [1, at_10_s, 1].map(Some),
+            "{fault:?}"
+        );
+    }
+}
+
+#[test]
+fn warming_owner_takes_the_requests_that_no_other_backend_accepts() {
+    let plan = rejoin(warming()).fault_at(0, Restart, 1..9_000).fault_at(2, Restart, 1..9_000);
+    plan.with(of_key_1(2_000, Post)).run().expect(0.., |it| it.served_by() == Some(1) && it.time() == 0);
+}
+
+#[test]
+fn slow_start_applies_to_new_keys_of_busy_and_never_with_misses() {
+    for (routing, backend) in [(Routing::Busy, 2), (Routing::Misses, 1)] {
+        let history = rejoin(Setup { routing, ..warming() }).with(of_key_1(2_000, Post)).run();
+        history.expect(0.., |it| it.served_by() == Some(backend));
+    }
+}
+
+#[test]
+fn room_moves_at_its_moment_of_a_slow_start() {
+    let history = rejoin(warming()).with(of_key_1(500, Stream { length: 30_000 })).run();
+    history.expect(0.., |it| it.served_by() == Some(2) && it.ended.abs_diff(1_000 + KEY_1_DELAY) <= 200);
+}
+
+#[test]
+fn stream_without_follow_key_ends_by_itself_while_new_requests_move() {
+    for (protocol, listing) in
+        [Http1, Http2].into_iter().flat_map(|it| [(it, Listing::Drained), (it, Listing::Removed)])
+    {
+        for keeps_streams in [false, true] {
+            let history = plan(Setup { keeps_streams, ..pool(2, protocol) })
+                .with(Request { protocol, ..Request::new(0, Stream { length: 14_000 }) })
+                .change(1_000, Change::List(0, listing))
+                .request(2_000, Get)
+                .run();
+            assert_eq!(history.records[0].has_succeeded(), keeps_streams, "{protocol:?}, {listing:?}");
+            history.expect(1.., |it| it.served_by() == Some(1));
+        }
+    }
+}
+
+fn warming() -> Setup {
+    Setup { slow_start: 20_000, ..pool(3, Http1) }
+}
+
+/// Backend 1 leaves the list, and joins after 1 s.
+fn rejoin(setup: Setup) -> Plan {
+    plan(setup).change(100, Change::List(1, Listing::Removed)).change(1_000, Change::List(1, Listing::Active))
+}
+
+/// Key 0 has no delay.
+fn of_key_1(at: Millis, operation: Operation) -> Request {
+    Request { key: 1, ..Request::new(at, operation) }
+}
+
 fn pool(backends: usize, backend_protocol: Protocol) -> Setup {
     Setup { backends, backend_protocol, ..Setup::default() }
 }

@@ -85,6 +85,8 @@ fn setup(seed: u64, dice: &mut Dice) -> Setup {
         client_idle_timeout: dice.pick([1_000, 75_000]),
         connections_max: dice.pick([2, 1_024, 1_024, 1_024]),
         held_requests_max: dice.pick([4, 10_000, 10_000]),
+        slow_start: if seed % 4 == 3 { 3_000 } else { 0 },
+        keeps_streams: false,
     }
 }
 

@@ -1,11 +1,10 @@
 //! `ringway members`: the gossip group, or the backends of all lists and pools, as one process sees them.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use ringway_admin::api::{BackendsView, CompanionView, MemberView, MembersView};
 use ringway_admin::client::AdminClient;
-use ringway_admin::text::table;
+use ringway_admin::text::{table, with_warming};
 
 use crate::cli::WatchArgs;
 use crate::commands::pools;
@@ -36,7 +35,7 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
 fn render(view: &MembersView) -> String {
     let table = match &view.backends {
         Some(backends) if !backends.companions.is_empty() => announced(&view.members, backends),
-        Some(backends) => servers(&view.members, &backends.failing),
+        Some(backends) => servers(&view.members, backends),
         None => members(&view.members),
     };
     format!("{table}\nas {} sees it, map {}\n", view.asked, view.digest)
@@ -61,11 +60,16 @@ fn members(members: &[MemberView]) -> String {
 }
 
 /// Ordinary servers take no part in gossip, so most columns of [`members`] would be empty.
-fn servers(members: &[MemberView], failing: &BTreeMap<String, String>) -> String {
+fn servers(members: &[MemberView], list: &BackendsView) -> String {
     let row = |member: &MemberView| {
-        let problem = failing.get(&member.id).map_or("-", String::as_str);
+        let problem = list.failing.get(&member.id).map_or("-", String::as_str);
         let since = format!("{:.0} s", member.since_seconds);
-        [member.id.clone(), member.state.clone(), since, problem.to_owned()]
+        [
+            member.id.clone(),
+            with_warming(&member.state, list.warming.get(&member.id)),
+            since,
+            problem.to_owned(),
+        ]
     };
     let servers = members.iter().filter(|member| member.kind == "node");
     table(
@@ -81,7 +85,8 @@ fn announced(members: &[MemberView], list: &BackendsView) -> String {
         let (state, since) =
             member.map_or(("-", "-".to_owned()), |it| (&it.state, format!("{:.0} s", it.since_seconds)));
         let problem = list.failing.get(id).map_or("-", String::as_str);
-        [id, &companion.address, &companion.phase, state, &since, &companion.state, problem]
+        let state = with_warming(state, list.warming.get(id));
+        [id, &companion.address, &companion.phase, &state, &since, &companion.state, problem]
             .map(str::to_owned)
     };
     let header = ["backend", "address", "phase", "state", "for", "companion", "problem"];

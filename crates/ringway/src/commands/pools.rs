@@ -2,7 +2,7 @@
 
 use ringway_admin::api::{FindingView, Level, OverviewNode, PoolView, PoolsView, TableView};
 use ringway_admin::client::{AdminClient, names_pool};
-use ringway_admin::text::{printable, table};
+use ringway_admin::text::{printable, table, with_warming};
 
 /// Asks for the pools. `None` if there are none, the process is of an earlier version, or `--pool` names one.
 pub(super) async fn fetch(admin: &mut AdminClient) -> Option<PoolsView> {
@@ -56,13 +56,13 @@ pub(super) fn render_servers(view: &PoolsView) -> String {
     let none = || "-".to_owned();
     let mut rows = Vec::new();
     for pool in &view.pools {
-        let row = |OverviewNode { node, state, since_ms, check_problem, .. }: &OverviewNode| {
+        let row = |OverviewNode { node, state, since_ms, check_problem, warming, .. }: &OverviewNode| {
             let seconds = since_ms.map(|since| format!("{} s", view.at_ms.saturating_sub(since) / 1_000));
             let problem = check_problem.as_deref().map_or_else(none, printable);
             [
                 pool.name.clone(),
                 node.id.clone(),
-                state.clone(),
+                with_warming(state, warming.as_ref()),
                 seconds.unwrap_or_else(none),
                 node.data.clone(),
                 problem,

@@ -16,7 +16,7 @@ use ringway_admin::client::AdminClient;
 use ringway_admin::diagnosis::{Facts, NodeFacts, diagnose};
 use ringway_admin::hot::HotView;
 use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
-use ringway_admin::text::{bytes, printable, table};
+use ringway_admin::text::{bytes, printable, table, with_warming};
 use ringway_control::Impairment;
 use ringway_member::clock::{Clock, wall_generation};
 use ringway_reason::finding::Code;
@@ -278,7 +278,9 @@ fn render(status: &Status) -> String {
     let mut parts: Vec<String> = status.cluster.iter().map(render_cluster).collect();
     parts.extend((!status.pools.is_empty()).then(|| pools::render(&status.pools)));
     let mut out = parts.join("\n") + &pools::render_tables(&status.tables, &status.findings);
-    for PoolView { name, notes, .. } in &status.pools {
+    for PoolView { name, notes, nodes, .. } in &status.pools {
+        let warming = nodes.iter().filter_map(|it| Some((&it.node.id, it.warming?)));
+        out.extend(warming.map(|(id, percent)| format!("pool {name}: {id} is warming, {percent} %\n")));
         out.extend(notes.iter().map(|note| format!("pool {name}: {}\n", printable(note))));
     }
     out.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
@@ -314,7 +316,15 @@ fn render_servers(members: &MembersView, map: &MapView) -> String {
         .iter()
         .map(|n| {
             let share = format!("{:.1} %", share(n));
-            [n.id.clone(), state(n), n.zone.clone(), n.weight.to_string(), share, n.data.clone()]
+            let warming = members.backends.as_ref().and_then(|list| list.warming.get(&n.id));
+            [
+                n.id.clone(),
+                with_warming(&state(n), warming),
+                n.zone.clone(),
+                n.weight.to_string(),
+                share,
+                n.data.clone(),
+            ]
         })
         .collect();
     format!("{count} {servers}, map {}, asked {}\n\n", map.digest, members.asked)

@@ -168,7 +168,12 @@ impl Pools {
         let list = |(name, pool): (&String, &RunningPool)| {
             let awake = pool.awake.borrow().clone()?;
             let (map, view) = (awake.backends.snapshot().load(), awake.backends.views().borrow().clone());
-            Some(ObservedList { pool: Some(name.clone()), map, view })
+            Some(ObservedList {
+                pool: Some(name.clone()),
+                map,
+                view,
+                ramp: Some(Arc::clone(pool.source.ramp())),
+            })
         };
         running.iter().filter_map(list).collect()
     }

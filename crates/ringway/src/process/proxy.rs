@@ -151,7 +151,7 @@ pub(crate) async fn start(
         }
     }
     let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
-    observe_lists(&metrics, &cluster, &followed_pools)?;
+    observe_lists(&metrics, &cluster, &followed_pools, Arc::clone(&data_plane))?;
     proxy.routing.zone = router.zone;
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
     let scheme = scheme(&proxy.edge);
@@ -186,6 +186,7 @@ pub(crate) async fn start(
     let routing = reloader.clone();
     let routing = Arc::new(move || routing.routing());
     let mut sources = AdminSources::new(id.to_string(), events, routing);
+    sources.ramp = Some(reloader.ramp());
     let parts = ReloadableParts {
         proxy: reloader.clone(),
         backends: cluster.reloader(),
@@ -239,6 +240,7 @@ fn observe_lists(
     metrics: &Metrics,
     cluster: &FollowedCluster,
     pools: &Arc<Pools>,
+    data_plane: check_tls::DataPlane,
 ) -> Result<(), RegisterError> {
     let own = cluster.listed().map(|backends| (backends.snapshot(), backends.views()));
     let (pools, shown) = (Arc::clone(pools), Arc::clone(pools));
@@ -247,6 +249,7 @@ fn observe_lists(
     control_metrics::observe_lists(metrics, move || {
         let own = own.iter().map(|(snapshot, views)| ObservedList {
             pool: None,
+            ramp: data_plane.get().map(|proxy| proxy.ramp()),
             map: snapshot.load(),
             view: Arc::clone(&views.borrow()),
         });

@@ -93,7 +93,17 @@ impl Pool {
             request.preferred.filter(|it| side == Side::Own && usize::from(it.node.0) < self.servers.len());
         let Request { partition, reach, .. } = *request;
         let health = HealthView::judge(&self.map, 100);
-        PoolOrder { map: &self.map, partition, health, preferred, reach, loads: self, now: Duration::ZERO }
+        PoolOrder {
+            map: &self.map,
+            partition,
+            health,
+            preferred,
+            interim: None,
+            stand_in: None,
+            reach,
+            loads: self,
+            now: Duration::ZERO,
+        }
     }
 }
 

@@ -131,7 +131,7 @@ fn tunnel_opened_before_a_reload_still_counts_as_use_of_its_pool() {
         let core = router.core();
         let used = &core.dispatcher.pools[1];
         let node = used.nodes.at(NodeIndex(0)).unwrap();
-        let tunnel = used.withdrawal(None, Some(&node), Rc::default(), Duration::from_secs(5));
+        let tunnel = used.withdrawal(None, Some(&node), Rc::default(), Duration::from_secs(5), false);
         let mut options = options_with(&[("web", &source)]);
         options.upstream.idle_per_node_max += 1;
         routers.reload(options).unwrap();
