@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rustls::crypto::aws_lc_rs;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, Der};
 use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
 
 use super::upstream::authorities;
-use super::{TlsError, pem, unusable};
+use super::{TlsError, notice, pem, unusable};
 
 /// The object identifier of a common name in DER (2.5.4.3).
 const COMMON_NAME: &[u8] = b"\x06\x03\x55\x04\x03";
@@ -31,27 +32,65 @@ pub struct ClientAuthOptions {
 #[derive(Debug)]
 pub struct ClientAuth {
     pub(super) options: ClientAuthOptions,
-    contents: (Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>),
+    pub(super) contents: (Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>),
+    /// [`are_trusted`]. An expiry changes this, so the next reading of the same files replaces the verifier.
+    are_trusted: Vec<bool>,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl PartialEq for ClientAuth {
     fn eq(&self, other: &Self) -> bool {
-        self.options == other.options && self.contents == other.contents
+        self.options == other.options
+            && self.contents == other.contents
+            && self.are_trusted == other.are_trusted
     }
 }
 
 impl ClientAuth {
     pub(super) fn load(options: &ClientAuthOptions) -> Result<Arc<Self>, TlsError> {
-        let (authorities, roots) = authorities(&options.ca)?;
+        let (authorities, mut roots) = authorities(&options.ca)?;
         let lists = options.crl.as_deref().map(revocation_lists).transpose()?.unwrap_or_default();
+        let are_trusted = are_trusted(&authorities, &lists, notice::now());
+        // The verifier needs at least one authority, so an untrusted one only loses its key.
+        for (root, _) in roots.roots.iter_mut().zip(&are_trusted).filter(|(_, is_trusted)| !**is_trusted) {
+            root.subject_public_key_info = Der::from_slice(&[]);
+        }
         let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         // Health checks have no certificate. So each protocol refuses such clients itself, and names the cause.
         let verifier = builder.with_crls(lists.clone()).allow_unauthenticated().build();
         let verifier = verifier.map_err(|error| TlsError::Setup(error.to_string()))?;
-        Ok(Arc::new(Self { options: options.clone(), contents: (authorities, lists), verifier }))
+        Ok(Arc::new(Self { options: options.clone(), contents: (authorities, lists), are_trusted, verifier }))
     }
+}
+
+/// For each authority of a file: whether it is neither expired nor revoked, and neither are its issuers in the file.
+/// The verifier takes each one for a root, and checks no root.
+fn are_trusted(
+    authorities: &[CertificateDer<'_>],
+    lists: &[CertificateRevocationListDer<'_>],
+    now: SystemTime,
+) -> Vec<bool> {
+    let lists = lists.iter().flat_map(|list| BorrowedCertRevocationList::from_der(list));
+    let lists: Vec<_> = lists.map(CertRevocationList::from).collect();
+    let is_current = |authority| notice::dates(authority).is_none_or(|(_, until)| now <= until);
+    let mut are_trusted: Vec<bool> = authorities.iter().map(is_current).collect();
+    let parsed =
+        authorities.iter().enumerate().filter_map(|(at, it)| Some((at, EndEntityCert::try_from(it).ok()?)));
+    let parsed: Vec<_> = parsed.collect();
+    let loses_trust = |authority: &EndEntityCert<'_>, are_trusted: &[bool]| {
+        let mut lists = lists.iter().filter(|list| list.issuer() == authority.issuer());
+        let issuers = parsed.iter().filter(|(_, it)| it.subject() == authority.issuer());
+        lists.any(|list| !matches!(list.find_serial(authority.serial()), Ok(None)))
+            || issuers.map(|(at, _)| are_trusted[*at]).max() == Some(false)
+    };
+    let intermediates = || parsed.iter().filter(|(_, it)| it.subject() != it.issuer());
+    while let Some((at, _)) =
+        intermediates().find(|(at, it)| are_trusted[*at] && loses_trust(it, &are_trusted))
+    {
+        are_trusted[*at] = false;
+    }
+    are_trusted
 }
 
 /// Loads and checks a file with certificate revocation lists.
@@ -141,10 +180,77 @@ fn der_values(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::DnType;
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
+        KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+    };
+    use rustls_pki_types::UnixTime;
 
     use super::*;
     use crate::tls::authority::Authority;
+
+    type Issuer = CertifiedIssuer<'static, KeyPair>;
+
+    /// A root, two intermediates and a client. The level of each one is its serial number.
+    fn chain(expired_level: Option<u64>) -> Vec<Issuer> {
+        let mut chain: Vec<Issuer> = Vec::new();
+        for level in 1..=4 {
+            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+            params.distinguished_name.push(DnType::CommonName, level.to_string());
+            params.serial_number = Some(level.into());
+            params.is_ca =
+                if level < 4 { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
+            params.not_after = date_time_ymd(if expired_level == Some(level) { 2001 } else { 4000 }, 1, 1);
+            chain.push(match chain.last() {
+                Some(issuer) => Issuer::signed_by(params, key, issuer).unwrap(),
+                None => Issuer::self_signed(params, key).unwrap(),
+            });
+        }
+        chain
+    }
+
+    fn revocation_list(issuer: &Issuer, serial: Option<u64>) -> String {
+        let revoked = serial.map(|serial| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: date_time_ymd(2001, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let params = CertificateRevocationListParams {
+            this_update: date_time_ymd(2001, 1, 1),
+            next_update: date_time_ymd(4000, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.into_iter().collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        params.signed_by(issuer).unwrap().pem().unwrap()
+    }
+
+    #[test]
+    fn expired_or_revoked_link_of_a_chain_refuses_the_client_however_much_of_the_chain_is_in_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let [ca, crl] = ["ca", "crl"].map(|name| dir.path().join(name));
+        let options = ClientAuthOptions { ca: ca.clone(), crl: Some(crl.clone()), is_required: true };
+        let faults = (1..=4).map(|level| (Some(level), None)).chain((2..=4).map(|level| (None, Some(level))));
+        for (expired, revoked) in faults.chain([(None, None)]) {
+            let chain = chain(expired);
+            std::fs::write(&crl, String::from_iter(chain[..3].iter().map(|it| revocation_list(it, revoked))))
+                .unwrap();
+            for in_ca in [&[0][..], &[0, 1], &[1, 0], &[0, 1, 2], &[2, 1, 0]] {
+                std::fs::write(&ca, String::from_iter(in_ca.iter().map(|at| chain[*at].pem()))).unwrap();
+                let sent = [2, 1].map(|at| chain[at].der().clone());
+                let auth = ClientAuth::load(&options).unwrap();
+                let result = auth.verifier.verify_client_cert(chain[3].der(), &sent, UnixTime::now());
+                let is_good = expired.or(revoked).is_none();
+                assert_eq!(
+                    result.is_ok(),
+                    is_good,
+                    "expired {expired:?}, revoked {revoked:?}, {in_ca:?}: {result:?}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn common_name_is_read_from_its_own_attribute_only() {

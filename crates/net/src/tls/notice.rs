@@ -161,6 +161,11 @@ pub(super) fn date(time: UnixTime) -> String {
     httpdate::HttpDate::from(system_time(time)).to_string()
 }
 
+/// The time by which handshakes judge certificates.
+pub(super) fn now() -> SystemTime {
+    system_time(UnixTime::now())
+}
+
 fn system_time(time: UnixTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())
 }
