@@ -253,7 +253,7 @@ groups:
         expr: ringway_tls_certificate_expiry_timestamp_seconds < time()
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.file }} at {{ $labels.instance }} has expired, so clients refuse the connection"
+          summary: "{{ $labels.file }} at {{ $labels.instance }} has expired, so handshakes fail"
           next: Renew it. New files are in use within 20 s.
 
       # Write a shorter time if your certificates are valid for a few days only.

@@ -272,7 +272,7 @@ fn certificate(dates: &CertificateDates, now: SystemTime) -> Option<Finding> {
         Ok(left) => format!("expires in {}", text::seconds(left.as_secs_f64())),
         Err(late) => {
             let since = text::seconds(late.duration().as_secs_f64());
-            format!("expired {since} ago: clients refuse the connection")
+            format!("expired {since} ago: handshakes fail")
         }
     };
     let fault = format!("the certificate in {} {state}", file.display());
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(fault(90, 180), None, "ten of ninety days are left");
         assert_eq!(fault(90, 188).as_deref(), Some("the certificate in a.pem expires in 2 days"));
         let expired = fault(90, 192);
-        let expected = "the certificate in a.pem expired 2 days ago: clients refuse the connection";
+        let expected = "the certificate in a.pem expired 2 days ago: handshakes fail";
         assert_eq!(expired.as_deref(), Some(expected));
         assert_eq!(fault(8, 105), None, "three of eight days are left");
         assert_eq!(fault(8, 107).as_deref(), Some("the certificate in a.pem expires in 24.0 h"));

@@ -62,7 +62,7 @@ pub struct UpstreamTls {
     roots: Arc<RootCertStore>,
     authorities: Arc<[CertificateDer<'static>]>,
     /// The client certificate and its intermediates. They also identify the key, because only one key fits.
-    chain: Arc<[CertificateDer<'static>]>,
+    pub(super) chain: Arc<[CertificateDer<'static>]>,
     config: Arc<ClientConfig>,
 }
 

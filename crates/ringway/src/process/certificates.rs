@@ -24,7 +24,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 const EXPIRY: &[Metric<Vec<CertificateDates>>] = &[Metric::gauge(
     "tls_certificate_expiry_timestamp_seconds",
-    "Time at which a certificate for clients expires, in seconds since 1970, by its file.",
+    "Time at which a certificate in use expires, in seconds since 1970, by its file.",
     |certificates| {
         let series = |dates: &CertificateDates| {
             let expiry = dates.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -105,7 +105,8 @@ impl Certificates {
     }
 
     fn read(&self, old: &LoadedFiles, round: u64, is_forced: bool) {
-        let read = old.read_again().map_err(|error| error.to_string());
+        let check = |new| if is_forced { Ok(new) } else { old.check_renewal(&new).map(|()| new) };
+        let read = old.read_again().and_then(check).map_err(|error| error.to_string());
         let mut renewals = self.renewals();
         let renewal = renewals.iter_mut().find(|renewal| renewal.in_use == *old);
         let Some(outcome) = renewal.and_then(|it| it.end(round, is_forced, read)) else { return };
@@ -124,12 +125,11 @@ impl Certificates {
         self.counts.add(outcome.is_ok());
     }
 
-    /// The dates of the certificates that clients get, once for each file.
+    /// The dates of the certificates in use, once for each file.
     fn dates(&self) -> Vec<CertificateDates> {
         let dates = self.renewer.in_use().into_iter().filter_map(|files| {
-            let LoadedFiles::Pair(pair) = files else { return None };
-            let (file, (not_before, not_after)) = (pair.files.certificate.clone(), pair.validity?);
-            Some((file.clone(), CertificateDates { file, not_before, not_after }))
+            let (file, (not_before, not_after)) = files.validity()?;
+            Some((file.clone(), CertificateDates { file: file.clone(), not_before, not_after }))
         });
         dates.collect::<BTreeMap<_, _>>().into_values().collect()
     }
