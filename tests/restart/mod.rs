@@ -21,6 +21,9 @@ use crate::support::{
     Client, Cluster, Process, addr_of, eventually, free_port, refused, ringway, run, run_ok, wait_for,
 };
 
+const ENDLESS_EVENTS: &str =
+    "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n:\n\r\n";
+
 /// A proxy whose program is a symbolic link. Requests for `/slow` wait at the gate.
 struct Site {
     proxy: Proxy,
@@ -37,6 +40,9 @@ impl Site {
             if request.contains("/slow") {
                 slow.wait();
             }
+            if request.contains("/events") {
+                return ENDLESS_EVENTS.into();
+            }
             ok("done", "")
         };
         let server = Server::answering("web", ([127, 0, 0, 1], 0).into(), Arc::new(respond));
@@ -45,7 +51,8 @@ impl Site {
             "listen: {{ data: '127.0.0.1:{port}', admin: '127.0.0.1:0' }}\nadmin: {{ socket: admin.sock }}\n\
              edge: {{ workers: 3, health_path: /up, drain_time: 5m }}\nupstream: {{ total_timeout: 5m, head_timeout: 5m }}\n\
              pools: {{ web: ['{address}'] }}\ntables: {{ hosts: {{ file: hosts.csv }} }}\n\
-             routes: [{{ match: {{ path: /row }}, key: {{ host: true }}, table: hosts }}, {{ pool: web }}]\n"
+             routes: [{{ match: {{ path: /row }}, key: {{ host: true }}, table: hosts }}, \
+             {{ match: {{ path: /events }}, key: {{ host: true }}, pool: web }}, {{ pool: web }}]\n"
         );
         fs::write(dir.path().join("proxy.yaml"), text).unwrap();
         fs::write(dir.path().join("hosts.csv"), "a,web\n").unwrap();
@@ -231,5 +238,23 @@ fn idle_connection_to_the_old_process_gets_one_more_response_and_passes_health_c
         connection.write_all(request).unwrap();
         connection.read_to_string(&mut text).unwrap();
         assert_eq!(text.matches("200 OK").count(), responses, "{text}");
+    }
+}
+
+#[test]
+#[ignore = "waits for 10 s"]
+fn old_process_ends_the_event_streams_of_its_rooms_without_waiting_for_the_drain_time() {
+    let site = Site::start();
+    let open = |room: u32| {
+        let mut stream = TcpStream::connect(addr_of(&site.proxy.url)).unwrap();
+        write!(stream, "GET /events HTTP/1.1\r\nHost: r{room}\r\nConnection: close\r\n\r\n").unwrap();
+        stream.peek(&mut [0]).unwrap();
+        stream
+    };
+    let streams: Vec<_> = (0..20).map(open).collect();
+    let _new = Successor::at(&site.proxy.admin);
+    for stream in streams {
+        // A timeout would end the stream without its last chunk.
+        assert_has(&std::io::read_to_string(stream).unwrap(), ":\n\r\n0\r\n\r\n");
     }
 }

@@ -7,6 +7,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ringway_dispatch::Node;
+use ringway_http::edge::handover::{self, Role};
 use ringway_route::room::RoomVerdict;
 use ringway_table::Version;
 use tokio::time::{Instant, sleep};
@@ -58,7 +59,7 @@ impl Follower {
     /// Ends with the last connection. A round without a change looks only at the connections that wait.
     async fn run(self: Rc<Self>, worker: Weak<RouterWorker>) {
         let (mut settled, mut unsettled, mut probes) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let (mut seen, mut swept_at) = (None, Instant::now());
+        let (mut seen, mut swept_at, mut replaced_at) = (None, Instant::now(), None);
         while let Some(core) = worker.upgrade().map(|worker| worker.current_core()) {
             // The weak reference keeps another core from getting this address.
             let former = seen.replace((Stamp::of(&core), Rc::downgrade(&core)));
@@ -78,6 +79,14 @@ impl Follower {
                     RoomVerdict::Wait => unsettled.push(Rc::downgrade(&connection)),
                     RoomVerdict::Move => connection.end(),
                 }
+            }
+            if handover::role() == Role::Replaced {
+                let elapsed = replaced_at.get_or_insert_with(Instant::now).elapsed();
+                settled
+                    .iter()
+                    .chain(&unsettled)
+                    .filter_map(Weak::upgrade)
+                    .for_each(|it| it.leave_old_process(elapsed));
             }
             if settled.is_empty() && unsettled.is_empty() {
                 break;

@@ -19,8 +19,9 @@ use ringway_http::body::Body;
 use ringway_http::http1::unparsed_head::response_values;
 use ringway_route::candidates::{PoolOrder, Side};
 pub(crate) use ringway_route::ramp::MOVE_SPREAD;
-use ringway_route::room::{RoomContext, RoomVerdict, room_verdict};
+use ringway_route::room::{RoomContext, RoomVerdict, delay, room_verdict};
 use ringway_route::{Reason, candidates};
+use ringway_topology::Partition;
 
 pub(crate) use self::follower::Follower;
 use crate::exchange::{EVENT_STREAM, Exchange};
@@ -146,6 +147,13 @@ impl LongConnection {
         }
         self.waker.set(Some(cx.waker().clone()));
         Poll::Pending
+    }
+
+    /// Ends a room after its delay, which begins with a restart. The new process may choose another backend for the key.
+    fn leave_old_process(&self, elapsed: Duration) {
+        if self.has_room() && elapsed >= delay(Partition(self.hash as u32), MOVE_SPREAD) {
+            self.end();
+        }
     }
 
     fn end(&self) {
