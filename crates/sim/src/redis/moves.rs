@@ -311,6 +311,7 @@ impl World {
             (kind @ (2 | 3), _) => self.after(delay, move |world| match kind {
                 _ if !world.are_proxies_calm() => {}
                 2 => world.suspend_proxy(proxy, length),
+                _ if length.as_millis().is_multiple_of(3) => world.retire_proxy(proxy, length),
                 _ => world.crash_proxy(proxy, length),
             }),
             _ => {}

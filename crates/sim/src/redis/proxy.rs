@@ -185,6 +185,17 @@ impl World {
         self.give_list(proxy);
     }
 
+    /// A hot restart: the process releases its move, and serves its clients while it drains.
+    pub(super) fn retire_proxy(&mut self, proxy: usize, drain: Duration) {
+        let Some(supervisor) = &mut self.proxies[proxy].supervisor else { return };
+        supervisor.retire();
+        self.note(format!("p{proxy} is replaced, and drains for {drain:?}"));
+        self.after(drain, move |world| match world.are_proxies_calm() {
+            true => world.crash_proxy(proxy, Duration::from_millis(100)),
+            false => world.retire_proxy(proxy, drain),
+        });
+    }
+
     pub(super) fn stop_proxy(&mut self, proxy: usize) {
         self.proxies[proxy] = Proxy::default();
         self.close_all(proxy);
