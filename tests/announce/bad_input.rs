@@ -302,7 +302,7 @@ fn hand_over_that_never_ends_fails_the_companion() {
 }
 
 #[test]
-fn hand_over_fails_when_the_last_active_server_leaves_too() {
+fn store_keeps_its_keys_when_the_last_active_server_leaves_during_its_hand_over() {
     let group = Group::new();
     let mut last = group.cache(1, "web", "--leave");
     let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1h");
@@ -310,8 +310,8 @@ fn hand_over_fails_when_the_last_active_server_leaves_too() {
     process.signal("TERM");
     group.proxy("p1", PROXY).wait_for_list("s1 s2:leaving");
     last.stop();
-    assert_eq!(process.wait().code(), Some(1));
-    process.log_with("no active backend is left");
+    process.log_with("this one keeps its keys");
+    assert!(process.wait().success());
 }
 
 #[test]

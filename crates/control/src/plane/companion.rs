@@ -46,6 +46,8 @@ pub enum CompanionCommand {
     Announce(Announcement),
     /// Drain the server until the next start.
     Leave,
+    /// Undo [`Self::Leave`], because no server is left to take the values. An operator's drain stays.
+    Stay,
     /// The server stops, and keeps its keys.
     Stop,
     /// An operator confirms that these servers have [vanished](AnnouncedServer::has_vanished). They are evicted as by
@@ -129,6 +131,7 @@ impl Plane {
                     self.order_server(now, id, OrderPhase::Leaving, BY_LEAVE);
                 }
             }
+            CompanionCommand::Stay => (self.companion.is_leaving, self.companion.is_stale) = (false, true),
             CompanionCommand::EvictVanished(ids) => {
                 let all = self.announced_servers().unwrap_or_default();
                 for server in all.iter().filter(|it| it.has_vanished() && ids.contains(it.id())) {

@@ -255,6 +255,23 @@ fn leave_of_the_last_active_server_lasts_until_its_return_and_ends_no_drain() {
 }
 
 #[test]
+fn store_that_stays_ends_its_own_leave_and_no_drain() {
+    for is_drained in [false, true] {
+        play(0, |group| {
+            if is_drained {
+                order(group, COMPANIONS, 1, OrderPhase::Leaving);
+            }
+            group.audit.has_left[1] = true;
+            for command in [CompanionCommand::Leave, CompanionCommand::Stay] {
+                group.command(1, "hand-over", Command::Companion(command));
+                group.run(MINUTE);
+            }
+            assert_eq!(group.servers_at(COMPANIONS)[1].phase() == OrderPhase::Active, !is_drained);
+        });
+    }
+}
+
+#[test]
 fn eviction_of_vanished_servers_spares_running_ones_and_those_without_evict_after() {
     play(1, |group| {
         (1..5).for_each(|at| group.crash(at));

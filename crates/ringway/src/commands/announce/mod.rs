@@ -350,7 +350,14 @@ impl Companion<'_> {
                     tracing::info!("the backend has handed its values over");
                     return Ok(Some(command));
                 }
-                Ok(false) if !has_heir() => return Err("no active backend is left to take the values"),
+                Ok(false) if !has_heir() => {
+                    // Stores that stop together have each seen the other one as active.
+                    self.member.handle().companion(CompanionCommand::Stay).await;
+                    sleep(HAND_OVER_INTERVAL).await;
+                    if own_phase(&self.member, &self.server.id) != OrderPhase::Active {
+                        return Err("no active backend is left to take the values");
+                    }
+                }
                 Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
                 _ => return Err("--leave-timeout has passed"),
             }
