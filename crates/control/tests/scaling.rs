@@ -109,6 +109,28 @@ fn new_address_starts_a_warming_and_a_new_weight_does_not() {
 }
 
 #[test]
+fn backends_that_have_all_failed_together_return_warm_unless_they_are_late() {
+    for seed in 0..20 {
+        let mut pool = Pool::new(7 * seed, 64, SLOW_START);
+        let mut down = std::mem::take(&mut pool.ready);
+        let late = down.pop_last().unwrap();
+        pool.publish();
+        pool.settle();
+        for pod in down {
+            pool.ready.insert(pod);
+            pool.publish();
+            pool.tick();
+            assert_eq!(pool.warming(), [].into(), "seed {seed}");
+        }
+        pool.now += SLOW_START;
+        pool.ready.insert(late);
+        pool.publish();
+        pool.tick();
+        assert_eq!(pool.warming(), [late].into(), "seed {seed}");
+    }
+}
+
+#[test]
 fn room_never_leaves_an_owner_that_has_returned_within_its_delay() {
     for absence in 1..12 {
         let mut pool = Pool { has_rooms: true, ..Pool::new(0, 64, Duration::ZERO) };

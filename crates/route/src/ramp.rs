@@ -37,6 +37,8 @@ pub struct Ramp {
     changes: u64,
     /// The maps before the last changes of the list, and when each was replaced. The newest one comes last.
     room_moves: Vec<(Arc<Map>, Duration)>,
+    /// When a map was last replaced in which no backend served.
+    outage_ended_at: Option<Duration>,
     ends_at: Duration,
 }
 
@@ -84,8 +86,14 @@ impl Ramp {
         }
         self.changes += 1;
         let has_space = self.starts.len() < maps_max;
+        if !before.nodes().iter().any(serves) {
+            self.outage_ended_at = Some(now);
+        }
+        // If all checks have failed together, no key has moved, and no backend is warmer than another.
+        let follows_outage = self.outage_ended_at.is_some_and(|at| now < at + self.slow_start);
+        let was_warm = |it: &NodeEntry| serves(it) || (follows_outage && it.phase == Phase::Active);
         for node in map.nodes().iter().filter(|node| serves(node)) {
-            if !before.node_by_id(&node.id).is_some_and(|(_, it)| serves(it) && it.data == node.data) {
+            if !before.node_by_id(&node.id).is_some_and(|(_, it)| was_warm(it) && it.data == node.data) {
                 let warming = self.new_warming(now, has_space.then(|| Arc::clone(&before)));
                 self.warming.insert(node.id.clone(), warming);
             }
