@@ -51,6 +51,7 @@ fn warming_backend_gets_few_requests_of_any_route_and_shows_in_the_views() {
   - {{ match: {{ path: /key }}, key: {{ query: k }}, {pool} }}
   - {{ match: {{ path: /any }}, key: {{ query: k }}, reads: any, {pool} }}
   - {{ match: {{ path: /sticky }}, key: {{ sticky_cookie: v }}, {pool} }}
+  - {{ match: {{ path: /busy }}, key: {{ query: other }}, without_key: any, busy: {{ above: 1.25 }}, {pool} }}
   - {{ key: {{ query: other }}, without_key: any, {pool} }}\n",
             list(&[&a, &b])
         ));
@@ -58,7 +59,7 @@ fn warming_backend_gets_few_requests_of_any_route_and_shows_in_the_views() {
         let at_new = |path| site.backends_of_keys(path).iter().filter(|it| *it == "new").count();
         assert!(!view("members").contains("warming"), "the first list is warm");
         site.edit("routes", &format!("{}routes", list(&[&new])));
-        for path in ["/key", "/any", "/sticky", "/keyless"] {
+        for path in ["/key", "/any", "/sticky", "/busy", "/keyless"] {
             assert!(at_new(path) < 22, "{path}");
         }
         assert!(view("members").contains("warming, ") && view("status").contains("warming, "));

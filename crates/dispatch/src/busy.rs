@@ -149,14 +149,19 @@ impl Loads {
         servers.iter().filter(has_room).min_by_key(rank).map(|(_, node)| *node)
     }
 
-    /// The server with the fewest open requests for its weight. `start` decides among equal ones.
+    /// The server with the fewest open requests for its weight. `start` decides among equal ones, by their weights.
     fn least_loaded<'m>(
         &self,
         servers: &[(NodeIndex, &'m NodeEntry)],
         start: u64,
         ramp: &SharedRamp,
     ) -> Option<&'m NodeEntry> {
-        let (before, after) = servers.split_at((start as usize).checked_rem(servers.len())?);
+        let mut sums = servers.iter().scan(0, |sum, (_, node)| {
+            *sum += ramp.weight(node);
+            Some(*sum)
+        });
+        let turn = start % sums.clone().last()?;
+        let (before, after) = servers.split_at(sums.position(|sum| turn < sum).unwrap_or(0));
         let load = |node: &&NodeEntry| (self.open_at(node) << 30) / ramp.weight(node);
         after.iter().chain(before).map(|(_, node)| *node).min_by_key(load)
     }
