@@ -279,7 +279,11 @@ impl RunningProxy {
     }
 
     pub(super) fn inheritance(&self) -> Inheritance {
-        Inheritance { id: self.id.clone(), baseline: Baseline::of(&self.cluster, &self.pools, &self.tables) }
+        let baseline = Baseline::of(&self.cluster, &self.pools, &self.tables);
+        Inheritance {
+            id: self.id.clone(),
+            baseline: baseline.without_keyless_pools(&self.proxy.reloader().routing()),
+        }
     }
 
     /// Leaves admin requests and gossip to a successor with this [`Self::member_id`].

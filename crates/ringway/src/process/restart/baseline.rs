@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::bail;
 use ringway_admin::{PoolSet as _, TableSet as _};
 use ringway_control::{ClusterView, Readiness};
+use ringway_proxy::{KeySource, RoutingOptions};
+use ringway_topology::{Map, Phase};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -27,31 +29,38 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Baseline {
     /// Each list and table by its section, with the reason if it serves no request.
     parts: BTreeMap<String, Option<String>>,
-    /// The backends in use, each as `PART/NAME`.
-    backends: BTreeSet<String>,
-    /// The listed backends that are not in use, with the reason.
-    left_out: BTreeMap<String, String>,
-    /// The backends and rows that are in use although their source does not give them, with the reason.
-    remembered: BTreeMap<String, String>,
+    lists: BTreeMap<String, List>,
+    /// The directories that are down while their rows are in use, with the reason.
+    stale_directories: BTreeMap<String, String>,
     /// The backends whose last health check has failed, and those without a check so far.
     down: BTreeSet<String>,
     unchecked: BTreeSet<String>,
+}
+
+/// The names of one list's backends.
+#[derive(Default, Serialize, Deserialize)]
+struct List {
+    /// The setting, such as `backends.dns`.
+    source: String,
+    /// For each backend in use: whether it owns keys.
+    backends: BTreeMap<String, bool>,
+    unresolved: BTreeSet<String>,
 }
 
 impl Baseline {
     pub(in crate::process) fn of(cluster: &FollowedCluster, pools: &Pools, tables: &Tables) -> Self {
         let mut baseline = Self::default();
         match cluster.listed() {
-            Some(list) => baseline.add_list("backends", &list.views().borrow()),
+            Some(list) => baseline.add_list("backends", &list.views().borrow(), &list.snapshot().load()),
             None => _ = baseline.parts.insert("backends".to_owned(), reason(&cluster.readiness().borrow())),
         }
         let lists: BTreeMap<_, _> =
-            pools.lists().into_iter().filter_map(|it| Some((it.pool?, it.view))).collect();
+            pools.lists().into_iter().filter_map(|it| Some((it.pool?, (it.view, it.map)))).collect();
         for name in pools.names() {
             let part = format!("pools.{name}");
             let unread = (!pools.is_asleep(&name)).then(|| "its source does not respond".to_owned());
             baseline.parts.insert(part.clone(), unread);
-            lists.get(&name).inspect(|view| baseline.add_list(&part, view));
+            lists.get(&name).inspect(|(view, map)| baseline.add_list(&part, view, map));
             baseline
                 .parts
                 .extend(pools.protocol(&name).and_then(|it| it.why_not_ready()).map(|it| (part, Some(it))));
@@ -59,13 +68,26 @@ impl Baseline {
         for table in tables.views() {
             let is_unread = table.seconds.is_none() && !table.is_directory;
             if let Some(problem) = table.problem.as_ref().filter(|_| table.is_directory && table.rows > 0) {
-                baseline.remembered.insert(format!("tables.{}/rows", table.name), problem.fault.clone());
+                baseline.stale_directories.insert(format!("tables.{}", table.name), problem.fault.clone());
             }
             let problem =
                 table.problem.map_or_else(|| "its source does not respond".to_owned(), |it| it.fault);
             baseline.parts.insert(format!("tables.{}", table.name), is_unread.then_some(problem));
         }
         baseline
+    }
+
+    /// Forgets the backends of pools that only routes without a key use. Their loss moves no key.
+    pub(crate) fn without_keyless_pools(mut self, routing: &RoutingOptions) -> Self {
+        self.lists.retain(|part, _| {
+            let Some(pool) = part.strip_prefix("pools.") else { return true };
+            let routes = routing.routes.iter();
+            let of_pool =
+                routes.filter(|route| routing.policies.get(&route.name).is_some_and(|it| it.reaches(pool)));
+            // A Redis pool has no route.
+            of_pool.map(|route| route.key != KeySource::Unkeyed).max() != Some(false)
+        });
+        self
     }
 
     /// Waits until the new process is as ready as this one. An unchecked backend counts as alive, so a backend that is
@@ -91,34 +113,46 @@ impl Baseline {
                 bail!("the new process cannot serve `{part}`: {problem}");
             }
         }
-        let has_part =
-            |item: &str| item.split_once('/').is_some_and(|(part, _)| new.parts.contains_key(part));
-        let forgotten = self.remembered.iter().filter(|(it, _)| has_part(it) && !new.backends.contains(*it));
-        let left_out = new.left_out.iter().filter(|(it, _)| self.backends.contains(*it));
-        match forgotten.chain(left_out).next() {
-            Some((item, reason)) => bail!("the new process would lose `{item}`: {reason}"),
-            None => Ok(()),
+        if let Some((part, reason)) = self.stale_directories.iter().find(|it| new.parts.contains_key(it.0)) {
+            bail!("the new process would lose the rows of `{part}`: {reason}");
         }
+        for (part, list) in &self.lists {
+            if let Some(name) = new.lists.get(part).and_then(|new| list.first_owner_lost_in(new)) {
+                bail!(
+                    "the keys of {name} would move, because the new process gets no address for it from {}; if the backend is \
+                     gone for good, run `ringway reload`, and wait for the end of `hold_removed`",
+                    list.source
+                );
+            }
+        }
+        Ok(())
     }
 
-    fn add_list(&mut self, part: &str, view: &ClusterView) {
+    fn add_list(&mut self, part: &str, view: &ClusterView, map: &Map) {
         self.parts.insert(part.to_owned(), reason(&view.readiness));
         let Some(list) = &view.backends else { return };
-        let left_out = list.unresolved.iter().filter(|it| it.last_address.is_none());
-        self.left_out.extend(left_out.map(|it| (format!("{part}/{}", it.id), it.problem.clone())));
+        let backends = map.nodes().iter().map(|it| (it.id.to_string(), it.phase == Phase::Active)).collect();
+        let unresolved = list.unresolved.iter().map(|it| it.id.to_string()).collect();
+        self.lists.insert(part.to_owned(), List { source: list.source.clone(), backends, unresolved });
         for backend in &list.backends {
             let name = format!("{part}/{}", backend.id);
-            self.backends.insert(name.clone());
-            if backend.missing_since.is_some() {
-                let reason = "the list lacks this backend, which keeps its keys until `hold_removed` ends";
-                self.remembered.insert(name.clone(), reason.to_owned());
-            }
             match (&backend.check_problem, backend.last_check) {
                 (Some(_), _) => self.down.insert(name),
                 (None, None) => self.unchecked.insert(name),
                 (None, Some(_)) => continue,
             };
         }
+    }
+}
+
+impl List {
+    /// An owner of keys that `new` lacks, for whatever cause but the configuration file.
+    fn first_owner_lost_in(&self, new: &Self) -> Option<&String> {
+        let is_removed = |name| {
+            new.source != self.source || (new.source.ends_with(".list") && !new.unresolved.contains(name))
+        };
+        let mut owners = self.backends.iter().filter(|(_, has_keys)| **has_keys).map(|(name, _)| name);
+        owners.find(|name| !new.backends.contains_key(*name) && !is_removed(*name))
     }
 }
 
@@ -148,21 +182,24 @@ mod tests {
 
     #[test]
     fn restart_fails_if_it_would_lose_a_backend_that_the_file_has_not_removed() {
-        let states = ["no pool", "unlisted", "listed", "remembered", "left out"];
-        let with = |state: &str| {
-            let item =
-                |states: &[&str]| states.contains(&state).then(|| ("pools.a/b".to_owned(), String::new()));
-            Baseline {
-                parts: (state != "no pool").then(|| ("pools.a".to_owned(), None)).into_iter().collect(),
-                backends: item(&["listed", "remembered"]).into_iter().map(|it| it.0).collect(),
-                left_out: item(&["left out"]).into_iter().collect(),
-                remembered: item(&["remembered"]).into_iter().collect(),
-                ..Baseline::default()
-            }
+        let states = ["absent", "active", "drained", "unresolved"];
+        let with = |source: &str, state: &str| {
+            let in_use = ["active", "drained"].contains(&state).then(|| ("b".to_owned(), state == "active"));
+            let unresolved = (state == "unresolved").then(|| "b".to_owned()).into_iter().collect();
+            let list = List {
+                source: format!("backends.{source}"),
+                backends: in_use.into_iter().collect(),
+                unresolved,
+            };
+            Baseline { lists: [("backends".to_owned(), list)].into(), ..Baseline::default() }
         };
-        let pairs = states.into_iter().flat_map(|old| states.map(|new| (old, new)));
-        let refused: Vec<_> = pairs.filter(|(old, new)| with(old).check(&with(new)).is_err()).collect();
-        assert_eq!(refused, [("listed", "left out"), ("remembered", "unlisted"), ("remembered", "left out")]);
+        let refused = |before, after| -> Vec<_> {
+            let pairs = states.into_iter().flat_map(|old| states.map(|new| (old, new)));
+            pairs.filter(|(old, new)| with(before, old).check(&with(after, new)).is_err()).collect()
+        };
+        assert_eq!(refused("dns", "dns"), [("active", "absent"), ("active", "unresolved")]);
+        assert_eq!(refused("list", "list"), [("active", "unresolved")]);
+        assert_eq!(refused("dns", "etcd"), []);
     }
 
     #[tokio::test(start_paused = true)]
