@@ -32,7 +32,7 @@ pub struct ClientAuthOptions {
 #[derive(Debug)]
 pub struct ClientAuth {
     pub(super) options: ClientAuthOptions,
-    pub(super) contents: (Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>),
+    contents: (Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>),
     /// [`are_trusted`]. An expiry changes this, so the next reading of the same files replaces the verifier.
     are_trusted: Vec<bool>,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
@@ -61,6 +61,15 @@ impl ClientAuth {
         let verifier = builder.with_crls(lists.clone()).allow_unauthenticated().build();
         let verifier = verifier.map_err(|error| TlsError::Setup(error.to_string()))?;
         Ok(Arc::new(Self { options: options.clone(), contents: (authorities, lists), are_trusted, verifier }))
+    }
+
+    /// The dates of the last authority to expire. The issuer of another one does not count: its clients are that one's.
+    pub(super) fn validity(&self) -> Option<(SystemTime, SystemTime)> {
+        let all: Vec<_> = self.contents.0.iter().flat_map(EndEntityCert::try_from).collect();
+        let issuers: BTreeSet<_> =
+            all.iter().filter(|it| it.issuer() != it.subject()).map(|it| it.issuer()).collect();
+        let lowest = all.iter().filter(|it| !issuers.contains(it.subject()));
+        lowest.filter_map(|it| notice::dates(&it.der())).max_by_key(|(_, until)| *until)
     }
 }
 
@@ -242,6 +251,8 @@ mod tests {
                 let sent = [2, 1].map(|at| chain[at].der().clone());
                 let auth = ClientAuth::load(&options).unwrap();
                 let result = auth.verifier.verify_client_cert(chain[3].der(), &sent, UnixTime::now());
+                let is_shown_expired = auth.validity().unwrap().1 < notice::now();
+                assert_eq!(is_shown_expired, expired == Some(in_ca.len() as u64), "{expired:?}, {in_ca:?}");
                 let is_good = expired.or(revoked).is_none();
                 assert_eq!(
                     result.is_ok(),

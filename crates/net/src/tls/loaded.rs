@@ -35,15 +35,12 @@ impl LoadedFiles {
         }
     }
 
-    /// The file whose expiry ends all handshakes, and its [`validity`](super::validity). Of the clients' authorities,
-    /// the last one to expire counts.
+    /// The file whose expiry ends all handshakes, and its [`validity`](super::validity).
     #[must_use]
     pub fn validity(&self) -> Option<(&PathBuf, (SystemTime, SystemTime))> {
         Some(match self {
             Self::Pair(pair) => (&pair.files.certificate, notice::dates(pair.certified.cert.first()?)?),
-            Self::Clients(auth) => {
-                (&auth.options.ca, auth.contents.0.iter().filter_map(notice::dates).max_by_key(|it| it.1)?)
-            }
+            Self::Clients(auth) => (&auth.options.ca, auth.validity()?),
             Self::Upstream(tls) => {
                 (&tls.options.identity.as_ref()?.certificate, notice::dates(tls.chain.first()?)?)
             }
