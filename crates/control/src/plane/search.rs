@@ -29,6 +29,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Plane, PlaneOptions, SearchRules};
 use crate::records::{ADDRESS_KEY_PREFIX, BOOTSTRAP_KEY, NodeRecord, OrderPhase, address};
+use crate::servers::{AnnouncedServer, ends_with_return};
 use crate::view::PlaneEvent;
 
 /// The time in which a whole group searches for missing nodes once, however many members the group has.
@@ -143,7 +144,8 @@ impl Plane {
         }
         let is_outside_group = self.is_outside_group();
         // Suspected nodes are searched for, too: such a node may already be back at another address.
-        let missing: Vec<NodeId> = self.missing(true).into_iter().cloned().collect();
+        let mut missing: Vec<NodeId> = self.missing(true).into_iter().cloned().collect();
+        missing.extend(self.last_servers());
         let watches_seeds = self.search.has_seeds && crate::servers::is_group(&self.settings);
         let must_search = match is_outside_group {
             true => self.search.has_seeds || !missing.is_empty(),
@@ -174,6 +176,13 @@ impl Plane {
         let last_addresses = self.last_addresses(&missing);
         self.contact_members(now, &last_addresses);
         is_outside_group && !last_addresses.is_empty()
+    }
+
+    /// The servers that may return, if no companion is left. A returning one knows no proxy's address.
+    fn last_servers(&self) -> Vec<NodeId> {
+        let all = self.announced_servers().filter(|all| !all.iter().any(AnnouncedServer::has_companion));
+        let may_return = |server: &&AnnouncedServer| server.order.iter().any(ends_with_return);
+        all.iter().flatten().filter(may_return).map(|server| server.id().clone()).collect()
     }
 
     fn group_gap(&self) -> Duration {

@@ -255,6 +255,19 @@ fn leave_of_the_last_active_server_lasts_until_its_return_and_ends_no_drain() {
 }
 
 #[test]
+fn proxies_find_a_server_that_returns_after_all_have_left_although_it_is_no_seed() {
+    for first in 2..COMPANIONS {
+        play(0, |group| {
+            (0..COMPANIONS).for_each(|at| leave(group, at));
+            group.run(MINUTE);
+            group.start(first);
+            group.run(MINUTE);
+            assert_eq!(group.servers_at(COMPANIONS)[first].phase(), OrderPhase::Active, "{first}");
+        });
+    }
+}
+
+#[test]
 fn store_that_stays_ends_its_own_leave_and_no_drain() {
     for is_drained in [false, true] {
         play(0, |group| {
