@@ -120,7 +120,22 @@ fn drain_moves_only_the_rooms_of_its_server_and_names_their_former_owner() {
 }
 
 #[test]
-fn room_follows_its_row_in_a_table() {
+fn connection_without_follow_key_ends_at_a_backend_that_is_down_and_silent() {
+    let servers = ["a", "b"].map(start);
+    let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE}, follow_key: false }}]"));
+    let room = (0..).find(|room| site.server_of(&format!("/{room}/"), &[]) == "a").unwrap();
+    let [socket, events] = ["ws", "events"].map(|kind| Member::join(&site, &format!("/{room}/{kind}")));
+    site.edit("  list:", "  health: { path: /cut-a }\n  list:");
+    socket.wait_for_end();
+    assert!(events.wait_for_end().ends_with("0\r\n\r\n"), "an event stream ends in order");
+}
+
+#[test]
+fn connection_follows_its_row_in_a_table_with_and_without_follow_key() {
+    [true, false].into_iter().for_each(follow_rows);
+}
+
+fn follow_rows(follow_key: bool) {
     let (one, two, dir) = (start("one"), start("two"), tempfile::tempdir().unwrap());
     let write_rows = |rows: &str| {
         fs::write(dir.path().join("new.csv"), format!("bass,one\nsoprano,two\nmezzo,two\n{rows}")).unwrap();
@@ -128,7 +143,7 @@ fn room_follows_its_row_in_a_table() {
     };
     write_rows("alto,one\ntenor,one\nsolo,one\n");
     let site = Site::start(&format!(
-        "pools: {{ one: ['{}'], two: ['{}'] }}\ntables: {{ rooms: {{ file: {} }} }}\nroutes: [{ROUTE}, table: rooms }}]\n",
+        "pools: {{ one: ['{}'], two: ['{}'] }}\ntables: {{ rooms: {{ file: {} }} }}\nroutes: [{ROUTE}, table: rooms, follow_key: {follow_key} }}]\n",
         one.address,
         two.address,
         dir.path().join("rooms.csv").display()

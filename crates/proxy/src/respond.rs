@@ -176,7 +176,9 @@ impl RouterCore {
             follow_response(&mut response, open, kind);
         }
         if let Some(connection) = connection {
-            rooms::end_events_with(&mut response, connection);
+            let kept_at =
+                progress.node.as_deref().filter(|_| exchange.limits.keeps_streams).map(|node| (pool, node));
+            rooms::end_events_with(&mut response, connection, kept_at);
         }
         let mut keeps_session = false;
         if let Some(state) = facts.other_server.take() {

@@ -21,7 +21,7 @@ use crate::table::OpenRequest;
 const GRACE: Duration = Duration::from_millis(500);
 
 pub(super) struct Stream {
-    /// `None` for a call without a key, and with `follow_key: false`.
+    /// `None` for a call without a key.
     connection: Option<Rc<LongConnection>>,
     /// Ends a stream with a key that has no room, when its backend leaves.
     withdrawal: Option<Withdrawal>,
@@ -46,7 +46,7 @@ impl Stream {
                 request.progress.node.as_deref(),
                 Rc::clone(&has_received),
                 DEAD_NODE_SILENCE_MAX,
-                false,
+                exchange.limits.keeps_streams,
             )
         });
         Box::new(Self {

@@ -29,6 +29,7 @@ use crate::follow_body::follow_body;
 use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
 use crate::other_server::follows_rooms;
+use crate::respond::DEAD_NODE_SILENCE_MAX;
 use crate::router_core::RouterCore;
 use crate::table::{KeyDetails, NoPool, PendingPool};
 
@@ -76,12 +77,9 @@ pub(crate) fn follow(
     join(core, exchange)
 }
 
-/// Makes a request that has its response a member of its key's room, unless its route has `follow_key: false`.
+/// Makes a request that has its response a member of its key's room. With `follow_key: false`, it only follows its pool.
 #[cold]
 pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<LongConnection>> {
-    if exchange.limits.keeps_streams {
-        return None;
-    }
     let (request, facts) = (&exchange.routed, &exchange.facts);
     let (state, server) = (facts.other_server.as_deref(), request.progress.node.as_deref()?);
     let key = state.map(|state| state.key.clone()).filter(|key| !key.is_empty());
@@ -97,7 +95,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
     };
     let has_room = (side == Side::Backup && !request.progress.is_keyless)
         || (follows_rooms(exchange) && facts.sticky_session.is_none());
-    let room = has_room
+    let room = (has_room && !exchange.limits.keeps_streams)
         .then(|| pool.join_room(hash, (side, server), &state.map(|it| it.room.clone()).unwrap_or_default()));
     let connection = Rc::new(LongConnection {
         method: exchange.method().clone(),
@@ -123,14 +121,26 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
     Some(connection)
 }
 
-/// Ends an event stream with its connection. The client then connects again.
+/// Ends an event stream with its connection. The client then connects again. `kept_at`: the backend of a stream with
+/// `follow_key: false`, which ends when that backend is dead and silent.
 #[cold]
-pub(crate) fn end_events_with(response: &mut Response<Body>, connection: Rc<LongConnection>) {
+pub(crate) fn end_events_with(
+    response: &mut Response<Body>,
+    connection: Rc<LongConnection>,
+    kept_at: Option<(&Pool, &Node)>,
+) {
+    let has_received = Rc::default();
+    let mut withdrawal = kept_at.map(|(pool, node)| {
+        pool.withdrawal(None, Some(node), Rc::clone(&has_received), DEAD_NODE_SILENCE_MAX, true)
+    });
     follow_body(response, move |mut body, cx| {
-        if connection.poll_end(cx).is_ready() {
+        let is_withdrawn = withdrawal.take_if(|it| it.as_mut().poll(cx).is_ready()).is_some();
+        if is_withdrawn || connection.poll_end(cx).is_ready() {
             body.set(Body::empty());
         }
-        body.poll_frame(cx)
+        let frame = body.poll_frame(cx);
+        has_received.set(has_received.get() || frame.is_ready());
+        frame
     });
 }
 
