@@ -145,7 +145,7 @@ impl Plane {
         let is_outside_group = self.is_outside_group();
         // Suspected nodes are searched for, too: such a node may already be back at another address.
         let mut missing: Vec<NodeId> = self.missing(true).into_iter().cloned().collect();
-        missing.extend(self.last_servers());
+        missing.extend(self.returning_servers(is_outside_group));
         let watches_seeds = self.search.has_seeds && crate::servers::is_group(&self.settings);
         let must_search = match is_outside_group {
             true => self.search.has_seeds || !missing.is_empty(),
@@ -178,9 +178,11 @@ impl Plane {
         is_outside_group && !last_addresses.is_empty()
     }
 
-    /// The servers that may return, if no companion is left. A returning one knows no proxy's address.
-    fn last_servers(&self) -> Vec<NodeId> {
-        let all = self.announced_servers().filter(|all| !all.iter().any(AnnouncedServer::has_companion));
+    /// The servers that may have returned, if this member reaches no other companion. The seeds may have left, too.
+    fn returning_servers(&self, is_outside_group: bool) -> Vec<NodeId> {
+        let all = self
+            .announced_servers()
+            .filter(|all| is_outside_group || !all.iter().any(AnnouncedServer::has_companion));
         let may_return = |server: &&AnnouncedServer| server.order.iter().any(ends_with_return);
         all.iter().flatten().filter(may_return).map(|server| server.id().clone()).collect()
     }

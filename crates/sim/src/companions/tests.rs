@@ -255,14 +255,20 @@ fn leave_of_the_last_active_server_lasts_until_its_return_and_ends_no_drain() {
 }
 
 #[test]
-fn proxies_find_a_server_that_returns_after_all_have_left_although_it_is_no_seed() {
+fn servers_that_return_after_all_have_left_are_found_without_a_seed() {
     for first in 2..COMPANIONS {
         play(0, |group| {
             (0..COMPANIONS).for_each(|at| leave(group, at));
             group.run(MINUTE);
-            group.start(first);
-            group.run(MINUTE);
-            assert_eq!(group.servers_at(COMPANIONS)[first].phase(), OrderPhase::Active, "{first}");
+            for at in (first..COMPANIONS).chain(2..first) {
+                group.start(at);
+                group.run(MINUTE);
+                assert_eq!(
+                    group.servers_at(COMPANIONS)[at].phase(),
+                    OrderPhase::Active,
+                    "{at} after {first}"
+                );
+            }
         });
     }
 }
