@@ -302,16 +302,18 @@ fn hand_over_that_never_ends_fails_the_companion() {
 }
 
 #[test]
-fn store_keeps_its_keys_when_the_last_active_server_leaves_during_its_hand_over() {
-    let group = Group::new();
-    let mut last = group.cache(1, "web", "--leave");
-    let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1h");
-    let process = leaving.process.as_mut().unwrap();
-    process.signal("TERM");
-    group.proxy("p1", PROXY).wait_for_list("s1 s2:leaving");
-    last.stop();
-    process.log_with("this one keeps its keys");
-    assert!(process.wait().success());
+fn store_keeps_its_keys_when_its_last_heir_leaves_or_stops_during_the_hand_over() {
+    for (flags, code) in [("--leave", 0), ("", 1)] {
+        let group = Group::new();
+        let mut last = group.cache(1, "web", flags);
+        let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1h");
+        let process = leaving.process.as_mut().unwrap();
+        process.signal("TERM");
+        group.proxy("p1", PROXY).wait_for_list("s1 s2:leaving");
+        last.stop();
+        process.log_with("this one keeps its keys");
+        assert_eq!(process.wait().code(), Some(code), "{flags}");
+    }
 }
 
 #[test]

@@ -327,10 +327,13 @@ impl Companion<'_> {
     /// Drains the server, and waits until it has handed its values over. Returns the command that has said so.
     /// Fails if that takes too long.
     async fn leave(&self) -> Result<Option<&OsString>, &'static str> {
-        let has_heir = || {
+        // `None`: no other backend is active.
+        let does_heir_run = || {
             let view = self.member.view();
-            servers::heirs(view.servers.as_deref().unwrap_or_default(), &self.server).count() > 0
+            let heirs = servers::heirs(view.servers.as_deref().unwrap_or_default(), &self.server);
+            heirs.map(|heir| heir.has_companion() && !heir.record.is_stopped).max()
         };
+        let has_heir = || does_heir_run() == Some(true);
         // The last store keeps its keys with its values. Otherwise the next one to start would respond with 404.
         if self.args.handed_over.is_none() || has_heir() {
             self.member.handle().companion(CompanionCommand::Leave).await;
@@ -342,7 +345,8 @@ impl Companion<'_> {
                 tracing::warn!(
                     "the drain was taken back, or no other backend is left: this one keeps its keys"
                 );
-                return Ok(None);
+                let has_failed = self.args.handed_over.is_some() && does_heir_run() == Some(false);
+                return if has_failed { Err("none of the other backends runs") } else { Ok(None) };
             }
             let Some(command) = &self.args.handed_over else { return Ok(None) };
             match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
