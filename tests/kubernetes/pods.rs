@@ -21,8 +21,11 @@ fn three_pods(more: &str, routes: &str) -> (FakeApi, [Server; 3], PodProxy) {
     let (api, pods) = (FakeApi::start(), ["a", "b", "c"].map(Server::start));
     pods.iter().for_each(|pod| api.set_pod(pod.name, pod.address, Ready));
     let backends = format!("{}, hold_removed: 1h, {more}", api.source("service: cache, port: http"));
-    let proxy = PodProxy::with_file(&format!("backends: {{ {backends} }}\nhold: {{ time: 10ms }}\n{routes}"));
+    let mut proxy =
+        PodProxy::with_file(&format!("backends: {{ {backends} }}\nhold: {{ time: 10ms }}\n{routes}"));
     proxy.wait_for_backends("a b c");
+    // The map shows a moment before the proxy is ready, and the hold is too short to hide that.
+    proxy.process.ready();
     (api, pods, proxy)
 }
 

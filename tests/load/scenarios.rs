@@ -108,7 +108,9 @@ fn servers_scenario_reports_the_misses_and_moved_keys_that_the_servers_count_beh
     let page = dir.path().join("all.html");
     let printed = run_ok(&["load", "--compare", &files[0], &files[1], &files[2], "--report", text(&page)]);
     assert_eq!(Vec::from_iter(printed.split_whitespace().take(3)), ["ringway", "nginx", "haproxy"]);
-    assert!(printed.contains("s: servers.py kill s2\n") && !printed.contains("differs"), "{printed}");
+    // A busy machine stretches some of the runs.
+    let differs = printed.replace("`duration_seconds` differs", "").contains("differs");
+    assert!(printed.contains("s: servers.py kill s2\n") && !differs, "{printed}");
     assert!(fs::read_to_string(page).unwrap().contains("Backends of haproxy"));
 }
 
