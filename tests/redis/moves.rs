@@ -158,6 +158,7 @@ fn replaced_server_hands_over_types_expiry_databases_and_waiting_clients() {
     );
     assert_eq!(client.call("SELECT 5; GET text; GET ringway:record"), "OK; other; own");
     outdated.wait_for_status("r2 is taken out");
+    outdated.wait_for_status("update its file and reload; otherwise");
     assert_eq!(outdated.client().call("GET text"), "1");
 }
 
@@ -496,11 +497,9 @@ fn script_without_keys_finds_its_group_while_a_move_changes_the_groups() {
     let mut rounds = 0;
     while rounds == 0 || proxy.metric("ringway_redis_moving{pool=\"main\"}") > 0.0 {
         rounds += 1;
-        // Such a script can fail at a switch, and is then not executed.
         for group in 0..6 {
             let script = format!("EVAL \"return redis.call('INCR', ARGV[1])\" 0 g{group}:count");
-            let (count, _) = eventually("the script runs", || client.call(&script).parse::<usize>().ok());
-            assert_eq!(count, rounds);
+            assert_eq!(client.call(&script), rounds.to_string());
         }
     }
     proxy.finish_move();

@@ -185,7 +185,7 @@ async fn change(
             }),
         },
         AdminPage::CommitAndMove(digest) => {
-            json_or_refusal(protocols::commit_and_move(sources, digest, &by).await)
+            json_or_refusal(protocols::commit_and_move(sources, digest, &body, &by).await)
         }
         AdminPage::Order(id, verb) => json_or_refusal(orders::order(sources, &map, id, *verb, &by).await),
         AdminPage::EvictVanished => json_or_refusal(announced::evict_vanished(sources, &by).await),

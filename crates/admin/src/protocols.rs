@@ -1,14 +1,24 @@
 //! The pages that a pool's [`PoolProtocol`] serves: readiness, commits and the place of a key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol};
 use ringway_topology::Map;
+use serde::Deserialize;
 
 use crate::answer::AdminRefusal;
 use crate::api::Explanation;
 use crate::explain::{self, RoutingState};
 use crate::{AdminSources, CommitView, PauseView};
+
+/// The body of `/v1/plans/{digest}/move`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct MoveRequest {
+    hold_max_ms: Option<u64>,
+    allow_eviction: bool,
+}
 
 /// Why no pool of a process with nothing but pools serves a key. A rolling update must not go on then.
 pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
@@ -40,10 +50,21 @@ pub(super) async fn commit(
 pub(super) async fn commit_and_move(
     sources: &AdminSources,
     digest: &str,
+    body: &[u8],
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
-    let protocol = of_digest(sources, digest);
-    let Some((protocol, commit)) = protocol.as_deref().and_then(|it| Some((it, it.commit_and_move(digest)?)))
+    let request = if body.is_empty() { Ok(MoveRequest::default()) } else { serde_json::from_slice(body) };
+    let MoveRequest { hold_max_ms, allow_eviction } = request.map_err(|error| {
+        AdminRefusal::bad_request(
+            "bad_body",
+            error.to_string(),
+            "send no body, or `hold_max_ms` and `allow_eviction`",
+        )
+    })?;
+    let (protocol, hold_max) = (of_digest(sources, digest), hold_max_ms.map(Duration::from_millis));
+    let Some((protocol, commit)) = protocol
+        .as_deref()
+        .and_then(|it| Some((it, it.commit_and_move_with(digest, hold_max, allow_eviction)?)))
     else {
         let next =
             "check the digest; a storage cluster moves its keys without `--move`, and a table moves none";

@@ -2,6 +2,7 @@
 //! in them.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use ringway_reason::advice::Advice;
 use ringway_reason::finding::Finding;
@@ -46,6 +47,16 @@ pub trait PoolProtocol: Send + Sync {
     /// Like [`Self::commit`], but the keys move to their new backends. `None`: the protocol moves no keys.
     fn commit_and_move<'c>(&'c self, _digest: &'c str) -> Option<Commit<'c>> {
         None
+    }
+
+    /// Like [`Self::commit_and_move`], with the options `--hold-max` and `--allow-eviction`.
+    fn commit_and_move_with<'c>(
+        &'c self,
+        digest: &'c str,
+        _hold_max: Option<Duration>,
+        _allows_eviction: bool,
+    ) -> Option<Commit<'c>> {
+        self.commit_and_move(digest)
     }
 
     /// Pauses such a move, or resumes it. `None`: the protocol moves no keys.

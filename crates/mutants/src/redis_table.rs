@@ -108,6 +108,11 @@ mutants! {
         }",
     }
 
+    /// 4: A connection whose login was refused is kept.
+    KeepsRefusedConnection {
+        "probe.rs": "|reply| is_refused_login(reply)" => "|reply| is_refused_login(reply) && !{on}",
+    }
+
     /// 5: A connection that was given up is not killed.
     SparesAbandonedConnection {
         "link/mod.rs": "filter(|_| self.needs_reset)" => "filter(|_| self.needs_reset && !{on})",
@@ -220,8 +225,8 @@ mutants! {
 
     /// A switch lacks the keys that have changed since the last round.
     MoveSkipsLastKeys {
-        "mover/attempt.rs": "self.copier.catch_up(self.range.clone());"
-            => "self.copier.catch_up(if {on} { 0..0 } else { self.range.clone() });",
+        "mover/attempt.rs": "self.copier.catch_up(self.range.clone(), Sizes::All);"
+            => "self.copier.catch_up(if {on} { 0..0 } else { self.range.clone() }, Sizes::All);",
     }
 
     /// The last keys are copied while connections of the source are still open.
@@ -290,7 +295,67 @@ mutants! {
 
     /// No proxy ends the hold of a mover that has ended.
     MoveKeepsAbandonedHold {
-        "mover/mod.rs": "io.is_due(since + CANCEL_TIME)" => "io.is_due(since + CANCEL_TIME) && !{on}",
+        "mover/mod.rs": "io.is_due(self.cancels_at(state))" => "io.is_due(self.cancels_at(state)) && !{on}",
+    }
+
+    /// A hold leaves out the large keys.
+    MoveSkipsLargeKeys {
+        "mover/copier.rs": "(Sizes::All, _) | (_, None) =>" => "(Sizes::All, Some(_)) if {on} => {} (Sizes::All, _) | (_, None) =>",
+    }
+
+    /// A large key is copied in each round, although clients change it.
+    MoveCopiesBusyKeyAhead {
+        "mover/large_keys.rs": "now >= key.quiet_from" => "now >= key.quiet_from || {on}",
+    }
+
+    /// A large key gets no longer hold.
+    MoveWithoutLongHold {
+        "mover/state.rs": "if self.is_held_long() {" => "if self.is_held_long() && !{on} {",
+    }
+
+    /// The timeouts of commands run during a hold.
+    MoveTimesCommandsOut {
+        "link/mod.rs": "server.excused_until.max(since)" => "if {on} { since } else { server.excused_until.max(since) }",
+    }
+
+    /// A hold fails `WATCH` and its transaction.
+    MoveFailsWatch {
+        "link/mod.rs": "Purpose::Commands => Output::Unwatched" => "Purpose::Commands if !{on} => Output::Unwatched",
+    }
+
+    /// A transaction with an unknown outcome gets nil.
+    MoveGivesNilInDoubt {
+        "link/mod.rs": "let lost = self.queue.restart();" => "let lost = if {on} && self.has_state { Vec::new() } else { self.queue.restart() };",
+    }
+
+    /// A read is sent again with `$`.
+    MoveForgetsStreamEnd {
+        "link/stream_ends.rs": ".zip(ids)" => ".zip(ids).filter(|_| !{on})",
+    }
+
+    /// A read that arrives in a hold learns the end of its stream only afterwards.
+    MoveDelaysStreamEnd {
+        "link/stream_ends.rs": "&& !self.has_asked" => "&& !self.has_asked && !{on}",
+    }
+
+    /// `WAIT` fails after each step of a move.
+    MoveFailsWait {
+        "durability.rs": "*era != facts.era" => "*era != facts.era || {on}",
+    }
+
+    /// An evicted record stops its cache.
+    MoveStopsAtEvictedRecord {
+        "keeper/standing.rs": "!state.allows_eviction" => "!state.allows_eviction || {on}",
+    }
+
+    /// A cache takes back the keys that its target has lost.
+    MoveServesOldCopiesOfCache {
+        "mover/state.rs": "!self.allows_eviction" => "(!self.allows_eviction || {on})",
+    }
+
+    /// A fence goes on after its hold has ended.
+    MoveFencesWithoutHold {
+        "watcher/job.rs": "self.hold.is_some()" => "self.hold.is_some() && !{on}",
     }
 
     /// No proxy takes a move over.

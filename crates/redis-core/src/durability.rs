@@ -2,6 +2,7 @@
 //!
 //! A server counts only the writes of the connection that asks, and knows nothing of those that a former primary has
 //! acknowledged. So the proxy asks each server that the client has written to, behind a write of its own, and compares terms.
+//! After a step of a move, any server may have the write.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +32,8 @@ pub enum Durability {
 /// The servers that one client has written to.
 #[derive(Debug, Default)]
 pub struct Writes {
-    /// For each kind of durability: the term and the edition at the first write that is not confirmed.
-    servers: BTreeMap<NodeId, [Option<Period>; 2]>,
+    /// For each kind of durability: the server's period and the pool's era at the first write that is not confirmed.
+    servers: BTreeMap<NodeId, [Option<(Period, u64)>; 2]>,
 }
 
 type Period = (u64, Option<Stamp>);
@@ -68,6 +69,15 @@ impl Wait {
         }
     }
 
+    /// The reply in place of a server that cannot be asked. It confirms nothing.
+    #[must_use]
+    pub fn no_copies(&self) -> Vec<u8> {
+        match self.kind {
+            Durability::Replicas => write::integer(0),
+            Durability::Disks => write::array(&[write::integer(0), write::integer(0)]),
+        }
+    }
+
     /// Only a copy at a replica counts: the next primary does not have the disk of this one.
     fn is_confirmed_by(&self, reply: Reply<'_>) -> bool {
         let counts: Vec<i64> = [reply].into_iter().chain(reply.items()).filter_map(Reply::integer).collect();
@@ -85,7 +95,7 @@ impl Writes {
             self.servers.insert(server.clone(), [None; 2]);
         }
         for first in self.servers.get_mut(server).into_iter().flatten() {
-            first.get_or_insert(period);
+            first.get_or_insert((period, facts.era));
         }
     }
 
@@ -95,13 +105,24 @@ impl Writes {
         self.servers.contains_key(server)
     }
 
+    /// Whether all servers must be asked, because a write may have moved.
+    #[must_use]
+    pub fn may_have_moved(&self, wait: &Wait, facts: &Facts) -> bool {
+        self.changed(wait.kind, facts).next().is_some()
+    }
+
     /// A server that may have lost a write of the client, although it would confirm the wait.
     #[must_use]
     pub fn find_doubtful(&self, wait: &Wait, facts: &Facts) -> Option<&NodeId> {
-        let is_doubtful = |(server, firsts): &(&NodeId, &[Option<Period>; 2])| {
-            firsts[wait.kind as usize].is_some_and(|first| Some(first) != period(facts, server))
-        };
-        self.servers.iter().find(is_doubtful).map(|(server, _)| server)
+        self.changed(wait.kind, facts).find(|(_, era)| *era != facts.era).map(|(server, _)| server)
+    }
+
+    /// The servers whose period has ended since an unconfirmed write, each with the era of that write.
+    fn changed<'w>(&'w self, kind: Durability, facts: &Facts) -> impl Iterator<Item = (&'w NodeId, u64)> {
+        self.servers.iter().filter_map(move |(server, firsts)| {
+            let (first, era) = firsts[kind as usize]?;
+            (Some(first) != period(facts, server)).then_some((server, era))
+        })
     }
 
     /// Takes the smallest reply of all servers. `facts` must be those of this moment.

@@ -26,9 +26,11 @@ pub struct Facts {
     pub stamp: Option<Stamp>,
     /// Since when a commit has been replacing this edition. No command is routed meanwhile.
     pub held_since: Option<Duration>,
+    /// Grows when a write may have been lost or hidden: with a new term of any server, and other servers without a move.
+    pub era: u64,
     /// The move that is under way.
     pub moving: Option<MoveFacts>,
-    /// Since when a move has been holding a usable server. Only commands with one key are routed meanwhile.
+    /// Since when a move has been holding a usable server. Commands and transactions for all servers wait meanwhile.
     pub switching_since: Option<Duration>,
     /// The position in `members` of each partition's owner, unless the proxy's own placement has always done.
     pub owners: Option<Arc<[u16]>>,
@@ -79,6 +81,8 @@ pub struct ServerFacts {
     pub verdict: Verdict,
     /// Since when the server has been waiting for the record in force. It gets no commands with keys meanwhile.
     pub held_since: Option<Duration>,
+    /// A move may keep the server from replying until this time. The timeouts of commands count from then on.
+    pub excused_until: Duration,
     /// The edition that its connections must be named after. `None` if the servers keep no record.
     pub stamp: Option<Stamp>,
     /// The only address that may get commands.

@@ -56,6 +56,11 @@ pub(crate) fn turn_digest(pool: &str, edition: &Edition, state: &Move) -> String
     )
 }
 
+/// The digest under which an operator gives a move other options.
+pub(crate) fn options_digest(pool: &str, edition: &Edition, state: &Move) -> String {
+    digest(pool, &format!("options {}", turn_digest(pool, edition, state)))
+}
+
 /// The digest under which an operator accepts a server that has lost its record.
 pub(crate) fn server_digest(pool: &str, edition: &Edition, watcher: &Watcher) -> String {
     digest(pool, &format!("{} {} {}", edition.record.pool, watcher.name(), watcher.endpoint.address))
@@ -111,12 +116,15 @@ pub(crate) fn of_layout(
         ));
     }
     let fault = format!("the stored layout stays active until a commit: {}", changes.join("; "));
-    let remedy = move_offer(&digest).unwrap_or_else(|obstacle| {
+    let commit = move_offer(&digest).unwrap_or_else(|obstacle| {
         format!(
-            "undo the change, or run `ringway commit {digest}` to use it although stored keys are then not found; a pool \
-             with `redis.cache: true` needs no commit; a move is not possible: {obstacle}"
+            "remove what prevents a move: {obstacle}; only if stored keys may be lost, run `ringway commit {digest}`; a \
+             pool with `redis.cache: true` needs no commit"
         )
     });
+    // A proxy cannot tell a new list from one that has missed a commit.
+    let remedy =
+        format!("if this proxy's list is outdated or wrong, update its file and reload; otherwise {commit}");
     Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
 }
 

@@ -63,6 +63,8 @@ pub struct Exchange {
 
 /// Why an [`Ask`] has no replies, as a sentence about the server. The commands may have been executed.
 pub type AskFailure = String;
+/// The [`AskFailure`] of a server that has accepted the connection, and has not replied in time.
+pub const SILENCE_PROBLEM: &str = "it does not respond";
 
 /// The supervisor's contact with its driver.
 #[derive(Default)]
@@ -144,7 +146,12 @@ impl Probe {
     /// The result of the open question, and the tick in which it was asked.
     pub(crate) fn take(&mut self, io: &mut Io) -> Option<(Tick, Result<Exchange, AskFailure>)> {
         let result = io.results.remove(&self.channel?)?;
-        Some((self.asked_in.take()?, result))
+        let asked_in = self.asked_in.take()?;
+        // A server decides at the start of a connection whether it needs a login.
+        if result.iter().flat_map(|exchange| exchange.replies.first()).any(|reply| is_refused_login(reply)) {
+            self.close(io);
+        }
+        Some((asked_in, result))
     }
 }
 
@@ -167,6 +174,10 @@ impl fmt::Display for Address {
             Self::Host(host, port) => write!(f, "{host}:{port}"),
         }
     }
+}
+
+fn is_refused_login(reply: &[u8]) -> bool {
+    reply.starts_with(b"-NOAUTH") || reply.starts_with(b"-WRONGPASS")
 }
 
 /// An error of a server in words.

@@ -36,7 +36,7 @@ mod worker;
 pub use metrics::observe;
 pub use options::RedisOptions;
 pub use ringway_reason::finding::Finding;
-pub use ringway_redis_core::{CommitError, Login, Password};
+pub use ringway_redis_core::{CommitError, Login, MoveOptions, Password};
 pub use ringway_resp::keys::{DATABASES, KeyHash, KeyRules, SLOTS};
 pub use service::Service;
 pub use supervisor::{Survey, survey};

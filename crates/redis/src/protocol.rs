@@ -1,10 +1,12 @@
 //! Redis as the protocol of a pool, for operators' views.
 
+use std::time::Duration;
+
 use ringway_dispatch::protocol::Commit;
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 use ringway_reason::advice::Advice;
 use ringway_reason::finding::Finding;
-use ringway_redis_core::CommitError;
+use ringway_redis_core::{CommitError, MoveOptions};
 use ringway_resp::keys::KeyHash;
 use ringway_topology::{KeyHasher, Map};
 
@@ -52,6 +54,15 @@ impl PoolProtocol for Service {
 
     fn commit_and_move<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
         Some(order(self.commit_and_move(digest)))
+    }
+
+    fn commit_and_move_with<'c>(
+        &'c self,
+        digest: &'c str,
+        hold_max: Option<Duration>,
+        allows_eviction: bool,
+    ) -> Option<Commit<'c>> {
+        Some(order(self.commit_and_move_with(digest, MoveOptions { hold_max, allows_eviction })))
     }
 
     fn pause_move(&self, is_paused: bool) -> Option<Commit<'_>> {

@@ -13,7 +13,7 @@ use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
 use ringway_redis_core::replicas::Replicas;
 use ringway_redis_core::scripts::{ScriptDigest, Scripts};
-use ringway_redis_core::{CommitError, Facts, MoveFacts, Usage};
+use ringway_redis_core::{CommitError, Facts, MoveFacts, MoveOptions, Usage};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -262,7 +262,15 @@ impl Service {
     /// # Errors
     /// As [`Self::commit`], or the keys cannot move.
     pub async fn commit_and_move(&self, digest: &str) -> Result<(), CommitError> {
-        self.operate(Operation::Move(digest.to_owned())).await
+        self.commit_and_move_with(digest, MoveOptions::default()).await
+    }
+
+    /// Like [`Self::commit_and_move`], with options.
+    ///
+    /// # Errors
+    /// As [`Self::commit_and_move`].
+    pub async fn commit_and_move_with(&self, digest: &str, options: MoveOptions) -> Result<(), CommitError> {
+        self.operate(Operation::Move(digest.to_owned(), options)).await
     }
 
     /// Pauses the move at all proxies, or resumes it.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringway_dispatch::metrics::StatusClass;
 use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
-use ringway_redis_core::link::{Conditions, keeps_keys_visible, route_again};
+use ringway_redis_core::link::{Conditions, keeps_keys_visible, route_again, route_waiter_again};
 use ringway_redis_core::record::Stamp;
 use ringway_redis_core::{Facts, ServerFacts, Verdict};
 use ringway_resp::cluster::{NodeAddress, Redirect};
@@ -22,7 +22,7 @@ use crate::server::Server;
 use crate::server::link::{Dialect, Purpose, Sending, Ticket};
 use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
-use crate::session::Redirected;
+use crate::session::{Redirected, replan};
 use crate::worker::{SharedDispatcher, Worker};
 
 /// How every error begins that the proxy or a server has caused, and not the command.
@@ -221,11 +221,7 @@ impl View {
                 worker.counters().reads.from_primaries.increment();
                 self.servers[server].shared_link(worker, dialect).send(read, sending, Some(ticket));
             }
-            None => ticket.fail(&self.failure(
-                Reason::Superseded,
-                None,
-                "the keys have other servers now; read them again",
-            )),
+            None => replan(worker, dialect, read, sending, ticket),
         }
     }
 
@@ -253,7 +249,7 @@ impl View {
                 let server = keys.and_then(|keys| {
                     let former =
                         self.servers.iter().position(|server| are_keys_visible && Rc::ptr_eq(server, former));
-                    route_again(&command, (&keys.facts.commands.table, former), |key| {
+                    route_waiter_again((&command, sending), (&keys.facts.commands.table, former), |key| {
                         partition.set(keys.partition(key).0);
                         keys.server(key)
                     })
@@ -284,10 +280,7 @@ impl View {
                             ticket,
                         });
                     }
-                    None => {
-                        let text = "a commit has given the keys other servers, and the command was not sent to all of its servers";
-                        ticket.fail(&self.failure(Reason::Superseded, None, text));
-                    }
+                    None => replan(worker, link.dialect, &command, sending, ticket),
                 }
             }
         }

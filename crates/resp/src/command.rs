@@ -361,7 +361,8 @@ fn block_option(request: Request<'_>) -> Option<usize> {
     None
 }
 
-/// A blocking command with what is left of its timeout. At least 1 ms is left, because 0 stands for no timeout.
+/// A blocking command with what is left of its timeout. At least 1 ms is left, because 0 stands for no timeout. Other
+/// commands may precede it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -370,6 +371,7 @@ fn block_option(request: Request<'_>) -> Option<usize> {
 ///
 /// let left = |text: &str| with_shorter_wait(&write::command(text.split(' ').collect::<Vec<_>>()), Duration::from_secs(2));
 /// assert_eq!(left("BLPOP a b 5"), write::command(["BLPOP", "a", "b", "3.000"]));
+/// assert_eq!(left("WAIT 1 3000"), write::command(["WAIT", "1", "1000"]));
 /// assert_eq!(left("BLPOP a 0"), write::command(["BLPOP", "a", "0"]));
 /// assert_eq!(left("BLMPOP 1 1 a LEFT"), write::command(["BLMPOP", "0.001", "1", "a", "LEFT"]));
 /// assert_eq!(left("XREAD BLOCK 2500 STREAMS a 7"), write::command(["XREAD", "BLOCK", "500", "STREAMS", "a", "7"]));
@@ -381,6 +383,7 @@ pub fn with_shorter_wait(command: &[u8], waited: std::time::Duration) -> Vec<u8>
         let is_any = |names: &[&str]| names.iter().any(|name| request.has_word(0, name));
         let (position, is_in_seconds) = match block_option(request) {
             Some(option) if is_any(&["XREAD", "XREADGROUP"]) => (option + 1, false),
+            _ if is_any(&["WAIT", "WAITAOF"]) => (request.word_count() - 1, false),
             _ if is_any(&["BLMPOP", "BZMPOP"]) => (1, true),
             _ if is_any(&["BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "BLMOVE", "BRPOPLPUSH"]) => {
                 (request.word_count() - 1, true)
@@ -395,7 +398,8 @@ pub fn with_shorter_wait(command: &[u8], waited: std::time::Duration) -> Vec<u8>
         };
         let mut words: Vec<&[u8]> = request.words_from(0).collect();
         words[position] = left.as_bytes();
-        shorter = Some(crate::write::command(words));
+        shorter =
+            Some([&command[..command.len() - request.bytes().len()], &crate::write::command(words)].concat());
     });
     shorter.unwrap_or_else(|| command.to_vec())
 }

@@ -685,6 +685,12 @@ pub(crate) struct CommitArgs {
     /// Move the keys of a pool of Redis servers to their new servers. Without it, these keys are not found any more.
     #[arg(long = "move")]
     pub moves_keys: bool,
+    /// With --move: the longest time for which a large key may make commands wait, from 100ms to 60s. Default: 10s.
+    #[arg(long, value_name = "TIME", requires = "moves_keys", value_parser = parse_duration)]
+    pub hold_max: Option<Duration>,
+    /// With --move: the servers are caches. Keys that they evict or lose meanwhile are missing afterwards.
+    #[arg(long, requires = "moves_keys")]
+    pub allow_eviction: bool,
     /// Wait until everything has moved, and show the progress.
     #[arg(long)]
     pub wait: bool,

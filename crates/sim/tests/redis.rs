@@ -30,6 +30,10 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
     let events = [
         "move done",
         "move paused",
+        "large key copied",
+        "record evicted in a move",
+        "transaction got nil",
+        "blocking read sent again",
         "move turned",
         "rules changed",
         "hidden keys deleted",

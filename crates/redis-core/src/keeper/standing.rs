@@ -78,8 +78,10 @@ impl Keeper {
                 _ if own.is_in_force() => Standing::Current,
                 _ => Standing::Holding,
             },
-            // A record that is written back could end a hold unnoticed.
-            _ if edition.record.moving.is_some() => Standing::Empty,
+            // A record that is written back could end a hold unnoticed. Only a mover of caches watches for that.
+            _ if edition.record.moving.as_ref().is_some_and(|state| !state.allows_eviction) => {
+                Standing::Empty
+            }
             _ if self.has_kept_data(watcher, edition) => Standing::Forgetful,
             _ => Standing::Empty,
         }

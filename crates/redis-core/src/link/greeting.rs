@@ -47,7 +47,7 @@ pub(crate) struct RecordCheck {
 pub struct Greeting {
     /// Send them in one write.
     pub commands: Vec<Vec<u8>>,
-    server: ServerFacts,
+    pub(super) server: ServerFacts,
     stamp: Option<Stamp>,
     is_cluster: bool,
     record: RecordCheck,
@@ -127,6 +127,13 @@ impl Greeting {
             commands.extend(server.can_track.then(|| write::command(["CLIENT", "TRACKING", "ON"])));
         }
         greeting
+    }
+
+    /// Whether all replies have come, from a server that takes no connections for commands.
+    pub(super) fn has_found_hold(&self, replies: &[Vec<u8>]) -> bool {
+        let record = self.positions.and_then(|(info, _)| Reply(replies.get(info - 1)?).text());
+        let first_line = record.and_then(|text| text.split(|byte| *byte == b'\n').next());
+        replies.len() == self.commands.len() && first_line.is_some_and(|line| line.ends_with(b" held"))
     }
 
     /// Judges the replies. A server that closes the connection may have sent fewer than one for each command.

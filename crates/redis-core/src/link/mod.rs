@@ -12,21 +12,24 @@ mod abandoned;
 mod greeting;
 mod queue;
 mod reads;
+mod stream_ends;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringway_reason::Reason;
+use ringway_resp::action::{Action, ServerCommand};
 use ringway_resp::command::{CommandTable, Effect};
 use ringway_resp::reply::Reply;
-use ringway_resp::{request, write};
+use ringway_resp::{Version, request, write};
 
 pub use self::abandoned::{AbandonedConnections, KillCommand, Process};
 pub use self::greeting::{Dialect, Greeted, Greeting, Tracking};
 pub(crate) use self::greeting::{RecordCheck, is_named_before};
 use self::queue::CommandQueue;
 pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
+pub use self::stream_ends::with_stream_ends;
 use crate::facts::{Facts, ServerFacts, Verdict};
 use crate::record::{self, Stamp};
 use crate::scripts::{SCRIPTS_MAX, Scripts};
@@ -76,6 +79,17 @@ pub struct Conditions<'a> {
     pub reply_time_max: Duration,
 }
 
+impl Conditions<'_> {
+    /// The time since an event, without the part in which a move has kept the server from replying.
+    fn waited_since(&self, since: Duration) -> Option<Duration> {
+        self.now.checked_sub(self.server.map_or(since, |server| server.excused_until.max(since)))
+    }
+
+    fn is_hold_over(&self, since: Duration) -> bool {
+        self.waited_since(since) >= Some(self.hold_time)
+    }
+}
+
 /// What a link's driver must do, besides writing bytes and delivering the usual replies.
 #[derive(Debug)]
 pub enum Output<R> {
@@ -89,6 +103,8 @@ pub enum Output<R> {
     Suspect(Bytes),
     /// Send `CLIENT UNBLOCK` with this id and `ERROR` to the server, on a link for [`Purpose::Rescue`].
     Unblock(i64),
+    /// A `WATCH` or its transaction was not executed, and no server watches the keys. Deliver [`unwatched_reply`].
+    Unwatched(R, Sending),
     /// The server does not have the client's watches or subscriptions. The link is closed.
     LoseState,
     /// The subscriber does without this server for now. The link is closed.
@@ -121,6 +137,8 @@ pub struct Link<R> {
     refused_since: Option<Duration>,
     /// The queued commands have waited for the server.
     has_waited: bool,
+    /// The queued read has asked its held server for the ends of its streams.
+    has_asked: bool,
     /// The last connection has ended with writes under way.
     needs_reset: bool,
     outputs: VecDeque<Output<R>>,
@@ -153,6 +171,7 @@ impl<R: Recipient> Link<R> {
             has_progressed: false,
             refused_since: None,
             has_waited: false,
+            has_asked: false,
             needs_reset: false,
             outputs: VecDeque::new(),
         }
@@ -299,7 +318,9 @@ impl<R: Recipient> Link<R> {
     pub fn may_connect(&self, conditions: &Conditions<'_>) -> bool {
         self.connection.is_none()
             && self.queue.waiters().next().is_some()
-            && conditions.server.is_some_and(|server| self.obstacle(server).is_none())
+            && conditions
+                .server
+                .is_some_and(|server| self.obstacle(server).is_none() || self.has_questions_for(server))
     }
 
     /// Takes a connection that has passed its greeting.
@@ -322,6 +343,7 @@ impl<R: Recipient> Link<R> {
             scripts: BTreeSet::new(),
         };
         (self.connection, self.refused_since, self.needs_reset) = (Some(connection), None, false);
+        self.has_asked = false;
         for (waiter, command) in queued {
             if may_name_script(&waiter) {
                 self.load_scripts(&command, scripts);
@@ -347,7 +369,7 @@ impl<R: Recipient> Link<R> {
         let since = *self.refused_since.get_or_insert(conditions.now);
         self.follow(conditions);
         if self.may_connect(conditions) {
-            let is_over = conditions.now >= since + conditions.hold_time || self.purpose == Purpose::Rescue;
+            let is_over = conditions.is_hold_over(since) || self.purpose == Purpose::Rescue;
             self.has_waited = true;
             self.give_up(reason, problem, is_over, true);
         }
@@ -371,16 +393,27 @@ impl<R: Recipient> Link<R> {
         self.outputs
             .extend(lost.into_iter().map(|recipient| Output::Fail(recipient, Failure::Unknown(reason))));
         if self.has_state {
-            self.fail_unsent(reason, "its connection has ended", |_| true);
-            self.outputs.push_back(Output::LoseState);
+            self.lose_state(reason, "its connection has ended");
         }
+    }
+
+    /// Ends a link with watches or subscriptions, which has no connection.
+    fn lose_state(&mut self, reason: Reason, problem: &str) {
+        for (Waiter { recipient, sending, .. }, _) in self.queue.take_all() {
+            self.outputs.extend(recipient.map(|recipient| match self.purpose {
+                Purpose::Commands => Output::Unwatched(recipient, sending),
+                _ => Output::Fail(recipient, Failure::NotSent(reason, problem.to_owned())),
+            }));
+        }
+        self.outputs.push_back(Output::LoseState);
     }
 
     /// Ends the connection because the routing has changed, and returns the commands that must be routed again.
     pub fn take_for_routing(&mut self) -> Vec<(R, Sending, Bytes)> {
         self.end(Reason::Superseded);
+        self.has_asked = false;
         if self.has_state {
-            self.give_up(Reason::Superseded, "the placement has changed", true, true);
+            self.lose_state(Reason::Superseded, "the placement has changed");
             return Vec::new();
         }
         let queued = self.queue.take_all().into_iter();
@@ -410,8 +443,7 @@ impl<R: Recipient> Link<R> {
         if self.purpose == Purpose::Messages && self.connection.is_none() && conditions.is_any_server_usable {
             return self.do_without_server();
         }
-        let is_over = (conditions.now >= since + conditions.hold_time || self.purpose == Purpose::Rescue)
-            && !is_carrying;
+        let is_over = (conditions.is_hold_over(since) || self.purpose == Purpose::Rescue) && !is_carrying;
         let is_down = match server.verdict {
             Verdict::Usable => false,
             Verdict::Away { is_responding, .. } => !(is_responding && is_carrying),
@@ -458,18 +490,17 @@ impl<R: Recipient> Link<R> {
                 Verdict::Wrong { is_replica: false, .. } => return Some(Reason::Superseded),
                 Verdict::Wrong { is_replica: true, .. } => true,
                 _ if server.held_since.is_some() && self.purpose == Purpose::Commands => true,
-                Verdict::Away { since, is_responding: false, .. } if now >= since + conditions.hold_time => {
+                Verdict::Away { since, is_responding: false, .. } if conditions.is_hold_over(since) => {
                     self.queue.close_after_sent();
                     false
                 }
                 Verdict::Away { .. } | Verdict::Usable => false,
             },
         };
+        if must_finish && is_blocked && conditions.server.is_some_and(|server| server.held_since.is_some()) {
+            self.queue.unblocked_after.get_or_insert(now.saturating_sub(connection.silent_since));
+        }
         if must_finish && !std::mem::replace(&mut connection.is_finishing, true) {
-            let is_held = conditions.server.is_some_and(|server| server.held_since.is_some());
-            if is_held && is_blocked && owed.is_some_and(|first| first.effect != Effect::Wait) {
-                self.queue.unblocked_after = Some(now.saturating_sub(connection.silent_since));
-            }
             connection.silent_since = now;
             // Commands that a node redirects must not be overtaken by later ones.
             if conditions.is_cluster {
@@ -483,11 +514,13 @@ impl<R: Recipient> Link<R> {
             connection.unblock_at = now + UNBLOCK_INTERVAL;
             self.outputs.extend(connection.greeted.id.map(Output::Unblock));
         }
+        let silence = conditions.waited_since(connection.silent_since);
         match connection.is_finishing {
             _ if self.queue.is_closed() => Some(Reason::Misdirected),
-            true => (now > connection.silent_since + FINISH_TIME_MAX).then_some(Reason::Superseded),
-            false => (!is_blocked && now > connection.silent_since + conditions.reply_time_max)
-                .then_some(Reason::UpstreamTimeout),
+            true => (silence > Some(FINISH_TIME_MAX)).then_some(Reason::Superseded),
+            false => {
+                (!is_blocked && silence > Some(conditions.reply_time_max)).then_some(Reason::UpstreamTimeout)
+            }
         }
     }
 
@@ -516,6 +549,12 @@ impl<R: Recipient> Link<R> {
     }
 }
 
+/// The reply of [`Output::Unwatched`]. `WATCH` succeeds, and `EXEC` says that the keys may have changed.
+#[must_use]
+pub fn unwatched_reply(sending: Sending, version: Version) -> Vec<u8> {
+    if sending.dropped_replies > 0 { write::null_array(version) } else { write::OK.to_vec() }
+}
+
 /// Whether a change between these facts is a step of a move, or leaves the servers as they are.
 #[must_use]
 pub fn keeps_keys_visible(facts: [Option<&Facts>; 2]) -> bool {
@@ -524,9 +563,18 @@ pub fn keeps_keys_visible(facts: [Option<&Facts>; 2]) -> bool {
     has_same_servers || facts.into_iter().flatten().any(|facts| facts.moving.is_some())
 }
 
+/// Like [`route_again`], for any command of a link. `WAIT` stays at its server, whatever precedes it there.
+pub fn route_waiter_again(
+    (commands, sending): (&[u8], Sending),
+    (table, former): (&CommandTable, Option<usize>),
+    server_of: impl Fn(&[u8]) -> usize,
+) -> Option<usize> {
+    if sending.effect == Effect::Wait { former } else { route_again(commands, (table, former), server_of) }
+}
+
 /// The one server that has all keys of a command or a transaction, after the routing has changed. `None` if there is no
 /// such server, or if a command has no keys and so may have been meant for the former one. Such a command stays at the
-/// `former` server if it writes nothing, and if the change [keeps the keys visible](keeps_keys_visible).
+/// `former` server if it changes no key, and if the change [keeps the keys visible](keeps_keys_visible).
 pub fn route_again(
     commands: &[u8],
     (table, former): (&CommandTable, Option<usize>),
@@ -543,9 +591,16 @@ pub fn route_again(
             });
         });
         let is_frame = request.has_word(0, "MULTI") || request.has_word(0, "EXEC");
-        let is_harmless =
-            command.is_some_and(|command| matches!(command.effect, Effect::Read | Effect::Publish));
+        let is_harmless = command.is_some_and(|command| match command.action {
+            Action::Servers(kind) => !matches!(kind, ServerCommand::FlushAll | ServerCommand::FlushDb),
+            _ => matches!(command.effect, Effect::Read | Effect::Publish),
+        });
         has_only_harmless &= is_harmless && !has_key;
+        // A message goes where the next one of its channel will go.
+        if command.is_some_and(|it| it.action == Action::Publish) && request.bytes().len() == commands.len() {
+            servers.insert(server_of(request.word(1)));
+            has_key = true;
+        }
         is_routable &= is_frame || (has_key && command.is_some_and(|command| !command.has_hidden_keys));
     });
     servers.pop_first().filter(|_| is_routable && servers.is_empty()).or(former.filter(|_| has_only_harmless))

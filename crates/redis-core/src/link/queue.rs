@@ -8,6 +8,7 @@ use ringway_resp::command::{Effect, with_shorter_wait};
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
+use super::stream_ends::{last_id, with_ids};
 use crate::login::is_primary;
 use crate::probe::is_forbidden;
 use crate::push_in_place;
@@ -42,7 +43,8 @@ pub struct Sending {
     pub effect: Effect,
     /// The server may take any time to answer.
     pub is_blocking: bool,
-    /// The command waits for stream entries after its arrival. A repeat would miss those that have come since.
+    /// The command waits for stream entries after its arrival. It can be repeated only if the dropped replies have told
+    /// [the ends of its streams](super::with_stream_ends).
     pub reads_from_end: bool,
     /// The bytes are several commands. This many replies are dropped, and the next one is delivered.
     pub dropped_replies: u32,
@@ -103,6 +105,7 @@ struct Dropped {
     has_refusal: bool,
     /// The first error, if the command's own reply means nothing after one.
     error: Option<Vec<u8>>,
+    stream_ends: Vec<Vec<u8>>,
 }
 
 struct Doubted<R> {
@@ -318,11 +321,12 @@ impl<R: Recipient> CommandQueue<R> {
     fn answer_unusual(&mut self, reply: Reply<'_>, may_repeat: bool) -> Result<Option<R>, UnexpectedReply> {
         let Waiter { sending: Sending { effect, reads_from_end, dropped_replies, .. }, bytes, .. } =
             *self.waiters.front().ok_or(UnexpectedReply)?;
-        let may_repeat = may_repeat && !reads_from_end;
         if self.dropped.count < dropped_replies {
             self.dropped.count += 1;
             self.dropped.has_refusal |= reply.is_refusal_of_replica();
-            if effect == Effect::Wait && reply.is_error() {
+            if reads_from_end {
+                self.dropped.stream_ends.extend(last_id(reply));
+            } else if effect == Effect::Wait && reply.is_error() {
                 self.dropped.error.get_or_insert_with(|| reply.0.to_vec());
             } else if self.dropped.count == 1 && is_forbidden(reply) {
                 self.dropped.error = Some(write::error(WITHOUT_TRANSACTION));
@@ -331,15 +335,24 @@ impl<R: Recipient> CommandQueue<R> {
         }
         self.written = self.written.checked_sub(bytes).ok_or(UnexpectedReply)?;
         self.write_end = self.write_end.map(|end| end.saturating_sub(bytes));
-        let Dropped { has_refusal, error, .. } = std::mem::take(&mut self.dropped);
-        let waiter = self.waiters.pop_front().ok_or(UnexpectedReply)?;
+        let Dropped { has_refusal, error, stream_ends, .. } = std::mem::take(&mut self.dropped);
+        let mut waiter = self.waiters.pop_front().ok_or(UnexpectedReply)?;
+        let knows_ends = dropped_replies > 0 && stream_ends.len() == dropped_replies as usize;
+        let may_repeat = may_repeat && (knows_ends || !reads_from_end);
+        if knows_ends {
+            waiter.sending = waiter.sending.with_known_ids();
+        }
+        let take_command = |all: &mut BytesMut| match all.split_to(bytes).freeze() {
+            command if knows_ends => with_ids(&command, &stream_ends).into(),
+            command => command,
+        };
         if let Some(waited) =
             self.unblocked_after.take().filter(|_| may_repeat && reply.0.starts_with(b"-UNBLOCKED"))
         {
-            self.refused.push((waiter, with_shorter_wait(&self.bytes.split_to(bytes), waited).into()));
+            self.refused.push((waiter, with_shorter_wait(&take_command(&mut self.bytes), waited).into()));
             return Ok(None);
         }
-        let is_transaction = dropped_replies > 0;
+        let is_transaction = dropped_replies > 0 && !reads_from_end;
         let results = || [reply].into_iter().chain(reply.items().take_while(|_| is_transaction));
         self.has_lost_script |=
             effect >= Effect::Script && results().any(|result| result.0.starts_with(b"-NOSCRIPT"));
@@ -349,7 +362,7 @@ impl<R: Recipient> CommandQueue<R> {
         let is_doubted = has_refusal || has_refused_script || !self.doubted.is_empty();
         if waiter.role == Role::Command && is_doubted && may_repeat && error.is_none() {
             let is_refused = has_refusal && (effect != Effect::Script || is_transaction);
-            let command = self.bytes.split_to(bytes).freeze();
+            let command = take_command(&mut self.bytes);
             self.doubt(Doubted { waiter, command, reply: reply.0.to_vec(), is_refused });
             return Ok(None);
         }

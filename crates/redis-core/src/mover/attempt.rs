@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::copier::{BATCH_KEYS_MAX, Context, Copier, Counts, Side};
+use super::copier::{BATCH_KEYS_MAX, Context, Copier, Counts, Side, Sizes};
+use super::large_keys::describe;
 use super::plan::Plan;
 use super::state::{Kind, Move, Progress, Stage};
 use crate::keeper::{Keeper, Standing, Watchers, store};
@@ -12,13 +13,11 @@ use crate::record::{Edition, Stamp};
 use crate::settings::Settings;
 use crate::watcher::{Job, Watcher};
 
-/// The switch must be sent within this time after the hold was proposed. Other proxies cancel a hold later than that.
-const HOLD_TIME_MAX: Duration = Duration::from_millis(2_200);
-/// A range is held only if its changed keys were last copied within this time.
+/// A range is held only if its changed keys were last copied within this time. A slower partition gets a long hold.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(500);
 /// The same for their number, unless the range is one partition.
 const ROUND_KEYS_MAX: u64 = 2 * BATCH_KEYS_MAX as u64;
-/// A range is halved after this many rounds that were too long.
+/// A long round is repeated up to this often, as long as that halves its work. Then the range is cut at its middle key.
 const ROUNDS_MAX: u32 = 2;
 /// The mover shows by a new edition this often that it is at work.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +34,10 @@ pub(super) struct Attempt {
     width: usize,
     /// When the last hold was proposed.
     held_at: Option<Duration>,
+    /// What makes that hold long, in words.
+    long_hold_of: Option<String>,
+    /// The source serves for as long as it was held, so that the waits of several holds do not add up.
+    next_round_at: Duration,
     /// The progress of earlier attempts.
     before: Progress,
     longest_hold: Duration,
@@ -52,7 +55,8 @@ enum Step {
         copied_keys: u64,
         rounds: u32,
     },
-    Holding,
+    /// The last keys will take about this long.
+    Holding(Duration),
     Fencing(Stamp),
     CopyingLastKeys(Stamp),
     /// The target gets the record with the hold, behind its keys.
@@ -63,6 +67,8 @@ enum Step {
     /// The replicas of the target confirm that record.
     Securing,
     Cleaning,
+    /// The move pauses itself, because these keys would make commands wait for this long.
+    GivingUp(String, Duration),
 }
 
 /// What an attempt works with in one tick.
@@ -99,6 +105,8 @@ impl Attempt {
             range: 0..0,
             width: usize::MAX,
             held_at: None,
+            long_hold_of: None,
+            next_round_at: Duration::ZERO,
             before: state.progress.clone(),
             longest_hold: Duration::ZERO,
         }
@@ -106,6 +114,13 @@ impl Attempt {
 
     pub(super) fn end(mut self, io: &mut Io) {
         self.copier.close(io);
+    }
+
+    /// Adds the large key to a problem that has ended its hold.
+    pub(super) fn describe(&self, problem: &str) -> String {
+        self.long_hold_of
+            .as_ref()
+            .map_or_else(|| problem.to_owned(), |keys| format!("the hold for {keys} has ended: {problem}"))
     }
 
     /// Takes the next steps. The error says why the attempt must end.
@@ -119,6 +134,7 @@ impl Attempt {
         self.check(io, scene, servers)?;
         let context = Context {
             plan: scene.plan,
+            state: scene.state,
             is_target_new: scene.plan.is_target_new(scene.state),
             pair: scene.plan.pair_of(scene.state),
             settings: scene.settings,
@@ -157,13 +173,14 @@ impl Attempt {
         | Step::Preparing(hold)
         | Step::Switching(hold) = self.step
             && !is_switched
+            && servers[0].report.is_ok()
             && !has(servers[0], hold)
         {
             return Err(format!("{} has not kept the hold", servers[0].name()));
         }
         match self.held_at {
-            Some(since) if !is_switched && io.is_due(since + HOLD_TIME_MAX) => {
-                Err(format!("the last keys could not be copied within {HOLD_TIME_MAX:?}"))
+            Some(since) if !is_switched && io.is_due(since + scene.state.hold_time()) => {
+                Err(format!("the last keys could not be copied within {:?}", scene.state.hold_time()))
             }
             _ => Ok(()),
         }
@@ -195,43 +212,51 @@ impl Attempt {
                 }
                 Step::Copying
             }
-            Step::Copying if !io.is_due(scene.first_switch_at) => return Ok(Need::Nothing),
+            Step::Copying if !io.is_due(scene.first_switch_at.max(self.copier.large.watched_until)) => {
+                return Ok(Need::Nothing);
+            }
+            Step::HandingOver if !io.is_due(self.next_round_at) => return Ok(Need::Nothing),
             Step::HandingOver if of_target.is_none_or(|own| own.boundary != state.boundary) => {
                 return Ok(Need::Nothing);
             }
             Step::Copying | Step::HandingOver => self.begin_round(io.now, scene, 0),
-            Step::CatchingUp { since, copied_keys, rounds } => {
-                let is_indivisible =
-                    plan.replaces_only_server() || plan.next_range(state, 1).as_ref() == Some(&self.range);
-                let is_short =
-                    is_indivisible || self.copier.counts.copied_keys - copied_keys <= ROUND_KEYS_MAX;
-                if is_short && io.now <= since + ROUND_TIME_MAX {
-                    self.held_at = Some(io.now);
-                    Step::Holding
-                } else if rounds < ROUNDS_MAX {
-                    self.begin_round(io.now, scene, rounds + 1)
-                } else if is_indivisible {
-                    let place = match plan.replaces_only_server() {
-                        true => source.name().to_owned(),
-                        false => format!("partition {}", plan.pending(state)[0]),
-                    };
-                    return Err(format!(
-                        "the changed keys and the streams of {place} take more than {ROUND_TIME_MAX:?} to copy"
-                    ));
-                } else {
-                    self.width = self.width.min(plan.pending(state).len()) / 2;
-                    self.begin_round(io.now, scene, ROUNDS_MAX - 1)
+            Step::CatchingUp { since, copied_keys, rounds } => self.end_round(
+                io.now,
+                scene,
+                (io.now - since, self.copier.counts.copied_keys - copied_keys),
+                rounds,
+            ),
+            Step::GivingUp(ref keys, time) => {
+                let limit = state.hold_max();
+                let problem = format!(
+                    "{keys} would make commands wait for about {time:.1?}, and `--hold-max` is {limit:?}"
+                );
+                return Ok(Need::Decision(
+                    self.with_progress(Move::clone(state), source).given_up(problem).into(),
+                ));
+            }
+            Step::Holding(time) if state.stage != Stage::Held => {
+                let mut held = self.with_progress(Move { stage: Stage::Held, ..Move::clone(state) }, source);
+                // A long hold counts as failed until its switch, because a proxy that cancels it does not know its key.
+                if self.long_hold_of.is_some() {
+                    (held.long_holds, held.copy_ms) = (held.long_holds + 1, time.as_millis() as u64);
+                    held.progress.failures = held.progress.failures.saturating_add(1);
+                    held.progress.problem =
+                        Some(self.describe("its proxy has stopped, or another one is older than 0.3.0"));
                 }
+                return Ok(Need::Decision(held.into()));
             }
-            Step::Holding if state.stage != Stage::Held => {
-                return Ok(self.decide(Move { stage: Stage::Held, ..Move::clone(state) }, servers));
+            Step::Holding(_) => {
+                if state.allows_eviction {
+                    self.copier.guard_record();
+                }
+                Step::Fencing(edition.stamp())
             }
-            Step::Holding => Step::Fencing(edition.stamp()),
             Step::Fencing(stamp) => match scene.keeper.fence_of(source, stamp) {
                 None => return Ok(Need::Job(Side::Source, Job::Fence { stamp, is_repeat: false })),
                 Some(Err(command)) => return Err(format!("{} refuses `{command}`", source.name())),
                 Some(Ok(())) => {
-                    self.copier.catch_up(self.range.clone());
+                    self.copier.catch_up(self.range.clone(), Sizes::All);
                     Step::CopyingLastKeys(stamp)
                 }
             },
@@ -246,16 +271,22 @@ impl Attempt {
             Step::Preparing(hold) => Step::Switching(hold),
             Step::Switching(hold) if state.copied_in != hold.version => {
                 let boundary = if state.is_reversed { self.range.start } else { self.range.end };
-                let next =
-                    Move { boundary, copied_in: hold.version, stage: Stage::Copying, ..Move::clone(state) };
-                self.longest_hold = self.longest_hold.max(io.now - self.held_at.unwrap_or(io.now));
+                let next = Move {
+                    boundary,
+                    copied_in: hold.version,
+                    stage: Stage::Copying,
+                    long_holds: 0,
+                    ..Move::clone(state)
+                };
+                let length = io.now - self.held_at.unwrap_or(io.now);
+                (self.longest_hold, self.next_round_at) = (self.longest_hold.max(length), io.now + length);
                 (self.before.problem, self.before.failures) = (None, 0);
                 return Ok(self.decide(next, servers));
             }
             Step::Switching(_) => {
                 self.copier.forget(&self.range);
                 // One busy partition must not keep all later ranges small.
-                (self.held_at, self.width) = (None, self.width.saturating_mul(2));
+                (self.held_at, self.long_hold_of, self.width) = (None, None, self.width.saturating_mul(2));
                 Step::HandingOver
             }
             Step::Securing if state.stage != Stage::Cleaning => {
@@ -277,11 +308,82 @@ impl Attempt {
     /// Copies the changed keys of the next range. Without one, the pair has moved.
     fn begin_round(&mut self, now: Duration, scene: &Scene<'_>, rounds: u32) -> Step {
         let range = scene.plan.next_range(scene.state, self.width);
-        range.iter().for_each(|range| self.copier.catch_up(range.clone()));
+        if let Some(range) = &range {
+            if let Some((key, time)) =
+                self.copier.large_keys_left(range).find(|(_, time)| *time > scene.state.hold_max())
+            {
+                return Step::GivingUp(describe(key), time);
+            }
+            self.copier.catch_up(range.clone(), Sizes::SmallAndQuiet);
+            self.copier.take_reports();
+        }
         self.copier.confirm(Side::Target);
         let Some(range) = range else { return Step::Securing };
         self.range = range;
         Step::CatchingUp { since: now, copied_keys: self.copier.counts.copied_keys, rounds }
+    }
+
+    /// Judges a round that has taken this time for this many keys.
+    fn end_round(
+        &mut self,
+        now: Duration,
+        scene: &Scene<'_>,
+        (time, keys): (Duration, u64),
+        rounds: u32,
+    ) -> Step {
+        let Scene { plan, state, .. } = scene;
+        let is_indivisible =
+            plan.replaces_only_server() || plan.next_range(state, 1).as_ref() == Some(&self.range);
+        let is_short = time <= ROUND_TIME_MAX && (is_indivisible || keys <= ROUND_KEYS_MAX);
+        let (backlog, middle) = self.copier.backlog(&self.range);
+        let may_get_faster = backlog <= keys / 2 || self.copier.large.within(&self.range).next().is_some();
+        if !is_short && rounds < ROUNDS_MAX && may_get_faster {
+            self.begin_round(now, scene, rounds + 1)
+        } else if !is_short && !is_indivisible {
+            let pending = plan.pending(state);
+            let before_middle =
+                middle.and_then(|(own, ..)| pending.iter().position(|partition| partition == own));
+            self.width = before_middle.unwrap_or(self.width.min(pending.len()) / 2).max(1);
+            self.begin_round(now, scene, ROUNDS_MAX - 1)
+        } else {
+            self.begin_hold(now, scene, if is_short { Duration::ZERO } else { time })
+        }
+    }
+
+    /// Holds the range up to the first partition with large keys to copy, or that partition alone. `slow_round`: the
+    /// time for the other keys, if that is long, too.
+    fn begin_hold(
+        &mut self,
+        now: Duration,
+        Scene { plan, state, .. }: &Scene<'_>,
+        slow_round: Duration,
+    ) -> Step {
+        let (pending, copier) = (plan.pending(state), &self.copier);
+        let has_large_keys =
+            |partition: &u32| copier.large_keys_left(&(*partition..partition + 1)).next().is_some();
+        let first =
+            pending.iter().take(self.width).position(has_large_keys).filter(|_| !plan.replaces_only_server());
+        if let Some(range) = first.and_then(|position| plan.next_range(state, position.max(1))) {
+            self.range = range;
+        }
+        let left = || copier.large_keys_left(&self.range);
+        let time = left().fold(slow_round, |sum, (_, time)| sum + time);
+        // A large key that the target has may still change before the fence.
+        let largest = left().max_by_key(|it| it.1).or_else(|| copier.large.within(&self.range).next());
+        self.long_hold_of = match largest {
+            Some((key, own)) if own >= time => Some(describe(key)),
+            Some((key, _)) => Some(format!("{} and the keys that must move with it", describe(key))),
+            None if slow_round.is_zero() => None,
+            None => copier
+                .backlog(&self.range)
+                .1
+                .map(|key| format!("{} and the many keys that must move with it", describe(key))),
+        };
+        if let Some(keys) = self.long_hold_of.take_if(|_| time > state.hold_max()) {
+            return Step::GivingUp(keys, time);
+        }
+        self.held_at = Some(now);
+        Step::Holding(time)
     }
 
     fn decide(&self, state: Move, [source, _]: [&Watcher; 2]) -> Need {

@@ -12,9 +12,12 @@ use ringway_resp::reply::{Reply, info_field};
 use ringway_resp::{Version, write};
 
 use super::functions::Libraries;
+use super::key_set::KeySet;
+use super::large_keys::{KeyId, LARGE_KEY_BYTES, LargeKeys};
 use super::pace::Pace;
 use super::plan::{Pair, Plan};
 use super::scripts::{READ_SCRIPT, WRITE_SCRIPT};
+use super::state::Move;
 use super::target::{ClockLead, Target};
 use crate::durability::MARKER;
 use crate::login::hello;
@@ -29,10 +32,8 @@ pub(super) const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 1 << 20;
 /// Memory for the names of changed keys and of streams. From half of it on, changed keys are copied ahead of the scan.
 const NAME_BYTES_MAX: usize = 64 << 20;
-/// Memory of a noted key besides its name, roughly.
-const NAME_OVERHEAD_BYTES: usize = 64;
-/// How long a server waits for its replicas, in milliseconds.
-const REPLICA_WAIT_MS: &str = "1000";
+/// How long a server waits for its replicas, unless they must restore large keys.
+const REPLICA_WAIT: Duration = Duration::from_secs(1);
 
 /// One of the two servers. As a number, its position in a pair of values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,7 @@ pub(super) enum Side {
 /// What the copier needs to know in each tick.
 pub(super) struct Context<'a> {
     pub(super) plan: &'a Plan,
+    pub(super) state: &'a Move,
     pub(super) pair: Pair,
     /// The target has not got the clients' commands, so its functions may be outdated, or deleted ones.
     pub(super) is_target_new: bool,
@@ -72,6 +74,11 @@ pub(super) struct Copier {
     changed: KeySet,
     /// A server does not report that a consumer group has read or acknowledged entries. So streams always count as changed.
     streams: KeySet,
+    pub(super) large: LargeKeys,
+    /// The source evicts by frequency, and so knows no idle times.
+    has_frequencies: bool,
+    /// The source's record must stay as it is.
+    guards_record: bool,
     source_clock: ClockLead,
     target: Target,
     paces: [Pace; 2],
@@ -109,6 +116,10 @@ enum Operation {
     CompareFunctions,
     /// Turns the source's reports on.
     Track,
+    /// Keeps the source from counting a copy as a use of its key. Servers before Redis 7.2 refuse that.
+    NoTouch,
+    /// Takes the source's reports. A later report of its record is a failure.
+    GuardRecord,
     /// Scans each database of a server, for [`Self::Scan`].
     ScanAll(Purpose),
     /// Finds the keys of one page.
@@ -118,8 +129,8 @@ enum Operation {
         cursor: Vec<u8>,
     },
     /// Takes the source's reports, and then copies the changed keys of a range.
-    CatchUp(Range<u32>),
-    Read(u8, Vec<Vec<u8>>),
+    CatchUp(Range<u32>, Sizes),
+    Read(u8, Vec<Vec<u8>>, Sizes),
     /// Fails if the target has one of these keys.
     Compare(u8, Vec<Vec<u8>>),
     Write(Side, Vec<u8>),
@@ -127,11 +138,13 @@ enum Operation {
     Confirm(Side),
 }
 
-/// Keys by partition and database.
-#[derive(Default)]
-struct KeySet {
-    keys: BTreeSet<(u32, u8, Vec<u8>)>,
-    bytes: usize,
+/// Which keys are copied. The others count as changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sizes {
+    Small,
+    /// Also the known large keys that are quiet.
+    SmallAndQuiet,
+    All,
 }
 
 impl Copier {
@@ -158,14 +171,39 @@ impl Copier {
         if empties_target {
             self.operations.push_back(Operation::ScanAll(Purpose::Delete(Side::Target)));
         }
-        self.operations.push_back(Operation::Track);
+        self.operations.extend([Operation::NoTouch, Operation::Track]);
         self.operations.push_back(Operation::ScanAll(Purpose::Copy));
         self.operations.extend(self.functions.is_some().then_some(Operation::CompareFunctions));
     }
 
     /// Copies the keys of a range that have changed up to now.
-    pub(super) fn catch_up(&mut self, range: Range<u32>) {
-        self.operations.push_back(Operation::CatchUp(range));
+    pub(super) fn catch_up(&mut self, range: Range<u32>, sizes: Sizes) {
+        self.operations.push_back(Operation::CatchUp(range, sizes));
+    }
+
+    /// Takes the reports that the source has made so far.
+    pub(super) fn take_reports(&mut self) {
+        self.catch_up(0..0, Sizes::Small);
+    }
+
+    /// The number of keys that the next round of a range would copy, and the middle one of them.
+    pub(super) fn backlog(&self, range: &Range<u32>) -> (u64, Option<&KeyId>) {
+        let keys: BTreeSet<&KeyId> = self.changed.within(range).chain(self.streams.within(range)).collect();
+        (keys.len() as u64, keys.iter().nth(keys.len() / 2).copied())
+    }
+
+    /// The large keys of a range whose present value the target lacks, each with the time of its copy.
+    pub(super) fn large_keys_left(
+        &self,
+        range: &Range<u32>,
+    ) -> impl Iterator<Item = (&KeyId, Duration)> + use<'_> {
+        self.large.within(range).filter(|(key, _)| self.changed.contains(key) || self.streams.contains(key))
+    }
+
+    /// Fails if the source's record changes before [`Self::forget`]. An inspection can miss that a hold was evicted, and
+    /// was written back later.
+    pub(super) fn guard_record(&mut self) {
+        self.operations.push_back(Operation::GuardRecord);
     }
 
     /// Waits until the replicas of a server have its writes. Also notices a flush there.
@@ -178,6 +216,7 @@ impl Copier {
         self.partitions.retain(|partition| !range.contains(partition));
         self.changed.take(range);
         self.streams.take(range);
+        self.guards_record = false;
     }
 
     /// Deletes what the source has of these partitions.
@@ -302,10 +341,15 @@ impl Copier {
                         .collect(),
                 )
             }
-            Operation::ScanAll(_) | Operation::CatchUp(_) => (Side::Source, Vec::new()),
-            Operation::Read(database, keys) => {
+            Operation::NoTouch => (Side::Source, vec![write::command(["CLIENT", "NO-TOUCH", "ON"])]),
+            Operation::ScanAll(_) | Operation::CatchUp(..) | Operation::GuardRecord => {
+                (Side::Source, Vec::new())
+            }
+            Operation::Read(database, keys, sizes) => {
+                let large = if *sizes == Sizes::All { u64::MAX } else { LARGE_KEY_BYTES }.to_string();
                 let (database, bytes) = (database.to_string(), BATCH_BYTES.to_string());
-                let start = ["EVAL", READ_SCRIPT, "0", &database, &bytes].map(str::as_bytes);
+                let start =
+                    ["EVAL", READ_SCRIPT, "0", &database, &bytes, &large, self.usage()].map(str::as_bytes);
                 let words: Vec<&[u8]> = start.into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
                 (Side::Source, vec![write::command(words)])
             }
@@ -314,7 +358,12 @@ impl Copier {
                 // `WAIT` covers only what precedes the last write of its own connection.
                 let count = self.replicas[side as usize];
                 let marker = write::command(["PUBLISH", MARKER, ""]);
-                let wait = write::command(["WAIT", &count.to_string(), REPLICA_WAIT_MS]);
+                let time = if self.large.is_empty() {
+                    REPLICA_WAIT
+                } else {
+                    REPLICA_WAIT.max(context.state.hold_max())
+                };
+                let wait = write::command(["WAIT", &count.to_string(), &time.as_millis().to_string()]);
                 (side, if count > 0 { vec![marker, wait] } else { Vec::new() })
             }
         }
@@ -330,24 +379,31 @@ impl Copier {
     ) -> Result<(), String> {
         let (reports, replies): (Vec<_>, Vec<_>) =
             frames.iter().map(|frame| Reply(frame)).partition(|frame| frame.0.starts_with(b">"));
-        if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
+        let is_optional = matches!(self.operations.front(), Some(Operation::NoTouch));
+        if let Some(error) = replies.iter().find(|reply| reply.is_error() && !is_optional) {
             return Err(refusal("the mover", *error));
         }
         let (Some(operation), [replies @ .., info]) = (self.operations.pop_front(), &replies[..]) else {
             return Err("it replies to no command".to_owned());
         };
         let info = String::from_utf8_lossy(info.text().unwrap_or_default());
+        let needs_its_keys = self.counts.copied_keys > 0 && !context.state.allows_eviction;
         let replied_at = match side {
             Side::Source => self.source_clock.observe(now, &info),
-            Side::Target => self.target.observe(now, &info, self.counts.copied_keys > 0).map(|()| now)?,
+            Side::Target => self.target.observe(now, &info, needs_its_keys).map(|()| now)?,
         };
         let in_use =
             info.lines().filter_map(keyspace_line).filter_map(|(number, ..)| u8::try_from(number).ok());
         self.databases[side as usize].extend(in_use);
-        reports.into_iter().try_for_each(|report| self.take_report(context, report))?;
+        reports.into_iter().try_for_each(|report| self.take_report(now, context, report))?;
         let last = replies.last().copied().unwrap_or(Reply(b""));
         match operation {
-            Operation::Greet(_) => self.take_greeting(context, side, replies)?,
+            Operation::Greet(_) => {
+                let policy = info_field(&info, "maxmemory_policy").unwrap_or_default();
+                self.has_frequencies |= side == Side::Source && policy.ends_with("lfu");
+                self.take_greeting(context, side, replies)?;
+            }
+            Operation::GuardRecord => self.guards_record = true,
             Operation::Scan { purpose, database, .. } => self.take_page(context, purpose, database, last),
             Operation::Compare(database, keys) => {
                 if let Some((key, _)) =
@@ -360,14 +416,10 @@ impl Copier {
                     ));
                 }
             }
-            Operation::CatchUp(range) => {
-                let mut keys = self.changed.take(&range);
-                keys.extend(self.streams.take(&range));
-                self.do_next(reads(keys));
-            }
-            Operation::Read(database, keys) => {
+            Operation::CatchUp(range, sizes) => self.read_changed(now, &range, sizes),
+            Operation::Read(database, keys, sizes) => {
                 self.target.check_clock(&self.source_clock, &info)?;
-                self.take_values(replied_at, context.plan, database, keys, last)?;
+                self.take_values(replied_at, context.plan, (database, keys, sizes), last)?;
             }
             Operation::WatchRecord if !String::from_utf8_lossy(last.0).contains(&self.token_text()) => {
                 return Err("another attempt has taken the move over".to_owned());
@@ -402,15 +454,39 @@ impl Copier {
         Ok(())
     }
 
-    fn take_report(&mut self, context: &Context<'_>, report: Reply<'_>) -> Result<(), String> {
+    fn read_changed(&mut self, now: Duration, range: &Range<u32>, sizes: Sizes) {
+        let (mut keys, mut large) = (self.changed.take(range), Vec::new());
+        keys.extend(self.streams.take(range));
+        let mut by_database: BTreeMap<u8, Vec<Vec<u8>>> = BTreeMap::new();
+        for key in keys {
+            match (sizes, self.large.is_quiet(now, &key)) {
+                (Sizes::All, _) | (_, None) => by_database.entry(key.1).or_default().push(key.2),
+                (Sizes::SmallAndQuiet, Some(true)) => {
+                    large.push(Operation::Read(key.1, vec![key.2], Sizes::All))
+                }
+                _ => self.changed.insert(key),
+            }
+        }
+        let batches = by_database.iter().flat_map(|(database, keys)| {
+            keys.chunks(BATCH_KEYS_MAX).map(|keys| Operation::Read(*database, keys.to_vec(), sizes))
+        });
+        self.do_next(large.into_iter().chain(batches).collect());
+    }
+
+    fn take_report(&mut self, now: Duration, context: &Context<'_>, report: Reply<'_>) -> Result<(), String> {
         let Some(names) = report.items().nth(1).filter(|names| names.0.starts_with(b"*")) else {
             return Err("a database was flushed".to_owned());
         };
         // A report names no database.
         for name in names.items().filter_map(Reply::text) {
+            if self.guards_record && name == KEY.as_bytes() {
+                return Err("it has not kept the hold".to_owned());
+            }
             for &database in &self.databases[Side::Source as usize] {
                 if let Some(partition) = self.partition_of(context, database, name) {
-                    self.changed.insert(partition, database, name);
+                    let key = (partition, database, name.to_vec());
+                    self.large.note_change(now, &key);
+                    self.changed.insert(key);
                 }
             }
         }
@@ -452,10 +528,10 @@ impl Copier {
         keys.retain(|key| self.partition_of(context, database, key).is_some());
         let owned = |keys: &[&[u8]]| keys.iter().map(|key| key.to_vec()).collect();
         let batches = keys.chunks(BATCH_KEYS_MAX).map(|keys| match purpose {
-            Purpose::Copy => Operation::Read(database, owned(keys)),
+            Purpose::Copy => Operation::Read(database, owned(keys), Sizes::Small),
             Purpose::Compare => Operation::Compare(database, owned(keys)),
             Purpose::Delete(side) => {
-                self.write(side, database, keys.iter().map(|key| (*key, 0, b"".as_slice())))
+                self.write(side, database, keys.iter().map(|key| (*key, [0, 0], b"".as_slice())))
             }
         });
         let mut next: Vec<Operation> = batches.collect();
@@ -466,7 +542,7 @@ impl Copier {
         if purpose != Purpose::Copy {
             self.changed = KeySet::default();
         } else if self.changed.bytes > NAME_BYTES_MAX / 2 {
-            next.push(Operation::CatchUp(0..u32::MAX));
+            next.push(Operation::CatchUp(0..u32::MAX, Sizes::Small));
         }
         next.extend((cursor != b"0").then_some(Operation::Scan { purpose, database, cursor }));
         self.do_next(next);
@@ -482,50 +558,69 @@ impl Copier {
         &mut self,
         read_at: Duration,
         plan: &Plan,
-        database: u8,
-        mut keys: Vec<Vec<u8>>,
+        (database, mut keys, sizes): (u8, Vec<Vec<u8>>, Sizes),
         reply: Reply<'_>,
     ) -> Result<(), String> {
         let items: Vec<Reply<'_>> = reply.items().collect();
-        if items.is_empty() || items.len() > 3 * keys.len() {
+        if items.is_empty() || items.len() > 4 * keys.len() {
             return Err("it replies to a read with other values".to_owned());
         }
-        let unread = keys.split_off(items.len() / 3);
+        let unread = keys.split_off(items.len() / 4);
         let mut values = Vec::new();
-        for (key, found) in keys.iter().zip(items.chunks_exact(3)) {
-            let dump = found[2].text().ok_or("it replies to a read with other values")?;
+        for (key, found) in keys.iter().zip(items.chunks_exact(4)) {
+            let id = || (plan.partitions_of(database, key)[1], database, key.clone());
+            let is_stream = found[1].text() == Some(b"stream");
+            if let Some(bytes) = found[3].integer().filter(|_| sizes != Sizes::All) {
+                self.large.add(read_at, id(), bytes.unsigned_abs(), is_stream);
+                self.changed.insert(id());
+                continue;
+            }
+            let dump = found[3].text().ok_or("it replies to a read with other values")?;
             // For `RESTORE`, 0 stands for no expiry.
             let time_to_live = found[0].integer().filter(|time| *time >= 0);
             let expiry = time_to_live.map_or(Ok(0), |time| self.target.expiry(read_at, time))?;
-            if found[1].text() == Some(b"stream") {
-                self.streams.insert(plan.partitions_of(database, key)[1], database, key);
+            if is_stream {
+                self.streams.insert(id());
+            }
+            // A server estimates a key's memory from a few of its items.
+            if dump.len() as u64 >= LARGE_KEY_BYTES {
+                self.large.add(read_at, id(), dump.len() as u64, is_stream);
             }
             self.counts.copied_keys += u64::from(!dump.is_empty());
             self.counts.copied_bytes += dump.len() as u64;
-            values.push((key.as_slice(), expiry, dump));
+            values.push((key.as_slice(), [expiry, found[2].integer().unwrap_or(0)], dump));
         }
         // Deletions come last, or a full target would take the batch.
         values.sort_by_key(|(.., dump)| dump.is_empty());
         let mut next = vec![self.write(Side::Target, database, values.into_iter())];
-        next.extend((!unread.is_empty()).then_some(Operation::Read(database, unread)));
+        next.extend((!unread.is_empty()).then_some(Operation::Read(database, unread, sizes)));
         self.do_next(next);
         Ok(())
     }
 
-    /// The operation that stores keys with their times of expiry and their dumps. An empty dump deletes its key.
+    /// The operation that stores keys with their times of expiry, usages and dumps. An empty dump deletes its key.
     fn write<'v>(
         &self,
         side: Side,
         database: u8,
-        values: impl Iterator<Item = (&'v [u8], i64, &'v [u8])>,
+        values: impl Iterator<Item = (&'v [u8], [i64; 2], &'v [u8])>,
     ) -> Operation {
         let token = self.token_text();
         let (history, database) =
             (format!("master_replid:{}\r", self.histories[side as usize]), database.to_string());
-        let values: Vec<_> = values.map(|(key, time, dump)| (key, time.to_string(), dump)).collect();
-        let start = ["EVAL", WRITE_SCRIPT, "1", KEY, &token, &history, &database].map(str::as_bytes);
-        let triples = values.iter().flat_map(|(key, time, dump)| [*key, time.as_bytes(), *dump]);
-        Operation::Write(side, write::command(start.into_iter().chain(triples).collect::<Vec<_>>()))
+        let values: Vec<_> =
+            values.map(|(key, numbers, dump)| (key, numbers.map(|it| it.to_string()), dump)).collect();
+        let start =
+            ["EVAL", WRITE_SCRIPT, "1", KEY, &token, &history, &database, self.usage()].map(str::as_bytes);
+        let rest = values
+            .iter()
+            .flat_map(|(key, [time, usage], dump)| [*key, time.as_bytes(), usage.as_bytes(), *dump]);
+        Operation::Write(side, write::command(start.into_iter().chain(rest).collect::<Vec<_>>()))
+    }
+
+    /// What the source knows of a key's use, as `OBJECT` and `RESTORE` name it.
+    fn usage(&self) -> &'static str {
+        if self.has_frequencies { "FREQ" } else { "IDLETIME" }
     }
 
     /// The part of a record that lets this attempt write.
@@ -541,29 +636,5 @@ impl Copier {
 impl Purpose {
     fn side(self) -> Side {
         if let Self::Delete(side) = self { side } else { Side::Source }
-    }
-}
-
-fn reads(keys: BTreeSet<(u32, u8, Vec<u8>)>) -> Vec<Operation> {
-    let mut by_database: BTreeMap<u8, Vec<Vec<u8>>> = BTreeMap::new();
-    keys.into_iter().for_each(|(_, database, key)| by_database.entry(database).or_default().push(key));
-    let batches = by_database.iter().flat_map(|(database, keys)| {
-        keys.chunks(BATCH_KEYS_MAX).map(|keys| Operation::Read(*database, keys.to_vec()))
-    });
-    batches.collect()
-}
-
-impl KeySet {
-    fn insert(&mut self, partition: u32, database: u8, key: &[u8]) {
-        if self.keys.insert((partition, database, key.to_vec())) {
-            self.bytes += key.len() + NAME_OVERHEAD_BYTES;
-        }
-    }
-
-    fn take(&mut self, range: &Range<u32>) -> BTreeSet<(u32, u8, Vec<u8>)> {
-        let mut taken = self.keys.split_off(&(range.start, 0, Vec::new()));
-        self.keys.append(&mut taken.split_off(&(range.end, 0, Vec::new())));
-        self.bytes -= taken.iter().map(|(.., key)| key.len() + NAME_OVERHEAD_BYTES).sum::<usize>();
-        taken
     }
 }

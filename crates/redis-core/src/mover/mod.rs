@@ -7,6 +7,8 @@
 mod attempt;
 mod copier;
 mod functions;
+mod key_set;
+mod large_keys;
 mod pace;
 mod plan;
 mod preview;
@@ -22,6 +24,7 @@ use self::attempt::{Attempt, Need, Scene};
 pub(crate) use self::pace::CpuReading;
 pub(crate) use self::plan::{Pair, Plan};
 pub use self::preview::Preview;
+pub use self::state::MoveOptions;
 pub(crate) use self::state::{Kind, Move, Progress, Stage};
 use crate::keeper::{Keeper, Standing, Watchers, store};
 use crate::probe::{Io, Tick};
@@ -29,8 +32,8 @@ use crate::record::{Edition, Phase, Record, Stamp};
 use crate::settings::Settings;
 use crate::watcher::{Job, Watcher};
 
-/// Any proxy cancels a hold of this age.
-const CANCEL_TIME: Duration = Duration::from_secs(3);
+/// Any proxy cancels a hold this long after the last moment of its switch.
+const CANCEL_DELAY: Duration = Duration::from_millis(800);
 /// Any proxy takes a move over whose record has not changed for this long.
 const TAKEOVER_TIME: Duration = Duration::from_secs(5);
 /// A mover can change no record while its source is busy with a large key. It has this long to do so afterwards.
@@ -43,11 +46,12 @@ const FIRST_SWITCH_DELAY: Duration = crate::replicas::LEASE_TIME;
 /// Pause between two inspections of the source, so that a proxy notices a hold, and its end.
 const SOURCE_INSPECTION_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(5)];
 
-/// What an operator wants of the move that is under way.
+/// What an operator wants of the move that is under way. It waits for a long hold, whose copy no server can interrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wish {
     Paused(bool),
-    Reversed(bool),
+    /// The direction, and the options for the rest of the move.
+    Reversed(bool, MoveOptions),
 }
 
 pub(crate) struct Mover {
@@ -69,7 +73,12 @@ pub(crate) struct Mover {
 
 impl Wish {
     pub(crate) fn is_met_by(self, state: &Move) -> bool {
-        self == Self::Paused(state.is_paused) || self == Self::Reversed(state.is_reversed)
+        match self {
+            Self::Paused(is_paused) => state.is_paused == is_paused,
+            Self::Reversed(is_reversed, options) => {
+                state.is_reversed == is_reversed && state.with(options) == *state && !state.has_given_up()
+            }
+        }
     }
 }
 
@@ -92,6 +101,11 @@ impl Mover {
     /// Whether the record names this proxy as the mover.
     pub(crate) fn has_claimed(&self, state: &Move) -> bool {
         state.mover == Some(self.attempt.as_ref().map_or(self.token, |attempt| attempt.token))
+    }
+
+    /// When any proxy cancels the hold of this state, which must be the one in force.
+    pub(crate) fn cancels_at(&self, state: &Move) -> Duration {
+        self.seen.map_or(Duration::ZERO, |(_, since, _)| since + state.hold_time() + CANCEL_DELAY)
     }
 
     /// Takes the next steps of the move in force, if there is one.
@@ -122,7 +136,7 @@ impl Mover {
         let need = if is_incomplete && target.has_reported_since(seen_in + 1) {
             self.end_attempt(io);
             self.revert(&scene, [source, target])
-        } else if let Some(wish) = wish.filter(|wish| !wish.is_met_by(state)) {
+        } else if let Some(wish) = wish.filter(|wish| !wish.is_met_by(state) && !state.is_held_long()) {
             self.end_attempt(io);
             obey(wish, &scene, target)
         } else {
@@ -173,7 +187,7 @@ impl Mover {
         if let Some(attempt) = &mut self.attempt {
             match attempt.advance(io, scene, watchers) {
                 Ok(need) => return need,
-                Err(problem) => self.failed = Some((attempt.token, problem)),
+                Err(problem) => self.failed = Some((attempt.token, attempt.describe(&problem))),
             }
             self.end_attempt(io);
         }
@@ -181,12 +195,15 @@ impl Mover {
         let held_ms = if state.stage == Stage::Held { (io.now - since).as_millis() as u64 } else { 0 };
         let longest_hold_ms = state.progress.longest_hold_ms.max(held_ms);
         if let Some((_, problem)) = own_failure {
-            let (problem, failures) = (Some(problem.clone()), state.progress.failures.saturating_add(1));
+            let (problem, failures) = (
+                Some(problem.clone()),
+                state.progress.failures.saturating_add((!state.is_held_long()).into()),
+            );
             let progress = Progress { problem, failures, longest_hold_ms, ..state.progress };
             return Need::Decision(Move { progress, ..state.released() }.into());
         }
         let pause = match (state.stage, state.mover, state.progress.failures) {
-            (Stage::Held, ..) if io.is_due(since + CANCEL_TIME) => {
+            (Stage::Held, ..) if io.is_due(self.cancels_at(state)) => {
                 let progress = Progress { longest_hold_ms, ..state.progress.clone() };
                 return Need::Decision(Move { progress, ..state.released() }.into());
             }
@@ -248,18 +265,25 @@ fn obey(wish: Wish, scene: &Scene<'_>, target: &Watcher) -> Need {
     let standing = scene.keeper.standing(target, scene.edition);
     match wish {
         _ if scene.state.stage == Stage::Done => Need::Nothing,
-        Wish::Paused(is_paused) => Need::Decision(Move { is_paused, ..scene.state.released() }.into()),
+        Wish::Paused(true) => Need::Decision(Move { is_paused: true, ..scene.state.released() }.into()),
+        Wish::Paused(false) => Need::Decision(scene.state.resumed().into()),
+        Wish::Reversed(_, options) if scene.state.has_given_up() => {
+            Need::Decision(scene.state.resumed().with(options).into())
+        }
+        Wish::Reversed(_, options) if scene.state.with(options) != *scene.state => {
+            Need::Decision(scene.state.released().with(options).into())
+        }
         // The target becomes the source, whose keys replace the copies of the former one.
-        Wish::Reversed(_) if scene.state.stage == Stage::Held => {
+        Wish::Reversed(..) if scene.state.stage == Stage::Held => {
             Need::Decision(scene.state.released().into())
         }
-        Wish::Reversed(_) if standing == Standing::Current => Need::Decision(scene.state.reversed().into()),
-        Wish::Reversed(_) if standing.needs_repair() => Need::Nothing,
+        Wish::Reversed(..) if standing == Standing::Current => Need::Decision(scene.state.reversed().into()),
+        Wish::Reversed(..) if standing.needs_repair() => Need::Nothing,
         // A target that has got no key of this pair is not needed.
-        Wish::Reversed(_) if scene.plan.pending(scene.state) == scene.plan.partitions(scene.state) => {
+        Wish::Reversed(..) if scene.plan.pending(scene.state) == scene.plan.partitions(scene.state) => {
             Need::Decision(scene.plan.after(&scene.state.reversed()).into())
         }
-        Wish::Reversed(_) => Need::Nothing,
+        Wish::Reversed(..) => Need::Nothing,
     }
 }
 

@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringway_resp::write;
 
+use super::large_keys::{LARGE_KEY_BYTES, copy_time};
 use super::plan::Plan;
 use crate::supervisor::KeyCounts;
 
@@ -16,8 +18,6 @@ const NAMED_KEYS: usize = 3;
 const RARE_KEY_BYTES: u64 = 1 << 20;
 /// A hold takes about this long, plus the time to copy a key that has changed.
 const HOLD_MS: u64 = 20;
-/// Two servers dump and restore this much of a large hash in a millisecond. Other types are faster.
-const BYTES_PER_MS: u64 = 40_000;
 
 /// The order to examine the servers of a move, and its result.
 #[derive(Debug)]
@@ -33,12 +33,14 @@ pub struct Preview {
     /// The hidden keys that would be deleted, because they would become visible.
     leftovers: u64,
     largest: Vec<(Reverse<u64>, Vec<u8>)>,
+    /// The bytes that must switch at once: those of a partition, or all of an only server.
+    together: BTreeMap<u32, u64>,
 }
 
 impl Preview {
     pub(crate) fn new(plan: &Arc<Plan>, servers: Vec<KeyCounts>) -> Self {
-        let (obstacle, examined, incoming, leftovers, largest) = Default::default();
-        Self { plan: Arc::clone(plan), servers, obstacle, examined, incoming, leftovers, largest }
+        let (obstacle, examined, incoming, leftovers, largest, together) = Default::default();
+        Self { plan: Arc::clone(plan), servers, obstacle, examined, incoming, leftovers, largest, together }
     }
 
     /// Each source with each of its targets. A target must take the dumps of its source.
@@ -56,6 +58,13 @@ impl Preview {
                     let sums = leaving.entry(next).or_default();
                     sums[0] += 1;
                     sums[1 + usize::from(*bytes >= RARE_KEY_BYTES)] += bytes;
+                    let unit = if self.plan.replaces_only_server() {
+                        0
+                    } else {
+                        self.plan.partitions_of(database, key)[1]
+                    };
+                    *self.together.entry(unit).or_default() +=
+                        if *bytes < RARE_KEY_BYTES { scale(*bytes) } else { *bytes };
                     self.largest.push((Reverse(*bytes), key.clone()));
                 }
                 [former, next] => leftovers += u64::from(former != server && next == server),
@@ -76,6 +85,12 @@ impl Preview {
         Some(format!("{server} would get about {}, which exceeds its `maxmemory`", size(rounded(*bytes))))
     }
 
+    /// The largest of the large keys, and the time for which it would make commands wait.
+    pub(crate) fn longest_wait(&self) -> Option<(String, Duration)> {
+        let (Reverse(bytes), key) = self.largest.first().filter(|(bytes, _)| bytes.0 >= LARGE_KEY_BYTES)?;
+        Some((write::echo(key).escape_debug().to_string(), copy_time(*bytes)))
+    }
+
     /// The amount that would move, as in `about 8000 keys (1 MB)`.
     pub(crate) fn amount(&self) -> String {
         let [keys, bytes] = [0, 1].map(|at| rounded(self.incoming.values().map(|sums| sums[at]).sum()));
@@ -94,8 +109,20 @@ impl Preview {
                 "; of about {} examined keys, the largest that move are {}; the longest hold would be about {} ms",
                 rounded(self.examined as u64),
                 self.largest.iter().map(name).collect::<Vec<_>>().join(", "),
-                rounded(HOLD_MS + most / BYTES_PER_MS)
+                rounded(HOLD_MS + copy_time(*most).as_millis() as u64)
             );
+            if let Some((key, _)) = self.longest_wait() {
+                let _ = write!(text, ", for `{key}`; `--hold-max` limits it");
+            }
+            if let Some(bytes) =
+                self.together.values().max().filter(|it| **it > 2 * LARGE_KEY_BYTES.max(*most))
+            {
+                let (amount, time) = (size(rounded(*bytes)), rounded(copy_time(*bytes).as_millis() as u64));
+                let _ = write!(
+                    text,
+                    "; {amount} switch at once, which takes {time} ms if all are streams or keep changing"
+                );
+            }
         }
         if self.leftovers > 0 {
             let _ = write!(

@@ -1,11 +1,33 @@
 //! The part of a record that says how far a move is. Each change of it is a new edition, which the source decides.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Layout;
 use crate::record::Stamp;
+
+/// The switch must be sent within this time after a hold was proposed, unless that hold is long.
+const SHORT_HOLD_TIME_MAX: Duration = Duration::from_millis(2_200);
+/// A move pauses itself after this many long holds in a row without a switch.
+const LONG_HOLDS_MAX: u32 = 3;
+
+/// What an operator allows a move to do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MoveOptions {
+    /// The longest time for which a large key may make commands wait. `None`: as before, or [`Self::HOLD_MAX_DEFAULT`].
+    pub hold_max: Option<Duration>,
+    /// The servers are caches: a key may be lost, and its former value must not return.
+    pub allows_eviction: bool,
+}
+
+impl MoveOptions {
+    /// The same as the default of `hold.time`.
+    pub const HOLD_MAX_DEFAULT: Duration = Duration::from_secs(10);
+    /// The least and the greatest [`Self::hold_max`].
+    pub const HOLD_MAX_RANGE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
+}
 
 /// A move from [`Self::former`] to the layout of the record. Servers store its JSON, so the fields must keep their names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,6 +57,17 @@ pub(crate) struct Move {
     /// The edition in which each server has last lost keys. Its connections have that name. Missing: this edition.
     pub(crate) stamps: BTreeMap<String, Stamp>,
     pub(crate) progress: Progress,
+    /// Proxies of commit e342be12 drop this field and the next three.
+    #[serde(default)]
+    pub(crate) hold_max_ms: Option<u64>,
+    #[serde(default)]
+    pub(crate) allows_eviction: bool,
+    /// The number of long holds that have begun since the last switch.
+    #[serde(default)]
+    pub(crate) long_holds: u32,
+    /// The estimated time of the copy in the last of them.
+    #[serde(default)]
+    pub(crate) copy_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,7 +125,62 @@ impl Move {
             mover: None,
             stamps: BTreeMap::new(),
             progress: Progress::default(),
+            hold_max_ms: None,
+            // A sweep copies no key.
+            allows_eviction: kind == Kind::Sweep,
+            long_holds: 0,
+            copy_ms: 0,
         }
+    }
+
+    /// The same state with the options that an operator has given.
+    pub(crate) fn with(&self, options: MoveOptions) -> Self {
+        Self {
+            hold_max_ms: options.hold_max.map(|time| time.as_millis() as u64).or(self.hold_max_ms),
+            allows_eviction: options.allows_eviction || self.allows_eviction,
+            ..self.clone()
+        }
+    }
+
+    /// The operator's limit of a long hold.
+    pub(crate) fn hold_max(&self) -> Duration {
+        self.hold_max_ms
+            .map_or(MoveOptions::HOLD_MAX_DEFAULT, Duration::from_millis)
+            .min(MoveOptions::HOLD_MAX_RANGE[1])
+    }
+
+    /// Whether large keys are being copied in a hold.
+    pub(crate) fn is_held_long(&self) -> bool {
+        self.stage == Stage::Held && self.long_holds > 0
+    }
+
+    /// The time from the proposal of the present hold to the last moment of its switch. Commands wait that long if the
+    /// mover dies, so only a repeated hold takes all that the operator allows.
+    pub(super) fn hold_time(&self) -> Duration {
+        let needed = if self.long_holds > 1 {
+            Duration::MAX
+        } else {
+            SHORT_HOLD_TIME_MAX + Duration::from_millis(self.copy_ms)
+        };
+        if self.is_held_long() { needed.min(self.hold_max()) } else { SHORT_HOLD_TIME_MAX }
+    }
+
+    /// Whether the move has paused itself, because further attempts would only block the servers.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.is_paused && self.long_holds >= LONG_HOLDS_MAX
+    }
+
+    /// The state in which the move waits for an operator to remove this problem.
+    pub(super) fn given_up(&self, problem: String) -> Self {
+        let progress =
+            Progress { problem: Some(problem), failures: self.progress.failures.max(1), ..self.progress };
+        Self { long_holds: LONG_HOLDS_MAX, progress, ..self.clone() }.released()
+    }
+
+    /// The state in which the move begins its next attempt at once.
+    pub(super) fn resumed(&self) -> Self {
+        let progress = Progress { problem: None, failures: 0, ..self.progress };
+        Self { is_paused: false, long_holds: 0, progress, ..self.released() }
     }
 
     /// The server that gives keys away.
@@ -109,9 +197,10 @@ impl Move {
         self.stage == Stage::Held && self.source() == server
     }
 
-    /// Whether a server with this version of the record has lost keys that the source has given it.
+    /// Whether a server with this version of the record has lost keys that the source has given it. A cache does without
+    /// them, because the source's copies may be outdated.
     pub(crate) fn is_missing_at(&self, server: &str, version: u64) -> bool {
-        self.target() == server && version < self.copied_in
+        self.target() == server && version < self.copied_in && !self.allows_eviction
     }
 
     /// Whether the source may take lost keys back. Once it has begun to delete them, an operator must accept the loss,
@@ -124,7 +213,8 @@ impl Move {
     /// The same state without a mover and without a hold.
     pub(super) fn released(&self) -> Self {
         let stage = if self.stage == Stage::Held { Stage::Copying } else { self.stage };
-        Self { stage, mover: None, ..self.clone() }
+        let is_paused = self.is_paused || self.long_holds >= LONG_HOLDS_MAX;
+        Self { stage, mover: None, is_paused, ..self.clone() }
     }
 
     /// The same routing, with the other direction. The former target must have all its keys.
@@ -134,6 +224,7 @@ impl Move {
             origin: self.boundary,
             accepted_loss: None,
             copied_in: 0,
+            long_holds: 0,
             stage: Stage::Copying,
             progress: Progress { problem: None, failures: 0, scanned_percent: 0, ..self.progress },
             ..self.released()

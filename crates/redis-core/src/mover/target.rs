@@ -35,14 +35,14 @@ pub(super) struct Target {
 
 impl Target {
     /// Takes a reply to `INFO`. The error is a sentence about the server.
-    pub(super) fn observe(&mut self, now: Duration, info: &str, has_copies: bool) -> Result<(), String> {
+    pub(super) fn observe(&mut self, now: Duration, info: &str, needs_its_keys: bool) -> Result<(), String> {
         let number = |name| info_field(info, name).and_then(|text| text.parse::<u64>().ok());
         self.clock_lead.observe(now, info);
         let [evicted_keys, used, limit] =
             ["evicted_keys", "used_memory", "maxmemory"].map(|it| number(it).unwrap_or(0));
         let may_evict =
             limit > 0 && info_field(info, "maxmemory_policy").is_some_and(|it| it != "noeviction");
-        if !has_copies {
+        if !needs_its_keys {
             self.evicted_keys = evicted_keys;
         } else if evicted_keys != self.evicted_keys || (may_evict && used > limit / 100 * EVICTING_FILL_MAX) {
             return Err("it is nearly full, and evicts keys then; raise its `maxmemory`".to_owned());

@@ -184,7 +184,7 @@ impl Supervisor {
         if let Some(misplaced) = &self.first_placement.misplaced {
             let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
             let commit = self.move_offer(&digest).unwrap_or_else(|obstacle| {
-                format!("run `ringway commit {digest}` to go on without these keys; a move is not possible: {obstacle}")
+                format!("remove what prevents a move: {obstacle}; only if these keys may be lost, run `ringway commit {digest}`")
             });
             let remedy = format!("set the placement that has put them there, or {commit}");
             let fault = format!("the servers hold keys already: {misplaced}");

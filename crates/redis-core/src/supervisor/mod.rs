@@ -22,7 +22,7 @@ use crate::facts::Facts;
 use crate::findings::{self, Usage};
 use crate::keeper::{Commit, CommitError, Keeper, Order, Origin, Watchers};
 use crate::layout::Layout;
-use crate::mover::{Mover, Preview, Wish};
+use crate::mover::{MoveOptions, Mover, Preview, Wish};
 use crate::probe::{Ask, AskFailure, Channel, Exchange, Io, Tick};
 use crate::record::Edition;
 use crate::replicas::{ReplicaWatchers, Replicas};
@@ -50,6 +50,8 @@ pub enum Input {
     Commit(u64, String),
     /// Like [`Self::Commit`], but the keys move to their new servers. The result comes when the move has begun.
     Move(u64, String),
+    /// Like [`Self::Move`], with options.
+    MoveWith(u64, String, MoveOptions),
     /// An operator pauses the move, or resumes it. The number returns in [`Output::Committed`].
     Pause(u64, bool),
     /// A connection has found something else than the facts say, so the servers are inspected soon.
@@ -64,7 +66,7 @@ pub enum Input {
 pub enum Output {
     /// Send commands to a server or a sentinel.
     Ask(Ask),
-    /// Reset the connection of a transfer's channel, and drop its open question.
+    /// Reset the connection of a channel, and drop the open question of a transfer.
     Close(Channel),
     /// Examine a sample of the stored keys.
     CheckKeys(KeyCheck),
@@ -109,7 +111,7 @@ pub struct Supervisor {
 /// An operator's order that waits for the one before it.
 enum Request {
     Commit(String),
-    Move(String),
+    Move(String, MoveOptions),
     /// It waits for inspections from this tick on, because another proxy may just have begun or paused the move.
     Pause(bool, Tick),
 }
@@ -155,8 +157,11 @@ impl Supervisor {
             Input::Commit(number, digest) => self.orders.push_back((number, Request::Commit(digest))),
             Input::Previewed(preview) => self.moves.take_preview(now, preview),
             Input::Move(number, digest) => {
+                self.handle(now, Input::MoveWith(number, digest, MoveOptions::default()))
+            }
+            Input::MoveWith(number, digest, options) => {
                 self.moves.expire_preview();
-                self.orders.push_back((number, Request::Move(digest)));
+                self.orders.push_back((number, Request::Move(digest, options)));
             }
             Input::Pause(number, is_paused) => {
                 self.watchers.values_mut().for_each(Watcher::inspect_now);
@@ -297,7 +302,9 @@ impl Supervisor {
                     }
                     result => Some(result.map(drop)),
                 },
-                Request::Move(digest) => self.order_move(number, &digest).err().map(refusal),
+                Request::Move(digest, options) => {
+                    self.order_move(number, &digest, options).err().map(refusal)
+                }
                 Request::Pause(is_paused, _) => {
                     self.order_wish(number, Wish::Paused(is_paused)).err().map(refusal)
                 }
@@ -311,7 +318,7 @@ impl Supervisor {
         let mut watchers = self.watchers.values();
         match request {
             Request::Commit(_) => true,
-            Request::Move(_) => !self.moves.is_previewing() && watchers.all(|it| it.reported_in.is_some()),
+            Request::Move(..) => !self.moves.is_previewing() && watchers.all(|it| it.reported_in.is_some()),
             Request::Pause(_, tick) => watchers.all(|it| it.report.is_err() || it.has_reported_since(*tick)),
         }
     }

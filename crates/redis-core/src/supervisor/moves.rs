@@ -12,7 +12,7 @@ use crate::facts::MoveFacts;
 use crate::findings;
 use crate::keeper::{CommitError, Order, Standing};
 use crate::layout::Layout;
-use crate::mover::{Kind, Move, Plan, Preview, Stage, Wish};
+use crate::mover::{Kind, Move, MoveOptions, Plan, Preview, Stage, Wish};
 use crate::placement::Placement;
 use crate::record::Edition;
 use crate::routing::Routing;
@@ -134,15 +134,24 @@ impl Supervisor {
             .map_or_else(|| edition.record.members(), |routing| routing.members.clone())
     }
 
-    /// Begins the move that a digest stands for, or turns the one in force around.
-    pub(super) fn order_move(&mut self, number: u64, digest: &str) -> Result<(), String> {
+    /// Begins the move that a digest stands for, or gives the one in force its direction and options.
+    pub(super) fn order_move(
+        &mut self,
+        number: u64,
+        digest: &str,
+        options: MoveOptions,
+    ) -> Result<(), String> {
+        let [least, most] = MoveOptions::HOLD_MAX_RANGE;
+        if options.hold_max.is_some_and(|time| !(least..=most).contains(&time)) {
+            return Err(format!("`--hold-max` takes {least:?} to {most:?}"));
+        }
         let changed = || "the servers or the settings have changed".to_owned();
         let (pool, edition) = (&self.settings.pool, self.keeper.in_force.as_ref());
         if let Some((edition, state)) = edition.and_then(|it| Some((it, it.record.moving.as_deref()?))) {
-            let is_meant =
+            let is_turn =
                 self.wants_back(edition, state) && digest == findings::turn_digest(pool, edition, state);
-            return if is_meant {
-                self.order_wish(number, Wish::Reversed(!state.is_reversed))
+            return if is_turn || digest == findings::options_digest(pool, edition, state) {
+                self.order_wish(number, Wish::Reversed(state.is_reversed != is_turn, options))
             } else {
                 Err(changed())
             };
@@ -151,7 +160,7 @@ impl Supervisor {
             return Err(changed());
         }
         let (layout, replaces) = (self.wanted.clone(), edition.map(Edition::stamp));
-        let moving = self.movable_plan()?.start().map(Box::new);
+        let moving = self.movable_plan(options)?.start().map(|state| state.with(options).into());
         self.begin_commit(Order::Place { layout, moving, replaces }, Some(number));
         Ok(())
     }
@@ -174,11 +183,25 @@ impl Supervisor {
     }
 
     /// The plan to the wanted layout. The error says why keys cannot move so.
-    fn movable_plan(&self) -> Result<&Plan, String> {
+    fn movable_plan(&self, options: MoveOptions) -> Result<&Plan, String> {
         let plan =
             self.moves.proposal.as_ref().ok_or("no key is known to be at another server than its new one")?;
         let servers = self.movable_servers(plan)?;
+        if let Some(server) = servers.iter().find(|server| evicts(server) && !options.allows_eviction) {
+            return Err(format!(
+                "{} could evict keys unnoticed; set its `maxmemory-policy` to `noeviction`, or add `--allow-eviction` \
+                 if the servers are caches",
+                server.name()
+            ));
+        }
         let Some((preview, _)) = &self.moves.preview else { return Ok(plan) };
+        let limit = options.hold_max.unwrap_or(MoveOptions::HOLD_MAX_DEFAULT);
+        if let Some((key, time)) = preview.longest_wait().filter(|(_, time)| *time > limit) {
+            let raise = if time <= MoveOptions::HOLD_MAX_RANGE[1] { ", or raise `--hold-max`" } else { "" };
+            return Err(format!(
+                "`{key}` would make commands wait for about {time:.1?}, and the limit is {limit:?}; make the key smaller{raise}"
+            ));
+        }
         let lack_of_room = |server: &&Watcher| {
             preview.lack_of_room(server.name(), server.report.as_ref().ok()?.health.free_bytes?)
         };
@@ -191,9 +214,6 @@ impl Supervisor {
         let check = |name: &str| {
             let server = self.watcher(name).and_then(|server| Some((server, server.report.as_ref().ok()?)));
             match server.ok_or_else(|| format!("{name} cannot be used"))? {
-                (_, report) if report.health.evicts => Err(format!(
-                    "{name} could evict keys unnoticed; set its `maxmemory-policy` to `noeviction`"
-                )),
                 (server, report) if !server.has_eval() || report.record.key.is_none() => {
                     Err(format!("the proxy's user at {name} lacks `EVAL`, or the keys `~ringway:*`"))
                 }
@@ -216,12 +236,26 @@ impl Supervisor {
 
     /// The advice to commit a digest with `--move`. The error says why keys cannot move.
     pub(super) fn move_offer(&self, digest: &str) -> Result<String, String> {
-        self.movable_plan()?;
+        let most = MoveOptions::HOLD_MAX_RANGE[1];
+        let plan = self.movable_plan(MoveOptions { hold_max: Some(most), allows_eviction: true })?;
         let preview = self.moves.preview.as_ref().map(|(preview, _)| preview);
+        let wait = preview
+            .and_then(|it| it.longest_wait())
+            .filter(|(_, time)| *time > MoveOptions::HOLD_MAX_DEFAULT);
+        let hold_max = wait
+            .map(|(_, time)| {
+                format!(" --hold-max {}s", (time.as_secs() + 1).next_multiple_of(10).min(most.as_secs()))
+            })
+            .unwrap_or_default();
+        let (eviction, loss) = match self.movable_servers(plan)?.into_iter().any(evicts) {
+            true => (" --allow-eviction", ", except those that a server evicts or loses meanwhile"),
+            false => ("", ""),
+        };
         let (amount, details) =
             preview.map_or(("the keys".to_owned(), String::new()), |it| (it.amount(), it.details()));
         Ok(format!(
-            "run `ringway commit {digest} --move` to move {amount}; without `--move` they are not found any more{details}"
+            "run `ringway commit {digest} --move{hold_max}{eviction}` to move {amount}{loss}; without `--move` they \
+             are not found any more{details}"
         ))
     }
 
@@ -262,15 +296,34 @@ impl Supervisor {
         let (state, plan) =
             (self.keeper.in_force.as_ref()?.record.moving.as_deref()?, self.moves.plan.as_ref()?);
         let ((done, pairs), progress) = (plan.pairs_done(state), &state.progress);
-        let of_pair = if state.stage == Stage::Copying { progress.scanned_percent } else { 100 };
+        let of_pair = match state.stage {
+            Stage::Copying | Stage::Held => progress.scanned_percent.min(90),
+            Stage::Cleaning => 95,
+            Stage::Done => 100,
+        };
         Some(MoveFacts {
             percent: ((100 * done + usize::from(of_pair)) / pairs.max(1)) as u8,
             copied_keys: progress.copied_keys,
             copied_bytes: progress.copied_bytes,
             longest_hold: Duration::from_millis(progress.longest_hold_ms),
-            failures: progress.failures,
+            failures: progress.failures.saturating_sub(state.is_held_long().into()),
             replaces_only_server: plan.replaces_only_server(),
         })
+    }
+
+    /// The latest end of a hold by which the move itself keeps a server from replying. A large key blocks both servers.
+    pub(super) fn planned_wait_for(&self, server: &Watcher) -> Option<Duration> {
+        if let Some((accepted, since)) = &self.keeper.accepted {
+            let is_of_move =
+                self.keeper.in_force.iter().chain([accepted]).any(|it| it.record.moving.is_some());
+            return (is_of_move && server.report.is_ok()).then_some(*since + findings::HOLD_TIME_USUAL);
+        }
+        let (_, state) = self.keeper.moving()?;
+        let is_kept = match state.is_held_long() {
+            true => state.pair.iter().any(|name| name == server.name()),
+            false => state.holds(server.name()) && server.report.is_ok(),
+        };
+        is_kept.then(|| self.mover.cancels_at(state))
     }
 
     /// Why this proxy cannot route by an edition.
@@ -370,6 +423,11 @@ impl Supervisor {
                 facts.longest_hold.as_millis()
             ),
         };
+        let fault = if state.is_held_long() {
+            fault + "; commands for both servers wait while large keys are copied"
+        } else {
+            fault
+        };
         let remedy = "keep all servers running until `ringway status --wait` returns";
         let mut findings = vec![Finding::warning(Code::KeysMoving, Subject::Pool, fault, remedy)];
         let needed = match state.stage {
@@ -382,7 +440,16 @@ impl Supervisor {
         };
         let warning =
             |code, fault: String, remedy: &str| Finding::warning(code, Subject::Pool, fault, remedy);
-        findings.extend(if state.is_paused {
+        findings.extend(if let Some(problem) = state.progress.problem.as_ref().filter(|_| state.has_given_up()) {
+            let digest = findings::options_digest(&self.settings.pool, edition, state);
+            let remedy = format!(
+                "no key is lost; remove the cause or make the key smaller, and run `ringway resume`; or allow a longer \
+                 wait by `ringway commit {digest} --move --hold-max TIME`"
+            );
+            Some(warning(Code::MoveStalled, format!("the move has paused itself: {problem}"), &remedy).with_digest(digest))
+        } else if state.is_held_long() {
+            None
+        } else if state.is_paused {
             Some(warning(Code::MovesPaused, "the move is paused".to_owned(), "`ringway resume` continues it"))
         } else if let Some(name) = needed.into_iter().find(is_unusable) {
             let remedy = match self.listed.iter().any(|listed| listed.id.as_str() == name) {
@@ -413,6 +480,10 @@ impl Supervisor {
     fn watcher(&self, name: &str) -> Option<&Watcher> {
         self.watchers.values().find(|watcher| watcher.name() == name)
     }
+}
+
+fn evicts(server: &Watcher) -> bool {
+    server.report.as_ref().is_ok_and(|report| report.health.evicts)
 }
 
 /// The layout that a move leads to.

@@ -11,6 +11,7 @@ use ringway_resp::keys::{DATABASES, DATABASES_MAX};
 use super::{Output, Supervisor};
 use crate::facts::{Facts, RecordFacts, RecordPlace, ServerFacts, Verdict};
 use crate::keeper::Standing;
+use crate::probe::SILENCE_PROBLEM;
 use crate::record::Phase;
 use crate::watcher::{TroubleKind, Watcher};
 use crate::{cluster, findings};
@@ -56,7 +57,11 @@ impl Supervisor {
             .as_ref()
             .filter(|it| !it.is_warning() && (!self.settings.is_cluster || self.listed.is_empty()));
         let of_commits = findings::of_commits(pool, now, &self.keeper, &self.watchers);
-        let of_servers = self.watchers.values().filter(|watcher| cluster::is_in_map(watcher));
+        let of_servers = self.watchers.values().filter(|watcher| {
+            let is_busy = self.planned_wait_for(watcher).is_some_and(|end| now < end)
+                && watcher.report.as_ref().is_err_and(|trouble| trouble.problem.ends_with(SILENCE_PROBLEM));
+            cluster::is_in_map(watcher) && !is_busy
+        });
         let of_servers: Vec<_> = of_servers
             .flat_map(|watcher| {
                 self.cluster.stranger(watcher).into_iter().chain(findings::of_server(
@@ -143,7 +148,15 @@ impl Supervisor {
             servers.insert(member.id.clone(), self.server_facts(watcher, former));
         }
         let databases = databases.or(before.map(|facts| facts.databases)).unwrap_or(DATABASES.into());
+        let (stamp, moving) = (servers.values().filter_map(|server| server.stamp).max(), self.move_facts());
+        let keeps_writes = |before: &&Facts| {
+            (before.servers.keys().eq(servers.keys()) || before.moving.is_some() || moving.is_some())
+                && servers
+                    .iter()
+                    .all(|(id, server)| before.servers.get(id).is_none_or(|it| it.term == server.term))
+        };
         Some(Ok(Facts {
+            era: before.filter(keeps_writes).map_or(self.io.tick, |before| before.era),
             commands: Arc::clone(commands),
             rules: match (self.moves.plan(), in_force) {
                 (Some(plan), _) => plan.common_rules(),
@@ -151,8 +164,8 @@ impl Supervisor {
                 (None, None) => self.settings.keys.clone(),
             },
             members,
-            stamp: servers.values().filter_map(|server| server.stamp).max(),
-            moving: self.move_facts(),
+            stamp,
+            moving,
             switching_since: in_force.and_then(|edition| {
                 let mut held = servers
                     .iter()
@@ -211,6 +224,9 @@ impl Supervisor {
         ServerFacts {
             verdict,
             held_since: is_held.then(|| former.and_then(|former| former.held_since).unwrap_or(now)),
+            excused_until: self
+                .planned_wait_for(watcher)
+                .unwrap_or(former.map_or(Duration::ZERO, |it| it.excused_until.min(now))),
             stamp: in_force.map(|edition| edition.stamp_of(watcher.name())),
             address: watcher.endpoint.address,
             process: watcher.term.process.clone(),

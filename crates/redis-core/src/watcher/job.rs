@@ -49,6 +49,8 @@ pub(super) struct Progress {
     step: Step,
     began: Duration,
     fence_pause: Duration,
+    /// The text of the hold that a mover fences. The fence ends with it, because connections are welcome again then.
+    hold: Option<Vec<u8>>,
     /// The line of `INFO` with the `master_replid` of the inspection. Empty if the server has none.
     history: String,
     /// A proxy of an earlier version may still be writing, because the user lacks this command.
@@ -98,7 +100,10 @@ impl Progress {
         let edition = report.record.stored.as_ref().and_then(|stored| stored.edition.as_ref());
         let is_moving = edition.is_some_and(|edition| edition.record.moving.is_some());
         let fence_pause = if is_moving { FENCE_PAUSE_IN_MOVE } else { FENCE_PAUSE };
-        Self { job, step, began: now, fence_pause, history, missing_right: None }
+        let is_hold =
+            report.record.stored.as_ref().zip(edition).is_some_and(|(stored, it)| it.holds(&stored.server));
+        let hold = report.record.key.clone().filter(|_| is_hold);
+        Self { job, step, began: now, fence_pause, hold, history, missing_right: None }
     }
 
     /// The commands of the next step. `kills` come from the last call of [`Self::take`].
@@ -122,7 +127,8 @@ impl Progress {
             (Step::DeleteLibrary, _) => vec![write::command(["FUNCTION", "DELETE", LIBRARY])],
             // Connections cannot be told apart if they could not take their names.
             (Step::List, _) => {
-                vec![write::command(["CLIENT", "SETNAME", ""]), write::command(["CLIENT", "LIST"])]
+                let list = [write::command(["CLIENT", "SETNAME", ""]), write::command(["CLIENT", "LIST"])];
+                self.hold.iter().map(|_| record::read_key()).chain(list).collect()
             }
             (Step::Kill, _) => kills.into_iter().map(|kill| kill.0).collect(),
             _ => vec![write::command(["HELLO"])],
@@ -173,6 +179,9 @@ impl Progress {
             (Step::List | Step::Kill, _, Some(_)) => {
                 self.missing_right = Some("CLIENT KILL");
                 self.go(Step::WaitBlindly, self.began + BLIND_FENCE_TIME)
+            }
+            (Step::List, ..) if self.hold.is_some() && Reply(&replies[0]).text() != self.hold.as_deref() => {
+                Next::Outrun
             }
             (Step::List, &Job::Fence { stamp, is_repeat }, None) => {
                 let list = String::from_utf8_lossy(last.text().unwrap_or_default());

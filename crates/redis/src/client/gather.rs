@@ -1,6 +1,7 @@
 //! The way of a server's reply to its client, alone or as one part of several.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ringway_dispatch::metrics::Observation;
@@ -8,6 +9,8 @@ use ringway_resp::reply::Reply;
 
 use super::Client;
 
+/// The replies that have arrived for each [`Gather`].
+pub(super) type PartReplies = BTreeMap<(u64, u32), Vec<Vec<u8>>>;
 /// Makes the client's reply of the replies to all parts of a command.
 pub(crate) type Merge = Box<dyn FnOnce(&[Reply<'_>]) -> Vec<u8>>;
 
@@ -38,9 +41,10 @@ pub(crate) enum Recipient {
 /// A command with several parts. Its client keeps their replies, so they are freed when it is closed.
 pub(crate) struct Gather {
     client: Rc<Client>,
-    place: u64,
+    /// The place of the reply, and a number that tells the command from its parts that were split again.
+    id: (u64, u32),
     missing: Cell<usize>,
-    merge: Cell<Option<Merge>>,
+    merge: Cell<Option<(Merge, Recipient)>>,
 }
 
 impl Recipient {
@@ -51,13 +55,22 @@ impl Recipient {
         count: usize,
         merge: Merge,
     ) -> impl Iterator<Item = Self> + use<> {
-        client.parts.borrow_mut().insert(place, vec![Vec::new(); count]);
-        let gather = Rc::new(Gather {
-            client: Rc::clone(client),
-            place,
-            missing: Cell::new(count),
-            merge: Cell::new(Some(merge)),
-        });
+        Self::Client(Rc::clone(client), place).split(count, merge)
+    }
+
+    /// The recipients for `count` parts, at least one, whose merged replies this one gets.
+    pub(crate) fn split(self, count: usize, merge: Merge) -> impl Iterator<Item = Self> + use<> {
+        let (client, place) = (Rc::clone(self.client()), self.place());
+        let last = client
+            .parts
+            .borrow()
+            .range((place, 0)..(place + 1, 0))
+            .next_back()
+            .map(|((_, number), _)| *number);
+        let id = (place, last.map_or(0, |number| number + 1));
+        client.parts.borrow_mut().insert(id, vec![Vec::new(); count]);
+        let gather =
+            Rc::new(Gather { client, id, missing: Cell::new(count), merge: Cell::new(Some((merge, self))) });
         (0..count).map(move |part| Self::Part(Rc::clone(&gather), part))
     }
 
@@ -74,7 +87,7 @@ impl Recipient {
     pub(crate) fn charge(&self, bytes: usize) {
         match self {
             Self::Client(client, place) => client.charge(*place, bytes),
-            Self::Part(gather, _) => gather.client.charge(gather.place, bytes),
+            Self::Part(gather, _) => gather.client.charge(gather.id.0, bytes),
         }
     }
 
@@ -89,7 +102,7 @@ impl Recipient {
     pub(crate) fn place(&self) -> u64 {
         match self {
             Self::Client(_, place) => *place,
-            Self::Part(gather, _) => gather.place,
+            Self::Part(gather, _) => gather.id.0,
         }
     }
 }
@@ -98,7 +111,7 @@ impl Gather {
     /// Keeps a message for the merge, which gets it after the replies to all parts.
     pub(crate) fn add_message(&self, message: &[u8]) {
         if self.client.keep(message.len())
-            && let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.place)
+            && let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.id)
         {
             replies.push(message.to_vec());
         }
@@ -109,17 +122,17 @@ impl Gather {
         if !self.client.keep(reply.len()) {
             return;
         }
-        if let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.place) {
+        if let Some(replies) = self.client.parts.borrow_mut().get_mut(&self.id) {
             replies[part] = reply.to_vec();
         }
         self.missing.set(self.missing.get() - 1);
         if self.missing.get() == 0
-            && let Some(merge) = self.merge.take()
+            && let Some((merge, recipient)) = self.merge.take()
         {
-            let replies = self.client.parts.borrow_mut().remove(&self.place).unwrap_or_default();
+            let replies = self.client.parts.borrow_mut().remove(&self.id).unwrap_or_default();
             self.client.release(replies.iter().map(Vec::len).sum());
             let merged = merge(&replies.iter().map(|reply| Reply(reply)).collect::<Vec<_>>());
-            self.client.deliver(self.place, &merged, elapsed);
+            recipient.deliver(&merged, elapsed);
         }
     }
 }

@@ -7,7 +7,7 @@ pub(crate) mod pipelines;
 pub(crate) mod registry;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
@@ -51,7 +51,7 @@ pub(crate) struct Client {
     held_pipelines: Rc<HeldPipelines>,
     replies: RefCell<Replies>,
     /// The replies to the parts of split commands, by place.
-    parts: RefCell<BTreeMap<u64, Vec<Vec<u8>>>>,
+    parts: RefCell<gather::PartReplies>,
     /// Commands that a node of a Redis Cluster has sent back.
     redirected: RefCell<VecDeque<Redirected>>,
     /// The servers that the client has written to.

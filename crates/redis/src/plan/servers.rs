@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringway_redis_core::durability::Wait;
 use ringway_redis_core::{RecordPlace, record};
 use ringway_resp::action::ServerCommand;
 use ringway_resp::command::Command;
@@ -68,8 +69,7 @@ impl Planner<'_> {
             }
             ServerCommand::Scan => self.scan(request),
             // In a transaction, a server answers at once, and knows only the writes of a shared connection.
-            ServerCommand::Wait if request.has_word(0, "WAIT") => Plan::Reply(write::integer(0)),
-            ServerCommand::Wait => Plan::Reply(write::array(&[write::integer(0), write::integer(0)])),
+            ServerCommand::Wait => Plan::Reply(Wait::new(request).no_copies()),
         }
     }
 

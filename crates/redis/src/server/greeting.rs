@@ -24,6 +24,7 @@ pub(super) async fn connect(
     view: &View,
     node: &Node,
     greeting: Greeting,
+    see_replies: impl FnOnce(&Greeting, &[Vec<u8>]),
 ) -> Result<(ConnectionLease, Greeted), (Reason, String)> {
     let lease = view.dispatcher().connections.lease(&node.pool, Fallback::OwnRule).await;
     let mut lease = lease.map_err(|reason| {
@@ -36,7 +37,9 @@ pub(super) async fn connect(
     lease.leave_pool();
     let replies = timeout(GREETING_TIME_MAX, exchange(&mut lease, &greeting.commands)).await;
     let replies = replies.map_err(|_| (Reason::UpstreamTimeout, "it does not respond".to_owned()))?;
-    let greeted = replies.and_then(|replies| greeting.check(&replies, &view.shared.abandoned));
+    let greeted = replies
+        .inspect(|replies| see_replies(&greeting, replies))
+        .and_then(|replies| greeting.check(&replies, &view.shared.abandoned));
     Ok((lease, greeted.map_err(|problem| (Reason::NoLiveOwner, problem))?))
 }
 

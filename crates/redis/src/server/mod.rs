@@ -98,6 +98,7 @@ impl Server {
         let unwatched = |pool: &Facts| ServerFacts {
             verdict: pool.verdict_of_unlisted(is_stopped_in_map),
             held_since: None,
+            excused_until: Duration::ZERO,
             stamp: None,
             address: node.addr,
             process: String::new(),

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use ringway_redis_core::RecordPlace;
 use ringway_resp::action::{Action, SessionCommand};
+use ringway_resp::command::{has_block_option, reads_from_end};
 use ringway_route::Reason;
 use tokio::time::Instant;
 
+use super::transaction::Transaction;
 use super::{Call, Progress, Session};
 
 /// Pause between two looks at the facts.
@@ -19,10 +21,22 @@ impl Session {
         let (shared, hold_time) = (&planner.view.shared, planner.view.options.hold_time);
         let is_routed = match command.action {
             Action::Session(kind) => matches!(kind, SessionCommand::Exec | SessionCommand::Watch),
+            // Its link asks the held server what `$` means.
+            Action::ReadStreams => !(has_block_option(call.request) && reads_from_end(call.request)),
             _ => true,
         };
-        let since = match planner.keys.facts.held_since.or(planner.keys.facts.switching_since) {
-            Some(since) if is_routed => since,
+        // Other commands wait at the link to the held server, if they need it.
+        let needs_all_servers = match command.action {
+            Action::Session(SessionCommand::Exec) => {
+                self.transaction.as_ref().is_some_and(Transaction::has_several_partitions)
+            }
+            action => matches!(action, Action::Servers(_)),
+        };
+        let facts = planner.keys.facts;
+        let since = match facts.held_since.or(facts.switching_since.filter(|_| needs_all_servers)) {
+            Some(since) if is_routed => {
+                facts.servers.values().map(|it| it.excused_until).fold(since, Duration::max)
+            }
             _ if command.name == "function" && self.needs_library(call) => {
                 let since = *shared.functions_needed_since.get_or_init(|| shared.now());
                 shared.doubt.notify_one();

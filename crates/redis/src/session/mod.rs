@@ -3,12 +3,14 @@
 //! Most commands go to a shared link at once. A command that needs another link waits until all earlier ones are answered,
 //! and later commands wait for its reply.
 
+mod blocks;
 mod client_commands;
 mod cluster;
 mod hold;
 mod pause;
 mod read_only;
 mod redirects;
+mod replan;
 mod simple;
 mod subscriptions;
 mod tracking;
@@ -22,6 +24,7 @@ use std::task::Context;
 use ringway_dispatch::metrics::Observation;
 use ringway_net::clock;
 use ringway_redis_core::DEFAULT_USER;
+use ringway_redis_core::link::with_stream_ends;
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
 use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
 use ringway_resp::request::Request;
@@ -31,6 +34,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::client_commands::MoveNotice;
 pub(crate) use self::redirects::Redirected;
+pub(crate) use self::replan::replan;
 use self::subscriptions::Subscriptions;
 use self::tracking::Tracking;
 use self::transaction::{Transaction, Watch};
@@ -387,7 +391,13 @@ impl Session {
         };
         let (place, sending) = self.open(call, Some(server), lane);
         let ticket = Ticket::new(Recipient::Client(Rc::clone(&self.client), place), sending);
-        self.link(call, server, lane).send_any(planner.view, request.bytes(), sending, ticket);
+        let link = self.link(call, server, lane);
+        if sending.reads_from_end && !self.worker.is_cluster {
+            let (commands, dropped_replies) = with_stream_ends(request);
+            link.send(&commands, Sending { dropped_replies, ..sending }, Some(ticket));
+        } else {
+            link.send_any(planner.view, request.bytes(), sending, ticket);
+        }
         self.track([call]);
         self.after_publish = (command.action == Action::Publish).then_some(place + 1);
         Progress::Done

@@ -58,7 +58,10 @@ impl Session {
             let is_last = redirected.ticket.recipient.place() == self.client.next_place() - 1;
             if is_later && (is_over || !is_last) {
                 redirected.ticket.deliver(&redirected.reply);
-            } else if redirected.sending.reads_from_end && !matches!(redirected.redirect, Redirect::Ask(_)) {
+            } else if redirected.sending.reads_from_end
+                && self.worker.is_cluster
+                && !matches!(redirected.redirect, Redirect::Ask(_))
+            {
                 // The node may have let the command wait before this reply.
                 redirected.ticket.deliver(&write::error(STREAM_HAS_MOVED));
             } else if is_over {

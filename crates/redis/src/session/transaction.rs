@@ -11,12 +11,12 @@ use ringway_resp::request::OwnedRequest;
 use ringway_resp::{Version, write};
 use ringway_topology::Partition;
 
-use super::read_only::suits_replica;
-use super::{Call, Lane, Progress, Session, concerns_all_servers, switches_tracking};
+use super::blocks::{Block, Outcome, add_command, assemble, block_of};
+use super::{Call, Lane, Progress, Session, switches_tracking};
 use crate::client::ArrivingReply;
-use crate::client::gather::{Merge, Recipient};
-use crate::plan::{Part, Partitions, Plan, Planner};
-use crate::server::link::{Purpose, Sending, Ticket};
+use crate::client::gather::Recipient;
+use crate::plan::{Partitions, Plan};
+use crate::server::link::{Purpose, Ticket};
 use crate::server::{OwnLink, SHARED_BYTES_MAX};
 
 /// Memory of a queued command besides its bytes, roughly.
@@ -42,35 +42,36 @@ pub(super) enum Watch {
     Failed,
 }
 
-/// The commands of a transaction for one server, or for one slot of a Redis Cluster.
-struct Block {
-    server: usize,
-    /// As [`Part::group`].
-    group: Option<usize>,
-    /// The block is about all keys of a node of a Redis Cluster. No redirect takes it along, and no command passes it.
-    is_barrier: bool,
-    bytes: Vec<u8>,
-    count: usize,
-    effect: Effect,
-    suits_replica: bool,
-}
-
-/// Where the result of a queued command comes from. A pair is a block and a position in it.
-enum Outcome {
-    Known(Vec<u8>),
-    One((usize, usize)),
-    Merged(Vec<(usize, usize)>, Merge),
-}
-
-impl Outcome {
-    fn known_bytes(&self) -> usize {
-        if let Self::Known(reply) = self { reply.len() } else { 0 }
-    }
-}
-
 impl Transaction {
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.commands.len() * QUEUED_OVERHEAD_BYTES
+    }
+
+    pub(super) fn has_several_partitions(&self) -> bool {
+        self.partitions == Partitions::Several
+    }
+
+    /// Checks the queued commands again if the routing has changed. One may need a server that it no longer has.
+    fn follow_routing(&mut self, call: Call<'_>) {
+        if std::mem::replace(&mut self.routing, routing(call)) == routing(call) {
+            return;
+        }
+        let (planner, table) = (call.planner, &call.planner.keys.facts.commands.table);
+        let partitions =
+            self.commands.iter().map(OwnedRequest::request).try_fold(Partitions::None, |all, request| {
+                match table.find(request).filter(|command| !matches!(command.action, Action::Session(_))) {
+                    Some(command) => planner.route(command, request).map(|(own, _)| all.and(own)),
+                    None => Ok(all),
+                }
+            });
+        let is_strict =
+            || planner.view.options.has_strict_transactions && !planner.relies_on_one_server(call.command);
+        match partitions {
+            Ok(partitions) if partitions != Partitions::Several || !is_strict() => {
+                self.partitions = partitions
+            }
+            _ => self.abort(),
+        }
     }
 
     pub(super) fn abort(&mut self) {
@@ -120,12 +121,13 @@ impl Session {
             Ok((own, _)) => own,
             Err(refusal) => return self.refuse(Some(call), &refusal),
         };
-        let watched = if let Some(Watch::At(partition, _)) = self.watch {
-            Partitions::One(partition)
-        } else {
-            Partitions::None
+        // A move that ends the link may have given the keys another partition.
+        let watched = match &self.watch {
+            Some(Watch::At(partition, link)) if !link.is_closed() => Partitions::One(*partition),
+            _ => Partitions::None,
         };
         let Some(transaction) = &mut self.transaction else { return Progress::Done };
+        transaction.follow_routing(call);
         let all = transaction.partitions.and(own).and(watched);
         let needs_one_partition = self.watch.is_some() || planner.view.options.has_strict_transactions;
         if needs_one_partition && all == Partitions::Several && !planner.relies_on_one_server(command) {
@@ -153,17 +155,9 @@ impl Session {
         if lane != Lane::Shared && !self.client.is_answered() {
             return Progress::Later;
         }
-        let transaction = self.transaction.take().unwrap_or_default();
-        // A command that could be queued may need a server that it no longer has.
-        let is_outdated = |request: &OwnedRequest| {
-            let command = call.planner.keys.facts.commands.table.find(request.request());
-            let command = command.filter(|command| !matches!(command.action, Action::Session(_)));
-            call.planner.view.options.has_strict_transactions
-                || command.is_some_and(|command| call.planner.route(command, request.request()).is_err())
-        };
-        if transaction.is_aborted
-            || (transaction.routing != routing(call) && transaction.commands.iter().any(is_outdated))
-        {
+        let mut transaction = self.transaction.take().unwrap_or_default();
+        transaction.follow_routing(call);
+        if transaction.is_aborted {
             self.unwatch();
             let refusal = write::error("EXECABORT Transaction discarded because of previous errors.");
             return self.answer(Some(call), &refusal);
@@ -230,22 +224,7 @@ impl Session {
                 Action::Session(kind) => Plan::Reply(self.own_reply(kind, call)),
                 _ => call.planner.plan(command, request),
             };
-            let mut add = |part: Part<'_>| add_part(&mut blocks, call, &part);
-            outcomes.push(match plan {
-                Plan::Reply(reply) => Outcome::Known(reply),
-                Plan::Owner(partition) => {
-                    server = Some(call.planner.view.owner(partition));
-                    Outcome::One(add(call.planner.part_for(partition, request.bytes())))
-                }
-                Plan::Anywhere(any) => Outcome::One(add(Part::new(server.unwrap_or(any), request.bytes()))),
-                Plan::Fixed(server) => Outcome::One(add(Part::new(server, request.bytes()))),
-                Plan::Parts(parts, merge) => {
-                    if let [part @ Part { group: Some(_), .. }] = &parts[..] {
-                        server = Some(part.server);
-                    }
-                    Outcome::Merged(parts.into_iter().map(add).collect(), merge)
-                }
-            });
+            outcomes.push(add_command(&mut blocks, &mut server, call, plan));
         }
         (blocks, outcomes)
     }
@@ -266,7 +245,7 @@ impl Session {
                 .chain(outcomes.iter().map(Outcome::known_bytes))
                 .sum(),
         );
-        let (place, sending) = self.open_with_bytes(call, server, lane, bytes);
+        let (place, _) = self.open_with_bytes(call, server, lane, bytes);
         let (is_watched, version) = (watching.is_some(), self.dialect.version);
         let merge = Box::new(move |replies: &[Reply<'_>]| match replies {
             // Nothing is done, and the next primary has not watched the keys. Clients try again after nil.
@@ -282,9 +261,7 @@ impl Session {
                 || self.link_for(call, block.server, lane, block.suits_replica),
                 |own| Rc::clone(own),
             );
-            block.bytes.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
-            let sending =
-                Sending { effect: block.effect, dropped_replies: block.count as u32 + 1, ..sending };
+            let sending = block.finish();
             link.send_any(call.planner.view, &block.bytes, sending, Ticket::new(recipient, sending));
         }
         self.borrowed.extend(watching);
@@ -362,85 +339,4 @@ impl Session {
 
 fn routing(Call { planner, .. }: Call<'_>) -> (Option<Stamp>, usize) {
     (planner.view.stamp(), planner.view.servers.len())
-}
-
-/// The position of the block for a server and a group of keys. The block is added if it is missing.
-fn block_of(blocks: &mut Vec<Block>, server: usize, group: Option<usize>) -> usize {
-    let fits = |block: &Block| {
-        block.server == server && block.group.zip(group).is_none_or(|(own, other)| own == other)
-    };
-    let start =
-        blocks.iter().rposition(|block| block.server == server && block.is_barrier).map_or(0, |at| at + 1);
-    let index = blocks[start..]
-        .iter()
-        .rposition(fits)
-        .map_or_else(|| add_block(blocks, server, false), |at| start + at);
-    blocks[index].group = blocks[index].group.or(group);
-    index
-}
-
-fn add_block(blocks: &mut Vec<Block>, server: usize, is_barrier: bool) -> usize {
-    let bytes = write::command(["MULTI"]);
-    blocks.push(Block {
-        server,
-        group: None,
-        is_barrier,
-        bytes,
-        count: 0,
-        effect: Effect::Other,
-        suits_replica: true,
-    });
-    blocks.len() - 1
-}
-
-fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize, usize) {
-    let Call { planner: Planner { view, .. }, command, .. } = call;
-    let index = if view.options.is_cluster && view.servers.len() > 1 && concerns_all_servers(command) {
-        add_block(blocks, part.server, true)
-    } else {
-        block_of(blocks, part.server, part.group)
-    };
-    let block = &mut blocks[index];
-    block.bytes.extend_from_slice(&part.command);
-    block.count += 1;
-    block.suits_replica &= call.planner.is_replica && suits_replica(call);
-    block.effect = block.effect.max(call.command.effect);
-    (index, block.count - 1)
-}
-
-/// The reply to `EXEC`, of the replies to the `EXEC` of each block. If some blocks have failed, each of their commands gets
-/// that error.
-fn assemble(outcomes: Vec<Outcome>, replies: &[Reply<'_>]) -> Vec<u8> {
-    let is_executed = |reply: &Reply<'_>| reply.0.starts_with(b"*") && !reply.0.starts_with(b"*-");
-    if let Some(first) = replies.first().filter(|_| !replies.iter().any(is_executed)) {
-        // `EXECABORT` and the proxy's other errors promise that nothing was done.
-        let uncertain = replies.iter().find(|reply| reply.0.ends_with(b"may have been done\r\n"));
-        let cause = || replies.iter().find(|reply| !reply.0.starts_with(b"-EXECABORT"));
-        return uncertain.or_else(cause).unwrap_or(first).0.to_vec();
-    }
-    let results: Vec<Vec<Reply<'_>>> = replies.iter().map(|reply| reply.items().collect()).collect();
-    let result =
-        |(block, position): (usize, usize)| results[block].get(position).copied().unwrap_or(replies[block]);
-    let values = outcomes.into_iter().map(|outcome| match outcome {
-        Outcome::Known(reply) => reply,
-        Outcome::One(source) => result(source).0.to_vec(),
-        Outcome::Merged(sources, merge) => merge(&sources.into_iter().map(result).collect::<Vec<_>>()),
-    });
-    write::array(&values.collect::<Vec<_>>())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn transaction_whose_parts_all_fail_gets_the_error_that_promises_least() {
-        let errors =
-            ["EXECABORT", "ERR ringway: r1 cannot be used", "ERR ringway: the command may have been done"];
-        let errors = errors.map(write::error);
-        for count in 1..=errors.len() {
-            let replies: Vec<_> = errors[..count].iter().map(|error| Reply(error)).collect();
-            assert_eq!(assemble(Vec::new(), &replies), errors[count - 1]);
-        }
-    }
 }

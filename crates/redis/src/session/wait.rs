@@ -39,8 +39,10 @@ impl Session {
             self.fail(Some(call), &doubt(view, Some(&server)));
             return Progress::Quit;
         }
-        let is_written =
-            |server: &usize| self.client.writes.borrow().has_server(&view.servers[*server].node().id);
+        let has_moved = self.client.writes.borrow().may_have_moved(&wait, keys.facts);
+        let is_written = |server: &usize| {
+            has_moved || self.client.writes.borrow().has_server(&view.servers[*server].node().id)
+        };
         let written: Vec<usize> = (0..view.servers.len()).filter(is_written).collect();
         let servers = if written.is_empty() { keys.servers().collect() } else { written };
         self.noted_servers = 0;

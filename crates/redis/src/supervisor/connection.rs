@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringway_backends::{CheckConnector, CheckOrder, CheckStream};
-use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange};
+use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange, SILENCE_PROBLEM};
 use ringway_resp::reply::ReplyScanner;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -70,7 +70,7 @@ impl Connection {
         let mut replies = Vec::new();
         let time_max = if self.is_transfer { TRANSFER_TIME_MAX } else { REPLY_TIME_MAX };
         let result = timeout(time_max, self.send(&mut stream, commands, &mut replies)).await;
-        Ok(match (result.map_err(|_| "it does not respond")?, replies.first()) {
+        Ok(match (result.map_err(|_| SILENCE_PROBLEM)?, replies.first()) {
             (Ok(()), _) => {
                 self.stream = Some(stream);
                 Ok(replies)

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ringway_backends::{CheckConnector, Observation};
 use ringway_reason::finding::{Code, Finding};
 use ringway_redis_core::{
-    AskFailure, Channel, CommitError, Exchange, Input, Output, Preview, Settings, Supervisor,
+    AskFailure, Channel, CommitError, Exchange, Input, MoveOptions, Output, Preview, Settings, Supervisor,
 };
 use ringway_topology::ClusterSettings;
 use tokio::sync::{mpsc, oneshot};
@@ -43,7 +43,7 @@ pub(crate) enum Operation {
     /// Make the change with this digest.
     Commit(String),
     /// The same, and move the keys.
-    Move(String),
+    Move(String, MoveOptions),
     Pause(bool),
 }
 
@@ -100,7 +100,7 @@ impl Driver {
                         self.commits.insert(last_commit, reply);
                         self.handle(match operation {
                             Operation::Commit(digest) => Input::Commit(last_commit, digest),
-                            Operation::Move(digest) => Input::Move(last_commit, digest),
+                            Operation::Move(digest, options) => Input::MoveWith(last_commit, digest, options),
                             Operation::Pause(is_paused) => Input::Pause(last_commit, is_paused),
                         });
                     }

@@ -78,8 +78,10 @@ pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
     if !args.moves_keys {
         return commit_plan(&mut admin, &args.digest, args.wait, args.admin.json).await;
     }
+    let hold_max_ms = args.hold_max.map(|time| time.as_millis() as u64);
+    let body = serde_json::json!({ "hold_max_ms": hold_max_ms, "allow_eviction": args.allow_eviction });
     let view: CommitView =
-        admin.change(&format!("/v1/plans/{}/move", args.digest), String::new(), TIMEOUT).await?;
+        admin.change(&format!("/v1/plans/{}/move", args.digest), body.to_string(), TIMEOUT).await?;
     if args.wait {
         return status::run(&StatusArgs {
             wait: true,

@@ -358,6 +358,7 @@ impl RunningProcess for RunningProxy {
                 tokio::join!(self.admin.finish_requests(), self.redis.retire());
             } else {
                 self.admin.drain();
+                self.redis.retire().await;
             }
         };
         let admin = tokio::time::timeout(self.drain_time.max(ADMIN_DRAIN_TIME_MIN), admin);

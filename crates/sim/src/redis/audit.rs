@@ -12,7 +12,7 @@ use super::clients::{Delivery, Kind, Presence};
 use super::decisions::link::Failure;
 use super::decisions::record::{self, Summary};
 use super::model::Effect;
-use super::moves::{OTHER_DATABASE, Trouble};
+use super::moves::OTHER_DATABASE;
 use super::old_proxy::OLD_WRITE;
 use super::proxy::{ASK_TIME_MAX, HOLD_TIME, REPLY_TIME_MAX, owner, shard_of};
 use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
@@ -36,6 +36,7 @@ texts! {
         Recovery = "7: healthy servers serve, and status names what is wrong",
         Caches = "8: no cache stays stale",
         ReplicaReads = "9: no read from a replica is more than 2 s old",
+        Moves = "10: without a fault, a move ends, and no command gets an error that the reference does not name",
     }
 }
 
@@ -215,6 +216,8 @@ impl World {
             Effect::Published(value) => {
                 number_in(&value).into_iter().for_each(|number| self.audit_execution(host, number))
             }
+            Effect::LargeKeyRead(key) => self.audit_large_copy(key),
+            Effect::Blocked { key, length } => self.note_blocked_read(&key, length),
             Effect::BatchWritten => self.audit_clean_up(host),
             Effect::Set(_) | Effect::Killed(_) => {}
         }
@@ -323,15 +326,21 @@ impl World {
                 format!("the former primary {host} acknowledges #{number}")
             });
         }
-        let is_spared = self.moves.as_ref().is_some_and(|moves| moves.trouble == Trouble::None)
-            && self.audit.commands[number].client.left_at.get().is_none();
-        self.check(
-            !is_spared || !matches!(result, Result::Refused | Result::Unknown),
-            Invariant::Recovery,
-            || format!("#{number} fails in a move without faults"),
-        );
+        let has_left = self.audit.commands[number].client.left_at.get().is_some();
+        self.audit_success(has_left || !matches!(result, Result::Refused | Result::Unknown), || {
+            format!("#{number} gets {delivery:?}")
+        });
         self.audit_order(number, result);
         self.audit_service(number, result, reply);
+    }
+
+    /// A transaction that gets nil is never executed.
+    pub(super) fn audit_nil(&mut self, number: usize) {
+        self.count("transaction got nil");
+        self.audit.commands[number].result = Some(Result::Refused);
+        self.check(self.audit.commands[number].executed_by.is_none(), Invariant::Once, || {
+            format!("#{number} gets nil, and was executed")
+        });
     }
 
     /// A read finds the client's earlier writes, and no later one.
@@ -356,8 +365,8 @@ impl World {
                         || self.operator.busy_at + GRACE >= *at
                 }
             };
-            let is_unseen =
-                matches!(commands[read].result, Some(Result::Found(found)) if found < Some(write));
+            let is_unseen = matches!(commands[read].result, Some(Result::Found(found)) if found < Some(write))
+                && !(commands[read].result == Some(Result::Found(None)) && self.pressure.has_evicted(&key));
             write < read && commands[write].is_acknowledged_write() && is_unseen && !may_be_lost
         };
         let missed = self.audit.of_key[&key]
@@ -410,7 +419,7 @@ impl World {
             let is_awaited =
                 hold_end.is_some_and(|end| sent_at < end) && self.now < sent_at + REPLY_TIME_MAX + GRACE;
             command.result.is_none()
-                && command.kind != Kind::Delete
+                && !matches!(command.kind, Kind::Delete | Kind::Watched)
                 && !is_awaited
                 && command.kind != Kind::Wait
                 && self.proxies[command.proxy].is_running()
@@ -474,7 +483,10 @@ impl World {
         let false_finding = problems.find(|it| is_false(&it.subject)).map(|it| it.fault.clone());
         let is_clean = |proxy: &super::proxy::Proxy| {
             proxy.facts.as_ref().is_some_and(|facts| facts.held_since.is_none())
-                && proxy.findings.iter().all(|finding| finding.code == Code::CommitUnfenced)
+                && proxy
+                    .findings
+                    .iter()
+                    .all(|finding| matches!(finding.code, Code::CommitUnfenced | Code::Evicts))
         };
         let is_well = self.now > FAULTS_END
             && self.shards.iter().all(|shard| shard.faults == 0)

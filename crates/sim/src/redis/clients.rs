@@ -17,6 +17,7 @@ use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{OTHER_DATABASE, database_of, uses_other_database};
 use super::proxy::{name, shard_of};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT};
+use super::workers::{BLOCKING_CLIENT, WATCHING_CLIENT};
 use super::world::{Event, FAULTS_BEGIN, TEST_PROXY, World};
 
 const CLIENTS_PER_PROXY: usize = 2;
@@ -39,6 +40,8 @@ pub(super) enum Kind {
     Wait,
     /// Deletes one of the keys that the servers had at the start.
     Delete,
+    /// A write in a transaction after `WATCH`.
+    Watched,
 }
 
 /// One connection of a client. Another one takes its place when it ends.
@@ -64,7 +67,7 @@ pub(super) struct Presence {
 #[derive(Debug, Clone)]
 pub(super) struct Ticket {
     client: usize,
-    presence: Rc<Presence>,
+    pub(super) presence: Rc<Presence>,
     number: usize,
 }
 
@@ -193,7 +196,7 @@ impl World {
         let written: Vec<usize> = facts
             .members
             .iter()
-            .filter(|it| state.writes.has_server(&it.id))
+            .filter(|it| state.writes.has_server(&it.id) || state.writes.may_have_moved(&wait, &facts))
             .map(|it| shard_of(it.id.as_str()))
             .collect();
         let shards = if written.is_empty() { vec![shard] } else { written };
@@ -224,6 +227,13 @@ impl World {
             Delivery::Failed(failure) => format!("#{} fails: {failure:?}", ticket.number),
         });
         self.digest.mix(self.now.as_nanos() as u64 ^ ticket.number as u64);
+        if matches!(ticket.client, WATCHING_CLIENT | BLOCKING_CLIENT) {
+            return self.deliver_to_worker(
+                (ticket.presence.id as usize, ticket.client),
+                ticket.number,
+                &delivery,
+            );
+        }
         let is_wait = self.audit.commands[ticket.number].kind == Kind::Wait;
         if self.audit.commands[ticket.number].kind == Kind::Delete {
             self.audit_deletion(ticket.number, &delivery);
@@ -242,6 +252,7 @@ impl World {
             if state.open == 0 {
                 self.finish_wait(ticket);
             }
+            self.audit_success(copies.is_some(), || format!("WAIT gets {delivery:?}"));
         }
     }
 
@@ -254,6 +265,7 @@ impl World {
             Some(Ok(())) => {}
             _ => {
                 self.count("wait refused");
+                self.audit_success(false, || format!("#{} is a WAIT that fails", ticket.number));
                 self.reconnect(ticket.client, false);
             }
         }
@@ -266,7 +278,7 @@ fn encode(kind: Kind, key: &str, value: &str) -> (Vec<u8>, Sending) {
         (write::command(["EVALSHA", &digest, "1", key, value]), Sending::of(Effect::Script))
     };
     match kind {
-        Kind::Push | Kind::LongPush | Kind::Wait => {
+        Kind::Push | Kind::LongPush | Kind::Wait | Kind::Watched => {
             (write::command(["RPUSH", key, value]), Sending::of(Effect::Write))
         }
         Kind::Delete => (write::command(["DEL", key]), Sending::of(Effect::Write)),

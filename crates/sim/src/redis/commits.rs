@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringway_reason::finding::{Code, Subject};
 
 use super::audit::Invariant;
-use super::decisions::{CommitError, Input};
+use super::decisions::{CommitError, Input, MoveOptions};
 use super::moves::Scheme;
 use super::proxy::shard_of;
 use super::world::{FAULTS_END, SERVERS, TEST_PROXY, World};
@@ -118,7 +118,12 @@ impl World {
         self.operator.open.insert(number, (proxy, code));
         self.operator.busy_at = self.now;
         let is_move = self.moves.is_some() && code == Code::ChangePending && proxy < TEST_PROXY;
-        self.tell(proxy, if is_move { Input::Move(number, digest) } else { Input::Commit(number, digest) });
+        let options = MoveOptions { hold_max: None, allows_eviction: self.has_caches() };
+        self.pressure.note_order();
+        self.tell(
+            proxy,
+            if is_move { Input::MoveWith(number, digest, options) } else { Input::Commit(number, digest) },
+        );
     }
 
     pub(super) fn take_commit_result(&mut self, proxy: usize, number: u64, result: Result<(), CommitError>) {
@@ -158,10 +163,10 @@ impl World {
 
     /// Watches the commits. After the faults, takes the steps that `ringway status` names.
     pub(super) fn operate(&mut self) {
-        let is_held = self.proxies[..TEST_PROXY]
-            .iter()
-            .flat_map(|proxy| &proxy.facts)
-            .any(|facts| facts.held_since.or(facts.switching_since).is_some());
+        let is_held = self.proxies[..TEST_PROXY].iter().flat_map(|proxy| &proxy.facts).any(|facts| {
+            facts.held_since.or(facts.switching_since).is_some()
+                || facts.servers.values().any(|it| it.excused_until > self.now)
+        });
         if is_held || !self.operator.open.is_empty() {
             self.operator.busy_at = self.now;
             let leaving =

@@ -7,7 +7,7 @@ use ringway_reason::finding::Code;
 use super::audit::GRACE;
 use super::decisions::record;
 use super::model::Data;
-use super::moves::LOSS_IN_CLEAN_UP;
+use super::moves::{LOSS_IN_CLEAN_UP, LOSS_OF_LAST_WRITES};
 use super::proxy::{ASK_TIME_MAX, Proxy};
 use super::world::{
     BACKUP_HOST, CONVERGENCE_MAX, Event, FAULTS_BEGIN, FAULTS_END, SENTINELS, SERVERS, TEST_PROXY, Topology,
@@ -122,8 +122,8 @@ impl World {
     pub(super) fn lose_last_writes(&mut self, shard: usize) {
         let restore: ServerFault =
             |world, shard, length| restart_with(world, shard, length, world.shards[shard].recent.clone());
-        if self.shards[shard].faults == 0 && self.now < FAULTS_END {
-            self.begin_fault(shard, ("loses its last writes", restore), (ms(200), false), |_| {});
+        if self.shards[shard].faults == 0 && self.now < FAULTS_END && self.allows_fault(LOSS_OF_LAST_WRITES) {
+            self.begin_fault(shard, (LOSS_OF_LAST_WRITES, restore), (ms(200), false), |_| {});
         }
     }
 
@@ -378,7 +378,7 @@ fn evict(world: &mut World, shard: usize, length: Duration) {
     let host = world.shards[shard].primary;
     for _ in 0..3 {
         let delay = world.rng.time(Duration::ZERO, length);
-        world.after(delay, move |world| world.hosts[host].server.data.evict(record::KEY));
+        world.after(delay, move |world| world.evict(host, 0, record::KEY));
     }
 }
 
@@ -402,9 +402,12 @@ fn mix_up(world: &mut World, shard: usize, length: Duration) {
     });
 }
 
-fn forget(world: &mut World, shard: usize, _: Duration) {
+/// A longer loss of connections comes with a password, which the operator then takes back.
+fn forget(world: &mut World, shard: usize, length: Duration) {
     let (host, kind) = (world.shards[shard].primary, world.rng.below(3));
     if kind == 0 {
+        world.hosts[host].server.needs_password = length > 2 * GRACE;
+        world.after(length, move |world| world.hosts[host].server.needs_password = false);
         return world.kill_clients(host);
     }
     world.hosts[host].server.scripts.clear();

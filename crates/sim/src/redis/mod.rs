@@ -14,8 +14,10 @@ mod moves;
 mod mutants;
 mod network;
 mod old_proxy;
+mod pressure;
 mod proxy;
 mod readers;
+mod workers;
 mod world;
 
 use std::collections::BTreeMap;

@@ -23,6 +23,7 @@ pub(super) const OTHER_DATABASE: char = 'd';
 /// The number of keys that the servers have at the start. The last ones are in the other database.
 const STORED_KEYS: usize = 60;
 pub(super) const LOSS_IN_CLEAN_UP: &str = "loses its copies in the clean-up";
+pub(super) const LOSS_OF_LAST_WRITES: &str = "loses its last writes";
 /// After these faults, a server may lack any key, or have an old value.
 const DISASTERS: [&str; 5] = [
     "restarts empty",
@@ -208,13 +209,27 @@ impl World {
     pub(super) fn allows_fault(&self, name: &str) -> bool {
         self.moves.as_ref().is_none_or(|moves| match moves.trouble {
             Trouble::None => false,
-            Trouble::Faults => !DISASTERS.contains(&name),
+            Trouble::Faults => !self.is_disaster(name),
             Trouble::Disasters => true,
         })
     }
 
+    /// A cache that has lost its copies does not get them again.
+    fn is_disaster(&self, name: &str) -> bool {
+        DISASTERS.contains(&name) || (self.has_caches() && name == LOSS_OF_LAST_WRITES)
+    }
+
+    pub(super) fn is_without_faults(&self) -> bool {
+        self.moves.as_ref().is_some_and(|moves| moves.trouble == Trouble::None)
+    }
+
+    pub(super) fn audit_success(&mut self, is_success: bool, what: impl FnOnce() -> String) {
+        self.check(is_success || !self.is_without_faults(), Invariant::Moves, what);
+    }
+
     pub(super) fn note_fault(&mut self, name: &str) {
-        self.moves.iter_mut().for_each(|moves| moves.has_had_disaster |= DISASTERS.contains(&name));
+        let is_disaster = self.is_disaster(name);
+        self.moves.iter_mut().for_each(|moves| moves.has_had_disaster |= is_disaster);
     }
 
     /// Now and then during a move, a stored key that no client has tried to delete.
@@ -237,6 +252,7 @@ impl World {
                 let (number, pause) = (self.new_id(), self.rng.time(Duration::ZERO, Duration::from_secs(3)));
                 self.note(format!("p{proxy} pauses the move"));
                 self.count("move paused");
+                self.pressure.note_order();
                 self.tell(proxy, Input::Pause(number, true));
                 self.after(pause, move |world| world.resume_move(proxy));
             }
@@ -253,8 +269,13 @@ impl World {
 
     pub(super) fn resume_move(&mut self, proxy: usize) {
         let finds = |code| self.proxies[proxy].findings.iter().any(|finding| finding.code == code);
+        let has_given_up =
+            self.proxies[proxy].findings.iter().any(|it| it.code == Code::MoveStalled && it.digest.is_some());
         // A server without its data cannot confirm the order, and each attempt delays the commits behind it.
-        if finds(Code::MovesPaused) && !finds(Code::DataLost) {
+        if (finds(Code::MovesPaused) || has_given_up) && !finds(Code::DataLost) {
+            self.audit_success(!has_given_up || self.has_caches(), || {
+                "the move has paused itself".to_owned()
+            });
             let number = self.new_id();
             self.tell(proxy, Input::Pause(number, false));
         }
@@ -286,10 +307,16 @@ impl World {
         match stage {
             _ if !is_new => {}
             None if was_moving && record.is_serving => self.count("move done"),
-            Some(_) if was_moving && !record.is_serving => self.count("switch reverted"),
+            Some(_) if was_moving && !record.is_serving => {
+                self.count("switch reverted");
+                self.check(!self.has_caches(), Invariant::History, || {
+                    "a cache serves its old copies again".to_owned()
+                });
+            }
             Some("held") => self.count("hold"),
             _ => {}
         }
+        self.aim_at_record(host, record);
         if stage.is_none() || self.now > FAULTS_END || !self.allows_fault("") {
             return;
         }
@@ -324,7 +351,8 @@ impl World {
         let is_older = snapshot.record().is_some_and(|it| it.stamp.version < held);
         if is_cleaning && is_older && self.shards[target].faults == 0 && self.are_proxies_calm() {
             self.lose_copies(target, snapshot);
-            self.moves.iter_mut().for_each(|moves| moves.batches_after_loss = Some(0));
+            let batches = (!self.has_caches()).then_some(0);
+            self.moves.iter_mut().for_each(|moves| moves.batches_after_loss = batches);
         }
     }
 
@@ -349,7 +377,8 @@ impl World {
 
     /// A write finds the client's earlier writes of its key.
     pub(super) fn audit_predecessor(&mut self, host: usize, number: usize, before: Option<usize>) {
-        if self.moves.is_none() || self.shards[host / 2].primary != host {
+        let is_evicted = before.is_none() && self.pressure.has_evicted(&self.audit.commands[number].key);
+        if self.moves.is_none() || self.shards[host / 2].primary != host || is_evicted {
             return;
         }
         let mut earlier = self.kept_writes(&self.audit.commands[number].key).into_iter();
@@ -387,7 +416,9 @@ impl World {
             let has_copy =
                 (0..SERVERS).any(|shard| shard != owner(&stored) && !list(shard, &stored).is_empty());
             match moves.deletions.get(&stored) {
-                None | Some(Some(false)) if !is_there => wrong.push(format!("{stored} is lost")),
+                None | Some(Some(false)) if !is_there && !self.pressure.has_evicted(&stored) => {
+                    wrong.push(format!("{stored} is lost"))
+                }
                 Some(Some(true)) if is_there && !has_lost_writes => wrong.push(format!("{stored} is back")),
                 _ if has_copy
                     && !has_lost_writes
@@ -401,7 +432,12 @@ impl World {
         }
         for key in self.audit.of_key.keys() {
             let items: Vec<usize> = list(owner(key), key).iter().filter_map(|item| number_in(item)).collect();
-            let lost = self.kept_writes(key).into_iter().filter(|write| !items.contains(write));
+            let is_evicted =
+                |write| self.pressure.has_evicted(key) && items.first().is_none_or(|first| *first > write);
+            let lost = self
+                .kept_writes(key)
+                .into_iter()
+                .filter(|write| !items.contains(write) && !is_evicted(*write));
             wrong.extend(lost.map(|write| format!("#{write} of {key} is lost")));
         }
         self.check(wrong.is_empty(), Invariant::History, || wrong.join(", "));

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use ringway_reason::Reason;
 use ringway_reason::finding::Finding;
-use ringway_resp::Version;
+use ringway_resp::command::Effect;
 use ringway_resp::reply::Reply;
 use ringway_resp::whole::scalar_length;
+use ringway_resp::{Version, write};
 use ringway_topology::{KeyHasher, NodeId, Weight};
 
 use super::clients::{Delivery, Ticket};
@@ -24,6 +25,7 @@ use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{Scheme, database_of, uses_other_database};
 use super::network::{ConnectionId, Packet};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT, Readers};
+use super::workers::{WATCHING_CLIENT, Workers};
 use super::world::{
     BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
 };
@@ -43,6 +45,7 @@ pub(super) struct Proxy {
     pub(super) findings: Vec<Finding>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) readers: Readers,
+    pub(super) workers: Workers,
     pub(super) scripts: Scripts,
     /// Since when each server has been in the facts.
     pub(super) member_since: BTreeMap<usize, Duration>,
@@ -116,6 +119,10 @@ impl Proxy {
 
     pub(super) fn sweep_digest(&self) -> Option<String> {
         self.supervisor.as_ref()?.survey()?.sweep_digest
+    }
+
+    pub(super) fn has_link(&self, id: LinkId) -> bool {
+        self.links.contains_key(&id)
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -391,9 +398,12 @@ impl World {
                 let server_of = |key: &[u8]| self.proxies[proxy].route(key).unwrap_or(0);
                 match facts.as_ref().and_then(|facts| {
                     let former = (is_move && facts.servers.contains_key(&name(former.0))).then_some(former.0);
-                    link::route_again(&command, (&facts.commands.table, former), server_of)
+                    link::route_waiter_again((&command, sending), (&facts.commands.table, former), server_of)
                 }) {
                     Some(shard) => self.queue(proxy, (shard, former.1), &command, sending, ticket),
+                    None if sending.effect == Effect::Wait => {
+                        self.deliver(&ticket, Delivery::Reply(write::integer(0)))
+                    }
                     None => self.deliver(
                         &ticket,
                         Delivery::Failed(Failure::NotSent(Reason::Superseded, String::new())),
@@ -416,6 +426,7 @@ impl World {
         let Proxy { links, scripts, .. } = &mut self.proxies[proxy];
         let (link, _) =
             links.entry(id).or_insert_with(|| (Link::new(purpose_of(id)), Socket::Closed(Duration::ZERO)));
+        link.has_state = id.1 == Some(WATCHING_CLIENT);
         link.load_scripts(command, scripts);
         link.push(command, sending, Some(ticket));
     }
@@ -424,14 +435,25 @@ impl World {
     pub(super) fn end_blocked_links(&mut self, proxy: usize, client: usize) {
         for shard in 0..SERVERS {
             let is_blocked = |link: &Link<Ticket>| link.waiters().any(|waiter| waiter.sending.is_blocking);
-            let links = &mut self.proxies[proxy].links;
-            if links.get(&(shard, Some(client))).is_some_and(|(link, _)| is_blocked(link))
-                && let Some((_, Socket::Open(id) | Socket::Greeting(id, ..))) =
-                    links.remove(&(shard, Some(client)))
+            if self.proxies[proxy].links.get(&(shard, Some(client))).is_some_and(|(link, _)| is_blocked(link))
             {
-                self.close(id, true);
+                self.remove_link(proxy, (shard, Some(client)));
             }
         }
+    }
+
+    fn remove_link(&mut self, proxy: usize, link: LinkId) {
+        if let Some((_, Socket::Open(id) | Socket::Greeting(id, ..))) =
+            self.proxies[proxy].links.remove(&link)
+        {
+            self.close(id, true);
+        }
+    }
+
+    fn unblock(&mut self, proxy: usize, host: usize, client: i64) {
+        let connection = self.connect(proxy, host);
+        self.send_to_host(connection, write::command(["CLIENT", "UNBLOCK", &client.to_string(), "ERROR"]));
+        self.close(connection, false);
     }
 
     pub(super) fn drive_links(&mut self, proxy: usize) {
@@ -463,6 +485,7 @@ impl World {
             // Caches must not depend on this setting.
             reply_time_max: REPLY_TIME_MAX * if id.1 == Some(CACHING_CLIENT) { 10 } else { 1 },
         };
+        let host = server.map(|server| host_at(server.address));
         let result = decide(link, &conditions, (scripts, abandoned));
         let outputs: Vec<_> = std::iter::from_fn(|| link.poll_output()).collect();
         if let Socket::Open(connection) = *socket
@@ -479,10 +502,14 @@ impl World {
                 link::Output::Fail(ticket, failure) => self.deliver(&ticket, Delivery::Failed(failure)),
                 link::Output::InvalidateAll => self.proxies[proxy].readers.caches.invalidate_all(),
                 link::Output::FallBack(..) => self.count("read left to the primary"),
-                link::Output::Suspect(_)
-                | link::Output::Unblock(_)
-                | link::Output::LoseState
-                | link::Output::Skip => {}
+                link::Output::Unwatched(ticket, sending) => {
+                    self.deliver(&ticket, Delivery::Reply(link::unwatched_reply(sending, Version::Resp2)))
+                }
+                link::Output::Unblock(client) => {
+                    host.into_iter().for_each(|host| self.unblock(proxy, host, client))
+                }
+                link::Output::LoseState => self.remove_link(proxy, id),
+                link::Output::Suspect(_) | link::Output::Skip => {}
             }
         }
         Some(result)
@@ -517,7 +544,9 @@ impl World {
                 purpose_of(id),
                 Dialect { database, version: Version::Resp2, is_tracking: id.1 == Some(CACHING_CLIENT) },
             );
-            Some((server.address, Greeting::new((&name(id.0), server), conditions, kind, None, abandoned)))
+            let mut greeting = Greeting::new((&name(id.0), server), conditions, kind, None, abandoned);
+            link.add_questions(&mut greeting);
+            Some((server.address, greeting))
         });
         let Some((address, greeting)) = greeting.flatten() else { return };
         let connection = self.connect(proxy, host_at(address));
@@ -528,11 +557,12 @@ impl World {
 
     fn end_greeting(&mut self, proxy: usize, id: LinkId) {
         let Proxy { links, abandoned, .. } = &mut self.proxies[proxy];
-        let Some((_, socket)) = links.get_mut(&id) else { return };
+        let Some((link, socket)) = links.get_mut(&id) else { return };
         let closed = Socket::Closed(self.now + super::world::TICK);
         let Socket::Greeting(connection, greeting, replies, _) = std::mem::replace(socket, closed) else {
             return;
         };
+        link.take_answers(&greeting, &replies);
         match greeting.check(&replies, abandoned) {
             Ok(greeted) => {
                 *socket = Socket::Open(connection);

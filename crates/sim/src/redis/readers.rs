@@ -89,7 +89,7 @@ impl Proxy {
     }
 
     /// The server of a key, if the proxy takes commands.
-    fn route_now(&self, key: &str) -> Option<usize> {
+    pub(super) fn route_now(&self, key: &str) -> Option<usize> {
         self.facts.as_ref().filter(|facts| self.is_running() && facts.held_since.is_none())?;
         self.route(key.as_bytes())
     }

@@ -15,6 +15,7 @@ use super::model::{Data, Effect, Server};
 use super::moves::Moves;
 use super::network::{ConnectionId, Network, Packet};
 use super::old_proxy::OldProxy;
+use super::pressure::Pressure;
 use super::proxy::Proxy;
 use crate::digest::Digest;
 use crate::rng::Rng;
@@ -118,6 +119,7 @@ pub(super) struct World {
     pub(super) loses_next_decision: bool,
     /// `None` if commits move no keys.
     pub(super) moves: Option<Moves>,
+    pub(super) pressure: Pressure,
     pub(super) has_readers: bool,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
@@ -165,6 +167,7 @@ impl World {
             operator,
             loses_next_decision: false,
             moves,
+            pressure: if has_moves && !has_readers { Pressure::new(seed) } else { Pressure::default() },
             has_readers,
             audit,
             digest,
@@ -222,6 +225,9 @@ impl World {
         self.tick_old_proxy();
         if self.has_readers {
             self.tick_readers();
+        } else if self.moves.is_some() {
+            self.tick_workers();
+            self.tick_pressure();
         }
         self.operate();
         self.audit_rest();
@@ -264,6 +270,7 @@ impl World {
             (process, former_history, self.forbidden.clone());
         (server.data, self.hosts[host].is_up) = (data, true);
         server.data.history = history;
+        self.pressure.equip(&mut server);
         self.hosts[host].server = server;
     }
 
@@ -340,20 +347,26 @@ impl World {
         }
     }
 
+    pub(super) fn send_reports(&mut self, host: usize) {
+        for (client, report) in self.hosts[host].server.take_reports() {
+            self.send_to_proxy(client, Packet::Bytes(report));
+        }
+    }
+
     fn run_client(&mut self, host: usize, connection: ConnectionId) {
         let offset = self.hosts[host].server.data.offset;
-        while let Some(reply) = self.hosts[host].server.step(connection, self.now) {
+        loop {
+            let reply = self.hosts[host].server.step(connection, self.now);
             for effect in std::mem::take(&mut self.hosts[host].server.effects) {
                 match effect {
                     Effect::Killed(killed) => self.close_at_host(killed),
                     effect => self.audit_effect(host, effect),
                 }
             }
+            let Some(reply) = reply else { break };
             self.send_to_proxy(connection, Packet::Bytes(reply));
         }
-        for (client, report) in self.hosts[host].server.take_reports() {
-            self.send_to_proxy(client, Packet::Bytes(report));
-        }
+        self.send_reports(host);
         let has_written = self.hosts[host].server.data.offset != offset && self.topology != Topology::Plain;
         if let Some(shard) = self.shards.get_mut(host / 2).filter(|_| has_written)
             && !std::mem::replace(&mut shard.is_replicating, true)

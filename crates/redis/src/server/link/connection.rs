@@ -10,6 +10,7 @@ use ringway_dispatch::metrics::{Observation, StatusClass};
 use ringway_net::buffers::{PooledBuffer, discard_front};
 use ringway_net::clock;
 use ringway_net::upstream::ConnectionLease;
+use ringway_redis_core::link::unwatched_reply;
 use ringway_redis_core::{durability, record};
 use ringway_resp::cluster::Redirect;
 use ringway_resp::command::Effect;
@@ -249,12 +250,9 @@ impl<'l> Connection<'l> {
     ) {
         self.worker.shared.doubt.notify_one();
         if self.link.state.borrow().has_state {
-            // No other node watches these keys. So `WATCH` succeeds, and `EXEC` answers that they may have changed.
-            let is_exec = sending.dropped_replies > 0;
-            let reply =
-                if is_exec { write::null_array(self.link.dialect.version) } else { write::OK.to_vec() };
+            // No other node watches these keys.
             self.link.close();
-            return ticket.deliver(&reply);
+            return ticket.deliver(&unwatched_reply(sending, self.link.dialect.version));
         }
         let (client, from) = (Rc::clone(ticket.recipient.client()), Rc::clone(&self.node));
         client.redirect(Redirected { redirect, reply, from, at: now, command, sending, ticket });

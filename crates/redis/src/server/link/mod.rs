@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use self::connection::Connection;
 use super::{Target, greeting};
 use crate::client::Client;
-use crate::client::gather::Recipient;
+use crate::client::gather::{Merge, Recipient};
 use crate::counters::{self, status_of};
 use crate::view::View;
 use crate::worker::Worker;
@@ -82,6 +82,12 @@ impl Ticket {
     #[inline]
     pub(crate) fn elapsed(&self, now: Instant) -> Duration {
         self.started.map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
+    }
+
+    /// The tickets for `count` parts of this command.
+    pub(crate) fn split(self, count: usize, merge: Merge) -> impl Iterator<Item = Self> {
+        let started = self.started;
+        self.recipient.split(count, merge).map(move |recipient| Self { recipient, started })
     }
 
     pub(crate) fn fail(self, failure: &counters::Failure) {
@@ -262,6 +268,9 @@ impl Link {
                 node.count_failure(ticket.elapsed(Instant::now()));
                 ticket.fail(&view.failure(reason, Some(node.pool.name()), &text));
             }
+            Output::Unwatched(ticket, sending) => {
+                ticket.deliver(&link::unwatched_reply(sending, self.dialect.version))
+            }
             Output::Suspect(read) => view.long_replies.suspect(&read),
             Output::Unblock(id) => self.target.borrow().blocked.borrow_mut().push(id),
             Output::LoseState => {
@@ -331,7 +340,7 @@ impl Link {
 
     async fn connect<'l>(&'l self, worker: &'l Rc<Worker>) -> Option<Connection<'l>> {
         let (view, node) = (worker.view(), Rc::clone(&self.target.borrow().node));
-        let greeting = self.decide(&view, |state, conditions| {
+        let mut greeting = self.decide(&view, |state, conditions| {
             state.follow(conditions);
             // The map follows a new address a moment after the facts.
             let server = conditions
@@ -346,7 +355,11 @@ impl Link {
                 abandoned,
             ))
         })?;
-        match greeting::connect(&view, &node, greeting).await {
+        self.state.borrow_mut().add_questions(&mut greeting);
+        let take_answers = |greeting: &Greeting, replies: &[Vec<u8>]| {
+            self.state.borrow_mut().take_answers(greeting, replies)
+        };
+        match greeting::connect(&view, &node, greeting, take_answers).await {
             Ok((lease, greeted)) => {
                 self.decide(&worker.view(), |state, conditions| {
                     state.open(greeted, conditions, &worker.shared.scripts())

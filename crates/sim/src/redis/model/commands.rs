@@ -34,6 +34,7 @@ impl Server {
             "info" if request.has_word(1, "keyspace") => write::string(self.keyspace()),
             "info" => write::string(self.info() + &self.keyspace()),
             "scan" => self.scan(client.database, request),
+            "xrevrange" => self.last_entry(client.database, request.word(1)),
             "command" => command_table(),
             "config" => {
                 write::command([request.word(2), if request.has_word(2, "databases") { b"16" } else { b"" }])
@@ -126,15 +127,16 @@ impl Server {
             ),
             None => "master".to_owned(),
         };
+        let policy = if self.is_cache && !self.is_full { "maxmemory_policy:allkeys-random\r\n" } else { "" };
         format!(
             "run_id:{}\r\nrole:{role}\r\nconnected_slaves:{}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\n\
-             master_repl_offset:{}\r\nredis_version:7.0.15\r\nused_memory:2\r\nmaxmemory:{}\r\n",
+             master_repl_offset:{}\r\nredis_version:7.0.15\r\nused_memory:2\r\nmaxmemory:{}\r\n{policy}",
             self.process,
             u8::from(self.replica_offset.is_some()),
             self.data.history,
             self.former_history,
             self.data.offset,
-            u8::from(self.is_full)
+            if self.is_cache && !self.is_full { 100 } else { u8::from(self.is_full) }
         )
     }
 
@@ -156,6 +158,10 @@ impl Server {
                 client.read_keys = (!request.has_word(3, "BCAST")).then(Default::default);
                 client.tracked = Some(request.word(5).to_vec());
                 write::OK.to_vec()
+            }
+            "no-touch" => write::error("ERR unknown subcommand"),
+            "unblock" => {
+                write::integer(u8::from(self.unblock(parse_integer(request.word(2)).unwrap_or(0) as u64)))
             }
             "kill" => {
                 let id = parse_integer(request.word(3)).unwrap_or(0) as u64;
@@ -215,6 +221,8 @@ fn command_table() -> Vec<u8> {
         ("rpush", "write", 1),
         ("del", "write", 1),
         ("lindex", "readonly", 1),
+        ("xrevrange", "readonly", 1),
+        ("xread", "readonly", 0),
         ("evalsha", "noscript", 0),
         ("publish", "pubsub", 0),
     ];

@@ -3,6 +3,7 @@
 
 mod commands;
 mod scripts;
+mod streams;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,6 +51,13 @@ pub(super) enum Effect {
     Killed(u64),
     /// A mover has stored or deleted a batch of keys.
     BatchWritten,
+    /// A mover has read this large key.
+    LargeKeyRead(Vec<u8>),
+    /// A read has begun to wait for a stream of this length.
+    Blocked {
+        key: Vec<u8>,
+        length: usize,
+    },
 }
 
 /// One process.
@@ -63,6 +71,15 @@ pub struct Server {
     pub forbidden: Vec<&'static str>,
     /// The user may not use the keys `ringway:*`.
     pub has_key_prefix: bool,
+    /// New connections need a password, which no client has.
+    pub(super) needs_password: bool,
+    /// The server has an `allkeys` policy.
+    pub(super) is_cache: bool,
+    /// The time for which each large key blocks the server in `DUMP`, and in `RESTORE`.
+    pub(super) large_keys: BTreeMap<Vec<u8>, [Duration; 2]>,
+    pub(super) busy_until: Duration,
+    /// The time that the present command takes.
+    work: Duration,
     pub(super) data: Data,
     /// `run_id`.
     pub(super) process: u64,
@@ -95,6 +112,10 @@ struct Client {
     read_keys: Option<BTreeSet<Rc<[u8]>>>,
     /// The end of a `WAIT`.
     waits_until: Option<Duration>,
+    /// The position after which an `XREAD` waits.
+    reads_after: Option<usize>,
+    is_unblocked: bool,
+    needs_login: bool,
 }
 
 impl Data {
@@ -123,18 +144,22 @@ impl Data {
     pub(super) fn plant(&mut self, database: u8, key: &[u8], item: &[u8]) {
         self.keys.insert((database, key.into()), Value::List(Rc::new(vec![item.into()])));
     }
-
-    pub(super) fn evict(&mut self, key: &str) {
-        self.keys.remove(&(0, key.as_bytes().into()));
-        self.offset += 1;
-    }
 }
 
 impl Server {
     /// Takes bytes of a client. They must be whole commands.
     pub fn receive(&mut self, client: u64, bytes: &[u8]) {
-        let input = &mut self.clients.entry(client).or_default().input;
+        let new = || Client { needs_login: self.needs_password, ..Client::default() };
+        let input = &mut self.clients.entry(client).or_insert_with(new).input;
         request::for_each(bytes, |request| input.push_back(request.to_owned()));
+    }
+
+    /// Evicts a key, and reports that.
+    pub(super) fn evict(&mut self, database: u8, key: &[u8]) {
+        if self.data.keys.remove(&(database, key.into())).is_some() {
+            self.data.offset += 1;
+            self.changed.push(Some(key.into()));
+        }
     }
 
     pub(super) fn disconnect(&mut self, client: u64) {
@@ -156,6 +181,9 @@ impl Server {
 
     /// Executes a client's next command, and returns its reply. `None` if there is none, or if it must wait.
     pub fn step(&mut self, id: u64, now: Duration) -> Option<Vec<u8>> {
+        if now < self.busy_until {
+            return None;
+        }
         let mut client = self.clients.remove(&id)?;
         let reply = client.input.pop_front().and_then(|command| {
             let offset = self.data.offset;
@@ -169,6 +197,9 @@ impl Server {
             reply
         });
         self.clients.insert(id, client);
+        if !self.work.is_zero() {
+            self.busy_until = now + std::mem::take(&mut self.work);
+        }
         reply
     }
 
@@ -182,7 +213,11 @@ impl Server {
         let name = write::echo(request.word(0)).to_ascii_lowercase();
         let may_replicate = commands::is_write(&name, request)
             || matches!(name.as_str(), "eval" | "evalsha" | "exec" | "publish");
-        if self.is_paused && may_replicate {
+        if client.needs_login {
+            return Some(write::error("NOAUTH Authentication required."));
+        } else if std::mem::take(&mut client.is_unblocked) {
+            return Some(write::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
+        } else if self.is_paused && may_replicate {
             return None;
         }
         let is_queued = client.transaction.is_some() && name != "exec";
@@ -198,6 +233,7 @@ impl Server {
                 queued.push(request.to_owned());
                 b"+QUEUED\r\n".to_vec()
             }
+            ("xread", _) => return self.read_stream(client, request),
             ("wait", _) => return self.wait(client, request, now),
             _ => self.execute(id, client, &name, request),
         })

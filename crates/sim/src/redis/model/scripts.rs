@@ -87,10 +87,10 @@ impl Run<'_> {
                 }
                 self.database = parse_integer(third).unwrap_or(0) as u8;
                 self.server.effects.push(Effect::BatchWritten);
-                for triple in request.words_from(7).collect::<Vec<_>>().chunks_exact(3) {
-                    match triple[2] {
-                        b"" => self.call(&[b"unlink", triple[0]])?,
-                        dump => self.call(&[b"restore", triple[0], triple[1], dump])?,
+                for words in request.words_from(8).collect::<Vec<_>>().chunks_exact(4) {
+                    match words[3] {
+                        b"" => self.call(&[b"unlink", words[0]])?,
+                        dump => self.call(&[b"restore", words[0], words[1], dump])?,
                     };
                 }
                 Ok(write::integer(1))

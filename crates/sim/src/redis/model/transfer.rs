@@ -7,11 +7,13 @@ use ringway_resp::reply::Reply;
 use ringway_resp::request::Request;
 use ringway_resp::{parse_integer, write};
 
-use super::{Server, Value};
+use super::{Effect, Server, Value};
 
 /// `SCAN` returns no more keys, and the mover's script reads no more. So a few keys need many commands.
 const PAGE_KEYS: usize = 12;
 const READ_KEYS: usize = 3;
+/// The memory of a large key, for each millisecond of its copy.
+const BYTES_PER_MS: i64 = 50_000;
 
 impl Server {
     pub(super) fn keyspace(&self) -> String {
@@ -34,17 +36,28 @@ impl Server {
     }
 
     /// The reply of the mover's script. Only lists move.
-    pub(super) fn read_values(&self, request: Request<'_>) -> Vec<u8> {
+    pub(super) fn read_values(&mut self, request: Request<'_>) -> Vec<u8> {
         let database = parse_integer(request.word(3)).unwrap_or(0) as u8;
-        let found = request.words_from(5).take(READ_KEYS).flat_map(|key| {
+        let found = request.words_from(7).take(READ_KEYS).flat_map(|key| {
             let items: Vec<&[u8]> = self.data.list(database, key).iter().map(|item| &**item).collect();
             let dump = if items.is_empty() { Vec::new() } else { write::command(items) };
-            [write::integer(-1), write::string("list"), write::string(dump)]
+            let mut value = write::string(&dump);
+            if let Some(&[read_time, write_time]) = self.large_keys.get(key).filter(|_| !dump.is_empty()) {
+                let bytes = (read_time + write_time).as_millis() as i64 * BYTES_PER_MS;
+                if parse_integer(request.word(5)).is_some_and(|limit| bytes >= limit) {
+                    value = write::integer(bytes);
+                } else {
+                    self.work += read_time;
+                    self.effects.push(Effect::LargeKeyRead(key.to_vec()));
+                }
+            }
+            [write::integer(-1), write::string("list"), write::integer(0), value]
         });
         write::array(&found.collect::<Vec<_>>())
     }
 
     pub(super) fn restore(&mut self, key: (u8, Rc<[u8]>), dump: &[u8]) -> Vec<u8> {
+        self.work += self.large_keys.get(&*key.1).map(|[_, time]| *time).unwrap_or_default();
         let items = Reply(dump).items().filter_map(Reply::text).map(Rc::from);
         self.data.keys.insert(key, Value::List(Rc::new(items.collect())));
         write::OK.to_vec()
