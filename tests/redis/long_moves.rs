@@ -84,16 +84,91 @@ fn fourth_server_gets_its_share_of_millions_of_keys_beside_a_cluster_rebalance()
     println!("ringway takes {:.2} of the cluster's time", time.as_secs_f64() / of_cluster.as_secs_f64());
 }
 
-/// The time of the rebalance, the number of moved keys, and the longest wait of the same client behind a proxy.
-fn rebalance_cluster(keys: usize) -> (Duration, String, Duration) {
+#[test]
+#[ignore = "measures time"]
+fn large_written_keys_move_with_one_wait_beside_a_cluster_reshard() {
+    let cases = [
+        (
+            "sorted set",
+            1_000_000,
+            "'ZADD', KEYS[1], i, 'user:' .. i",
+            "PING",
+            "ZADD large 1 new#",
+            "ZCARD large",
+        ),
+        (
+            "stream",
+            500_000,
+            "'XADD', KEYS[1], '*', 'user', i, 'event', redis.sha1hex(i)",
+            "XGROUP CREATE large group 0; XREADGROUP GROUP group worker COUNT 10000 STREAMS large >",
+            "XADD large * user #",
+            "XLEN large",
+        ),
+    ];
+    for (kind, size, add, prepare, write, count) in cases {
+        // The longest wait of a writer while `move_away` takes the key from the server at a position.
+        let measure = |proxy: &RedisProxy, servers: &[RedisServer], move_away: &(dyn Fn(usize) + Sync)| {
+            let mut client = proxy.client();
+            let script = format!(
+                "EVAL \"for i = ARGV[1] * 5000, ARGV[1] * 5000 + 4999 do redis.call({add}) end\" 1 large"
+            );
+            (0..size / 5_000).for_each(|batch| assert_eq!(client.call(&format!("{script} {batch}")), "nil"));
+            client.call(prepare);
+            let owner =
+                || servers.iter().position(|server| server.client().call("EXISTS large") == "1").unwrap();
+            let (source, pending, mut waits) = (owner(), client.call("XPENDING large group"), Vec::new());
+            std::thread::scope(|scope| {
+                let mover = scope.spawn(|| move_away(source));
+                while !mover.is_finished() {
+                    let (began, reply) = (now(), client.call(&write.replace('#', &waits.len().to_string())));
+                    waits.push(began.elapsed());
+                    assert!(!reply.starts_with('-'), "{reply}");
+                    pause();
+                }
+            });
+            assert_ne!(owner(), source);
+            assert_eq!(
+                (client.call(count), client.call("XPENDING large group")),
+                ((size + waits.len()).to_string(), pending)
+            );
+            waits.into_iter().max().unwrap()
+        };
+        let servers = [RedisServer::start(), RedisServer::start()];
+        let proxy = RedisProxy::in_front_of(&servers);
+        let own = measure(&proxy, &servers, &|source| {
+            proxy.begin_move(
+                &config([&servers[1 - source]], "", PATIENT).replace("r1:", ["r2:", "r1:"][source]),
+            );
+            proxy.finish_move();
+        });
+        let nodes = cluster();
+        let of_cluster =
+            measure(&RedisProxy::start(&config(&nodes, "cluster: true", PATIENT)), &nodes, &|source| {
+                let [from, to] = [source, 3].map(|at| nodes[at].client().call("CLUSTER MYID"));
+                let first = nodes[0].address.to_string();
+                cli(&[
+                    "reshard",
+                    &first,
+                    "--cluster-from",
+                    &from,
+                    "--cluster-to",
+                    &to,
+                    "--cluster-slots",
+                    "5460",
+                ]);
+            });
+        let ratio = own.div_duration_f64(of_cluster);
+        println!(
+            "{kind} of {size}: longest wait {own:.0?}, and {of_cluster:.0?} with `redis-cli --cluster reshard`: {ratio:.2} (goal 1.5)"
+        );
+    }
+}
+
+/// Three nodes with slots, and a fourth one without.
+fn cluster() -> [RedisServer; 4] {
     let start = || RedisServer::with(&format!("cluster-enabled yes\ncluster-port {}", free_port()));
     let nodes: [_; 4] = std::array::from_fn(|_| start());
     let [first, second, third, _] = nodes.each_ref().map(|node| node.address.to_string());
-    let cli = |arguments: &[&str]| {
-        let output =
-            Command::new("redis-cli").arg("--cluster").args(arguments).arg("--cluster-yes").output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    };
     cli(&["create", &first, &second, &third]);
     cli(&["add-node", &nodes[3].address.to_string(), &first]);
     let is_ready = |node: &RedisServer| {
@@ -101,10 +176,22 @@ fn rebalance_cluster(keys: usize) -> (Duration, String, Duration) {
         info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:4")
     };
     eventually("all nodes know each other", || nodes.iter().all(is_ready).then_some(()));
+    nodes
+}
+
+fn cli(arguments: &[&str]) {
+    let output =
+        Command::new("redis-cli").arg("--cluster").args(arguments).arg("--cluster-yes").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+/// The time of the rebalance, the number of moved keys, and the longest wait of the same client behind a proxy.
+fn rebalance_cluster(keys: usize) -> (Duration, String, Duration) {
+    let nodes = cluster();
     let proxy = RedisProxy::start(&config(&nodes, "cluster: true", PATIENT));
     fill(&proxy, keys);
     let (auditor, began) = (Auditor::start("a", proxy.addresses[0]), now());
-    cli(&["rebalance", &first, "--cluster-use-empty-masters"]);
+    cli(&["rebalance", &nodes[0].address.to_string(), "--cluster-use-empty-masters"]);
     let time = began.elapsed();
     pause();
     (time, nodes[3].client().call("DBSIZE"), auditor.finish(&mut proxy.client()).longest_wait)

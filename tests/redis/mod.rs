@@ -18,6 +18,8 @@ mod limits;
 mod load;
 mod long_moves;
 mod model;
+mod move_holds;
+mod move_options;
 mod moves;
 mod placement;
 mod primaries;
