@@ -14,6 +14,8 @@ const KINDS_MAX: usize = 64;
 pub(crate) const SERVERS_MAX: usize = 256;
 /// The name under which further servers are counted.
 pub(crate) const OTHER_SERVERS: &str = "others";
+/// The name for responses that lack the header.
+pub(crate) const UNNAMED_SERVER: &str = "(no header)";
 /// A hash replaces the rest of a server's name after this many characters.
 const SERVER_NAME_CHARS_MAX: usize = 64;
 
@@ -148,7 +150,7 @@ impl Stats {
             self.unknown += 1;
         }
         // Otherwise the keys that move to a server without the header would be left out.
-        let unnamed = (!self.servers.is_empty()).then_some("(no header)");
+        let unnamed = (!self.servers.is_empty()).then_some(UNNAMED_SERVER);
         let server = request.server.or(unnamed).filter(|_| is_ok).map(|name| self.server_number(name));
         if let Some(server) = server.filter(|_| phase != Phase::FinalReads) {
             let period = self.periods.as_ref().map_or(0, |periods| periods.of_request(due, answered));

@@ -1,6 +1,6 @@
 //! Several runs side by side, from their JSON files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs::File;
 use std::io::Read;
@@ -18,10 +18,13 @@ use super::table::{
 };
 use super::{ERRORS_UNIT, HIT_RATE_UNIT, THROUGHPUT_UNIT, action_marks, hit_percent, servers, whole_seconds};
 use crate::moves::KeyMoves;
+use crate::stats::{OTHER_SERVERS, UNNAMED_SERVER};
 use crate::summary::{ActionResult, VERSION};
 
 /// Maximum number of runs in one comparison.
 pub const COMPARED_MAX: usize = COLOURS;
+/// With more backends, the table has only the share of the busiest one.
+const BACKEND_ROWS_MAX: usize = 32;
 /// Largest JSON file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
@@ -144,6 +147,7 @@ impl Comparison {
                 rows.extend(self.row(figure, cells));
             }
         }
+        rows.extend(self.backend_rows());
         let names = self.runs.iter().map(|(name, _)| name.clone());
         Table { head: [String::new()].into_iter().chain(names).collect(), rows }
     }
@@ -200,6 +204,20 @@ impl Comparison {
         }
         page::figures(&mut out, &plots, &axis, &marks);
         page::close(out, &plots, &axis)
+    }
+
+    /// Each backend's share of the responses. A backend without any response is unknown, and no part of the mean.
+    fn backend_rows(&self) -> Vec<Vec<String>> {
+        let busiest = self.row("busiest ÷ mean", |run| {
+            let shares = Some(run.shares()).filter(|it| !it.contains_key(OTHER_SERVERS))?;
+            Some(format!("{:.2}", shares.values().copied().reduce(f64::max)? * shares.len() as f64))
+        });
+        let Some(busiest) = busiest else { return Vec::new() };
+        let names = BTreeSet::from_iter(self.runs.iter().flat_map(|(_, run)| run.shares().into_keys()));
+        let each = names.iter().filter(|_| names.len() <= BACKEND_ROWS_MAX).filter_map(|name| {
+            self.row(&one_line(name), |run| Some(format!("{:.1} %", 100.0 * run.shares().get(name)?)))
+        });
+        [vec!["backends' shares of the responses".to_owned()], busiest].into_iter().chain(each).collect()
     }
 
     /// A row of the table; `None` if no run has the figure.
@@ -264,6 +282,17 @@ impl SavedRun {
         let duration = self.options.get("duration_seconds").and_then(Value::as_f64).unwrap_or(0.0);
         let whole = &self.series[..whole_seconds(self.series.len(), self.warmup() + duration)];
         whole.get(self.warmup() as usize..).unwrap_or_default()
+    }
+
+    /// By the name of the backend, 0 to 1. The proxy's own errors name no backend.
+    fn shares(&self) -> BTreeMap<&str, f64> {
+        let mut counts = BTreeMap::<&str, f64>::new();
+        for (name, count) in self.measured().iter().flat_map(|second| &second.servers) {
+            *counts.entry(name).or_default() += *count as f64;
+        }
+        counts.retain(|name, count| *name != UNNAMED_SERVER && *count > 0.0);
+        let all: f64 = counts.values().sum();
+        counts.into_iter().map(|(name, count)| (name, count / all)).collect()
     }
 
     /// Earlier releases have only the count.

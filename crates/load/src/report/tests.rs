@@ -277,6 +277,25 @@ fn comparison_has_a_column_for_each_run_and_names_the_differences_of_the_experim
 }
 
 #[test]
+fn comparison_has_the_share_of_each_backend_without_warmup_and_unnamed_responses() {
+    use serde_json::json;
+    let runs = [json!({ "c1": 6, "c2": 2, "(no header)": 9 }), json!({ "c1": 1, "c3": 1 })].map(|servers| {
+        let mut run = serde_json::to_value(sample(12)).unwrap();
+        run["series"].as_array_mut().unwrap().iter_mut().for_each(|it| it["servers"] = servers.clone());
+        run["series"][0]["servers"] = json!({ "c1": 1_000 });
+        run
+    });
+    let rows = compare(&runs).unwrap().table().rows;
+    let expected = [
+        ["busiest ÷ mean", "1.50", "1.00"],
+        ["c1", "75.0 %", "50.0 %"],
+        ["c2", "25.0 %", "-"],
+        ["c3", "-", "50.0 %"],
+    ];
+    assert_eq!(rows[rows.len() - 4..], expected);
+}
+
+#[test]
 fn comparison_takes_a_result_of_an_earlier_release_and_refuses_another_version() {
     let new = serde_json::to_value(sample(5)).unwrap();
     let mut old = new.clone();
