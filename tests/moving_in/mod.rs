@@ -9,6 +9,7 @@ mod busy_compared;
 mod candidates;
 mod front_door;
 mod guards;
+mod hot_keys;
 mod keys;
 mod many_rooms;
 mod pages;

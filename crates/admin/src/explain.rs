@@ -274,6 +274,7 @@ pub(super) async fn request(
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
         diverted_by: policy.and_then(|policy| match policy.busy {
             Some(_) => Some("busy".to_owned()),
+            None if policy.spread.is_some() => Some("spread".to_owned()),
             None => (!policy.retry_statuses.is_empty()).then(|| "retry_on".to_owned()),
         }),
         ..RequestExplanation::default()

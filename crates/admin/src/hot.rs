@@ -59,6 +59,9 @@ pub struct HotKey {
     pub share: f64,
     /// The estimated request rate.
     pub requests_per_second: f64,
+    /// Whether `spread` applies to most of the key's requests, so that the key overloads no backend.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub spread: bool,
 }
 
 /// The hot partitions and keys according to these rates.
@@ -79,6 +82,7 @@ pub(super) fn view(rates: &BTreeMap<u64, KeyRate>, map: &Map) -> HotView {
     let keys = hottest(rates, 0.0).into_iter().map(|(hash, share)| HotKey {
         hash: format!("{hash:016x}"),
         partition: count.partition_of(hash).0,
+        spread: rates[&hash].spread_samples * 4 > rates[&hash].samples * 3,
         share: rounded(share),
         requests_per_second: rounded(share * all.requests_per_second),
     });
@@ -121,6 +125,7 @@ fn hottest<K: Copy + Ord>(rates: &BTreeMap<K, KeyRate>, share_min: f64) -> Vec<(
 fn total<'r>(rates: impl IntoIterator<Item = &'r KeyRate>) -> KeyRate {
     rates.into_iter().fold(KeyRate::default(), |sum, rate| KeyRate {
         samples: sum.samples + rate.samples,
+        spread_samples: sum.spread_samples + rate.spread_samples,
         requests_per_second: sum.requests_per_second + rate.requests_per_second,
     })
 }
@@ -137,7 +142,8 @@ impl HotView {
             let primary = hot.primary.as_ref().map_or_else(String::new, |id| format!(" (on {id})"));
             let key = self.keys.iter().find(|key| key.partition == hot.partition);
             let key = key.map_or_else(String::new, |key| {
-                format!(", {:.0} % for the key with the hash {}", 100.0 * key.share, key.hash)
+                let spread = if key.spread { ", which is spread" } else { "" };
+                format!(", {:.0} % for the key with the hash {}{spread}", 100.0 * key.share, key.hash)
             });
             format!(
                 "hot: partition {}{primary} gets {:.0} % of the requests here{key}\n",
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
 
     fn rates(of: impl IntoIterator<Item = (u64, u64)>) -> BTreeMap<u64, KeyRate> {
-        let rate = |samples| KeyRate { samples, requests_per_second: samples as f64 };
+        let rate = |samples| KeyRate { samples, spread_samples: 0, requests_per_second: samples as f64 };
         of.into_iter().map(|(hash, samples)| (hash, rate(samples))).collect()
     }
 

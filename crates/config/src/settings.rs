@@ -16,7 +16,7 @@ use ringway_proxy::options::{StreamTimeouts, UpstreamProtocol};
 use ringway_proxy::tls::UpstreamTls;
 use ringway_proxy::{
     BudgetOptions, FailureLimits, HostPattern, KeyPart, OutlierOptions, PoolOptions, PoolSource,
-    ProxyOptions, RoutingOptions, Unlisted,
+    ProxyOptions, QueueOptions, RoutingOptions, Unlisted,
 };
 use ringway_redis::RedisOptions;
 use ringway_table::Lookup;
@@ -141,6 +141,8 @@ pub struct PoolSettings {
     pub ask_former_owner: Option<Duration>,
     /// [`PoolOptions::slow_start`](ringway_proxy::PoolOptions::slow_start)
     pub slow_start: Duration,
+    /// [`PoolOptions::queue`](ringway_proxy::PoolOptions::queue)
+    pub queue: Option<QueueOptions>,
     /// The shares of failed requests from which on the pool's state counts as faulty.
     pub failures: FailureLimits,
     /// Whether the pool may have no map and no health checks while it gets no requests. The first request then waits for
@@ -168,6 +170,7 @@ impl PoolSettings {
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
             slow_start: self.slow_start,
+            queue: self.queue,
             multiplexing: self.protocol.multiplexing(),
             stream_timeouts: self.grpc_timeouts,
             checks_responses: self

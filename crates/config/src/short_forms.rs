@@ -42,6 +42,7 @@ pub(crate) fn as_block(name: &str, value: &Node) -> Option<String> {
         "dns" if text.starts_with('_') => format!("srv: {value}"),
         "access_log" => format!("to: {value}"),
         "hold" => format!("time: {value}"),
+        "queue" if text.parse::<u32>().is_ok() => format!("open_max: {value}"),
         "timeouts" => format!("total: {value}"),
         "misses" => format!("ask_former_owner: {value}"),
         "part" => format!("until: {value}"),

@@ -5,7 +5,7 @@ const NAME_CHARS_MAX: usize = 64;
 
 /// Settings that other proxies call differently: the section, the names there, and the path of the setting here. An
 /// empty section is the top of a file.
-pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 28] = [
+pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 29] = [
     ("", &["servers", "server", "nodes", "targets", "clusters", "upstream_servers"], "backends"),
     ("", &["locations", "location", "rules", "paths", "frontend", "frontends"], "routes"),
     ("", &["port", "bind", "address", "listeners", "entrypoints"], "listen.data"),
@@ -23,6 +23,7 @@ pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 28] = [
     ("upstream", &["read_timeout", "proxy_read_timeout"], "upstream.head_timeout"),
     ("upstream", &["maxconn", "max_connections"], "upstream.connections_per_node_max"),
     ("backends", &["servers", "server", "hosts", "addresses", "endpoints", "targets"], "backends.list"),
+    ("backends", &["maxconn", "max_conns", "maxqueue"], "backends.queue"),
     ("backends.health", &["uri", "url"], "backends.health.path"),
     ("backends.health", &["status", "expected_statuses", "codes"], "backends.health.statuses"),
     ("backends.health", &["healthy_threshold"], "backends.health.rise"),

@@ -9,7 +9,7 @@ use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, TriedO
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, choose, record, release};
+use crate::{AttemptTarget, Dispatcher, RoutedRequest, choose, queue, record, release};
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -36,6 +36,15 @@ pub trait Exchange<'r> {
 
     /// Puts the last response aside, because a further attempt follows.
     fn withhold_response(&mut self) {}
+
+    /// Looks at a request that waits in a queue, before its backend is chosen again. `false`: its key is leaving the
+    /// pool, and [`PoolChange::AwaitMove`] follows.
+    ///
+    /// # Errors
+    /// Why the request must not be sent any more.
+    fn confirm_pool(&mut self) -> Result<bool, Reason> {
+        Ok(true)
+    }
 
     /// Carries out [`Step::ChangePool`]. `false`: the directory knows no other pool.
     fn change_pool(&mut self, _: PoolChange, cause: Reason) -> impl Future<Output = Result<bool, Reason>> {
@@ -73,6 +82,13 @@ pub fn dispatch<'r>(
                     choice = choose_again(dispatcher, exchange.request());
                     continue;
                 }
+                Ok(target)
+                    if exchange.request().pool.has_queue && !queue::try_open(exchange.request(), target) =>
+                {
+                    let next = out_of_line(queue::wait(dispatcher, exchange, target)).await?;
+                    choice = next;
+                    continue;
+                }
                 Ok(target) => match exchange.attempt(target).await {
                     ControlFlow::Break(end) => return end,
                     ControlFlow::Continue(outcome) => outcome,
@@ -90,8 +106,11 @@ pub fn dispatch<'r>(
 }
 
 #[cold]
-fn choose_again(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Result<AttemptTarget, Verdict> {
-    request.resends = 0;
+pub(crate) fn choose_again(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+) -> Result<AttemptTarget, Verdict> {
+    (request.resends, request.place) = (0, None);
     choose(dispatcher, request)
 }
 
@@ -114,6 +133,8 @@ async fn take_step<'r>(
     let mut step = next_step(outcome, &facts);
     if let Some(target) = target.filter(|_| !matches!(step, Step::Resend(_))) {
         record::record_end_of_resends(dispatcher, exchange.request(), target, outcome, can_repeat);
+        // A response keeps its place, because the client may still get it.
+        exchange.request().place.take_if(|_| outcome != AttemptOutcome::Answered);
     }
     while !carry_out(dispatcher, exchange, (target, outcome), step, &mut facts).await? {
         facts.time_left = exchange.request().time_left();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringway_net::clock;
 use ringway_route::NodeLoads as _;
+use ringway_route::spread::overflow_rank;
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase};
 use tokio::time::Instant;
 
@@ -144,7 +145,7 @@ impl Loads {
         };
         let rank = |(index, node): &&(NodeIndex, &NodeEntry)| {
             let position = owners.clone().position(|owner| owner == index).unwrap_or(usize::MAX);
-            (position, (PreferredServer::hash_of(map, &node.id) ^ hash).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+            (position, overflow_rank(PreferredServer::hash_of(map, &node.id), hash))
         };
         servers.iter().filter(has_room).min_by_key(rank).map(|(_, node)| *node)
     }

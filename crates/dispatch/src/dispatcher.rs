@@ -162,6 +162,12 @@ impl Dispatcher {
         is_admitted
     }
 
+    /// Number of further requests that [`Self::begin_request`] and the worker would admit for this pool.
+    pub(crate) fn free_places(&self, pool: &Pool) -> usize {
+        let free = self.worker.open_requests_max.saturating_sub(self.worker.open_requests.get());
+        if pool.is_only { free } else { free.saturating_sub(pool.open_requests()) / 2 }
+    }
+
     /// Whether less than an eighth of the worker's places for requests is free.
     #[inline]
     pub(crate) fn is_nearly_full(&self) -> bool {

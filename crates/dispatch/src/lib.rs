@@ -25,7 +25,7 @@
 //!
 //! - This crate knows no protocol. `cargo xtask tidy` refuses a dependency on the crates that do.
 //! - A [`Dispatcher`] belongs to one worker. A request takes no lock and writes no memory that another worker writes,
-//!   unless it is held, its node names a newer claim, its route has `busy`, or its pool has rooms.
+//!   unless it is held, its node names a newer claim, its route has `busy`, or its pool has rooms or `queue`.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and the whole request is
 //!   still in memory.
@@ -52,12 +52,14 @@ pub mod nodes;
 pub mod owner_history;
 pub mod pool;
 pub mod protocol;
+mod queue;
 mod ramp;
 mod recent;
 pub mod record;
 mod release;
 pub mod request;
 pub mod rooms;
+mod spread;
 pub mod time_limits;
 mod timer_pool;
 mod withdrawal;
@@ -73,6 +75,7 @@ pub use log_gate::FailedRequest;
 pub use nodes::{Node, Nodes};
 pub use pool::{Pool, PoolHold, PoolOptions, PoolSource, PublishedPool, StreamTimeouts};
 pub use protocol::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
+pub use queue::Place;
 pub use ramp::SharedRamp;
 pub use recent::RecentMap;
 pub use record::{AttemptFailure, NodeRefusal, record_answer, record_failure, record_open_answer};

@@ -1,6 +1,6 @@
 //! The nodes of the current map, as one worker knows them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
@@ -17,6 +17,7 @@ use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::{PoolSource, PublishedPool, Transport};
+use crate::queue::BackendQueue;
 
 /// How long after its last answer a node that looks dead gets all requests for its partitions.
 const ANSWERING_TIME: Duration = Duration::from_secs(1);
@@ -65,6 +66,8 @@ pub struct Node {
     /// The connections to the node.
     pub pool: Rc<NodePool>,
     pub(crate) admission: NodeAdmission,
+    /// Empty unless the pool has a queue.
+    pub(crate) queue: OnceCell<Arc<BackendQueue>>,
     outlier: Cell<OutlierDetector>,
     pub(crate) bypass: Cell<Bypass>,
     /// The last request that the node should have forwarded has failed.
@@ -213,6 +216,7 @@ impl Nodes {
             ),
             metrics,
             admission: NodeAdmission::new(),
+            queue: OnceCell::new(),
             outlier: Cell::default(),
             bypass: Cell::default(),
             has_failed_detour: Cell::default(),
@@ -250,6 +254,11 @@ impl Nodes {
     /// Whether a server has stopped responding to the requests for this page only, or with `None` for all pages.
     pub(crate) fn is_silent(&self, node: NodeIndex, page: Silence) -> bool {
         self.read_node(node, false, |node| node.silence.get() == Some(page))
+    }
+
+    /// Whether a backend is ejected, or takes no connections.
+    pub(crate) fn is_failing(&self, node: NodeIndex, now: Duration) -> bool {
+        self.read_node(node, false, |node| !node.outlier.get().admits(now) || node.pool.outage().is_some())
     }
 
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
+use ringway_route::queue::QueueOptions;
 use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, RetryBudget};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase, SnapshotReader};
 use tokio::sync::{Notify, watch};
@@ -23,10 +24,12 @@ use crate::metrics::sampler::KeySampler;
 use crate::metrics::{KeyRate, WorkerMetrics};
 use crate::nodes::Nodes;
 use crate::owner_history::OwnerHistory;
+use crate::queue::PoolQueues;
 use crate::ramp::SharedRamp;
 use crate::release::ReleaseGates;
 use crate::request::RequestLimits;
 use crate::rooms::Rooms;
+use crate::spread::PoolSpread;
 
 /// Maximum number of partitions that are examined to find one with a healthy primary.
 const ANY_PARTITION_TRIES_MAX: u64 = 1_024;
@@ -56,6 +59,8 @@ pub struct PoolOptions {
     pub ask_former_owner: Option<Duration>,
     /// The time over which a new or returning backend gets its partitions. Ignored with `ask_former_owner`.
     pub slow_start: Duration,
+    /// The limit of each backend's open requests, and its queue. `None`: no limit.
+    pub queue: Option<QueueOptions>,
     /// Whether a server passes its health checks only if it responds to a request.
     pub checks_responses: bool,
     /// The protocol of the servers, if requests share connections in it.
@@ -119,6 +124,7 @@ struct SharedPool {
     ramp: Arc<SharedRamp>,
     reloads: Mutex<Reloads>,
     release_gates: ReleaseGates,
+    queues: Mutex<PoolQueues>,
 }
 
 /// How reloads have changed a pool's [`Transport`].
@@ -153,6 +159,15 @@ impl PoolSource {
         &self.0.release_gates
     }
 
+    pub(crate) fn queues(&self) -> MutexGuard<'_, PoolQueues> {
+        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies [`PoolOptions::queue`], also to the requests that are open or waiting.
+    pub fn set_queue(&self, options: Option<QueueOptions>) {
+        self.queues().set_options(options);
+    }
+
     /// A source that has not been used.
     #[must_use]
     pub fn new(feed: impl Into<MapFeed>) -> Self {
@@ -184,6 +199,7 @@ impl PoolSource {
             rooms,
             reloads: Mutex::default(),
             release_gates: ReleaseGates::default(),
+            queues: Mutex::default(),
         }))
     }
 
@@ -363,6 +379,10 @@ pub struct Pool {
     /// [`PoolSource::ramp`].
     pub ramp: Arc<SharedRamp>,
     pub(crate) has_slow_start: bool,
+    pub(crate) has_queue: bool,
+    /// [`QueueOptions::time`].
+    pub(crate) queue_time: Duration,
+    pub(crate) spread: RefCell<PoolSpread>,
     /// The nodes of the pool, as this worker knows them.
     pub nodes: Rc<Nodes>,
     /// Changes its value with every map ([`MapFeed::changed`]).
@@ -413,6 +433,9 @@ impl Pool {
             source: options.source.clone(),
             ramp: Arc::clone(options.source.ramp()),
             has_slow_start: !options.slow_start.is_zero(),
+            has_queue: *is_plain && options.queue.is_some(),
+            queue_time: options.queue.map_or(Duration::ZERO, |queue| queue.time),
+            spread: RefCell::default(),
             nodes,
             map_changes: feed.changed.clone(),
             reader: RefCell::new(reader),
@@ -557,6 +580,11 @@ impl Pool {
         }
     }
 
+    /// The sampler behind [`Self::count_key`].
+    pub(crate) fn sampler<'s>(&'s self, metrics: &'s WorkerMetrics) -> &'s KeySampler {
+        self.sampler.as_deref().unwrap_or(&metrics.cells.routed)
+    }
+
     #[cold]
     pub(crate) fn withdraw_retry(&self, now: Duration) -> bool {
         self.budget.borrow_mut().withdraw(now)
@@ -614,7 +642,11 @@ impl Pool {
         });
         let loads = healthy.take(SERVERS_COMPARED_MAX).map(|at| {
             let index = NodeIndex(at as u16);
-            (index, self.ramp.weight(&map.nodes()[at]), u64::from(self.nodes.outstanding(index)))
+            let open = match self.has_queue {
+                true => self.nodes.at(index).map_or(0, |node| self.queue_load(&node)),
+                false => self.nodes.outstanding(index),
+            };
+            (index, self.ramp.weight(&map.nodes()[at]), u64::from(open))
         });
         let loads: Vec<_> = loads.collect();
         // a/b < c/d is a*d < c*b.

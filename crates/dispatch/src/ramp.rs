@@ -81,6 +81,10 @@ impl SharedRamp {
         self.read(|ramp, now| ramp.weight(now, node)).unwrap_or(u64::from(node.weight.get()) * 100)
     }
 
+    pub(crate) fn is_warming(&self, node: &NodeEntry) -> bool {
+        self.read(|ramp, now| ramp.percent(now, &node.id)).flatten().is_some()
+    }
+
     pub(crate) fn is_awaited(&self, node: &NodeEntry, partition: Partition) -> bool {
         self.read(|ramp, now| ramp.is_awaited(now, &node.id, partition)) == Some(true)
     }

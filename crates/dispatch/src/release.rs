@@ -37,11 +37,12 @@ pub(crate) struct Release {
 }
 
 /// Whether the request comes from a hold, and has not had its turn. A request that a node of the store has made wait finds
-/// the end of its hold by attempts, which have their own pauses.
+/// the end of its hold by attempts, which have their own pauses. A queue sets the pace itself.
 #[inline]
 pub(crate) fn needs_turn(request: &RoutedRequest<'_>) -> bool {
     request.progress.held_since.is_some()
         && request.release.is_none()
+        && !request.pool.has_queue
         && (request.pool.is_plain || request.held.is_none())
 }
 

@@ -19,6 +19,7 @@ use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
 use crate::nodes::{Node, Nodes};
 use crate::pool::Pool;
+use crate::queue::Place;
 use crate::release::Release;
 
 /// How long a claim from a refusal outranks the map. Gossip confirms a committed claim within about a second. A claim
@@ -62,6 +63,8 @@ pub struct RequestProgress {
     pub is_retry_denied: bool,
     /// When the last hold began.
     pub held_since: Option<Instant>,
+    /// The time that the request has waited in the queues of backends, in microseconds.
+    pub queued_micros: u32,
 }
 
 impl RequestProgress {
@@ -87,6 +90,7 @@ impl RequestProgress {
             is_body_unavailable: false,
             is_retry_denied: false,
             held_since: None,
+            queued_micros: 0,
         }
     }
 
@@ -128,6 +132,9 @@ impl RequestProgress {
         }
         if let Some(since) = self.held_since {
             let _ = write!(text, "; held for {} ms", since.elapsed().as_millis());
+        }
+        if self.queued_micros > 0 {
+            let _ = write!(text, "; queued for {} ms", self.queued_micros / 1_000);
         }
         if self.is_retry_denied {
             text.push_str("; retry denied by the budget");
@@ -209,6 +216,8 @@ pub struct RoutedRequest<'r> {
     pub(crate) held: Option<HeldRequest>,
     /// Set once the request has had its turn after a hold.
     pub(crate) release: Option<Box<Release>>,
+    /// The request's place at a backend with a queue. The protocol keeps it until the response has ended.
+    pub place: Option<Place>,
     /// Number of repeats that count towards the pool's limit.
     pub retries: u32,
     /// In `claimed` ownership: number of attempts that failed because of a newer claim, counted from the last hold.
@@ -261,6 +270,7 @@ impl<'r> RoutedRequest<'r> {
             detour: Detour::NotNeeded,
             held: None,
             release: None,
+            place: None,
             retries: 0,
             misdirected_count: 0,
             is_open: false,
@@ -308,6 +318,12 @@ impl<'r> RoutedRequest<'r> {
     /// [`Self::prefer`] for a server with the client's session or room. Its errors do not send the request elsewhere.
     pub fn prefer_session(&mut self, server: PreferredServer) {
         (self.preferred_server, self.has_session) = (Some(server), true);
+    }
+
+    /// Takes back [`Self::prefer_session`].
+    pub fn forget_session(&mut self) {
+        self.preferred_server.take_if(|_| self.has_session);
+        (self.has_session, self.is_at_session) = (false, false);
     }
 
     /// The ordinary servers of a pool that the request may get.
@@ -382,6 +398,10 @@ impl<'r> RoutedRequest<'r> {
     #[must_use]
     pub fn time_left(&self) -> Duration {
         self.deadline().saturating_duration_since(clock::now())
+    }
+
+    pub(crate) fn limit_time_left(&self, time: Duration) {
+        self.deadline.update(|at| at.min(clock::now() + time));
     }
 
     /// Moves the deadline if the client was still sending the request at this time.

@@ -27,8 +27,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use ringway_proxy::edge::{CertificateFiles, EdgeOptions, TlsOptions};
 use ringway_proxy::metrics::Metrics;
 use ringway_proxy::{
-    ClaimHints, ClusterFeed, PoolByKey, PoolOptions, PoolSource, Proxy, ProxyOptions, RouteOptions,
-    RoutePolicy, RoutingOptions, TableOptions, TableSource, Unlisted,
+    ClaimHints, ClusterFeed, PoolByKey, PoolOptions, PoolSource, Proxy, ProxyOptions, QueueOptions,
+    RouteOptions, RoutePolicy, RoutingOptions, SpreadOptions, TableOptions, TableSource, Unlisted,
 };
 use ringway_table::{Lookup, Rows, Table, Version};
 use ringway_topology::{Ownership, SnapshotCell};
@@ -63,6 +63,10 @@ enum CaseServers {
     Cluster,
     /// The route names a pool.
     Pool,
+    /// The route also has `spread`. No key is hot.
+    Spread,
+    /// The pool also has `queue`. No request waits.
+    Queue,
     /// A table of [`KEYS`] rows names this pool. The function makes the table's source.
     Table(fn(Lookup) -> TableSource),
 }
@@ -77,7 +81,7 @@ enum CaseProtocol {
     Http2,
 }
 
-const CASES: [Case; 10] = [
+const CASES: [Case; 12] = [
     Case {
         name: "get-128",
         method: "GET",
@@ -158,6 +162,22 @@ const CASES: [Case; 10] = [
         front: CaseProtocol::Http1,
         servers: CaseServers::Table(TableSource::movable),
     },
+    Case {
+        name: "spread-get-128",
+        method: "GET",
+        upload: 0,
+        download: 128,
+        front: CaseProtocol::Http1,
+        servers: CaseServers::Spread,
+    },
+    Case {
+        name: "queue-get-128",
+        method: "GET",
+        upload: 0,
+        download: 128,
+        front: CaseProtocol::Http1,
+        servers: CaseServers::Queue,
+    },
 ];
 
 struct ForwardArguments {
@@ -219,9 +239,12 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     };
     let routes = vec![RouteOptions::path(ROUTE, "key")?];
     let mut routing = RoutingOptions { routes, ..RoutingOptions::default() };
+    routing.queue = matches!(case.servers, CaseServers::Queue).then(|| QueueOptions::new(1_000));
+    let in_pool = RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() };
     let policy = match case.servers {
         CaseServers::Cluster => None,
-        CaseServers::Pool => Some(RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() }),
+        CaseServers::Pool | CaseServers::Queue => Some(in_pool),
+        CaseServers::Spread => Some(RoutePolicy { spread: Some(SpreadOptions::default()), ..in_pool }),
         CaseServers::Table(source) => Some(add_table(&mut routing, &source(Lookup::Key))?),
     };
     if let Some(policy) = policy {

@@ -22,6 +22,19 @@ pub(crate) fn follow_body(
     *response.body_mut() = Body::followed(Box::new(FollowedBody { body, poll }), unparsed_head);
 }
 
+/// Drops `guard` when the body of a response has ended, in whatever way.
+#[cold]
+pub(crate) fn keep_until_end(response: &mut Response<Body>, guard: impl Sized + 'static) {
+    let mut guard = Some(guard).filter(|_| !response.body().is_end_stream());
+    if guard.is_some() {
+        follow_body(response, move |mut body, cx| {
+            let frame = body.as_mut().poll_frame(cx);
+            guard.take_if(|_| body.is_end_stream() || matches!(frame, Poll::Ready(None | Some(Err(_)))));
+            frame
+        });
+    }
+}
+
 struct FollowedBody<F> {
     body: Body,
     poll: F,

@@ -146,6 +146,8 @@ pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};
+pub use ringway_route::queue::QueueOptions;
+pub use ringway_route::spread::SpreadOptions;
 pub use ringway_route::{BudgetOptions, OutlierOptions, Reason};
 pub use router::{ClusterFeed, Router, RouterError, Routers};
 pub use session::{LogPosition, LogPositionError};

@@ -81,6 +81,8 @@ pub struct RoutingOptions {
     pub ask_former_owner: Option<Duration>,
     /// [`PoolOptions::slow_start`]. Default: zero.
     pub slow_start: Duration,
+    /// [`PoolOptions::queue`]. Default: none.
+    pub queue: Option<crate::QueueOptions>,
     /// [`PoolOptions::checks_responses`]. Default: `false`.
     pub checks_responses: bool,
     /// The access log, which has one line per request. Default: none. Without a log, each request still costs three
@@ -101,6 +103,7 @@ impl GeneralOptions for RoutingOptions {
             outlier: self.outlier,
             ask_former_owner: self.ask_former_owner,
             slow_start: self.slow_start,
+            queue: self.queue,
             checks_responses: self.checks_responses,
             multiplexing: upstream.protocol.multiplexing(),
             stream_timeouts: upstream.grpc_timeouts,

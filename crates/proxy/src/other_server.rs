@@ -1,13 +1,12 @@
-//! The reasons to send a request to another server than its key's owner: its room is there, the owner is busy or answers
-//! with a chosen status, or the pool has no server left. [`ringway_route::candidates`](mod@ringway_route::candidates) has the order and the rules.
+//! The reasons to send a request to another server than its key's owner: its room is there, the key is hot, the owner is
+//! busy or answers with a chosen status, or the pool has no server left.
+//! [`ringway_route::candidates`](mod@ringway_route::candidates) has the order and the rules.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 
-use http::{Response, StatusCode};
-use http_body::Body as _;
+use http::{Method, Response, StatusCode};
 use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{
     AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, PreferredServer, RoutedRequest,
@@ -15,12 +14,13 @@ use ringway_dispatch::{
 use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Side};
-use ringway_route::{Access, candidates};
+use ringway_route::spread::SpreadOptions;
+use ringway_route::{Access, PickReason, candidates};
 use ringway_topology::Partition;
 
 use crate::RoutePolicy;
 use crate::exchange::Exchange;
-use crate::follow_body::follow_body;
+use crate::follow_body::keep_until_end;
 use crate::limits::RouteLimits;
 use crate::router_core::RouterCore;
 
@@ -31,6 +31,7 @@ type NodeResponse = Response<UpstreamBody>;
 pub(crate) struct OtherServerRules {
     /// With the name of the route.
     busy: Option<(Arc<str>, BusyOptions)>,
+    spread: Option<SpreadOptions>,
     pub(crate) retry_statuses: Vec<StatusCode>,
     /// The route's limits in its backup pool.
     pub(crate) backup: Option<RouteLimits>,
@@ -50,6 +51,8 @@ pub(crate) struct OtherServerState {
     /// The fields for the next attempt.
     pub(crate) owner_headers: Option<OwnerHeaders>,
     open: Option<OpenAtServer>,
+    /// `spread` has named the preferred backend.
+    is_spread: bool,
     /// The last response after which another server was asked, with its server and its pool.
     withheld: Option<(NodeResponse, Option<Rc<Node>>, usize)>,
 }
@@ -66,7 +69,8 @@ impl OtherServerRules {
     pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
         let (busy, retry_statuses) =
             (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
-        let rules = Self { busy, retry_statuses, backup, has_owner_headers: policy.owner_headers };
+        let spread = policy.spread.filter(|_| busy.is_none());
+        let rules = Self { busy, spread, retry_statuses, backup, has_owner_headers: policy.owner_headers };
         (rules != Self::default()).then(|| Box::new(rules))
     }
 }
@@ -86,9 +90,12 @@ impl OtherServerState {
     pub(crate) fn begin_attempt(
         &mut self,
         limits: &RouteLimits,
-        request: &RoutedRequest<'_>,
+        request: &mut RoutedRequest<'_>,
         target: &AttemptTarget,
     ) {
+        if self.is_spread && request.progress.pick_reason == Some(PickReason::StickyCookie) {
+            request.progress.pick_reason = Some(PickReason::Spread);
+        }
         self.open.iter_mut().for_each(|open| open.move_to(&target.node.id));
         let is_wanted = limits.other_server.as_ref().is_some_and(|rules| rules.has_owner_headers);
         self.owner_headers =
@@ -104,14 +111,7 @@ impl OtherServerState {
     pub(crate) fn follow(self, response: &mut Response<Body>, server: Option<&Node>) {
         let has_left = |room: &Arc<Room>| server.is_some_and(|server| server.addr != room.address);
         self.room.upgrade().filter(has_left).inspect(|room| room.end());
-        let mut open = self.open.filter(|_| !response.body().is_end_stream());
-        if open.is_some() {
-            follow_body(response, move |mut body, cx| {
-                let frame = body.as_mut().poll_frame(cx);
-                open.take_if(|_| body.is_end_stream() || matches!(frame, Poll::Ready(None | Some(Err(_)))));
-                frame
-            });
-        }
+        self.open.into_iter().for_each(|open| keep_until_end(response, open));
     }
 }
 
@@ -150,7 +150,43 @@ pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
         (_, Some(room)) => prefer_room(exchange, room.as_deref(), is_at_backup),
         _ => {}
     }
+    if let Some(options) = rules.and_then(|rules| rules.spread).filter(|_| !is_at_backup) {
+        spread(core, exchange, options);
+    }
     avoid_silent_page(exchange);
+}
+
+/// Lets a request that waits in a queue follow a room that has begun, moved or ended meanwhile.
+pub(crate) fn follow_room_again(exchange: &mut Exchange<'_>) {
+    let is_at_backup = exchange.facts.other_server.as_ref().is_some_and(|state| state.is_at_backup);
+    if may_apply(exchange)
+        && follows_rooms(exchange)
+        && !is_at_backup
+        && exchange.facts.sticky_session.is_none()
+    {
+        let room = exchange.routed.pool.room(exchange.routed.progress.hash);
+        let state = exchange.facts.other_server.get_or_insert_default();
+        state.room = room.as_ref().map(Arc::downgrade).unwrap_or_default();
+        state.is_spread &= room.is_none();
+        exchange.routed.forget_session();
+        prefer_room(exchange, room.as_deref(), false);
+    }
+}
+
+fn spread(core: &RouterCore, exchange: &mut Exchange<'_>, options: SpreadOptions) {
+    let Exchange { routed: RoutedRequest { pool, progress, access, .. }, facts, limits, .. } = &*exchange;
+    let has_owner = !progress.is_keyless && *access != Access::ReadAny && facts.sticky_session.is_none();
+    if !has_owner || !pool.is_plain || pool.ask_former_owner.is_some() {
+        return;
+    }
+    let is_read = limits.only_reads || matches!(*exchange.method(), Method::GET | Method::HEAD);
+    // The head of a gRPC call does not say whether the call is a stream.
+    let may_be_stream = exchange.is_long_connection() || (facts.call.is_some() && !limits.keeps_streams);
+    let is_spread = exchange.routed.spread(&core.dispatcher, (is_read && !may_be_stream).then_some(options));
+    exchange.facts.other_server.get_or_insert_default().is_spread = is_spread;
+    if is_spread {
+        core.route_metrics(&exchange.facts).spread();
+    }
 }
 
 /// Lets a session's request pass its server while that keeps failing, if the server has been silent only for this page. It
@@ -195,6 +231,7 @@ pub(crate) fn follows_rooms(exchange: &Exchange<'_>) -> bool {
     pool.is_plain
         && !progress.is_keyless
         && *access != Access::ReadAny
+        && progress.pick_reason != Some(PickReason::Spread)
         && exchange.limits.other_server.as_ref().is_none_or(|rules| rules.busy.is_none())
         && (pool.ask_former_owner.is_none() || exchange.is_long_connection() || exchange.facts.call.is_some())
 }

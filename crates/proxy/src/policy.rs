@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use ringway_dispatch::BusyOptions;
+use ringway_route::spread::SpreadOptions;
 
 use crate::front_door::FrontDoor;
 use crate::table::PoolByKey;
@@ -38,6 +39,8 @@ pub struct RoutePolicy {
     pub front_door: Option<FrontDoor>,
     /// Lets new keys avoid a busy server. Only for ordinary servers, and without `pool_by_key`.
     pub busy: Option<BusyOptions>,
+    /// Lets the reads of hot keys leave a busy backend. Ignored with `busy`, sticky cookies, `misses` and storage nodes.
+    pub spread: Option<SpreadOptions>,
     /// A request that may be repeated goes to its key's next owner after a response with one of these statuses.
     pub retry_statuses: Vec<StatusCode>,
     /// The pool that gets a request if all of the route's servers are down or have failed it. Only without `pool_by_key`.

@@ -18,6 +18,7 @@ use ringway_topology::{Ownership, Partition};
 
 use crate::error::{Problem, put_request_id};
 use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
+use crate::follow_body::keep_until_end;
 use crate::front_door;
 use crate::grpc::{self, Code};
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
@@ -58,6 +59,14 @@ fn put_sticky_cookie(response: &mut Response<Body>, exchange: &Exchange<'_>, kee
     let server = node.map(|node| request.pool.with_map(|map| PreferredServer::hash_of(map, &node.id)));
     if let Some(server) = server.or(own) {
         cookie.put(response, session, server);
+    }
+}
+
+/// Lets a request count towards `queue.open_max` until its response has ended. A tunnel counts only until it is open.
+#[cold]
+fn keep_place(exchange: &mut Exchange<'_>, response: &mut Response<Body>) {
+    if !response.status().is_informational() {
+        keep_until_end(response, exchange.routed.place.take());
     }
 }
 
@@ -109,6 +118,8 @@ impl RouterCore {
             None => None,
         };
         let ends_with_status = exchange.ends_with_status(&node_response);
+        // The backend has finished, however slowly the client reads.
+        exchange.routed.place.take_if(|_| node_response.body().has_arrived());
         let may_be_long =
             exchange.facts.tunnel.is_some() || node_response.body().size_hint().exact().is_none();
         if exchange.routed.progress.is_outcome_unknown() {
@@ -133,6 +144,9 @@ impl RouterCore {
             node_response.map(Body::upstream)
         };
         let mut connection = if may_be_long { rooms::follow(self, exchange, &response) } else { None };
+        if exchange.routed.place.is_some() && connection.is_none() {
+            keep_place(exchange, &mut response);
+        }
         exchange.recycle_headers();
         let (facts, routed) = (&mut exchange.facts, &exchange.routed);
         let (progress, pool) = (&routed.progress, routed.pool);

@@ -400,7 +400,11 @@ impl WorkerService for Router {
     }
 
     fn isolates_streams(&self) -> bool {
-        self.worker.current_core().limits.iter().any(|limits| limits.calls.is_some())
+        let core = self.worker.current_core();
+        // Uploads that wait in a queue would take the window from those that they wait for.
+        core.limits.iter().any(|limits| limits.calls.is_some())
+            || core.options.queue.is_some()
+            || core.options.pools.values().any(|pool| pool.queue.is_some())
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {

@@ -48,6 +48,7 @@ impl PublishedOptions {
         let pools = published_pools(&options, source);
         for PublishedPool { options, is_plain, .. } in &pools {
             options.source.set_ask_former_owner(options.ask_former_owner);
+            options.source.set_queue(options.queue);
             let may_warm = *is_plain && options.ask_former_owner.is_none();
             options.source.ramp().set_slow_start(if may_warm { options.slow_start } else { Duration::ZERO });
         }

@@ -127,7 +127,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 }
                 exchange.routed.begin_attempt(target);
                 if let Some(state) = &mut exchange.facts.other_server {
-                    state.begin_attempt(exchange.limits, &exchange.routed, target);
+                    state.begin_attempt(exchange.limits, &mut exchange.routed, target);
                 }
             }
             let outcome = send(core, exchange, target, Purpose::Attempt, response).await;
@@ -156,6 +156,14 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
 
     fn withhold_response(&mut self) {
         other_server::withhold(self.exchange, self.response.take());
+    }
+
+    fn confirm_pool(&mut self) -> Result<bool, Reason> {
+        if self.exchange.writer.as_ref().is_some_and(|it| it.has_closed()) {
+            return Err(Reason::ClientClosed);
+        }
+        other_server::follow_room_again(self.exchange);
+        Ok(!table::leave_if_moved(self.core, self.exchange))
     }
 
     async fn change_pool(&mut self, change: PoolChange, cause: Reason) -> Result<bool, Reason> {

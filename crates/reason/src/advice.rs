@@ -155,6 +155,10 @@ impl Reason {
                 "their nodes get more requests than they can serve",
                 "send fewer requests, or give the nodes more CPU time or faster disks",
             ),
+            Self::QueueFull | Self::QueueTimeout => (
+                "their backends have as many open requests as `queue.open_max` allows",
+                "slow down the client of a loud key, find out why the backends are slow, or add backends",
+            ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
             Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
                 "no connection to their backends could be made",

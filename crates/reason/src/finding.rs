@@ -188,6 +188,8 @@ codes! {
     HotBackend: "hot_backend", "{} is busier than the others";
     /// One key gets a large share of the requests.
     HotKey: "hot_key", "One key is hot";
+    /// Many requests wait long in the queue of a backend, or are refused there.
+    LongQueue: "long_queue", "Requests wait for {}";
     /// The source of a table cannot be used.
     TableUnusable: "table_unusable", "The source of {} cannot be used";
     /// Rows of a table name a pool that the proxy lacks.

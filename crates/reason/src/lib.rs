@@ -118,6 +118,9 @@ reasons! {
     /// The request was not sent, because it would have waited too long at its node.
     NodeOverloaded: 503, "node_overloaded", "The node of the key is overloaded";
     CertificateRequired: 403, "certificate_required", "This port requires a client certificate";
+    /// The request was the newest one of the key with the most waiting requests.
+    QueueFull: 503, "queue_full", "Too many requests wait for the backend";
+    QueueTimeout: 503, "queue_timeout", "The request has waited too long for the backend";
 }
 
 impl Reason {
@@ -176,7 +179,11 @@ impl Reason {
             | Self::Misdirected
             | Self::Behind
             | Self::Superseded => "destination_unavailable",
-            Self::HoldFull | Self::Overloaded | Self::NodeOverloaded => "connection_limit_reached",
+            Self::HoldFull
+            | Self::Overloaded
+            | Self::NodeOverloaded
+            | Self::QueueFull
+            | Self::QueueTimeout => "connection_limit_reached",
             Self::UpstreamRefused => "connection_refused",
             Self::UpstreamUnreachable => "destination_ip_unroutable",
             Self::UpstreamConnectTimeout => "connection_timeout",

@@ -13,6 +13,8 @@
 //! connections move. [`OutlierDetector`] tells [`pick()`] which nodes keep failing. Every error that the router makes itself is a
 //! [`Reason`].
 //!
+//! [`spread`] lets hot keys leave a busy backend, and [`queue`] lets keys take turns at a full one.
+//!
 //! # Example
 //!
 //! A retry budget allows retries in proportion to the requests, so that a failing node does not double the load:
@@ -49,8 +51,10 @@ pub mod hold;
 pub mod next_step;
 pub mod outlier;
 pub mod pick;
+pub mod queue;
 pub mod ramp;
 pub mod room;
+pub mod spread;
 pub mod verdict;
 
 pub use admission::{AdmissionControl, ServiceTimes};

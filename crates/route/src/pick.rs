@@ -165,6 +165,8 @@ pub enum PickReason {
     Detour,
     /// It keeps the partition during a slow start, or until the partition's rooms move.
     Interim,
+    /// The key is hot, and its own backend has more than its share of the requests.
+    Spread,
 }
 
 impl PickReason {
@@ -180,6 +182,7 @@ impl PickReason {
             Self::StickyCookie => "named by the sticky cookie, by `busy` or by the key's open connections",
             Self::LooksDead => "still the primary, although it looks dead",
             Self::Interim => "keeps the key until its turn to move",
+            Self::Spread => "takes a part of this hot key, by `spread`",
             Self::Detour => "forwards to the primary, which cannot be reached from here",
         }
     }

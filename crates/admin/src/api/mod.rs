@@ -718,7 +718,7 @@ pub struct RequestExplanation {
     /// The pool that gets the request if no server of its own pool can be reached.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub backup: Option<String>,
-    /// The route's setting by which a request can leave a server that is well: `busy` or `retry_on`.
+    /// The route's setting by which a request can leave a server that is well: `busy`, `spread` or `retry_on`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub diverted_by: Option<String>,
     /// The status with which the front door answers, so that no node gets the request.

@@ -65,7 +65,7 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     findings.extend(own.tables.iter().flat_map(of_table));
     findings.extend(own.requests.findings());
     findings.extend(own.latency.finding(&members.protocol().unit));
-    let hot_key = hot_key(own, map);
+    let hot_key = hot_key(own, members, map);
     findings.extend(own.unusual_nodes.iter().flat_map(|node| node.findings(hot_key.is_some())));
     if let Some(remedy) = own.slow_remedy {
         findings
@@ -146,8 +146,8 @@ pub(crate) fn of_table(table: &TableView) -> Vec<Finding> {
 }
 
 /// A key that overloads its owner.
-fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
-    let key = own.hot.keys.first().filter(|key| key.share >= HOT_SHARE_MIN)?;
+fn hot_key(own: &OwnFacts<'_>, members: &MembersView, map: &MapView) -> Option<Finding> {
+    let key = own.hot.keys.iter().find(|key| !key.spread && key.share >= HOT_SHARE_MIN)?;
     if key.requests_per_second < HOT_RATE_MIN && !own.unusual_nodes.iter().any(UnusualNode::is_hot) {
         return None;
     }
@@ -158,6 +158,9 @@ fn hot_key(own: &OwnFacts<'_>, map: &MapView) -> Option<Finding> {
         format!("one key gets {:.0} % of the requests{owner}; its hash is {}", 100.0 * key.share, key.hash);
     let relief = if map.claims.is_some() && map.cluster.replicas > 1 {
         "keep its value in the clients, or read it from all copies (`reads: any`)"
+    } else if members.backends.is_some() && members.protocol().fails_over {
+        "if any backend can serve its reads, as caches can, write `spread: true` into the route; otherwise slow down the \
+         client that sends them, and let `queue` protect the backend's other keys"
     } else {
         "slow down the client that sends them, or cache the responses in the clients"
     };

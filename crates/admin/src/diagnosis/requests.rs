@@ -1,6 +1,7 @@
 //! What clients get: the requests that fail, are refused or are given up, of all requests, at each backend and on each route.
 
 mod overload;
+mod queues;
 mod unseen;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -112,6 +113,9 @@ struct Counts {
     ejections: u64,
     /// Requests that were refused because their node was overloaded.
     overload_refusals: u64,
+    /// Requests that have waited long in a backend's queue, and those that the queue has refused.
+    long_waits: u64,
+    queue_refusals: u64,
     /// Requests whose client left. They are no part of `requests`.
     abandoned: u64,
 }
@@ -175,6 +179,7 @@ impl RequestHistory {
             .chain(judge.rejecting_servers())
             .chain(judge.failed_handshakes())
             .chain(bypassed)
+            .chain(totals.nodes.keys().filter_map(|id| judge.long_queue(id)))
             .collect();
         self.overload = overload;
         self.record(latest);
@@ -549,6 +554,8 @@ impl Sample {
                     unanswered: failures,
                     ejections,
                     overload_refusals: node.overload_refusals,
+                    long_waits: node.queue.long_waits,
+                    queue_refusals: node.queue.refusals,
                     abandoned,
                 },
             )
@@ -595,6 +602,8 @@ impl Counts {
             unanswered: with(self.unanswered, other.unanswered),
             ejections: with(self.ejections, other.ejections),
             overload_refusals: with(self.overload_refusals, other.overload_refusals),
+            long_waits: with(self.long_waits, other.long_waits),
+            queue_refusals: with(self.queue_refusals, other.queue_refusals),
             abandoned: with(self.abandoned, other.abandoned),
         }
     }

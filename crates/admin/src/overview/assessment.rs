@@ -62,7 +62,7 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
     past.has_passed_check |=
         servers.any(|server| server.last_check.is_some() && server.check_problem.is_none());
     let unusual_nodes = past.traffic.unusual_nodes(|id| weights.get(id).copied().unwrap_or(1.0));
-    let hottest = hot.keys.first().map(|key| key.hash.clone());
+    let hottest = hot.keys.iter().find(|key| !key.spread).map(|key| key.hash.clone());
     let hot_row = past.hot_row.as_ref().filter(|(hash, _)| Some(format!("{hash:016x}")) == hottest);
     let group = sources.group.as_ref().map(MemberHandle::view);
     let own = OwnFacts {

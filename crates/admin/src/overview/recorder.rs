@@ -312,10 +312,10 @@ const METRICS: &[Metric<Vec<Scraped>>] = &[
     ),
     Metric::gauge(
         "hot_key_requests_ratio",
-        "Share of this process's requests in the last minute for each hot key, by the key's hash; at most 10 keys in each pool.",
+        "Share of this process's requests in the last minute for each hot key that is not spread, by the key's hash; at most 10 keys in each pool.",
         |all| {
             each(all, |it| {
-                let hot = it.hot.iter().flat_map(|hot| &hot.keys);
+                let hot = it.hot.iter().flat_map(|hot| &hot.keys).filter(|key| !key.spread);
                 hot.map(|hot| Series::new(hot.share).label("hash", &hot.hash)).collect()
             })
         },

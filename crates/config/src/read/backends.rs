@@ -11,7 +11,7 @@ use ringway_backends::{
 };
 use ringway_control::backends::BACKENDS_MAX;
 use ringway_proxy::options::{UpstreamOptions, UpstreamProtocol};
-use ringway_proxy::{FailureLimits, RoutingOptions};
+use ringway_proxy::{FailureLimits, QueueOptions, RoutingOptions};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, ProxyRing, Weight};
 
 use super::network::{HOST_AND_PORT_PATTERN, Network, in_brackets};
@@ -48,7 +48,8 @@ const ADDRESS: &str = "HOST:PORT, with a name or an IP address, and a port from 
 /// The settings of a list of servers.
 pub(super) fn keys() -> Vec<&'static str> {
     let sources = SOURCES.map(|(name, _)| name);
-    [&sources[..], &["ring_name", "hold_removed", "health", "misses", "failures", "slow_start"]].concat()
+    [&sources[..], &["ring_name", "hold_removed", "health", "misses", "failures", "slow_start", "queue"]]
+        .concat()
 }
 
 /// Reads the section. Some of its settings belong to `routing`. Returns `None` if the section is missing or does not
@@ -74,6 +75,7 @@ pub(super) fn of_section(
     routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
     routing.ask_former_owner = ask_former_owner(section);
     routing.slow_start = slow_start(section, routing.ask_former_owner.is_some());
+    routing.queue = queue(section);
     failures(section, &mut routing.failures);
     let given_sources: Vec<_> =
         SOURCES.into_iter().filter_map(|(name, read)| Some((name, read, section.field(name)?))).collect();
@@ -134,6 +136,18 @@ fn slow_start(section: &Section<'_>, has_misses: bool) -> Duration {
             .remedy("take `slow_start` out");
     }
     time
+}
+
+fn queue(section: &Section<'_>) -> Option<QueueOptions> {
+    let section = section.section("queue", &["open_max", "waiting_max", "time"])?;
+    let mut queue = QueueOptions::new(1);
+    let because = "each backend gets at most this many requests at a time from this proxy";
+    section.required("open_max", "a number from 1 to 1000000", because);
+    section.count("open_max", &mut queue.open_max, 1..=1_000_000, because);
+    let because = "if more requests wait for one backend, the key with most of them gets 503";
+    section.count("waiting_max", &mut queue.waiting_max, 0..=1_000_000, because);
+    section.time("time", &mut queue.time, MS..=HOUR, "a request that has waited this long gets 503");
+    Some(queue)
 }
 
 /// Refuses settings that do not work with listed backends.

@@ -189,7 +189,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     let tables = tables::read(root);
     let has_only_redis = has_pools_only && pools::are_all_redis(root);
     if !has_only_redis || root.has("", "routes") {
-        routes::routes(root, &mut routing, &former_proxy);
+        routes::routes(root, &mut routing, &pools, &former_proxy);
     } else if !root.has("listen", "data") {
         // No client speaks HTTP, so this listener must not take a port that something else needs.
         network.listen.data.set_port(0);

@@ -1,18 +1,18 @@
-//! `busy:`, `retry_on:`, `backup:`, `owner_headers:` and `follow_key:` of a route: when a request is at another server
-//! than its key's owner.
+//! `busy:`, `spread:`, `retry_on:`, `backup:`, `owner_headers:` and `follow_key:` of a route: when a request is at
+//! another server than its key's owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
-use ringway_proxy::{BusyOptions, RoutePolicy, RoutingOptions};
+use ringway_proxy::{BusyOptions, KeySource, RouteOptions, RoutePolicy, RoutingOptions, SpreadOptions};
 
 use super::pools;
 use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::settings::PoolSettings;
 
-pub(super) const KEYS: [&str; 5] = ["busy", "retry_on", "backup", "owner_headers", "follow_key"];
+pub(super) const KEYS: [&str; 6] = ["busy", "spread", "retry_on", "backup", "owner_headers", "follow_key"];
 
 /// Largest number of statuses in `retry_on`.
 const STATUSES_MAX: usize = 16;
@@ -20,6 +20,7 @@ const STATUSES_MAX: usize = 16;
 /// Reads the settings into a policy that has its pool. `is_plain`: the route's servers are ordinary ones.
 pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePolicy, is_plain: bool) {
     policy.busy = busy(route);
+    policy.spread = spread(route);
     let statuses = route.field("retry_on").map(|field| field.items(STATUSES_MAX)).unwrap_or_default();
     policy.retry_statuses = statuses.iter().filter_map(status).collect();
     policy.backup_pool = route.field("backup").and_then(|field| pools::named(&field, root));
@@ -43,6 +44,43 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
             .accepted("a route with one pool of backends")
             .because(because)
             .remedy("take it out");
+    }
+}
+
+/// Refuses `spread` in a route whose keys must stay at one backend, or have none.
+pub(super) fn check_spread(
+    item: &Field<'_>,
+    route: &RouteOptions,
+    routing: &RoutingOptions,
+    pools: &BTreeMap<String, PoolSettings>,
+) {
+    let Some(policy) = routing.policies.get(&route.name).filter(|policy| policy.spread.is_some()) else {
+        return;
+    };
+    let has_misses = (!policy.has_pool() && routing.ask_former_owner.is_some())
+        || pools.iter().any(|(name, pool)| policy.reaches(name) && pool.ask_former_owner.is_some());
+    let conflicts = [
+        (policy.busy.is_some(), "together with `busy`", "both choose a key's backend by load"),
+        (route.key.sticky_cookie().is_some(), "together with a sticky cookie", "a session is at one backend"),
+        (
+            route.reads.is_any(),
+            "together with `reads: any`",
+            "that already sends all keys to several backends",
+        ),
+        (has_misses, "together with `misses`", "only the owner of a key has its value"),
+        (
+            matches!(route.key, KeySource::Unkeyed),
+            "without a key",
+            "such requests go to the least busy backend",
+        ),
+    ];
+    if let Some((_, conflict, because)) = conflicts.into_iter().find(|(applies, ..)| *applies) {
+        item.refuse(format!("`spread` cannot be used {conflict}"))
+            .accepted("`spread` in a route with a key, whose backends can all serve every read")
+            .because(because)
+            .remedy(
+                "take `spread` out; `queue` protects the neighbours of a key that must stay at its backend",
+            );
     }
 }
 
@@ -83,6 +121,31 @@ fn busy(route: &Section<'_>) -> Option<BusyOptions> {
         "a key stays at its backend for this long after a request",
     );
     Some(busy)
+}
+
+fn spread(route: &Section<'_>) -> Option<SpreadOptions> {
+    let (field, mut spread) = (route.field("spread")?, SpreadOptions::default());
+    let because = "reads of hot keys leave a backend with more than `above` times its share of the requests";
+    if !field.is_mapping() {
+        let mut is_on = false;
+        route.flag(
+            "spread",
+            &mut is_on,
+            "`true` stands for `{ above: 1.1 }`: reads of hot keys leave a busy backend",
+        );
+        return is_on.then_some(spread);
+    }
+    let (section, accepted) = (field.section(&["above"])?, "a number from 1.02 to 4");
+    match section.parsed::<f64>("above", accepted, because) {
+        Some(factor @ 1.02..=4.0) => spread.above_percent = (factor * 100.0).round() as u32,
+        Some(factor) => section
+            .refuse("above", format!("{factor} is out of range"))
+            .accepted(accepted)
+            .because(because)
+            .remedy("write 1.1 for 110 %"),
+        None => {}
+    }
+    Some(spread)
 }
 
 fn status(field: &Field<'_>) -> Option<StatusCode> {

@@ -36,7 +36,7 @@ pub(super) fn read(
 ) -> BTreeMap<String, PoolSettings> {
     let Some(field) = root.field("pools") else { return BTreeMap::new() };
     let mut general =
-        RoutingOptions { ask_former_owner: None, slow_start: Duration::ZERO, ..general.clone() };
+        RoutingOptions { ask_former_owner: None, slow_start: Duration::ZERO, queue: None, ..general.clone() };
     if !root.has("outlier", "dead_percent_max") {
         // As at the top of the file: this process checks the servers itself.
         general.outlier.dead_percent_max = 100;
@@ -94,6 +94,7 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         outlier: routing.outlier,
         ask_former_owner: routing.ask_former_owner,
         slow_start: routing.slow_start,
+        queue: routing.queue,
         failures: routing.failures,
         may_sleep,
         protocol: if redis.is_some() { UpstreamProtocol::Http1 } else { routing.upstream.protocol },

@@ -1,5 +1,6 @@
 //! `routes:`: the requests that a proxy accepts, and where in a request the key is.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::Method;
@@ -13,6 +14,7 @@ use ringway_topology::{ClusterSettings, Ownership, ProxyRing};
 use super::{front_door, key, key_of_former_proxy, other_server, policy, pools, tables};
 use crate::problem::echo;
 use crate::section::{Field, Section};
+use crate::settings::PoolSettings;
 use crate::short_forms::scalar;
 
 /// Longest name of a route, because it becomes a label of metrics.
@@ -25,7 +27,12 @@ const LAG_MAX: Duration = Duration::from_secs(3_600);
 pub(super) type FormerProxy<'p> = &'p dyn Fn(Option<&str>) -> Option<ProxyRing>;
 
 /// Reads the routes. A proxy needs at least one.
-pub(super) fn routes(root: &Section<'_>, options: &mut RoutingOptions, former_proxy: FormerProxy<'_>) {
+pub(super) fn routes(
+    root: &Section<'_>,
+    options: &mut RoutingOptions,
+    pools: &BTreeMap<String, PoolSettings>,
+    former_proxy: FormerProxy<'_>,
+) {
     let because = "without a route every request gets 404";
     let Some(field) = root.required("routes", "a list of at least one route", because) else { return };
     let items = field.non_empty_items(ROUTES_MAX, because);
@@ -34,6 +41,7 @@ pub(super) fn routes(root: &Section<'_>, options: &mut RoutingOptions, former_pr
     for (index, item) in items.iter().enumerate() {
         if let Some(route) = &routes[index] {
             check_against_earlier(item, route, &routes[..index]);
+            other_server::check_spread(item, route, options, pools);
         }
     }
     for (index, item) in items.iter().enumerate() {

@@ -97,6 +97,9 @@ routes:
     # For backends: new keys avoid a backend with more than `above` (1 to 10) times its share of the open requests,
     # and stay at their backend for `remember` (0s to 24h) after a request. Default: keys go to their owners.
     # busy: { above: 1.25, remember: 10m }
+    # For caches: reads of hot keys leave a backend with more than `above` (1.02 to 4) times its share of the requests.
+    # A write or purge reaches only the owner. `true` means 1.1. Default: keys go to their owners.
+    # spread: { above: 1.1 }
     # For backends: statuses after which a request that may be repeated goes to the next backend. Default none.
     # retry_on: [502, 503]
     # The pool that gets a request if the route's backends are down, and a read as its last retry. Default none.

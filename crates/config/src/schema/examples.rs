@@ -120,6 +120,8 @@ routes:
   - { key: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] }] }
   - { key: { any: [{ join: [{ sticky_cookie: a }, { sticky_cookie: { name: a, domain: a, path: / } }] }] } }
   - { key: { token: a, pattern: a }, busy: { above: a }, retry_on: [a], backup: a }
+  - { key: { target: true }, spread: true }
+  - { key: { target: true }, spread: { above: a } }
   - { match: { path: '/{a}' }, key: [{ token: a, pattern: a }, { join: ",
     every_place!(),
     " }] }
@@ -146,7 +148,7 @@ front_door: { ",
 );
 
 const LIST: &str = "\
-backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {},
+backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {}, queue: {},
              failures: {}, health: { check: http, host: a, statuses: [a] } }";
 const SHORT_LIST: &str = concat!(
     "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { ",

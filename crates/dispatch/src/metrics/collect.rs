@@ -8,6 +8,7 @@ use ringway_route::Reason;
 
 use super::cells::{MetricsTable, OTHER};
 use super::declare::number;
+use super::queue::QueueCells;
 use super::routes::{NO_ROUTE, RouteCells};
 use super::worker::{
     ClaimHint, EJECTED_FAILING, FormerOwner, Misdirected, NodeCells, RequestClass, StatusClass,
@@ -50,6 +51,11 @@ const METRICS: &[Metric<Scrape>] = &[
         |scrape| scrape.per_route(|cells| &cells.expected_errors),
     ),
     Metric::counter(
+        "requests_spread_total",
+        "Reads of hot keys that `spread` sent to another backend than their own, by route and pool.",
+        |scrape| scrape.per_route(|cells| &cells.spread),
+    ),
+    Metric::counter(
         "retries_total",
         "Repeated attempts that reached a backend, by the reason for the repetition.",
         |scrape| scrape.reasons(|cells| &cells.retries, &Reason::REPEATED.map(Reason::label)),
@@ -89,6 +95,23 @@ const METRICS: &[Metric<Scrape>] = &[
         scrape.gauge(|cells| &cells.held_bytes)
     }),
     Metric::histogram("hold_duration_seconds", "How long requests were held.", Scrape::hold_duration),
+    Metric::gauge(
+        "queue_waiting_requests",
+        "Requests that wait in the `queue` of a backend, by backend.",
+        |scrape| scrape.per_queue(|all| Series::new(signed(all.iter().map(|it| it.waiting.value()).sum()))),
+    ),
+    Metric::histogram(
+        "queue_wait_seconds",
+        "How long requests waited that found their backend at `queue.open_max`, by backend.",
+        |scrape| {
+            scrape.per_queue(|all| Series::of_durations(Durations::sum_of(all.iter().map(|it| &it.waits))))
+        },
+    ),
+    Metric::counter(
+        "queue_refusals_total",
+        "Requests that found the `queue` of a backend full, or whose time ran out in it, by backend.",
+        |scrape| scrape.per_queue(|all| Series::of_count(all.iter().map(|it| it.refusals.value()).sum())),
+    ),
     Metric::histogram(
         "upstream_duration_seconds",
         "From the choice of a backend to the head of its response, or to the failure, by backend.",
@@ -296,6 +319,16 @@ impl Scrape {
             Series::new(cells.iter().fold(0.0, |sum, cells| sum + value(cells))).node(node)
         });
         series.collect()
+    }
+
+    /// The series of a backend begin with the first wait in its queue.
+    fn per_queue(&self, series: fn(&[&QueueCells]) -> Series) -> Vec<Series> {
+        let all = self.nodes.iter().filter_map(|(node, cells)| {
+            let queues: Vec<_> =
+                cells.iter().filter_map(|cells| cells.queue.get().map(Box::as_ref)).collect();
+            (!queues.is_empty()).then(|| series(&queues).node(node))
+        });
+        all.collect()
     }
 
     fn access_log_dropped(&self) -> Vec<Series> {

@@ -10,6 +10,7 @@ mod collect;
 pub mod control;
 mod declare;
 pub(crate) mod named;
+mod queue;
 mod routes;
 pub mod sampler;
 mod traffic;
@@ -21,6 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prometheus::{Registry, TextEncoder};
 
+pub use self::queue::{LONG_QUEUE_WAIT, QueueTraffic};
 pub use cells::{Durations, Histogram, Observation};
 pub use control::{ControlSample, Family, Kind, Point};
 pub use declare::{Metric, Series};

@@ -33,6 +33,7 @@ pub struct RouteCells {
     pub(crate) abandoned: Counter,
     /// Responses without 5xx whose bodies broke off or stalled.
     pub(crate) incomplete: Counter,
+    pub(crate) spread: Counter,
     /// Empty until the first error.
     causes: OnceLock<MetricsTable<CauseCells>>,
     /// Requests by the status code of their own protocol. Empty until the first one.
@@ -79,6 +80,11 @@ impl RouteCells {
     /// Marks a response that was counted as an expected error.
     pub fn expected_error(&self) {
         self.expected_errors.increment();
+    }
+
+    /// Counts a read that `spread` sends to another backend than that of its key.
+    pub fn spread(&self) {
+        self.spread.increment();
     }
 
     /// Counts requests whose client has left before their responses began.

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 /// One of this many requests is sampled, on average.
 pub const SAMPLE_EVERY: u64 = 64;
-/// Maximum number of samples per worker, which take 32 KiB. New ones overwrite the oldest.
+/// Maximum number of samples per worker, which take 48 KiB. New ones overwrite the oldest.
 const SAMPLES_MAX: usize = 2_048;
 /// Older samples are ignored.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -24,6 +24,8 @@ const SPAN_MIN: Duration = Duration::from_secs(1);
 pub struct KeyRate {
     /// The number of sampled requests.
     pub samples: u64,
+    /// The part of `samples` that `spread` was free to send to any backend.
+    pub spread_samples: u64,
     /// Requests per second, estimated from the samples.
     pub requests_per_second: f64,
 }
@@ -33,6 +35,7 @@ pub struct KeyRate {
 pub(crate) struct KeySampler {
     /// Requests to skip before the next sample.
     until_next_sample: AtomicU64,
+    is_next_spread: AtomicBool,
     /// State of the random generator for the gaps. With constant gaps, a client that requests its keys in turn would
     /// always be sampled at the same key.
     random: AtomicU64,
@@ -49,12 +52,14 @@ struct KeySample {
     hash: AtomicU64,
     /// Milliseconds since [`KeySampler::since`].
     at: AtomicU64,
+    is_spread: AtomicBool,
 }
 
 impl KeySampler {
     pub(crate) fn new() -> Self {
         Self {
             until_next_sample: AtomicU64::new(SAMPLE_EVERY / 2),
+            is_next_spread: AtomicBool::new(false),
             random: AtomicU64::new(0x9e37_79b9_7f4a_7c15),
             sample_count: AtomicU64::new(0),
             since: Instant::now(),
@@ -71,6 +76,11 @@ impl KeySampler {
         }
     }
 
+    /// Says that the next request belongs to [`KeyRate::spread_samples`]. Other requests so need no argument for it.
+    pub(crate) fn mark_next_as_spread(&self) {
+        self.is_next_spread.store(self.until_next_sample.load(Ordering::Relaxed) == 0, Ordering::Relaxed);
+    }
+
     #[cold]
     fn record_sample(&self, hash: u64) {
         let mut random = self.random.load(Ordering::Relaxed);
@@ -84,6 +94,7 @@ impl KeySampler {
         let samples = self.samples.get_or_init(|| (0..SAMPLES_MAX).map(|_| KeySample::default()).collect());
         let sample = &samples[sample_count as usize % SAMPLES_MAX];
         sample.hash.store(hash, Ordering::Relaxed);
+        sample.is_spread.store(self.is_next_spread.swap(false, Ordering::Relaxed), Ordering::Relaxed);
         sample.at.store(self.since.elapsed().as_millis() as u64, Ordering::Relaxed);
         self.sample_count.store(sample_count + 1, Ordering::Relaxed);
     }
@@ -93,20 +104,21 @@ impl KeySampler {
         let Some(samples) = self.samples.get() else { return };
         let sample_count = self.sample_count.load(Ordering::Relaxed) as usize;
         let now = self.since.elapsed();
-        let ages: Vec<(u64, Duration)> = samples[..sample_count.min(SAMPLES_MAX)]
+        let ages: Vec<(&KeySample, Duration)> = samples[..sample_count.min(SAMPLES_MAX)]
             .iter()
             .map(|sample| {
                 let at = Duration::from_millis(sample.at.load(Ordering::Relaxed));
-                (sample.hash.load(Ordering::Relaxed), now.saturating_sub(at))
+                (sample, now.saturating_sub(at))
             })
             .collect();
         let oldest = ages.iter().map(|(_, age)| *age).max().unwrap_or_default();
         // If samples were overwritten, the remaining ones cover less time.
         let covered = if sample_count > SAMPLES_MAX { oldest } else { now };
         let span = covered.min(WINDOW).max(SPAN_MIN).as_secs_f64();
-        for (hash, _) in ages.into_iter().filter(|(_, age)| *age <= WINDOW) {
-            let key = keys.entry(hash).or_default();
+        for (sample, _) in ages.into_iter().filter(|(_, age)| *age <= WINDOW) {
+            let key = keys.entry(sample.hash.load(Ordering::Relaxed)).or_default();
             key.samples += 1;
+            key.spread_samples += u64::from(sample.is_spread.load(Ordering::Relaxed));
             key.requests_per_second += SAMPLE_EVERY as f64 / span;
         }
     }

@@ -8,7 +8,7 @@ use ringway_net::counters::Label as _;
 
 use super::routes::NO_ROUTE;
 use super::worker::{NodeCells, RequestClass, RouteCells, StatusClass};
-use super::{Durations, Metrics};
+use super::{Durations, Metrics, QueueTraffic};
 
 /// The traffic of a process since its start.
 #[derive(Debug, Clone, Default)]
@@ -107,6 +107,7 @@ impl TrafficTotals {
         total.errors += errors.saturating_sub(node.expected_errors.value()) + broken;
         total.failures += node.failures.value();
         total.overload_refusals += node.overload_refusals.value();
+        node.queue.get().inspect(|queue| queue.add_to(&mut total.queue));
         total.ejections += node.ejections.value();
         total.last_failure = total.last_failure.max(node.last_failure.lock().map_or("", |why| *why));
         total.abandoned += node.abandoned.value();
@@ -172,6 +173,8 @@ pub struct NodeTraffic {
     pub ejections: u64,
     /// Number of requests that were refused because the node was overloaded.
     pub overload_refusals: u64,
+    /// The waits in the backend's queue.
+    pub queue: QueueTraffic,
     /// Number of attempts whose client left before the response began.
     pub abandoned: u64,
     /// Number of open connections.

@@ -11,6 +11,7 @@ use ringway_net::label;
 use super::ROUTES_LABELLED_MAX;
 use super::cells::{Histogram, MetricsTable, Observation};
 use super::named::{NamedCells, NamedHandle, NamedMetrics};
+use super::queue::QueueCells;
 use super::routes::{POOL_ROUTES_LABELLED_MAX, PoolCells};
 use super::sampler::KeySampler;
 
@@ -219,6 +220,8 @@ pub(crate) struct NodeCells {
     pub(crate) abandoned: Counter,
     pub(crate) duration: Histogram,
     pub(crate) connections: Arc<NodeConnectionCounters>,
+    /// Empty until a request waits in the backend's queue.
+    pub(crate) queue: OnceLock<Box<QueueCells>>,
 }
 
 impl WorkerCells {
@@ -484,6 +487,11 @@ impl NodeMetrics {
     #[must_use = "the connection counts as open until the guard is dropped"]
     pub fn connection(&self) -> UpstreamConnectionGuard {
         UpstreamConnectionGuard::new(self.connections())
+    }
+
+    /// The counters of the backend's queue.
+    pub(crate) fn queue(&self) -> &QueueCells {
+        self.0.queue.get_or_init(Box::default)
     }
 
     /// The counters of the connections to the node.

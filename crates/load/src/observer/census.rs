@@ -252,7 +252,7 @@ impl Explanation {
             self.choice.is_some() && self.server(route).is_some_and(|it| failing.contains(&it.name));
         let is_spared = primary.health == "alive" && self.choice.as_ref().is_some_and(|id| *id != primary.id);
         if route.diverted_by.is_some() {
-            Some("the route has `busy` or `retry_on`")
+            Some("the route has `busy`, `spread` or `retry_on`")
         } else if route.backup.is_some() && !has_live_owner {
             Some("requests may go to the `backup` pool")
         } else if is_failing || is_spared {

@@ -5,6 +5,7 @@ use http::Version;
 use ringway_dispatch::access_log::text::{
     push, push_common_time, push_hex_escaped, push_member, push_number, push_rfc3339,
 };
+use ringway_route::PickReason;
 use ringway_topology::Partition;
 
 use super::line::{LineRecord, ResponseEnd};
@@ -79,6 +80,12 @@ pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'
     push_number(out, "epoch", record.epoch.map(|epoch| epoch.0));
     push_member(out, "node", non_empty(texts.node));
     push(out, format_args!(",\"attempts\":{attempts}"));
+    if record.pick_reason == Some(PickReason::Spread) {
+        push_member(out, "pick", Some(b"spread"));
+    }
+    if let micros @ 1.. = record.queued_micros {
+        push(out, format_args!(",\"queue_ms\":{}.{:03}", micros / 1_000, micros % 1_000));
+    }
     push_member(out, "reason", record.reason.map(|reason| reason.label().as_bytes()));
     push_member(out, "request_id", non_empty(texts.request_id));
     push_member(out, "referrer", non_empty(texts.referrer));
@@ -167,6 +174,8 @@ mod tests {
             partition: Some(Partition(7)),
             epoch: Some(Epoch(3)),
             attempts: 2,
+            queued_micros: 0,
+            pick_reason: None,
             reason: None,
             end: ResponseEnd::Complete,
             target_bytes: 0,

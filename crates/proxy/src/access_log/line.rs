@@ -14,7 +14,7 @@ use ringway_dispatch::access_log::{AccessLogFormat, LineTimes, LogRecord, Worker
 use ringway_http::body::{Body, BodyFollower, BoxError};
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::upstream::NodePool;
-use ringway_route::Reason;
+use ringway_route::{PickReason, Reason};
 use ringway_topology::{Epoch, Partition};
 use tokio::time::Instant;
 
@@ -54,6 +54,8 @@ pub(crate) struct LineRecord {
     pub(super) partition: Option<Partition>,
     pub(super) epoch: Option<Epoch>,
     pub(super) attempts: u32,
+    pub(super) queued_micros: u32,
+    pub(super) pick_reason: Option<PickReason>,
     pub(super) reason: Option<Reason>,
     pub(super) end: ResponseEnd,
     /// Length of the target before it was cut.
@@ -103,6 +105,8 @@ pub(crate) struct AccessLogLine {
     partition: Option<Partition>,
     epoch: Option<Epoch>,
     attempts: u32,
+    queued_micros: u32,
+    pick_reason: Option<PickReason>,
     node: Option<Rc<NodePool>>,
     reason: Option<Reason>,
     request_id: Option<TraceId>,
@@ -159,6 +163,8 @@ impl AccessLogLine {
             partition: None,
             epoch: None,
             attempts: 0,
+            queued_micros: 0,
+            pick_reason: None,
             node: None,
             reason: None,
             request_id: None,
@@ -181,6 +187,7 @@ impl AccessLogLine {
     pub(crate) fn record_progress(&mut self, progress: &RequestProgress, request_id: Option<&TraceId>) {
         (self.partition, self.epoch) = (progress.partition, progress.sent_epoch());
         self.attempts = progress.attempts;
+        (self.queued_micros, self.pick_reason) = (progress.queued_micros, progress.pick_reason);
         (self.node, self.request_id) =
             (progress.node.as_ref().map(|node| Rc::clone(&node.pool)), request_id.cloned());
     }
@@ -234,6 +241,8 @@ impl AccessLogLine {
             partition: self.partition,
             epoch: self.epoch,
             attempts: self.attempts,
+            queued_micros: self.queued_micros,
+            pick_reason: self.pick_reason,
             reason: self.reason,
             end: self.end,
             target_bytes: self.client_texts.target_bytes,

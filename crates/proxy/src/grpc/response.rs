@@ -45,6 +45,8 @@ pub(crate) fn follow(
     response.headers_mut().remove(http::header::CONTENT_LENGTH);
     exchange.request_body.stop_buffering();
     let only_reads = exchange.routed.is_safe();
+    let is_stream = only_reads || !exchange.request_body.has_ended();
+    exchange.routed.place.take_if(|_| is_stream);
     let idle_max = exchange.limits.calls.as_ref().and_then(|limits| limits.idle);
     response.map(|body| {
         let call = CallResponse {
@@ -55,7 +57,7 @@ pub(crate) fn follow(
             deadline_timer: None,
             pause: idle_max.map(BodyIdleTimer::new),
             unread_max: idle_max.unwrap_or(UNREAD_MAX_DEFAULT),
-            stream: (only_reads || !exchange.request_body.has_ended()).then(|| Stream::new(core, exchange)),
+            stream: is_stream.then(|| Stream::new(core, exchange)),
             open: exchange.facts.open_request.take(),
             only_reads,
             has_message: false,

@@ -25,7 +25,9 @@ pub use open_requests::HeldRow;
 pub(crate) use open_requests::OpenRequest;
 pub use source::TableSource;
 pub(crate) use streams::{OpenBody, follow_response, keep_open_until_end, watched_head};
-pub(crate) use waiting::{TableKey, doubt_failing_pool, find_new_pool, poll_interruption, wait_for_pool};
+pub(crate) use waiting::{
+    TableKey, doubt_failing_pool, find_new_pool, leave_if_moved, poll_interruption, wait_for_pool,
+};
 pub(crate) use worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, WorkerTable};
 
 /// How the key of a request decides to which pool the request goes.

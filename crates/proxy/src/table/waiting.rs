@@ -8,7 +8,7 @@ use http::StatusCode;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_http::random::ordered;
 use ringway_http::upstream::LOSS_DELAY;
-use ringway_route::Reason;
+use ringway_route::{Delivery, Reason};
 use ringway_table::DirectoryAnswer;
 use ringway_topology::Partition;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
@@ -81,6 +81,28 @@ pub(crate) async fn wait_for_pool<'r>(
         }
         return Err(exchange.facts.refuse(&problem, &core.options.routes[route], &key));
     }
+}
+
+/// Whether the row of an unsent request is on hold or names another pool. The request then needs [`wait_for_pool`].
+pub(crate) fn leave_if_moved(core: &RouterCore, exchange: &mut Exchange<'_>) -> bool {
+    let is_unsent = exchange.routed.progress.delivery == Delivery::NotSent;
+    let Some(by_key) = by_key(core, exchange).filter(|_| is_unsent) else { return false };
+    let kept =
+        exchange.facts.other_server.as_ref().map(|state| state.key.clone()).filter(|key| !key.is_empty());
+    let Some(key) = kept.or_else(|| exchange.key(&core.options.routes)) else { return false };
+    let has_moved = match by_key.of_key(
+        &key,
+        (&core.tables, &core.dispatcher.pools),
+        &mut None,
+        &mut KeyDetails::default(),
+    ) {
+        Ok(limits) => limits.pool != exchange.limits.pool,
+        Err(problem) => matches!(problem, NoPool::Pending(PendingPool::Row(..))),
+    };
+    if has_moved {
+        exchange.facts.table_key = Some(Box::new(TableKey { key, is_waiting: true }));
+    }
+    has_moved
 }
 
 /// Ready when a move has waited long enough for this read, which may be a long poll. `grace` is kept between the calls.

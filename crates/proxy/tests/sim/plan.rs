@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::Method;
+use ringway_proxy::QueueOptions;
 
 use crate::faults::{Change, Fault, Listing};
 
@@ -51,6 +52,8 @@ pub(crate) struct Setup {
     pub(crate) routing: Routing,
     pub(crate) has_backup: bool,
     pub(crate) slow_start: Millis,
+    pub(crate) queue: Option<QueueOptions>,
+    pub(crate) spreads: bool,
     pub(crate) keeps_streams: bool,
     pub(crate) retries_on_503: bool,
     pub(crate) aborts_on_close: bool,
@@ -139,6 +142,8 @@ impl Default for Setup {
             routing: Routing::Key,
             has_backup: false,
             slow_start: 0,
+            queue: None,
+            spreads: false,
             keeps_streams: false,
             retries_on_503: false,
             aborts_on_close: false,

@@ -13,7 +13,8 @@ use ringway_proxy::metrics::Metrics;
 use ringway_proxy::options::UpstreamProtocol;
 use ringway_proxy::{
     BusyOptions, ClaimHints, ClusterFeed, HeldRow, KeySource, PoolByKey, PoolOptions, PoolSource,
-    RouteOptions, RoutePolicy, Routers, RoutingOptions, StickyCookie, TableOptions, TableSource, Unlisted,
+    RouteOptions, RoutePolicy, Routers, RoutingOptions, SpreadOptions, StickyCookie, TableOptions,
+    TableSource, Unlisted,
 };
 use ringway_table::{Lookup, Rows, Table, Version};
 use ringway_topology::map::ClaimTable;
@@ -191,6 +192,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
     options.hold.limits.requests = setup.held_requests_max;
     options.outlier.ejection_max = Duration::from_millis(EJECTION_MAX);
     options.slow_start = Duration::from_millis(setup.slow_start);
+    options.queue = setup.queue;
     let upstream = &mut options.upstream;
     upstream.connect_timeout = Duration::from_millis(CONNECT_TIMEOUT);
     upstream.total_timeout = Duration::from_millis(setup.total_timeout);
@@ -208,6 +210,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
         backup_pool: setup.has_backup.then(|| SPARE.to_owned()),
         retry_statuses: Vec::from_iter(setup.retries_on_503.then_some(StatusCode::SERVICE_UNAVAILABLE)),
         keeps_streams: setup.keeps_streams,
+        spread: setup.spreads.then(SpreadOptions::default),
         ..RoutePolicy::default()
     };
     match setup.routing {

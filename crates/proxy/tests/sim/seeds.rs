@@ -3,7 +3,10 @@
 //! Faults of the request path need coincidences. So each seed uses only a few kinds of fault, most of its events concern
 //! key 0 and backend 0, and its requests gather around the start and the end of each disturbance.
 
+use std::time::Duration;
+
 use ringway_base::Rng;
+use ringway_proxy::QueueOptions;
 
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::plan::{Conduct, KEYS, Millis, Operation, Plan, Protocol, REPLAY_BYTES, Request, Routing, Setup};
@@ -86,6 +89,12 @@ fn setup(seed: u64, dice: &mut Dice) -> Setup {
         connections_max: dice.pick([2, 1_024, 1_024, 1_024]),
         held_requests_max: dice.pick([4, 10_000, 10_000]),
         slow_start: if seed % 4 == 3 { 3_000 } else { 0 },
+        queue: (seed % 5 == 2).then(|| QueueOptions {
+            open_max: dice.pick([1, 2, 4]),
+            waiting_max: dice.pick([0, 8, 1_000, 1_000]),
+            time: Duration::from_millis(dice.pick([300, 5_000])),
+        }),
+        spreads: seed % 7 == 3,
         keeps_streams: false,
     }
 }

@@ -11,8 +11,13 @@ use crate::plan::{LOSS_DELAY, Protocol, Request, Routing};
 const DIALS_MAX: usize = 16;
 /// An HTTP/2 request that its backend has not processed is resent this often.
 const UNPROCESSED_RESENDS_MAX: usize = 3;
-const GAUGES_OF_OPEN_WORK: [&str; 4] =
-    ["ringway_requests_in_flight", "ringway_held_requests", "ringway_held_bytes", "ringway_tunnels"];
+const GAUGES_OF_OPEN_WORK: [&str; 5] = [
+    "ringway_queue_waiting_requests",
+    "ringway_requests_in_flight",
+    "ringway_held_requests",
+    "ringway_held_bytes",
+    "ringway_tunnels",
+];
 
 impl Checker<'_> {
     pub(super) fn check_retries(&mut self, record: &Record) {
@@ -136,7 +141,9 @@ impl Checker<'_> {
             ("ringway_requests_abandoned_total", 0..=unknown),
         ];
         for (name, expected) in counters.into_iter().chain(GAUGES_OF_OPEN_WORK.map(|name| (name, 0..=0))) {
-            let value = history.metrics[name];
+            // A queue has no series before its first wait.
+            let is_absent = name.contains("queue") && !history.metrics.contains_key(name);
+            let value = if is_absent { 0.0 } else { history.metrics[name] };
             if value < 0.0 || !expected.contains(&(value as usize)) {
                 self.violate(Bounds, NEVER, format!("{name} ends at {value}; expected {expected:?}"));
             }

@@ -1,8 +1,9 @@
-//! The eight invariants. They judge a history, and know nothing of the proxy's inner state.
+//! The ten invariants. They judge a history, and know nothing of the proxy's inner state.
 //!
-//! `requests` has invariants 1 to 4, `values` has 5, `service` has 6 and 7, and `bounds` has 8.
+//! `requests` has invariants 1 to 4, `values` has 5, `service` has 6 and 7, `bounds` has 8, and `queues` 9 and 10.
 
 mod bounds;
+mod queues;
 mod requests;
 mod service;
 mod values;
@@ -26,6 +27,8 @@ pub(crate) enum Invariant {
     Isolation,
     Recovery,
     Bounds,
+    QueueLimit,
+    Fairness,
 }
 
 /// The known cases in which an invariant does not hold. docs/reference/limits.md has a line for each.
@@ -42,6 +45,7 @@ pub(crate) enum Exception {
     CrossedDelete,
     UnrepeatablePut,
     ConnectionLimit,
+    QueuedRequest,
     StaleConnection,
 }
 
@@ -74,6 +78,9 @@ pub(crate) fn check(history: &History) -> Findings {
         checker.check_failover(record);
         checker.check_room(record);
         checker.check_retries(record);
+        checker.check_queue_limit(record);
+        checker.check_turns(record);
+        checker.check_refusal(record);
     }
     checker.check_arrivals();
     checker.check_moves();

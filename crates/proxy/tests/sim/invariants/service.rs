@@ -3,12 +3,13 @@
 use ringway_proxy::Reason;
 
 use super::Checker;
-use super::Exception::{ConnectionLimit, UnrepeatablePut};
+use super::Exception::{ConnectionLimit, QueuedRequest, UnrepeatablePut};
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
 use crate::plan::{
-    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Protocol, REPLAY_BYTES, Routing,
+    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Operation, Protocol, REPLAY_BYTES,
+    Routing,
 };
 
 /// An unsent request without another candidate waits for an outage that is younger than this.
@@ -53,7 +54,11 @@ impl Checker<'_> {
                 && record.head == Some(Head::Proxy(Reason::OutcomeUnknown))
                 && record.request.bytes > REPLAY_BYTES
                 && !record.applied.is_empty();
-            let exceptions = [(UnrepeatablePut, is_unrepeatable), (ConnectionLimit, self.is_crowded(record))];
+            let exceptions = [
+                (UnrepeatablePut, is_unrepeatable),
+                (ConnectionLimit, self.is_crowded(record)),
+                (QueuedRequest, self.may_be_queued(record)),
+            ];
             self.blame(invariant, record, &text, &exceptions);
         }
     }
@@ -83,6 +88,7 @@ impl Checker<'_> {
         });
         let has_no_other_rule = self.setup.routing == Routing::Key
             && self.setup.retries > 0
+            && !self.may_be_queued(record)
             && history.changes.iter().all(|(at, _)| *at > due)
             && !history.plan.requests.iter().any(|other| other.is_stream());
         let is_cut_off = (cut.kind, cut.backend) == (FaultKind::Cut, owner) && due < cut.end();
@@ -161,11 +167,16 @@ impl Checker<'_> {
     }
 
     /// The only backend that may get the request. `None`: the routing or an earlier event allows others.
-    fn home(&self, record: &Record) -> Option<BackendId> {
+    pub(super) fn home(&self, record: &Record) -> Option<BackendId> {
         let (history, key) = (self.history, record.request.key);
         let last_move = history.holds.iter().rfind(|hold| hold.key == key && hold.ended < record.began);
         let home = match self.setup.routing {
             Routing::Misses | Routing::Busy => return None,
+            Routing::Key | Routing::Table
+                if self.setup.spreads && record.request.operation == Operation::Get =>
+            {
+                return None;
+            }
             Routing::Sticky => record.session.filter(|backend| *backend != self.setup.spare())?,
             Routing::Table if history.holds_of(record).next().is_some() => return None,
             Routing::Table if last_move.is_some_and(|hold| hold.ends_at_spare) => self.setup.spare(),
@@ -224,7 +235,7 @@ impl Checker<'_> {
     }
 
     /// The requests that may have been open at the proxies during this one, including itself.
-    fn neighbours(&self, record: &Record) -> impl Iterator<Item = &Record> {
+    pub(super) fn neighbours(&self, record: &Record) -> impl Iterator<Item = &Record> {
         self.history.records.iter().filter(|other| {
             let unnoticed = if other.outcome == Outcome::Left { DEPARTURE_NOTICE_TIME } else { 0 };
             let end = other.applied.iter().copied().fold(other.ended + unnoticed, Millis::max);
