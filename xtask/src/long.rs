@@ -82,6 +82,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
             .iter()
             .try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS)),
         "busy-servers" => busy_servers(),
+        "hot-keys" => uneven_load("caches.py", &[]),
+        "queues" => uneven_load("queues.py", &[tools::GUNICORN]),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
@@ -142,6 +144,8 @@ fn unknown(problem: &str) -> Result<()> {
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
+         hot-keys     the load and the hit rate of nginx caches with `spread`, beside HAProxy and Envoy\n  \
+         queues       a flood of one key at gunicorn with `queue`, beside HAProxy; a crash of a full backend\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
@@ -348,6 +352,19 @@ fn companions() -> Result<()> {
 fn busy_servers() -> Result<()> {
     tools::test_tools()?;
     run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], &[])
+}
+
+/// Measures `spread` or `queue` beside other proxies, with a script of tests/clients/uneven_load.
+fn uneven_load(script: &str, programs: &[tools::Program]) -> Result<()> {
+    tools::test_tools()?;
+    tools::install_missing(programs)?;
+    check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", "ringway"])?;
+    let mut command =
+        run::command("python3", &["-B", &format!("tests/clients/uneven_load/{script}"), "--once"]);
+    command
+        .env("RINGWAY", run::target_dir().join(RELEASE).join("ringway"))
+        .env("PYTHONPATH", "examples:examples/hot-keys");
+    run::check_command(command)
 }
 
 /// Runs all tests of certificates side by side, because they mostly wait.

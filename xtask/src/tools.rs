@@ -69,6 +69,8 @@ pub(crate) const FAULTS: [Program; 4] = [NETWORK[0], NETWORK[1], C_COMPILER, FAK
 pub(crate) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 /// A client and a server of gRPC.
 pub(crate) const GRPCIO: Program = (SYSTEM_PYTHON, &["-c", "import grpc"], &["python3-grpcio"]);
+/// An application server with a fixed number of workers.
+pub(crate) const GUNICORN: Program = (SYSTEM_PYTHON, &["-c", "import gunicorn"], &["python3-gunicorn"]);
 /// The linter and the type checker for the Python in examples/.
 pub(crate) const PYTHON_LINTERS: [Program; 2] = [
     (SYSTEM_PYTHON, &["-m", "flake8", "--version"], &["python3-flake8"]),
