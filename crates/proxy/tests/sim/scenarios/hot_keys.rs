@@ -115,8 +115,8 @@ fn open_stream_has_no_place_and_an_unfinished_response_has_one() {
 
 #[test]
 fn waiting_uploads_do_not_stall_the_open_ones_of_their_http2_connection() {
-    let upload = Request { protocol: Http2, bytes: 600 << 10, work: WORK, ..Request::new(0, Put) };
-    [upload; 12].into_iter().fold(plan(queued(Http1)), Plan::with).run().expect(0.., Record::has_succeeded);
+    let upload = |at: Millis| Request { protocol: Http2, bytes: 600 << 10, ..Request::new(10 + at, Put) };
+    (0..12).map(upload).fold(blocked(queued(Http1)), Plan::with).run().expect(0.., Record::has_succeeded);
 }
 
 #[test]
