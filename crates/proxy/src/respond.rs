@@ -182,7 +182,7 @@ impl RouterCore {
             // A node that does not speak WebSocket is not broken.
             let is_not_switched = error == UpstreamResponseError::NotSwitched;
             let reason = if is_not_switched { Reason::UpgradeUnsupported } else { Reason::UpstreamProtocol };
-            return self.respond_with_error(facts, progress, reason);
+            return self.respond_with_error(facts, progress, reason, false);
         }
         if let Some(kind) = open_body
             && let Some(open) = facts.open_request.take()
@@ -285,17 +285,14 @@ impl RouterCore {
         if reason == Reason::OutcomeUnknown {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }
-        let mut response = self.respond_with_error(facts, progress, reason);
         if reason == Reason::Deadline && facts.call.is_some() && exchange.limits.errors_expected {
             self.route_metrics(facts).expected_error();
         }
         // In `derived` ownership a write has no id, so a refusal must not make the other router repeat it.
         let is_claimed =
             || exchange.routed.pool.with_map(|map| map.settings().ownership == Ownership::Claimed);
-        if progress.is_forwarded && !is_client_fault && is_claimed() {
-            refuse_forwarded(&mut response, reason);
-        }
-        response
+        let is_refusal = progress.is_forwarded && !is_client_fault && is_claimed();
+        self.respond_with_error(facts, progress, reason, is_refusal)
     }
 
     /// Makes the response to a request without a route, or one that must not be forwarded.
@@ -303,12 +300,12 @@ impl RouterCore {
     pub(crate) fn respond_to_rejected(&self, rejected: &mut RejectedRequest) -> Response<Body> {
         let RejectedRequest { facts, progress, reason } = rejected;
         let Some(mut response) = facts.visit.as_mut().and_then(|visit| visit.response.take()) else {
-            let mut response = self.respond_with_error(facts, progress, *reason);
-            // The router of a node can choose that node for a detour.
-            if progress.is_forwarded && *reason == Reason::Loop {
-                refuse_forwarded(&mut response, *reason);
+            // The router of a node can choose that node for a detour. A node has one route.
+            let is_refusal = progress.is_forwarded && *reason == Reason::Loop;
+            if is_refusal && self.options.routes.len() == 1 {
+                facts.route = Some(0);
             }
-            return response;
+            return self.respond_with_error(facts, progress, *reason, is_refusal);
         };
         put_request_id(&mut response, facts.request_id.as_ref());
         let class = response.status().into();
@@ -317,13 +314,15 @@ impl RouterCore {
         response
     }
 
-    /// Makes an error response. Its status, its count and its log line all come from the reason.
+    /// Makes an error response. Its status, its count and its log line all come from the reason. `is_refusal`: the
+    /// response goes to another router; see [`refuse_forwarded`].
     #[cold]
     fn respond_with_error(
         &self,
         facts: &mut RequestFacts,
         progress: &RequestProgress,
         reason: Reason,
+        is_refusal: bool,
     ) -> Response<Body> {
         let route = facts.route.and_then(|at| self.options.routes.get(at));
         let node = progress.node.as_ref().map(|node| node.id.as_str());
@@ -363,9 +362,18 @@ impl RouterCore {
             // The end of the message is uncertain, so no later byte may be read as a request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        self.count_cause(facts, &problem);
+        if is_refusal {
+            refuse_forwarded(&mut response, reason);
+        }
+        // After a 421 the other router tries again, so no request has failed yet.
+        let class = if response.status() == StatusCode::MISDIRECTED_REQUEST {
+            StatusClass::ClientError
+        } else {
+            self.count_cause(facts, &problem);
+            reason.status().into()
+        };
         self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
-        self.finish(&mut response, Some(reason.status().into()), facts, progress);
+        self.finish(&mut response, Some(class), facts, progress);
         facts.attach_log_line(progress, &mut response, Some(reason));
         response
     }

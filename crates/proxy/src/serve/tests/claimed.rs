@@ -448,7 +448,8 @@ fn write_forwarded_by_another_router_keeps_its_request_id() {
             request
         };
         let node = FakeNode::start([reply(OK), reset(), reply(BEHIND)]).await;
-        let router = Cluster::at_epoch_1(&[(node.addr, Alive)]).router(options());
+        let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
+        let router = cluster.router(options());
         let response = router.forward(request("a"), info()).await;
         assert_eq!(response.status(), 200);
         assert_eq!(ids(&node), ["000000000000000000000000000000ab;n=17;open=15"]);
@@ -465,6 +466,7 @@ fn write_forwarded_by_another_router_keeps_its_request_id() {
         let mut own = request("d");
         own.headers_mut().insert("via", "1.1 me".parse().unwrap());
         assert_eq!(router.forward(own, info()).await.status(), 421, "the router of this node has sent it");
+        assert!(!cluster.counted("ringway_errors_total{reason=\"loop\"} 1"), "a 421 is no failed request");
         assert_eq!(node.requests().len(), 3);
     });
 }
