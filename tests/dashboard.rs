@@ -10,6 +10,21 @@ use crate::support::plain::{Proxy, Server, ok, with_file};
 use crate::support::{Client, Cluster, eventually};
 
 const KEY_ROUTE: &str = "/kv/{key}";
+/// The panels of the first row that know only what the processes report.
+const REPORTED: [&str; 4] =
+    ["Problems", "Backends that are down", "Failed requests", "Failed requests of the worst route"];
+const UNSCRAPED: &str = "Processes that do not respond";
+
+/// Repeats a failing request until the first row and these panels are red, and the backends that are down have names.
+fn wait_for_outage(dashboard: &Dashboard, url: &str, red: &[&str], down: &[&str]) {
+    eventually("the dashboard shows the outage", || {
+        Client::new().get(url);
+        let shown = dashboard.look();
+        let is_named = |name: &&str| shown["Backends that are down, by name"].iter().any(|it| it == name);
+        (REPORTED.iter().chain(red).all(|title| shown[*title] == ["red"]) && down.iter().all(is_named))
+            .then_some(())
+    });
+}
 
 /// Writes 20 keys, and reads them and 10 absent keys.
 fn use_store(url: &str, counts: &mut ClientCounts) {
@@ -24,7 +39,7 @@ fn use_store(url: &str, counts: &mut ClientCounts) {
 }
 
 #[test]
-fn dashboard_counts_requests_to_a_storage_cluster_once_at_the_proxy() {
+fn dashboard_counts_requests_once_at_the_proxy_and_shows_a_lost_quorum() {
     let mut cluster = Cluster::claimed(3);
     let proxy = cluster.proxy_with("impatient", "hold: { time: 100ms }\nupstream: { total_timeout: 2s }\n");
     let admins: Vec<&str> = cluster.nodes.iter().map(|node| &*node.admin).chain([&*proxy.admin]).collect();
@@ -35,10 +50,14 @@ fn dashboard_counts_requests_to_a_storage_cluster_once_at_the_proxy() {
     cluster.nodes[1..].iter_mut().for_each(|node| node.process.kill());
     let read = |key: u32| Client::new().get(&format!("{}/kv/key{key}", proxy.url)).status;
     eventually("reads fail without a majority", || (read(0) >= 500).then_some(()));
-    let (counts, _) = dashboard.assert_shows(&[&proxy.admin], |counts| {
+    let (counts, window) = dashboard.assert_shows(&[&proxy.admin], |counts| {
         (0..3).for_each(|key| counts.add("", KEY_ROUTE, read(key)));
     });
-    assert!(counts.of_status("5xx") > 0, "{counts:?}");
+    let errors = dashboard.totals("Errors of ringway by reason", ".*", window);
+    let failed = f64::from(counts.of_status("5xx"));
+    assert!(failed > 0.0 && errors.values().sum::<f64>().round() <= failed, "{errors:?}, {counts:?}");
+    let red = [UNSCRAPED, "Partitions not served", "Partitions with too few copies"];
+    wait_for_outage(&dashboard, &format!("{}/kv/key0", proxy.url), &red, &["n2", "n3"]);
 }
 
 /// The first node passes about half of the requests to the second one, and both count them.
@@ -61,7 +80,11 @@ fn server(name: &'static str) -> Server {
 }
 
 /// Sends requests, each given by its number, path, pool and route, and compares the dashboard with the responses.
-fn assert_dashboard_shows(proxy: &Proxy, requests: &[(u32, &str, &str, &str)], opened_rows: &[&str]) {
+fn assert_dashboard_shows(
+    proxy: &Proxy,
+    requests: &[(u32, &str, &str, &str)],
+    opened_rows: &[&str],
+) -> Dashboard {
     let (dashboard, client) = (Dashboard::start(&[&proxy.admin]), Client::new());
     let (counts, window) = dashboard.assert_shows(&[&proxy.admin], |counts| {
         for (number, path, pool, route) in requests {
@@ -71,6 +94,7 @@ fn assert_dashboard_shows(proxy: &Proxy, requests: &[(u32, &str, &str, &str)], o
     });
     assert!(counts.of_status("2xx") > 0 && counts.of_status("5xx") > 0, "{counts:?}");
     dashboard.assert_filled(window, opened_rows);
+    dashboard
 }
 
 #[test]
@@ -87,18 +111,19 @@ fn dashboard_shows_the_rate_and_errors_of_backends() {
 }
 
 #[test]
-fn dashboard_shows_the_rate_and_errors_of_each_pool_and_route() {
-    let ([chat, web], dir) = (["chat", "web"].map(server), tempfile::tempdir().unwrap());
+fn dashboard_shows_the_rate_and_errors_of_each_pool_and_a_dead_backend_and_a_dead_proxy() {
+    let ([chat, web @ ..], dir) = (["web"; 13].map(server), tempfile::tempdir().unwrap());
     // The server of `gone` is dropped at once, so its port refuses connections.
     let text = format!(
-        "pools: {{ chat: ['{}'], web: ['{}'], gone: ['{}'], idle: ['{0}'] }}\nhold: {{ time: 100ms }}\nroutes:\n\
+        "pools: {{ chat: ['{}'], web: {{ list: {{ {} }} }}, gone: {{ list: {{ g1: '{}' }} }}, idle: ['{0}'] }}\n\
+         hold: {{ time: 100ms }}\nroutes:\n\
          - {{ name: live, match: {{ path: '/live/**' }}, pool: chat }}\n\
          - {{ name: old, match: {{ path: /old }}, pool: gone }}\n\
          - {{ name: unused, match: {{ path: /unused }}, pool: idle }}\n\
          - {{ name: cart, match: {{ path: /cart }}, pool: web }}\n\
          - {{ name: pages, pool: web }}\n",
         chat.address,
-        web.address,
+        String::from_iter(web.iter().enumerate().map(|(at, it)| format!("w{at}: '{}', ", it.address))),
         server("gone").address
     );
     let requests = [
@@ -108,7 +133,15 @@ fn dashboard_shows_the_rate_and_errors_of_each_pool_and_route() {
         (10, "/cart", "web", "cart"),
         (30, "/", "web", "pages"),
     ];
-    assert_dashboard_shows(&with_file(dir.path(), &text), &requests, &[]);
+    let mut proxy = with_file(dir.path(), &text);
+    let dashboard = assert_dashboard_shows(&proxy, &requests, &[]);
+    wait_for_outage(&dashboard, &format!("{}/old", proxy.url), &[], &["gone g1"]);
+
+    proxy.process.kill();
+    let (shown, _) = eventually("a failed scrape", || {
+        Some(dashboard.look()).filter(|it| it[UNSCRAPED] == ["red"] && it["Problems"] != ["red"])
+    });
+    assert!(shown.values().all(|it| *it != ["green"]), "missing data looks healthy: {shown:?}");
 }
 
 #[test]
@@ -132,7 +165,6 @@ fn dashboard_shows_the_rate_and_errors_of_the_pools_of_a_table() {
     assert_dashboard_shows(&with_file(dir.path(), &text), &requests, &["Tables"]);
 }
 
-/// Panels of rare events show 0 without a series, so a wrong name would look like health.
 /// People link to panels by their numbers, and tools that read them do not look into collapsed rows.
 #[test]
 fn released_panels_keep_their_numbers_outside_collapsed_rows() {
@@ -143,6 +175,7 @@ fn released_panels_keep_their_numbers_outside_collapsed_rows() {
     }
 }
 
+/// Panels of rare events are empty without a series, so a wrong name would look like health.
 #[test]
 fn dashboard_and_alerts_use_only_documented_metrics() {
     let page = fs::read_to_string(shipped("../../docs/reference/metrics.md")).unwrap();

@@ -12,8 +12,10 @@ use tempfile::TempDir;
 use super::alerts::shipped;
 use super::{Client, Process, encode, eventually, free_port};
 
-/// The name of the line that a panel has if no process has its metric.
-const NOT_IN_USE: &str = "not in use";
+/// The text of an empty panel of rare events.
+const NONE_REPORTED: &str = "None reported";
+/// Maximum number of lines in a readable panel.
+const LINES_MAX: usize = 8;
 /// The value of a variable for which `All` is chosen.
 const ALL: &str = ".*";
 /// Largest relative difference between a panel and the clients. `rate()` extrapolates to the ends of its window.
@@ -133,22 +135,55 @@ impl Dashboard {
         Window::between(&first, &self.next_scrapes(admins))
     }
 
-    /// Fails if a query has no data, in the panels that are visible at first or in these rows. In these rows, a line that
-    /// only says [`NOT_IN_USE`] is no data.
+    /// Fails if a query has no data, in the panels that are visible at first or in these rows. Panels of rare events may
+    /// be empty. Outside these rows, so may all panels that have a text for that case.
     pub fn assert_filled(&self, window: Window, used_rows: &[&str]) {
         let mut is_used = false;
         let empty = panels(|row| used_rows.contains(&row)).into_iter().filter(|panel| {
             if panel["type"] == "row" {
                 is_used = used_rows.contains(&panel["title"].as_str().unwrap());
             }
-            let is_data = |(legend, value): (String, f64)| {
-                value.is_finite() && !(is_used && legend.contains(NOT_IN_USE))
-            };
+            let text = panel["fieldConfig"]["defaults"]["noValue"].as_str();
             let mut targets = panel["targets"].as_array().into_iter().flatten();
-            targets.any(|target| !self.lines(target, ALL, window).into_iter().any(is_data))
+            text.is_none_or(|text| is_used && text != NONE_REPORTED)
+                && targets.any(|target| !self.lines(target, ALL, window).into_values().any(f64::is_finite))
         });
         let titles: Vec<_> = empty.map(|panel| panel["title"].to_string()).collect();
         assert!(titles.is_empty(), "these panels are empty: {}", titles.join(", "));
+    }
+
+    /// The last 30 s as Grafana shows them, by the titles of the panels: the colour of a figure, or the legends of a plot.
+    /// Fails if a panel has too many lines, a blank legend, a line of zeros for a rare event, or a share above 100 %.
+    pub fn look(&self) -> BTreeMap<String, Vec<String>> {
+        let end = number(&self.query("vector(time())", "")[0]).floor();
+        let look_at = |panel: &Value| {
+            let (title, style) = (panel["title"].as_str().unwrap(), &panel["fieldConfig"]["defaults"]);
+            let (mut legends, mut last) = (Vec::new(), f64::NAN);
+            for target in panel["targets"].as_array()? {
+                let start = if target["instant"] == true { end } else { end - 30.0 };
+                let range = format!("&start={start}&end={end}&step=1");
+                for line in self.ask("query_range", &expression(target, ALL, ["1m", "30s", "1s"]), &range) {
+                    let points = line["values"].as_array().unwrap().iter();
+                    let values: Vec<f64> =
+                        points.map(|it| it[1].as_str().unwrap().parse().unwrap()).collect();
+                    let highest = values.iter().copied().fold(0.0, f64::max);
+                    assert!(style["unit"] != "percentunit" || highest <= 1.0, "{title}: {line}");
+                    assert!(style["noValue"] != NONE_REPORTED || highest > 0.0, "{title}: {line}");
+                    legends.push(legend(target, &line).trim().to_owned());
+                    last = values[values.len() - 1];
+                }
+            }
+            assert!(legends.len() <= LINES_MAX && !legends.contains(&String::new()), "{title}: {legends:?}");
+            if let Some(steps) = style["thresholds"]["steps"].as_array() {
+                let step = steps.iter().rfind(|step| step["value"].as_f64().is_none_or(|from| last >= from));
+                legends = vec![step.unwrap()["color"].as_str().unwrap().to_owned()];
+            } else {
+                // Grafana ends the axis of a line of zeros at 100, which is 10000 %.
+                assert!(style["unit"] != "percentunit" || style["max"] == 1, "{title} needs a maximum");
+            }
+            Some((title.to_owned(), legends))
+        };
+        panels(|_| true).iter().filter_map(look_at).collect()
     }
 
     /// The lines of a panel with one query, by their legends. A rate is multiplied by the seconds of the window.
@@ -170,8 +205,12 @@ impl Dashboard {
             ("Requests by status", ALL, counts.sums(|_, _, status| Some(status.to_owned()))),
             ("Requests by pool and route", ALL, by_route),
             ("Failed requests by pool and route", ALL, failed),
-            ("Failed requests", ALL, [(String::new(), share)].into()),
-            ("Failed requests of the worst route", ALL, [(String::new(), worst)].into()),
+            ("Failed requests", ALL, [("Failed requests".to_owned(), share)].into()),
+            (
+                "Failed requests of the worst route",
+                ALL,
+                [("Failed requests of the worst route".to_owned(), worst)].into(),
+            ),
         ];
         let pools: BTreeSet<_> =
             counts.0.keys().map(|[pool, ..]| pool).filter(|pool| !pool.is_empty()).collect();
@@ -218,24 +257,17 @@ impl Dashboard {
     /// Runs a query as Grafana does. Returns the values by their legends.
     fn lines(&self, target: &Value, pool: &str, window: Window) -> BTreeMap<String, f64> {
         let interval = format!("{:.0}ms", (window.end - window.start) * 1e3);
-        let expression = target["expr"].as_str().unwrap().replace("$__rate_interval", &interval);
-        let expression = expression.replace("$cluster", ALL).replace("$pool", pool);
-        let line = |sample: &Value| {
-            let legend = target["legendFormat"].as_str().unwrap().split("{{").map(|part| {
-                match part.split_once("}}") {
-                    Some((label, rest)) => {
-                        format!("{}{rest}", sample["metric"][label].as_str().unwrap_or_default())
-                    }
-                    None => part.to_owned(),
-                }
-            });
-            (legend.collect(), number(sample))
-        };
+        let expression = expression(target, pool, [&interval, "1ms", "1ms"]);
+        let line = |sample: &Value| (legend(target, sample), number(sample));
         self.query(&expression, &format!("&time={:.3}", window.end)).iter().map(line).collect()
     }
 
     fn query(&self, expression: &str, parameters: &str) -> Vec<Value> {
-        let url = format!("{}/api/v1/query?query={}{parameters}", self.url, encode(expression));
+        self.ask("query", expression, parameters)
+    }
+
+    fn ask(&self, endpoint: &str, expression: &str, parameters: &str) -> Vec<Value> {
+        let url = format!("{}/api/v1/{endpoint}?query={}{parameters}", self.url, encode(expression));
         let answer = self.client.get(&url).json();
         assert_eq!(answer["status"], "success", "{expression}: {answer}");
         answer["data"]["result"].as_array().unwrap().clone()
@@ -264,6 +296,20 @@ fn panels(is_opened: impl Fn(&str) -> bool) -> Vec<Value> {
         std::iter::once(panel).chain(inner.into_iter().flatten()).cloned().collect::<Vec<_>>()
     };
     visible.iter().flat_map(with_inner).collect()
+}
+
+/// A query with the values of its variables.
+fn expression(target: &Value, pool: &str, [rate_interval, range, step]: [&str; 3]) -> String {
+    let text = target["expr"].as_str().unwrap().replace("$cluster", ALL).replace("$pool", pool);
+    text.replace("$__rate_interval", rate_interval).replace("$__range", range).replace("$__interval", step)
+}
+
+fn legend(target: &Value, series: &Value) -> String {
+    let fill = |part: &str| match part.split_once("}}") {
+        Some((label, rest)) => format!("{}{rest}", series["metric"][label].as_str().unwrap_or_default()),
+        None => part.to_owned(),
+    };
+    target["legendFormat"].as_str().unwrap().split("{{").map(fill).collect()
 }
 
 fn instance(admin: &str) -> &str {

@@ -1,6 +1,6 @@
 //! Metrics of the map, the members and gossip. Their values are read at each scrape.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,7 +8,7 @@ use ringway_control::MemberKind;
 use ringway_member::clock::Clock;
 use ringway_member::{ClusterView, Member};
 use ringway_proxy::metrics::{ControlSample, Metric, Metrics, RegisterError, Series};
-use ringway_topology::{Map, Phase, ServiceState, SnapshotCell};
+use ringway_topology::{Health, Map, NodeEntry, NodeIndex, Partition, Phase, ServiceState, SnapshotCell};
 use tokio::sync::watch;
 
 use crate::desired::draining;
@@ -21,11 +21,26 @@ struct MemberScrape {
     socket_events: Vec<(&'static str, u64)>,
 }
 
+impl MemberScrape {
+    fn lacks_live_copy(&self, partition: Partition) -> bool {
+        let owners = self.map.owners(partition);
+        let mut owners = owners.as_slice().iter().filter_map(|owner| self.map.node(*owner));
+        self.map.service(partition).copies_missing > 0 || owners.any(|node| is_down(&self.view, node))
+    }
+}
+
 const MEMBER_METRICS: &[Metric<MemberScrape>] = &[
     Metric::gauge(
         "partitions_short_of_copies",
         "Partitions with fewer than cluster.replicas copies, because disks or nodes are missing (claimed ownership).",
         |member| Series::single(member.map.service_counts().short_of_copies),
+    ),
+    Metric::gauge(
+        "partitions_short_of_live_copies",
+        "Partitions that are short of copies, or have an owner that is down.",
+        |member| {
+            Series::single(member.map.partitions().filter(|it| member.lacks_live_copy(*it)).count() as u64)
+        },
     ),
     Metric::gauge(
         "partitions_held_back",
@@ -74,6 +89,13 @@ const MEMBER_METRICS: &[Metric<MemberScrape>] = &[
             Series::single(member.view.ownership.pause.as_ref().is_some_and(|pause| pause.paused).into())
         },
     ),
+    Metric::gauge("node_down", "1 for each storage node that is down and owns partitions.", |member| {
+        let MemberScrape { map, view, .. } = member;
+        let mut owners = BTreeSet::<NodeIndex>::new();
+        map.partitions().for_each(|partition| owners.extend(map.owners(partition).as_slice()));
+        let down = owners.into_iter().filter_map(|owner| map.node(owner)).filter(|node| is_down(view, node));
+        down.map(|node| Series::new(1.0).node(node.id.as_str())).collect()
+    }),
     Metric::gauge("node_draining", "1 for each running storage node that is being drained.", |member| {
         draining(&member.map, &member.view).map(|node| Series::new(1.0).node(node.id.as_str())).collect()
     }),
@@ -292,6 +314,11 @@ pub fn observe_lists(
 
 fn by_list(lists: &[ObservedList], series_of: fn(&ObservedList) -> Vec<Series>) -> Vec<Series> {
     lists.iter().flat_map(series_of).collect()
+}
+
+/// A process that has started after a node's crash has no verdict on the node, and only misses it.
+fn is_down(view: &ClusterView, node: &NodeEntry) -> bool {
+    node.health.is_down() || (node.health == Health::Unknown && view.missing.binary_search(&node.id).is_ok())
 }
 
 fn is_packets(name: &str) -> bool {
