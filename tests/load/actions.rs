@@ -63,7 +63,7 @@ fn failed_action_fails_the_run_and_shows_its_output_as_text_without_secrets() {
 #[test]
 fn run_without_a_baseline_or_a_measured_request_says_so_and_leaves_no_earlier_verdict() {
     let dir = tempfile::tempdir().unwrap();
-    load(dir.path(), &["--at", "0s=true"]).expect(0, "may miss lasting latency");
+    load(dir.path(), &["--at", "0s=true"]).expect(0, "lacks a baseline");
     let verdict = |setup: &str| {
         let target = format!("http://{}", Server::start(Fault::None).address);
         let options =

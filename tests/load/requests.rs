@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::server::{Fault, Server};
 use super::{BAD_INPUT, LoadRun, text};
 use crate::support::plain::{self, ok};
-use crate::support::{Process, TIMEOUT, finish_with, ringway};
+use crate::support::{Process, TIMEOUT, finish_with, free_port, ringway, ringway_with_file};
 
 /// Sends 100 requests in order, and returns their heads. The server gives a cookie to a request without one.
 fn heads(dir: &Path, url: &str, more: &[&str]) -> Vec<String> {
@@ -31,6 +31,25 @@ fn heads(dir: &Path, url: &str, more: &[&str]) -> Vec<String> {
 fn lines(heads: &[String], start: &str) -> Vec<String> {
     let lines = heads.iter().flat_map(|head| head.lines()).filter(|line| line.starts_with(start));
     BTreeSet::from_iter(lines.map(str::to_owned)).into_iter().collect()
+}
+
+#[test]
+fn requests_are_spread_evenly_over_the_addresses_of_a_name_that_accept_connections() {
+    let (dir, port, seen) = (tempfile::tempdir().unwrap(), free_port(), Arc::new(Mutex::new([0; 3])));
+    let _servers = [0, 1, 2].map(|at: u8| {
+        let seen = seen.clone();
+        let respond = move |_: &str| {
+            seen.lock().unwrap()[usize::from(at)] += 1;
+            ok("page", "")
+        };
+        plain::Server::answering("web", ([127, 0, 0, 3 + at], port).into(), Arc::new(respond))
+    });
+    let hosts = dir.path().join("hosts");
+    fs::write(&hosts, String::from_iter((2..6).map(|at| format!("127.0.0.{at} shop.test\n")))).unwrap();
+    let flags = ["--target", &format!("http://shop.test:{port}/"), "--rate=100", "--duration=300ms"];
+    LoadRun::of(ringway_with_file(&hosts, "/etc/hosts"), dir.path(), &flags)
+        .expect(0, "3 of 4 addresses; 127.0.0.2 accepted no connection");
+    assert_eq!(*seen.lock().unwrap(), [10; 3]);
 }
 
 #[test]

@@ -78,6 +78,19 @@ fn cluster_scenario_moves_keys_without_a_miss() {
 }
 
 #[test]
+fn demo_scenario_needs_no_file_and_yields_to_one() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(Fault::None));
+    let flags = format!(
+        "--scenario demo --target http://{} --duration 50ms --keys 5 --without setup --without at --without admin",
+        server.address
+    );
+    let requests = || LoadRun::in_dir(dir.path(), &Vec::from_iter(flags.split(' '))).count("/requests");
+    assert_eq!(requests(), 10);
+    fs::write(dir.path().join("demo"), "rate: 20").unwrap();
+    assert_eq!(requests(), 1);
+}
+
+#[test]
 fn redis_scenario_restarts_a_server_without_a_miss_or_a_moved_key() {
     let dir = tempfile::tempdir().unwrap();
     let run = example(dir.path(), "redis", "", &["--rate", "100", "--keys", "200"]);

@@ -135,8 +135,8 @@ impl Dashboard {
         Window::between(&first, &self.next_scrapes(admins))
     }
 
-    /// Fails if a query has no data, in the panels that are visible at first or in these rows. Panels of rare events may
-    /// be empty. Outside these rows, so may all panels that have a text for that case.
+    /// Fails if a query has no data, in the panels that are visible at first or in these rows. Panels of rare events
+    /// may be empty. Outside these rows, so may all panels that have a text for that case.
     pub fn assert_filled(&self, window: Window, used_rows: &[&str]) {
         let mut is_used = false;
         let empty = panels(|row| used_rows.contains(&row)).into_iter().filter(|panel| {
@@ -152,7 +152,7 @@ impl Dashboard {
         assert!(titles.is_empty(), "these panels are empty: {}", titles.join(", "));
     }
 
-    /// The last 30 s as Grafana shows them, by the titles of the panels: the colour of a figure, or the legends of a plot.
+    /// The last 30 s as Grafana shows them, by panel: the colour of a figure, or the legends of a plot.
     /// Fails if a panel has too many lines, a blank legend, a line of zeros for a rare event, or a share above 100 %.
     pub fn look(&self) -> BTreeMap<String, Vec<String>> {
         let end = number(&self.query("vector(time())", "")[0]).floor();

@@ -45,14 +45,25 @@ pub fn read_flags(
     check: CheckValue<'_>,
 ) -> Result<Vec<(String, Option<String>)>, Problems> {
     let report = Report::default();
+    let text = read_text(path, &report).ok_or_else(|| report.finish(&path.display().to_string()))?;
+    parse_flags(path, &text, flags, check)
+}
+
+/// Like [`read_flags`], for the text of a file.
+///
+/// # Errors
+/// All [`Problems`] of the text.
+pub fn parse_flags(
+    path: &Path,
+    text: &str,
+    flags: &[Flag],
+    check: CheckValue<'_>,
+) -> Result<Vec<(String, Option<String>)>, Problems> {
+    let report = Report::default();
     let mut reader = Reader { flags, check, report: &report, found: Vec::new() };
-    if let Some(text) = read_text(path, &report) {
-        tree::parse(text.trim_start_matches('\u{feff}'), &report)
-            .into_iter()
-            .for_each(|root| reader.file(root));
-        if report.errors() > 0 {
-            spaces::warn_of_unusual_space(&text, &report);
-        }
+    tree::parse(text.trim_start_matches('\u{feff}'), &report).into_iter().for_each(|root| reader.file(root));
+    if report.errors() > 0 {
+        spaces::warn_of_unusual_space(text, &report);
     }
     let found = reader.found;
     if report.errors() == 0 { Ok(found) } else { Err(report.finish(&path.display().to_string())) }

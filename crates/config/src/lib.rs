@@ -39,7 +39,7 @@ mod variables;
 use std::path::Path;
 
 pub use changes::FileSettings;
-pub use flags::{CheckValue, Flag, FlagForm, read_flags};
+pub use flags::{CheckValue, Flag, FlagForm, parse_flags, read_flags};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::settings::{Listen, Loaded};
 pub use problem::{Mark, PROBLEMS_MAX, Problem, Problems, Severity};

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +46,10 @@ const TICK_NS: u64 = 200_000;
 pub(crate) struct ScheduledRequest {
     /// Scheduled time on the run's clock. The latency counts from here.
     pub(crate) due: u64,
+    /// The net time (see `lateness`) at which the generator took up the request.
+    pub(crate) net_start: u64,
     pub(crate) phase: Phase,
-    /// Index of the target.
+    /// Index in [`Engine::targets`].
     pub(crate) target_index: usize,
     pub(crate) method: Method,
     pub(crate) key: u32,
@@ -77,7 +80,7 @@ struct ConnectionSlot {
     wakeup: Notify,
 }
 
-/// The connections to one target.
+/// The connections to one address of a target.
 #[derive(Debug)]
 pub(crate) struct TargetConnections {
     pub(crate) target: Target,
@@ -95,8 +98,8 @@ pub(crate) struct TargetConnections {
 /// How the requests of a run reach their targets and keys.
 #[derive(Debug)]
 pub(crate) struct Destinations {
-    /// One for each target.
-    pub(crate) dialers: Vec<Dialer>,
+    /// For each target, one for each address.
+    pub(crate) dialers: Vec<Vec<Dialer>>,
     pub(crate) keys: Arc<Keys>,
     /// The response header that names the server.
     pub(crate) server_header: Option<String>,
@@ -108,6 +111,8 @@ pub(crate) struct Engine {
     pub(crate) options: Options,
     pub(crate) clock: Clock,
     pub(crate) targets: Vec<TargetConnections>,
+    /// For each target of the options, the indexes of its addresses in `targets`.
+    addresses: Vec<Range<usize>>,
     pub(crate) keys: Arc<Keys>,
     pub(crate) values: Values,
     pub(crate) cookies: RefCell<Cookies>,
@@ -131,8 +136,7 @@ impl Engine {
         values: Values,
         recorder: Option<Recorder>,
     ) -> Self {
-        let connections_max = (options.connections / dialers.len()).max(1);
-        let connections_to = |(target, dialer): (&Target, Dialer)| TargetConnections {
+        let connections_to = |target: &Target, dialer, connections_max| TargetConnections {
             target: target.clone(),
             dialer,
             wanted: WantedFields { server: server_header.clone(), cookies: target.keeps_cookies },
@@ -142,8 +146,15 @@ impl Engine {
             idle: RefCell::default(),
             queue: RefCell::default(),
         };
+        let (mut targets, mut addresses) = (Vec::new(), Vec::new());
+        for (target, dialers) in options.targets.iter().zip(dialers) {
+            let connections_max = options.connections / options.targets.len() / dialers.len();
+            addresses.push(targets.len()..targets.len() + dialers.len());
+            targets.extend(dialers.into_iter().map(|dialer| connections_to(target, dialer, connections_max)));
+        }
         Self {
-            targets: options.targets.iter().zip(dialers).map(connections_to).collect(),
+            targets,
+            addresses,
             options,
             clock,
             keys,
@@ -160,7 +171,17 @@ impl Engine {
     }
 
     pub(crate) fn target_count(&self) -> usize {
-        self.targets.len()
+        self.addresses.len()
+    }
+
+    /// The targets take turns, and so do the addresses of each target.
+    fn target_index(&self, turn: usize) -> usize {
+        let addresses = &self.addresses[turn % self.target_count()];
+        addresses.start + turn / self.target_count() % addresses.len()
+    }
+
+    fn net_time(&self, now: u64) -> u64 {
+        self.stats.borrow_mut().lateness.net_time(now)
     }
 
     /// Stops the schedule.
@@ -186,6 +207,7 @@ impl Engine {
         for arrival in 0..schedule.arrivals() {
             let (offset, interval) = schedule.time_of(arrival);
             let due = begin + offset;
+            self.stats.borrow_mut().lateness.next_due = Some(due);
             if due > self.clock.now() {
                 let wake_at = if interval < TICK_NS { due + TICK_NS } else { due };
                 tokio::select! {
@@ -200,8 +222,9 @@ impl Engine {
                 break;
             }
             let phase = if due < measured_from { Phase::Warmup } else { Phase::Load };
-            self.arrive(workload, phase, due, arrival as usize % self.targets.len());
+            self.arrive(workload, phase, due, self.target_index(arrival as usize));
         }
+        self.stats.borrow_mut().lateness.next_due = None;
         // The last request is due one interval before the end of the schedule.
         let scheduled_ns = if self.stopped.get() { 0 } else { nanos(self.options.duration) };
         while self.in_flight.get() > 0 {
@@ -223,7 +246,9 @@ impl Engine {
     ) {
         self.notice_actions();
         let ScheduledRequest { phase, due, method, key, .. } = *job;
-        self.stats.borrow_mut().count(&Finished { phase, due, answered, method, key, outcome, server });
+        let net_wait = self.net_time(answered).saturating_sub(job.net_start);
+        let request = Finished { phase, due, answered, net_wait, method, key, outcome, server };
+        self.stats.borrow_mut().count(&request);
     }
 
     /// Begins a period for each action that has started since the last call.
@@ -243,8 +268,14 @@ impl Engine {
     }
 
     fn arrive(self: &Rc<Self>, workload: &mut Workload, phase: Phase, due: u64, target_index: usize) {
+        let now = self.clock.now();
+        let net_start = self.net_time(now);
+        if phase == Phase::Load {
+            self.stats.borrow_mut().lateness.count(due, now);
+        }
         let job = |method, key, number| ScheduledRequest {
             due,
+            net_start,
             phase,
             target_index,
             method,
@@ -357,6 +388,7 @@ impl Engine {
         };
         Some(ScheduledRequest {
             due: result.answered,
+            net_start: self.net_time(result.answered),
             method: Method::ConditionalWrite,
             number: self.number(job.key),
             condition: Some((expected, result.tag)),
@@ -366,16 +398,21 @@ impl Engine {
     }
 
     /// A request outside the schedule, due immediately.
-    pub(crate) fn job(
-        &self,
-        phase: Phase,
-        target_index: usize,
-        method: Method,
-        key: u32,
-    ) -> ScheduledRequest {
+    pub(crate) fn job(&self, phase: Phase, turn: usize, method: Method, key: u32) -> ScheduledRequest {
         let number = if method == Method::Write { self.number(key) } else { 0 };
         let due = self.clock.now();
-        ScheduledRequest { due, phase, target_index, method, key, number, condition: None, then_write: false }
+        let (net_start, target_index) = (self.net_time(due), self.target_index(turn));
+        ScheduledRequest {
+            due,
+            net_start,
+            phase,
+            target_index,
+            method,
+            key,
+            number,
+            condition: None,
+            then_write: false,
+        }
     }
 }
 

@@ -17,7 +17,7 @@
 //! # Where to start reading
 //! - `run.rs` is the sequence of a run.
 //! - `engine.rs` sends the arrivals of `schedule.rs`, with the operations of `workload.rs`. `exchange.rs` is a single
-//!   request, and `wire.rs`, `http2.rs` and `redis.rs` are its protocols.
+//!   request, and `wire.rs`, `http2.rs` and `redis.rs` are its protocols. `lateness.rs` measures the engine's delays.
 //! - In `audit/`, `recorder.rs` collects the operations of each key, and the crate `ringway-linearizability` decides
 //!   whether they are linearizable.
 //! - `observer/` starts the actions and asks the admin listeners. `cost.rs` and `moves.rs` decide what an action cost.
@@ -34,6 +34,7 @@ mod header;
 mod histogram;
 mod http2;
 mod keys;
+mod lateness;
 mod moves;
 mod observer;
 mod options;
@@ -54,7 +55,7 @@ mod value;
 mod wire;
 pub mod workload;
 
-pub use cost::Cost;
+pub use cost::{Cost, Limits};
 pub use engine::IN_FLIGHT_MAX;
 pub use experiment::{ACTIONS_MAX, Experiment, TimedAction};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]

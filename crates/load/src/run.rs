@@ -184,8 +184,8 @@ async fn load(
     raise_descriptors(options.connections as u64 + DESCRIPTORS_SPARE);
     let (keys, mut notes) = read_keys(&mut options, experiment)?;
     let keys = Arc::new(keys);
-    let dialers = dial(&options.targets, &keys.owned_name(0)).await?;
-    let admins = options.admins.iter().cloned().zip(dial(&options.admins, "").await?).collect();
+    let dialers = dial_every_address(&options, &keys.owned_name(0), &mut notes).await?;
+    let admins = options.admins.iter().cloned().zip(dial(&options.admins).await?).collect();
 
     let (clock, steps) = (Clock::start(), experiment.steps());
     let timeline = Arc::new(Timeline::new(steps.len()));
@@ -271,10 +271,27 @@ fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<(Keys, Ve
     Ok((keys, notes))
 }
 
-async fn dial(targets: &[Target], first_key: &str) -> Result<Vec<Dialer>, LoadError> {
+async fn dial_every_address(
+    options: &Options,
+    first_key: &str,
+    notes: &mut Vec<String>,
+) -> Result<Vec<Vec<Dialer>>, LoadError> {
+    let (mut all, connections) = (Vec::new(), options.connections / options.targets.len());
+    for target in &options.targets {
+        let (dialers, note) = Dialer::new(target, first_key).await?.spread(connections).await;
+        for dialer in &dialers {
+            dialer.check_certificate(target).await?;
+        }
+        notes.extend(note.map(|note| format!("{}: {note}", target.authority)));
+        all.push(dialers);
+    }
+    Ok(all)
+}
+
+async fn dial(targets: &[Target]) -> Result<Vec<Dialer>, LoadError> {
     let mut dialers = Vec::with_capacity(targets.len());
     for target in targets {
-        let dialer = Dialer::new(target, first_key).await?;
+        let dialer = Dialer::new(target, "").await?;
         dialer.check_certificate(target).await?;
         dialers.push(dialer);
     }

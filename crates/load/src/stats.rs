@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::clock::SECOND;
 use crate::cost::Periods;
 use crate::histogram::Histogram;
+use crate::lateness::Lateness;
 use crate::moves::Sightings;
 use crate::outcome::{Method, Outcome, TIMEOUT};
 
@@ -97,6 +98,8 @@ pub(crate) struct Finished<'r> {
     pub(crate) phase: Phase,
     pub(crate) due: u64,
     pub(crate) answered: u64,
+    /// The wait without the generator's lateness.
+    pub(crate) net_wait: u64,
     pub(crate) method: Method,
     pub(crate) key: u32,
     pub(crate) outcome: &'r Outcome,
@@ -108,6 +111,9 @@ pub(crate) struct Finished<'r> {
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     pub(crate) phases: BTreeMap<Phase, Tally>,
+    pub(crate) lateness: Lateness,
+    /// The measured phase, with the net waits as latencies.
+    pub(crate) without_lateness: Tally,
     /// By method, in the measured phase.
     pub(crate) methods: BTreeMap<Method, Tally>,
     /// Number of errors by kind, in the measured phase.
@@ -163,8 +169,9 @@ impl Stats {
             return;
         }
         if let Some(periods) = &mut self.periods {
-            periods.count(due, answered, method, outcome);
+            periods.count(request);
         }
+        self.without_lateness.count(request.net_wait, is_ok);
         self.methods.entry(method).or_default().count(ns, is_ok);
         match outcome {
             Outcome::Done => {}
@@ -225,7 +232,7 @@ impl Stats {
 }
 
 /// The element at an index, after the vector has grown to contain it.
-fn grown_to<T: Default>(list: &mut Vec<T>, index: usize) -> &mut T {
+pub(crate) fn grown_to<T: Default>(list: &mut Vec<T>, index: usize) -> &mut T {
     if list.len() <= index {
         list.resize_with(index + 1, T::default);
     }
@@ -236,8 +243,15 @@ fn grown_to<T: Default>(list: &mut Vec<T>, index: usize) -> &mut T {
 mod tests {
     use super::*;
 
+    impl<'r> Finished<'r> {
+        pub(crate) fn read(due: u64, answered: u64, outcome: &'r Outcome) -> Self {
+            let (phase, method, net_wait) = (Phase::Load, Method::Read, answered - due);
+            Self { phase, due, answered, net_wait, method, key: 0, outcome, server: None }
+        }
+    }
+
     fn finished(due: u64, answered: u64, outcome: &Outcome) -> Finished<'_> {
-        Finished { phase: Phase::Load, due, answered, method: Method::Write, key: 0, outcome, server: None }
+        Finished { method: Method::Write, ..Finished::read(due, answered, outcome) }
     }
 
     #[test]
@@ -292,15 +306,7 @@ mod tests {
     fn response_without_the_header_is_from_a_server_of_its_own_once_others_have_one() {
         let (mut stats, outcome) = (Stats::default(), &Outcome::Done);
         let counts = [None, Some("a"), None].map(|server| {
-            stats.count(&Finished {
-                phase: Phase::Load,
-                due: 0,
-                answered: 1,
-                method: Method::Read,
-                key: 0,
-                outcome,
-                server,
-            });
+            stats.count(&Finished { server, ..Finished::read(0, 1, outcome) });
             stats.servers.len()
         });
         assert_eq!(counts, [0, 1, 2]);

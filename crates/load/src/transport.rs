@@ -64,6 +64,37 @@ impl Dialer {
         Ok(Self { addresses, preferred: Cell::new(0), tls })
     }
 
+    /// A dialer for each address that accepts a connection, at least one and at most `count_max`. Each one turns to the
+    /// other addresses if its own fails. Also returns a remark if there was a choice.
+    pub(crate) async fn spread(self, count_max: usize) -> (Vec<Self>, Option<String>) {
+        let count = self.addresses.len();
+        if count == 1 {
+            return (vec![self], None);
+        }
+        let probe =
+            |address: &SocketAddr| tokio::spawn(timeout(ADDRESS_TIME_MAX, TcpStream::connect(*address)));
+        let (mut dialers, mut unused) = (Vec::new(), Vec::new());
+        for (index, probe) in Vec::from_iter(self.addresses.iter().map(probe)).into_iter().enumerate() {
+            let ip = self.addresses[index].ip();
+            match probe.await {
+                Ok(Ok(Ok(_))) if dialers.len() < count_max => {
+                    dialers.push(Self { preferred: Cell::new(index), ..self.clone() })
+                }
+                Ok(Ok(Ok(_))) => unused.push(format!("; {ip} needs more --connections")),
+                // Most local servers listen on only one address of `localhost`.
+                _ if ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST => {}
+                _ => unused.push(format!("; {ip} accepted no connection at the start")),
+            }
+        }
+        if dialers.is_empty() {
+            dialers.push(self);
+        }
+        let note = (dialers.len() + unused.len() > 1).then(|| {
+            format!("the requests went to {} of {count} addresses{}", dialers.len(), unused.concat())
+        });
+        (dialers, note)
+    }
+
     /// Tries a TLS handshake, so that a wrong certificate is one message and not a run of errors.
     pub(crate) async fn check_certificate(&self, target: &Target) -> Result<(), OptionsError> {
         if self.tls.is_some()

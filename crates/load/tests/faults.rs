@@ -32,7 +32,10 @@ fn options(server: &Server) -> Options {
 }
 
 fn load(options: Options) -> Summary {
-    run(options, |_| {}, std::future::pending()).expect("a run ends")
+    let mut summary = run(options, |_| {}, std::future::pending()).expect("a run ends");
+    // A busy machine causes this note.
+    summary.notes.retain(|note| !note.contains("itself was late"));
+    summary
 }
 
 fn load_with(fault: Fault) -> Summary {
@@ -234,6 +237,20 @@ fn requests_that_time_out_fail_the_p99_objective() {
     let summary =
         load(Options { objectives, timeout: Duration::from_millis(100), audit: false, ..options(&server) });
     assert!(summary.failures.iter().any(|failure| failure.contains("p99")), "{:?}", summary.failures);
+}
+
+#[test]
+fn pause_of_the_generator_is_reported_as_its_own_lateness() {
+    let objectives = Objectives { error_rate_max: None, p99_max: Some(Duration::from_millis(1)) };
+    let duration = Duration::from_secs(2);
+    let options =
+        Options { objectives, duration, rate: 100.0, audit: false, ..options(&Server::start(Fault::None)) };
+    // The progress is reported on the generator's thread.
+    let pause = |_: &_| ringway_testkit::wait::wait_for(Duration::from_millis(400));
+    let summary = run(options, pause, std::future::pending()).expect("a run ends");
+    let says_late = |texts: &[String]| texts.concat().contains("generator itself was late");
+    assert!(says_late(&summary.notes) && says_late(&summary.failures), "{}", summary.to_json());
+    assert!(summary.by_phase["without_lateness"].latency_ms.max < summary.latency_ms.max);
 }
 
 #[test]

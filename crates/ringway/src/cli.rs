@@ -198,7 +198,7 @@ pub(crate) enum Command {
   ringway load --target http://shop.example/users/7/cart
   ringway load --target http://127.0.0.1:8080 --audit --report load.html
   ringway load --target http://127.0.0.1:8080 --at 5s='ringway drain n3'
-  ringway load --scenario examples/rebalance/servers.yaml --json a.json
+  ringway load --scenario demo --json a.json
   ringway load --compare a.json b.json --report both.html")]
     Load(Box<LoadArgs>),
     /// Write commented configuration files for a first setup.

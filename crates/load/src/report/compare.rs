@@ -159,6 +159,7 @@ impl Comparison {
         for (name, run) in &self.runs {
             notes.extend(run.failures.iter().map(|failure| format!("{name} failed: {failure}")));
             notes.extend(run.notes.iter().map(|note| format!("{name}: {note}")));
+            notes.extend(super::limits_text(&run.actions).map(|limits| format!("{name}: {limits}")));
             if run.reads.is_none() {
                 notes.push(format!(
                     "{name} is from an earlier release, without throughput, hit rate and actions"

@@ -18,7 +18,7 @@ use crate::summary::{ActionResult, SecondOf, Summary};
 pub use compare::{COMPARED_MAX, CompareError, Comparison};
 use page::{escape, list};
 use plot::{Axis, Combine, Curve, Mark, Plot, clock};
-pub use table::{Table, actions_table, moves_text, parts_table};
+pub use table::{Table, actions_table, limits_text, moves_text, parts_table};
 use table::{milliseconds, percent};
 
 /// Maximum number of marks in a plot. Events without a mark are only in the list.
@@ -52,6 +52,7 @@ pub fn html(summary: &Summary) -> String {
     tiles(&mut out, summary);
     if let Some(table) = actions_table(summary) {
         page::table(&mut out, "What each action cost", &table);
+        list(&mut out, "note", limits_text(&summary.actions).as_slice());
     }
     let axis = Axis { end: summary.series.len().max(1) as f64, warmup: summary.options.warmup_seconds };
     let plots = plots(summary);

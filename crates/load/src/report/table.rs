@@ -45,6 +45,21 @@ pub fn actions_table(summary: &Summary) -> Option<Table> {
     Some(Table { head: ["action"].into_iter().chain(COST_NAMES).map(String::from).collect(), rows })
 }
 
+/// The limits behind the steady times of these actions.
+#[must_use]
+pub fn limits_text(actions: &[ActionResult]) -> Option<String> {
+    let Some(limits) = actions.first()?.cost.as_ref()?.limits else {
+        return Some("`steady after` follows the rule of an earlier release".to_owned());
+    };
+    Some(format!(
+        "steady after the last second with over {} errors, {} misses, {} ms mean wait or {} ms longest wait",
+        percent(limits.error_rate),
+        percent(limits.miss_rate),
+        limits.mean_wait_ms,
+        limits.longest_wait_ms
+    ))
+}
+
 /// The share of the compared keys that have moved, beside the least possible one.
 #[must_use]
 pub fn moves_text(moves: KeyMoves) -> String {

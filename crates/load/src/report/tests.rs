@@ -1,6 +1,6 @@
 use super::*;
 use crate::audit::Violation;
-use crate::cost::Cost;
+use crate::cost::{Cost, Limits};
 use crate::histogram::Percentiles;
 use crate::moves::KeyMoves;
 use crate::summary::{AskedFor, Part};
@@ -37,6 +37,7 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         steady_after_seconds: Some(2.5),
         disturbed_by: Some("misses".to_owned()),
         keys_moved: Some(moves),
+        limits: Some(Limits { error_rate: 0.0, miss_rate: 0.01, mean_wait_ms: 10.0, longest_wait_ms: 120.0 }),
         ..Cost::default()
     };
     let action = ActionResult {
@@ -185,7 +186,9 @@ fn html_report_of_a_load_run_is_well_formed_and_has_all_plots() {
     assert_eq!(page.matches("class=\"mark\"").count(), 3 * 8 + 4);
     assert_eq!(page.matches("class=\"mark action\"").count(), 8);
     assert!(page.contains("<td>2.5 s (misses)</td>") && page.contains("<td>28.6 % of 7 (least 14.3 %)</td>"));
-    for word in ["lost", "503 hold_expired", "no /v1/events", "&lt;gone&gt;", "failed", "moving"] {
+    for word in
+        ["lost", "503 hold_expired", "no /v1/events", "&lt;gone&gt;", "failed", "moving", "120 ms longest"]
+    {
         assert!(page.contains(word), "{word}");
     }
     for outside in ["src=", "href=", "url(", "@import", "<link"] {
@@ -299,6 +302,9 @@ fn comparison_has_the_share_of_each_backend_without_warmup_and_unnamed_responses
 fn comparison_takes_a_result_of_an_earlier_release_and_refuses_another_version() {
     let new = serde_json::to_value(sample(5)).unwrap();
     let mut old = new.clone();
+    old["actions"][0]["cost"].as_object_mut().unwrap().remove("limits");
+    let notes = compare(&[old.clone(), new.clone()]).unwrap().notes().concat();
+    assert!(notes.contains("<a>: `steady after` follows") && notes.contains("b: steady after"), "{notes}");
     for field in ["reads", "miss_rate", "keys_moved", "baseline", "actions"] {
         old.as_object_mut().unwrap().remove(field);
     }

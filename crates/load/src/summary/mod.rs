@@ -79,7 +79,8 @@ pub struct Summary {
     /// Counts and latency by method.
     pub by_method: BTreeMap<&'static str, Part>,
     /// Counts and latency by phase. With an admin listener or actions, each measured second is also `moving` if
-    /// partitions moved during its requests, `disturbed` if something else happened, or else `quiet`.
+    /// partitions moved during its requests, `disturbed` if something else happened, or else `quiet`. If the generator
+    /// was late, `without_lateness` is the measured phase without that time.
     pub by_phase: BTreeMap<&'static str, Part>,
     /// Number of partitions that changed owners, if an admin listener reports it.
     pub partitions_moved: Option<u64>,
@@ -176,13 +177,11 @@ impl Summary {
         let censuses = observations.censuses.first().zip(observations.censuses.last());
         notes.extend(observations.cluster.notes.iter().cloned());
         notes.extend(actions::notes(&stats, experiment, observations, &actions, partitions_moved.is_some()));
-        if !actions.is_empty() && stats.periods.as_ref().is_some_and(|it| it.usual_wait().is_none()) {
-            notes.push(
-                "`steady after` may miss lasting latency, and misjudge errors and misses: the baseline needs 2 requests \
-                 a second before the first action"
-                    .to_owned(),
-            );
+        if !actions.is_empty() && stats.periods.as_ref().is_some_and(|it| !it.has_baseline()) {
+            notes
+                .push("`steady after` lacks a baseline: start the first action after 3 s or more".to_owned());
         }
+        notes.extend(stats.lateness.distorts_latency().then(|| stats.lateness.note(stats.begin)));
         if stats.unwritten > 0 {
             notes.push(format!(
                 "{} read-modify-writes sent no write: that needs an ETag, and a value that `ringway load` wrote",
@@ -311,6 +310,8 @@ impl Summary {
             }
             _ => {}
         }
+        let late =
+            if stats.lateness.distorts_latency() { "; the load generator itself was late" } else { "" };
         let max = objectives.p99_max.map(|max| max.as_secs_f64() * 1e3);
         if let Some(max) = max
             && self.ok == 0
@@ -318,14 +319,14 @@ impl Summary {
             failures.push(format!("no request succeeded, so the p99 is not within {max} ms"));
         } else if let Some(max) = max.filter(|max| self.latency_ms.p99 > *max) {
             failures.push(format!(
-                "a p99 of {} ms over {} successful requests, above {max} ms",
+                "a p99 of {} ms over {} successful requests, above {max} ms{late}",
                 self.latency_ms.p99, self.ok
             ));
         } else if let Some(max) = objectives.p99_max
             && let Some(slow) = stats.slow_beyond_p99(nanos(max))
         {
             failures.push(format!(
-                "a p99 above {max:?} with the failed requests: {slow} of {} took longer or timed out",
+                "a p99 above {max:?} with the failed requests: {slow} of {} took longer or timed out{late}",
                 self.requests
             ));
         }
@@ -335,7 +336,7 @@ impl Summary {
     /// All parts with their names, in the order of a report: the measured phase with its kinds of seconds, its
     /// methods, and the other phases.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, &Part)> {
-        let of_load = ["load", "quiet", "moving", "disturbed"];
+        let of_load = ["load", "without_lateness", "quiet", "moving", "disturbed"];
         let other_phases = ["preparation", "warmup", "final_reads"];
         of_load
             .into_iter()

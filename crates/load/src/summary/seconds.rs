@@ -93,6 +93,9 @@ pub(super) fn phases(
 ) -> BTreeMap<&'static str, Part> {
     let mut parts =
         BTreeMap::from_iter(stats.phases.iter().map(|(phase, tally)| (phase.label(), Part::of(tally))));
+    if stats.lateness.distorts_latency() {
+        parts.insert("without_lateness", Part::of(&stats.without_lateness));
+    }
     let samples = &observations.samples;
     if actions.is_empty() && samples.iter().all(|sample| sample.held.is_none() && sample.epochs.is_none()) {
         return parts;

@@ -27,7 +27,8 @@ const RESULTS: &str = "Results";
 /// Arguments of `load`.
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
-    /// A YAML file whose settings are these flags, like `rate: 500`. A flag replaces the file's setting.
+    /// A YAML file whose settings are these flags, like `rate: 500`. A flag replaces the file's setting. `demo` is
+    /// built in: it starts a storage cluster, drains one node and restarts another.
     #[arg(long, help_heading = EXPERIMENT, value_name = "FILE")]
     scenario: Option<PathBuf>,
     /// Ignore this setting of the scenario, such as `setup` or `audit`. Repeatable.
@@ -241,7 +242,7 @@ impl LoadArgs {
         let mut experiment = Experiment::default();
         experiment.setup = self.setup;
         experiment.actions = self.at;
-        experiment.scenario = self.scenario;
+        experiment.scenario = self.scenario.filter(|file| !super::scenario::is_demo(file));
         experiment.keys_file = self.keys_file;
         experiment.rate_end = self.ramp_to;
         experiment.server_header = self.server_header;

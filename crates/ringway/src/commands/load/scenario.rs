@@ -1,16 +1,18 @@
 //! `ringway load --scenario FILE`: the file's settings become further flags of the command line.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use ringway_config::{Flag, FlagForm, read_flags};
+use ringway_config::{Flag, FlagForm, parse_flags, read_flags};
 use ringway_load::Header;
 
 use crate::exit::Failure;
 
+/// The scenario `demo`.
+const DEMO: &str = include_str!("../../../../../examples/rebalance/cluster.yaml");
 /// The flags that are no settings of an experiment.
 const NOT_SETTINGS: [&str; 5] = ["scenario", "without", "compare", "help", "version"];
 /// Flags that exclude each other. One on the command line also replaces the other one in the file.
@@ -24,7 +26,13 @@ const ALTERNATIVES: [[&str; 2]; 3] =
 pub(crate) fn flags(load: &Command, given: &ArgMatches) -> Result<Vec<String>, Failure> {
     let Some(file) = given.get_one::<PathBuf>("scenario") else { return Ok(Vec::new()) };
     let flags = Vec::from_iter(load.get_arguments().filter_map(flag));
-    let settings = read_flags(file, &flags, &|name, value| check(load, name, value))
+    let check = |name: &str, value: &str| check(load, name, value);
+    let settings = if is_demo(file) {
+        parse_flags(file, DEMO, &flags, &check)
+    } else {
+        read_flags(file, &flags, &check)
+    };
+    let settings = settings
         .map_err(|problems| Failure::bad_input(format!("{} cannot be used:\n{problems}", file.display())))?;
     let ignored = Vec::from_iter(
         given.get_many::<String>("without").into_iter().flatten().map(|it| it.replace('_', "-")),
@@ -41,6 +49,11 @@ pub(crate) fn flags(load: &Command, given: &ArgMatches) -> Result<Vec<String>, F
     Ok(kept
         .map(|(name, value)| value.map_or(format!("--{name}"), |value| format!("--{name}={value}")))
         .collect())
+}
+
+/// Whether this name means the built-in scenario. A file with the same name comes first.
+pub(super) fn is_demo(file: &Path) -> bool {
+    file == Path::new("demo") && !file.is_file()
 }
 
 fn flag(argument: &Arg) -> Option<Flag> {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::io::IsTerminal;
 
 use ringway_admin::text::{printable, table_of};
-use ringway_load::report::{Comparison, Table, actions_table, moves_text, parts_table};
+use ringway_load::report::{Comparison, Table, actions_table, limits_text, moves_text, parts_table};
 use ringway_load::{RunProgress, Summary};
 
 use crate::log;
@@ -63,6 +63,7 @@ pub(super) fn summary(summary: &Summary) -> String {
         let _ = writeln!(out, "error: {kind}: {count}");
     }
     out.extend(actions_table(summary).map(|actions| format!("\n{}", table(&actions))));
+    out.extend(limits_text(&summary.actions).map(|limits| limits + "\n"));
     for action in
         summary.actions.iter().filter(|action| action.failure.is_some() && !action.output.is_empty())
     {
