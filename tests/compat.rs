@@ -169,12 +169,14 @@ fn default_values_of_settings_equal_those_of_the_first_release() {
     assert_eq!(shown.ownership, left_out.ownership);
     assert_eq!(shown.imports, left_out.imports);
     assert_eq!(shown.gossip.config, left_out.gossip.config);
-    assert_eq!(shown.edge, EdgeOptions { listen: shown.listen.data, ..left_out.edge });
+    // An exception: a connection may have more streams.
+    assert_eq!(left_out.edge.streams_max, 1_024);
+    assert_eq!(shown.edge, EdgeOptions { listen: shown.listen.data, streams_max: 128, ..left_out.edge });
     let (shown, left_out) = (shown.routing, left_out.routing);
     assert_eq!(format!("{:?}", shown.hold), format!("{:?}", left_out.hold));
     assert_eq!(format!("{:?}", shown.budget), format!("{:?}", left_out.budget));
     assert_eq!(format!("{:?}", shown.headers), format!("{:?}", left_out.headers));
-    // The one exception: without `edge.body_idle_timeout`, an owner may pause inside an answer for 5 min instead of 30
+    // Another one: without `edge.body_idle_timeout`, an owner may pause inside an answer for 5 min instead of 30
     // s.
     let body_idle_timeout = shown.upstream.body_idle_timeout;
     assert_eq!(shown.upstream, UpstreamOptions { body_idle_timeout, ..left_out.upstream });

@@ -59,6 +59,8 @@ pub struct EdgeCounters {
     pub requests_in_flight: Gauge,
     /// Open connections by phase.
     pub connections: [Gauge; ConnectionPhase::COUNT],
+    /// HTTP/2 connections that were at their limit of streams at their last check.
+    pub full_connections: Gauge,
     /// Bodies aborted because no data moved.
     pub body_stalls: PerLabel<{ BodyStall::COUNT }>,
     /// Open tunnels.

@@ -79,8 +79,7 @@ pub struct EdgeOptions {
     /// Further connections are accepted and closed immediately, so that a client notices instead of waiting in a queue.
     /// Default: 65,536.
     pub connections_max: usize,
-    /// Maximum number of concurrent streams per HTTP/2 connection. 1 to [`STREAMS_MAX_CEILING`]. Default: 128 (nginx:
-    /// 128).
+    /// Maximum number of concurrent streams per HTTP/2 connection. 1 to [`STREAMS_MAX_CEILING`]. Default: 1,024.
     pub streams_max: u32,
     /// Maximum size of a request head in bytes; larger heads get 431. At least [`HEADER_BYTES_MAX_FLOOR`]. Default: 64
     /// KiB (Envoy 60 KiB).
@@ -122,7 +121,7 @@ impl Default for EdgeOptions {
             idle_timeout: Duration::from_secs(75),
             body_idle_timeout: Duration::from_secs(30),
             connections_max: 65_536,
-            streams_max: 128,
+            streams_max: 1_024,
             header_bytes_max: 64 * 1_024,
             headers_max: FIELDS_MAX,
             concurrency_max: 4_096,

@@ -210,8 +210,18 @@ pub(super) async fn serve_stream_with(
     drain: Rc<DrainSignal>,
     options: EdgeOptions,
 ) -> (ConnectionEnd, Duration) {
+    serve_counted_stream(stream, http2, drain, options, Arc::default()).await
+}
+
+pub(super) async fn serve_counted_stream(
+    stream: DuplexStream,
+    http2: bool,
+    drain: Rc<DrainSignal>,
+    options: EdgeOptions,
+    counters: Arc<EdgeCounters>,
+) -> (ConnectionEnd, Duration) {
     let service = Rc::new(Puppet::new(WorkerId(0)));
-    let (gate, counters) = (gate(Rc::clone(&service), 9), Arc::<EdgeCounters>::default());
+    let gate = gate(Rc::clone(&service), 9);
     let handle = WorkerHandle { id: WorkerId(0), tasks: Tasks::counted(&counters.worker), drain };
     let worker = Rc::new(ConnectionContext::new(Arc::new(options), counters, &handle, service));
     let (tasks, stream, watch) = (handle.tasks, AlwaysReadable(stream), handle.drain.watch());

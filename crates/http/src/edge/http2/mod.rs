@@ -143,6 +143,7 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> GracefulConnection for H
 
 impl<T: Transport, S, C: RequestHandler> Drop for Http2Connection<T, S, C> {
     fn drop(&mut self) {
+        self.keep_alive.set_full(false, &self.wire);
         self.wire.hang_up();
     }
 }
@@ -157,6 +158,8 @@ struct KeepAlive {
     /// Whether the timer holds the connection's waker. Reading the timer's state costs one load. Polling the timer
     /// costs much more.
     is_armed: bool,
+    /// The connection counts as one at its limit of streams. The timer checks that, so that requests pay nothing.
+    is_full: bool,
 }
 
 impl KeepAlive {
@@ -165,7 +168,13 @@ impl KeepAlive {
             has_pinged: false,
             timer: Box::pin(sleep_until(Instant::now() + PING_INTERVAL)),
             is_armed: false,
+            is_full: false,
         }
+    }
+
+    fn set_full<T>(&mut self, is_full: bool, wire: &Http2Wire<T>) {
+        wire.counters.full_connections.add(i64::from(is_full) - i64::from(self.is_full));
+        self.is_full = is_full;
     }
 
     /// Checks the client after this time.
@@ -189,6 +198,7 @@ impl KeepAlive {
             self.is_armed = tokio::task::coop::has_budget_remaining();
             ready!(self.timer.as_mut().poll(cx));
             self.check_after(PING_INTERVAL);
+            self.set_full(wire.send_frames(|session| session.is_full()), wire);
             if wire.is_lingering() || wire.send_frames(Http2Session::end_shutdown) {
                 continue;
             }
@@ -211,7 +221,7 @@ mod tests {
 
     use super::*;
     use crate::edge::EdgeOptions;
-    use crate::edge::tests::{serve_stream, serve_stream_with};
+    use crate::edge::tests::{serve_counted_stream, serve_stream, serve_stream_with};
     use crate::http1::output_buffer::OutputBuffer;
     use crate::http2::frame::{PREFACE, setting};
     use crate::http2::hpack;
@@ -245,6 +255,25 @@ mod tests {
                 EdgeOptions { idle_timeout: Duration::from_secs(seconds), ..EdgeOptions::default() };
             let lasted = silent_reader(10, false, options, Rc::default()).await;
             assert!((seconds..seconds + 10).contains(&lasted), "{seconds}: {lasted}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_counts_as_full_while_it_is_at_its_limit_of_streams() {
+        for (streams_max, expected) in [(1, 1), (2, 0)] {
+            let (mut client, server) = duplex(1 << 16);
+            client.write_all(&preface_and_request("/never").concat()).await.unwrap();
+            let counters = std::sync::Arc::new(crate::counters::EdgeCounters::default());
+            let options = EdgeOptions { streams_max, ..EdgeOptions::default() };
+            let meanwhile = async {
+                tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
+                counters.full_connections.value()
+            };
+            let (_, full) = tokio::join!(
+                serve_counted_stream(server, true, Rc::default(), options, counters.clone()),
+                meanwhile
+            );
+            assert_eq!((full, counters.full_connections.value()), (expected, 0));
         }
     }
 

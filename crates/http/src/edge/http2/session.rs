@@ -34,8 +34,11 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Largest receive window of a connection. Bounds the memory that one client can occupy in a worker. The kernel may hold as
 /// much for a connection of HTTP/1.1 (the default of `net.ipv4.tcp_rmem`).
 const CONNECTION_WINDOW_BYTES_MAX: u32 = 6 << 20;
-/// Maximum number of isolated streams whose windows grow. Their windows alone bound the memory of their connection.
+/// Maximum number of isolated streams whose windows grow.
 const GROWING_STREAMS_MAX: usize = 2;
+/// Unread bytes of isolated streams that take nothing from the connection's window. With that window, they bound the memory
+/// of a connection to 40 MiB, however many streams it has.
+const ISOLATED_BYTES_MAX: usize = 34 << 20;
 /// Limit for output that the client has not accepted yet. Above this size no more DATA is queued, and no more input is
 /// read.
 const OUT_BYTES_MAX: usize = 16 << 10;
@@ -105,6 +108,8 @@ pub(super) struct Http2Session {
     send_window: i64,
     initial_send_window: i64,
     receive_window: ReceiveWindow,
+    /// Unread bytes of isolated streams.
+    isolated_bytes: usize,
     /// The client has widened a send window.
     has_window_grown: bool,
     /// No field block has been sent yet.
@@ -130,6 +135,7 @@ impl Http2Session {
             send_window: i64::from(WINDOW_BYTES),
             initial_send_window: i64::from(WINDOW_BYTES),
             receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES, CONNECTION_WINDOW_BYTES_MAX),
+            isolated_bytes: 0,
             has_window_grown: false,
             is_first_field_block: true,
             rapid_resets: 0,
@@ -144,6 +150,11 @@ impl Http2Session {
         settings.extend(limits.websockets.then_some((setting::ENABLE_CONNECT_PROTOCOL, 1)));
         session.out.put_settings(&settings, CONNECTION_WINDOW_BYTES);
         session
+    }
+
+    /// Whether the client must not open another stream.
+    pub(super) fn is_full(&self) -> bool {
+        self.streams.len() >= self.limits.streams_max as usize
     }
 
     /// Begins a new turn: the tasks of earlier streams have been polled.
@@ -238,7 +249,7 @@ impl Http2Session {
             self.streams.note_reset(id);
             return Ok(None);
         }
-        if self.streams.len() >= self.limits.streams_max as usize {
+        if self.is_full() {
             return self.stream_fault(id, Http2ErrorCode::RefusedStream).map(|()| None);
         }
         let upload = match &result {
@@ -341,7 +352,15 @@ impl Http2Session {
         }
         upload.remaining = remaining.flatten();
         upload.is_complete = ends_stream;
-        let returned_bytes = if upload.is_abandoned || self.limits.isolates_streams { data.len() } else { 0 };
+        let returned_bytes = if upload.is_abandoned {
+            data.len()
+        } else if self.limits.isolates_streams {
+            let room = ISOLATED_BYTES_MAX.saturating_sub(self.isolated_bytes);
+            self.isolated_bytes += data.len();
+            data.len().min(room)
+        } else {
+            0
+        };
         if !data.is_empty() && !upload.is_abandoned {
             upload.push(data);
         }
@@ -359,7 +378,12 @@ impl Http2Session {
     /// Gives bytes that have left a stream's buffer back to the connection's window, unless it got them on arrival.
     fn release_buffered(&mut self, bytes: usize) {
         if !self.limits.isolates_streams {
-            self.release(None, bytes);
+            return self.release(None, bytes);
+        }
+        let withheld = self.isolated_bytes.saturating_sub(ISOLATED_BYTES_MAX);
+        self.isolated_bytes -= bytes;
+        if withheld > 0 {
+            self.release(None, bytes.min(withheld));
         }
     }
 

@@ -662,3 +662,24 @@ fn calls_that_have_expired_on_their_way_end_the_connection_only_beyond_a_bound()
         assert_eq!((1..2_000).step_by(2).position(|id| talk.say(&expired(id)).is_err()), Some(bound));
     }
 }
+
+#[test]
+fn unread_uploads_of_isolated_streams_share_one_bound_and_free_it_when_they_end() {
+    let mut talk = Talk::after_prefaces();
+    talk.session.limits = Http2Limits { streams_max: 1_024, isolates_streams: true, ..LIMITS };
+    let mut window = CONNECTION_WINDOW_BYTES as usize;
+    for first in [1, 4_001] {
+        let (ids, mut sent) = ((first..).step_by(2).take(1_024), 0);
+        ids.clone().for_each(|id| _ = talk.say(&put(id, &[])).unwrap());
+        for id in ids.clone().cycle().take(4_096) {
+            let updates =
+                talk.sent_frames().into_iter().filter(|it| (it.0, it.2) == (kind::WINDOW_UPDATE, 0));
+            window += updates.map(|it| first_number(&it.3) as usize).sum::<usize>();
+            let Some(left) = window.checked_sub(PAYLOAD_BYTES_MAX) else { break };
+            talk.say(&data(id, PAYLOAD_BYTES_MAX, false)).unwrap();
+            (window, sent) = (left, sent + PAYLOAD_BYTES_MAX);
+        }
+        assert!((34 << 20..=40 << 20).contains(&sent), "{sent} bytes");
+        ids.for_each(|id| talk.session.put_reset(id, Http2ErrorCode::Cancel));
+    }
+}
