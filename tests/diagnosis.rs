@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::grpc::peers::{Channel, GrpcServer};
 use crate::redis::client::RedisClient;
 use crate::redis::servers::{RedisProxy, RedisServer, config};
 use crate::support::plain::{Gate, Server, ok, with_file};
@@ -25,6 +26,7 @@ enum Kind {
     Pools,
     Table,
     Redis,
+    Grpc,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,13 @@ enum Trouble {
     Refusals,
     /// The rows of all keys say `hold`.
     RowsOnHold,
+    ExpiredCertificate,
+    /// The servers respond to their health checks with 404, and serve all other requests.
+    RenamedHealthPath,
+    /// Two of three nodes are dead.
+    LostQuorum,
+    /// All calls end with the status code of this number and name.
+    GrpcCode(&'static str, &'static str),
 }
 
 /// What the clients got, or what a view says they got.
@@ -88,10 +97,31 @@ fn views_agree_with_the_clients_of_redis() {
     check_row(Kind::Redis, &[Trouble::Errors]);
 }
 
+#[test]
+fn views_name_the_cause_of_failed_health_checks() {
+    check_cells(Kind::Backends, &[Trouble::ExpiredCertificate]);
+    check_cells(Kind::Pools, &[Trouble::RenamedHealthPath]);
+}
+
+#[test]
+fn views_name_the_cause_of_a_lost_quorum() {
+    check_cells(Kind::StorageCluster, &[Trouble::LostQuorum]);
+}
+
+#[test]
+fn views_name_the_grpc_code() {
+    let codes = [("12", "UNIMPLEMENTED"), ("14", "UNAVAILABLE"), ("16", "UNAUTHENTICATED")];
+    check_cells(Kind::Grpc, &codes.map(|(number, name)| Trouble::GrpcCode(number, name)));
+}
+
 /// Checks the troubles that every kind can have, and `more`.
 fn check_row(kind: Kind, more: &[Trouble]) {
     use Trouble::{AllServersDown, None, OneServerDown, Refusals, Timeouts};
-    for trouble in [None, OneServerDown, AllServersDown, Timeouts, Refusals].iter().chain(more) {
+    check_cells(kind, &[&[None, OneServerDown, AllServersDown, Timeouts, Refusals], more].concat());
+}
+
+fn check_cells(kind: Kind, troubles: &[Trouble]) {
+    for trouble in troubles {
         let service = Service::start(kind, *trouble);
         let before = service.metrics_tally();
         eventually("the overview has the requests of the start", || {
@@ -117,11 +147,13 @@ fn check_row(kind: Kind, more: &[Trouble]) {
 fn check_trouble_has_happened(kind: Kind, trouble: Trouble, got: &Tally) {
     let (all, fails_over) = (REQUESTS as u64, !matches!(kind, Kind::StorageCluster | Kind::Redis));
     let has_happened = match trouble {
-        Trouble::None => *got == Tally { answered: all, ..Tally::default() },
+        Trouble::None | Trouble::RenamedHealthPath => *got == Tally { answered: all, ..Tally::default() },
         Trouble::OneServerDown => fails_over || (5..all).contains(&got.failed),
         Trouble::AllServersDown | Trouble::Errors | Trouble::Timeouts | Trouble::RowsOnHold => {
             got.failed == all
         }
+        Trouble::GrpcCode("16", _) => got.refused == all,
+        Trouble::ExpiredCertificate | Trouble::LostQuorum | Trouble::GrpcCode(..) => got.failed == all,
         Trouble::ClientsLeave => got.abandoned == all,
         Trouble::Refusals => (got.refused, got.failed) == (all / 2, 0),
     };
@@ -131,7 +163,9 @@ fn check_trouble_has_happened(kind: Kind, trouble: Trouble, got: &Tally) {
 impl Service {
     fn start(kind: Kind, trouble: Trouble) -> Self {
         let limits = match trouble {
-            Trouble::Timeouts => "hold: { time: 100ms }\nupstream: { total_timeout: 500ms }\n",
+            Trouble::Timeouts | Trouble::LostQuorum => {
+                "hold: { time: 100ms }\nupstream: { total_timeout: 500ms }\n"
+            }
             Trouble::OneServerDown | Trouble::AllServersDown | Trouble::RowsOnHold => {
                 "hold: { time: 100ms }\n"
             }
@@ -145,12 +179,15 @@ impl Service {
         match kind {
             Kind::StorageCluster => Self::storage_cluster(trouble, troubled, limits),
             Kind::Redis => Self::redis(trouble, troubled, limits),
+            Kind::Grpc => Self::grpc(),
+            _ if trouble == Trouble::ExpiredCertificate => Self::expired_certificate(),
             _ => Self::http(kind, trouble, troubled, limits),
         }
     }
 
     fn storage_cluster(trouble: Trouble, troubled: usize, limits: &str) -> Self {
-        let mut cluster = Cluster::start(2);
+        let mut cluster =
+            if trouble == Trouble::LostQuorum { Cluster::claimed(3) } else { Cluster::start(2) };
         let proxy = cluster.proxy_with("tested", limits);
         wait_until_ok(&proxy.admin);
         for node in &mut cluster.nodes[..troubled] {
@@ -178,11 +215,49 @@ impl Service {
         Self { admin, address, gate: Gate::default(), _processes: Box::new((proxy, servers)) }
     }
 
+    fn grpc() -> Self {
+        let servers = ["a", "b"].map(GrpcServer::start);
+        Self::in_front_of(servers.each_ref().map(|it| it.address), "protocol: http2", servers)
+    }
+
+    /// Two other proxies stand for servers with TLS.
+    fn expired_certificate() -> Self {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(2024, 4, 1);
+        let (key, dirs) =
+            (rcgen::KeyPair::generate().unwrap(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+        let [pem, key_file] = ["a.pem", "a.key"].map(|name| dirs[0].path().join(name).display().to_string());
+        fs::write(&pem, params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(&key_file, key.serialize_pem()).unwrap();
+        let app = Server::start("app");
+        let file = format!(
+            "pools: {{ app: ['{}'] }}\nroutes: [{{ pool: app }}]\ntls: [{{ certificate: {pem}, key: {key_file} }}]\n",
+            app.address
+        );
+        let servers = dirs.each_ref().map(|dir| with_file(dir.path(), &file));
+        let addresses = servers.each_ref().map(|it| it.url.trim_start_matches("https://").parse().unwrap());
+        Self::in_front_of(addresses, &format!("tls: {{ ca: {pem} }}"), (servers, app, dirs))
+    }
+
+    fn in_front_of([a, b]: [SocketAddr; 2], upstream: &str, servers: impl Send + 'static) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let file = format!(
+            "backends: {{ list: {{ a: '{a}', b: '{b}' }} }}\nupstream: {{ connect_timeout: 1m, {upstream} }}\n\
+             routes: [{{ key: {{ header: x-room }}, without_key: any }}]\n"
+        );
+        let proxy = with_file(dir.path(), &file);
+        let (admin, address) = (proxy.admin.clone(), addr_of(&proxy.url));
+        Self { admin, address, gate: Gate::default(), _processes: Box::new((proxy, servers, dir)) }
+    }
+
     fn http(kind: Kind, trouble: Trouble, troubled: usize, limits: &str) -> Self {
         let gate = Gate::default();
         let mut servers = Vec::from(["a", "b"].map(|name| {
             let gate = gate.clone();
-            let respond = move |_: &str| match trouble {
+            let respond = move |head: &str| match trouble {
+                _ if head.starts_with("GET /healthz") => {
+                    "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned()
+                }
                 Trouble::Errors => "HTTP/1.1 500 No Database\r\ncontent-length: 0\r\n\r\n".to_owned(),
                 Trouble::Timeouts | Trouble::ClientsLeave => {
                     gate.wait();
@@ -193,7 +268,8 @@ impl Service {
             Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond))
         }));
         let (dir, other) = (tempfile::tempdir().unwrap(), Server::start("other"));
-        let list = format!("list: {{ a: '{}', b: '{}' }}", servers[0].address, servers[1].address);
+        let health = if trouble == Trouble::RenamedHealthPath { ", health: { path: /healthz }" } else { "" };
+        let list = format!("list: {{ a: '{}', b: '{}' }}{health}", servers[0].address, servers[1].address);
         let pools = format!("pools: {{ main: {{ {list} }}, other: ['{}'] }}\n", other.address);
         let key = "match: { path: '/kv/**' }, key: { query: k }";
         let file = match kind {
@@ -211,7 +287,9 @@ impl Service {
             }
         };
         let proxy = with_file(dir.path(), &(file + limits));
-        wait_until_ok(&proxy.admin);
+        if health.is_empty() {
+            wait_until_ok(&proxy.admin);
+        }
         if matches!(trouble, Trouble::OneServerDown | Trouble::AllServersDown) {
             servers.drain(..troubled);
         }
@@ -235,8 +313,7 @@ impl Service {
             });
             return Tally { abandoned: all, ..Tally::default() };
         }
-        let send =
-            move |number| send_one(kind, address, number, trouble == Trouble::Refusals && number % 2 == 1);
+        let send = move |number| send_one(kind, address, number, trouble);
         let clients: Vec<_> = (0..REQUESTS).map(|number| std::thread::spawn(move || send(number))).collect();
         let statuses: Vec<u16> = clients.into_iter().map(|client| client.join().unwrap()).collect();
         let count = |class| statuses.iter().filter(|status| **status / 100 == class).count() as u64;
@@ -280,13 +357,17 @@ impl Service {
             (Trouble::None, _) => None,
             (Trouble::OneServerDown | Trouble::AllServersDown, Kind::Redis) => Some("backend_unusable"),
             (Trouble::OneServerDown | Trouble::AllServersDown, _) => Some("backend_down"),
-            (Trouble::Errors | Trouble::Timeouts, _) => Some("requests_fail"),
+            (Trouble::ExpiredCertificate | Trouble::RenamedHealthPath | Trouble::LostQuorum, _) => {
+                Some("backend_down")
+            }
+            (Trouble::GrpcCode("16", _), _) => Some("refusals"),
+            (Trouble::Errors | Trouble::Timeouts | Trouble::GrpcCode(..), _) => Some("requests_fail"),
             (Trouble::ClientsLeave, _) => Some("clients_give_up"),
             (Trouble::Refusals, _) => Some("refusals"),
             (Trouble::RowsOnHold, _) => Some("rows_on_hold"),
         };
         let count = got.failed + got.refused + got.abandoned;
-        let must_be_ok = matches!(trouble, Trouble::None | Trouble::Refusals);
+        let must_be_ok = matches!(cause, None | Some("refusals"));
         eventually(&format!("{cell}: the status names the cause, the count and a next step"), || {
             let output = run(&["status", "--json", "--admin", &self.admin]);
             let status: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -298,7 +379,10 @@ impl Service {
                 && output.status.code() == Some(if must_be_ok { 0 } else { 3 }))
                 && cause.map_or(findings.is_empty(), |_| findings.iter().any(has_cause))
                 && (count == 0 || findings.iter().any(has_count));
-            agrees.then_some(())
+            let (causes, first) = (status["causes"].as_array()?, &status["causes"][0]);
+            let is_named =
+                first["title"].to_string().contains(headline(kind, trouble)) && first["next"].is_string();
+            (agrees && causes.len() <= 3 && is_named == cause.is_some()).then_some(())
         });
         eventually(&format!("{cell}: the gauges agree"), || {
             let has_cause = |line: &str| cause.is_some_and(|cause| line.contains(cause));
@@ -309,8 +393,36 @@ impl Service {
     }
 }
 
-/// Sends one write, and returns its status. For Redis, that is the status under which such a reply is counted.
-fn send_one(kind: Kind, address: SocketAddr, number: usize, is_at_fault: bool) -> u16 {
+/// A part of the first cause's headline.
+fn headline(kind: Kind, trouble: Trouble) -> &'static str {
+    match (trouble, kind) {
+        (Trouble::None, _) => "",
+        (Trouble::Refusals, Kind::StorageCluster) => "no route matches",
+        (Trouble::Refusals, Kind::Redis) => "CROSSSLOT",
+        (Trouble::Refusals, Kind::Table) => "no pool is known",
+        (Trouble::Refusals, _) => "they have no key",
+        (Trouble::OneServerDown, Kind::StorageCluster) => "n1 is down",
+        (Trouble::LostQuorum, _) | (_, Kind::StorageCluster) => "n1 and n2 are down",
+        (Trouble::OneServerDown, _) => "refuses connections",
+        (Trouble::AllServersDown, _) => "refuse connections",
+        (Trouble::Errors, Kind::Redis) => "r1 and r2 are full",
+        (Trouble::Errors, _) => "a and b respond with errors",
+        (Trouble::Timeouts | Trouble::ClientsLeave, _) => "do not respond in time",
+        (Trouble::RowsOnHold, _) => "are on hold",
+        (Trouble::ExpiredCertificate, _) => "The certificates of a and b have expired",
+        (Trouble::RenamedHealthPath, _) => "a and b run, but reject the health check",
+        (Trouble::GrpcCode(_, name), _) => name,
+    }
+}
+
+/// Sends one write, and returns its status. For Redis and gRPC, that is the status under which such a reply is counted.
+fn send_one(kind: Kind, address: SocketAddr, number: usize, trouble: Trouble) -> u16 {
+    if let Trouble::GrpcCode(code, _) = trouble {
+        let channel = Channel::open(&format!("http://{address}")).unwrap();
+        assert_eq!(channel.send("Echo", &format!("k{number}"), &[("x-code", code)]).status(), code);
+        return if code == "16" { 401 } else { 500 };
+    }
+    let is_at_fault = trouble == Trouble::Refusals && number % 2 == 1;
     let path = match (kind, is_at_fault) {
         (Kind::Redis, _) => {
             let command = if is_at_fault { "RENAME a b".to_owned() } else { format!("SET k{number} 1") };

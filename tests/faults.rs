@@ -68,11 +68,8 @@ fn dead_node_and_lost_quorum_are_reported_with_a_remedy() {
     cluster.node("n3").process.kill();
     assert_named(
         &admin,
-        &[
-            "128 of 128 partitions have no quorum (fewer owners alive than a majority)",
-            "start the missing nodes",
-        ],
-        &["n3 is down.", "128 partitions are not served.", "Start it again."],
+        &["NOT OK: n2 and n3 are down", "start them again"],
+        &["n2 and n3 are down.", "128 of 128 partitions have no quorum", "Start them again"],
     );
     Targets(&all).assert_alerts(&["RingwayPartitionsNotServed", "RingwayProcessDown"], wait);
 }
@@ -250,12 +247,8 @@ fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
         hanging.local_addr().unwrap()
     );
     let proxy = in_front_of(dir.path(), &[one, two, three, &slow], &more);
-    let words = ["web-5 is dead", "it fails its health check: ", "take it out of the list"];
-    assert_named(
-        &proxy.admin,
-        &words,
-        &["web-5 is down.", "it fails its health check", "take it out of the list"],
-    );
+    let words = ["web-5 does not respond in time", "see whether it hangs"];
+    assert_named(&proxy.admin, &words, &["web-5 does not respond in time.", "See whether it hangs"]);
 
     let get = |client: &Client, key: &str| {
         let answer = client.get(&format!("{}/users/{key}/cart", proxy.url));

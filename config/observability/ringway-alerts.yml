@@ -36,9 +36,23 @@ groups:
             {{ $labels.instance }} fails {{ $value | printf "%.1f" }} requests per second, more than 1 %
             {{- with $labels.pool }} in the pool {{ . }}{{ end }}
             {{- if ne $labels.route "none" }} on the route {{ $labels.route }}{{ end }}
+            {{- range printf `topk(1, rate(ringway_grpc_calls_total{instance=%q, pool=%q, route=%q,
+            code=~"UNKNOWN|DEADLINE_EXCEEDED|UNIMPLEMENTED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m]) > 0)`
+            $labels.instance $labels.pool $labels.route | query }}; gRPC calls end as {{ .Labels.code }}{{ end }}
           next: >-
             Type `ringway status`. If it says `ok`, look at ringway_errors_total, which counts the errors of ringway
             by reason. All other errors come from the backends behind it.
+
+      - alert: RingwayGrpcCallsRefused
+        expr: >-
+          sum by (cluster, pool, route, code) (
+            rate(ringway_grpc_calls_total{code=~"RESOURCE_EXHAUSTED|UNAUTHENTICATED|PERMISSION_DENIED"}[5m]))
+          / ignoring (code) group_left () sum by (cluster, pool, route) (rate(ringway_grpc_calls_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the gRPC calls on the route {{ $labels.route }} end as {{ $labels.code }}"
+          next: Type `ringway status`, which names a method and the next step.
 
       - alert: RingwayRefusesClients
         expr: sum by (cluster, instance, reason) (rate(ringway_edge_rejections_total[5m])) > 0

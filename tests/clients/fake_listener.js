@@ -6,6 +6,8 @@ const http = require('node:http');
 
 const idOf = (i) => 'n' + String(i + 1).padStart(4, '0');
 
+const causeOf = (finding) => ({ ...finding, nodes: [finding.node], effects: [] });
+
 /* A cluster in which one node is down, one leaves, one is slow, and all else is calm. */
 function makeCluster({ nodes: N, partitions, copies = 3 }) {
   const down = (N * 0.4) | 0, leaving = (N * 0.7) | 0, slow = (N * 0.1) | 0;
@@ -42,14 +44,15 @@ function overviewOf(c) {
   const zeros = rows.map(() => 0);
   const finding = (code, level, i, state, next) =>
     ({ code, level, node: idOf(i), title: `${idOf(i)} is ${state}`, fault: `${idOf(i)} is ${state}`, next });
+  const findings = [finding('backend_down', 'problem', c.down, 'down', 'start it again'),
+    finding('slow', 'warning', c.slow, 'slow', 'look at its disk')];
   return {
     at_ms: at, life: c.life, asked: 'proxy-17', version: '0.2.0', ready: true, owners: `${c.life}-${c.version}`,
     map_age_seconds: 0.4, replace_after_seconds: 600, nodes,
     history: { step_ms: 1000, rows, refused: zeros, abandoned: zeros },
     cluster: { name: 'fleet', partitions: c.partitions, replicas: c.copies, hash_seed: 0, epsilon_ppm: 50000,
       placement: 'balanced', ownership: 'claimed' },
-    findings: [finding('backend_down', 'problem', c.down, 'down', 'start it again'),
-      finding('slow', 'warning', c.slow, 'slow', 'look at its disk')],
+    findings, causes: findings.map(causeOf),
     service: { served: c.partitions, no_majority: 0, majority_lost: 0, no_live_owner: 0, unowned: 0 },
     moves: { to_move: left, under_way: 8, per_second: 1.6, awaited: [],
       leaving: [{ node: idOf(c.leaving), since_ms: at - 49e3, owned_then: 2 * left, owned: left }] },
@@ -67,7 +70,8 @@ function poolsOf(count) {
   const column = (value) => Array(600).fill(value);
   const history = { step_ms: 1000, rows: column([10 * count, 0, 3, 0]), refused: column(0), abandoned: column(0) };
   const routes = pools.map(({ name }) => ({ name, pool: name, minute }));
-  return { only: true, asked: 'proxy-17', at_ms: Date.now(), life: 1, findings: [], history, routes, pools };
+  return { only: true, asked: 'proxy-17', at_ms: Date.now(), life: 1, findings: [], causes: [], history,
+    routes, pools };
 }
 
 /* The answer of `/v1/owners`: the whole table, or with `since` the row of one partition as a change. */
@@ -114,4 +118,4 @@ async function startFakeListener(page, cluster) {
   return { url: `http://127.0.0.1:${server.address().port}/`, answers, asked, stop };
 }
 
-module.exports = { makeCluster, startFakeListener, idOf, poolsOf };
+module.exports = { causeOf, makeCluster, startFakeListener, idOf, poolsOf };

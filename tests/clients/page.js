@@ -16,7 +16,7 @@ const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
 const axe = require('axe-core');
 const { chromium } = require('playwright-core');
-const { idOf, makeCluster, poolsOf, startFakeListener } = require('./fake_listener.js');
+const { causeOf, idOf, makeCluster, poolsOf, startFakeListener } = require('./fake_listener.js');
 
 /* Longest wait for anything. Slowness alone must not fail a test. */
 const TIMEOUT = 120000;
@@ -169,7 +169,7 @@ async function useCluster(browser, { admin, proxy, nodes }) {
 /* A proxy in front of Redis servers: its page promises no server that stands in for another one. */
 async function useRedis(browser, { admin, down }) {
   const { page, faults } = await open(browser, admin + '/');
-  await title(page, new RegExp(`^${down} cannot be used`));
+  await title(page, new RegExp(`^${down} refuses connections`));
   await page.waitForSelector(`#rows tr[data-k=${down}] >> text=Down`);
   const text = await page.innerText('body');
   assert.match(text, /Commands/);
@@ -213,8 +213,8 @@ async function useServers(browser, { admin, down, failing }) {
 async function usePools(browser, { admin }) {
   const { page, faults } = await open(browser, admin + '/');
   const rows = () => page.locator('#pool-rows tr').evaluateAll((all) => all.map((row) => row.dataset.k));
-  await title(page, /^Pool chat: chat-2 is down\./);
-  await page.waitForSelector('#why >> text=Write a pool in place of `hold`.');
+  await title(page, /^Pool chat: chat-2 refuses connections\./);
+  await page.waitForSelector('#why b:has-text("Write a pool in place of") code:text-is("hold")');
   await page.waitForSelector('#pool-rows tr[data-k="chat/chat-2"] >> text=Down');
   assert.deepEqual((await rows()).slice(0, 2), ['chat', 'chat/chat-2'], 'pools and servers in trouble come first');
   await page.waitForSelector('#tables >> text=1 on hold');
@@ -237,7 +237,7 @@ async function usePools(browser, { admin }) {
   await checkPhone(page, 'several pools');
 
   await page.click('#pool-rows a:text-is("chat")');
-  await title(page, /^chat-2 is down\./);
+  await title(page, /^chat-2 refuses connections\./);
   assert.match(await page.innerText('header'), /Pool chat/);
   await checkAccess(page, 'a pool');
   await page.click('header >> text=All pools');
@@ -251,7 +251,7 @@ async function readVerdict(browser, { admin, words }) {
   const { page, faults } = await open(browser, admin + '/');
   const contains = (wanted) => {
     const text = document.querySelector('#verdict').innerText;
-    return wanted.every((word) => text.includes(word)) && text;
+    return wanted.every((word) => text.includes(word.replaceAll('`', ''))) && text;
   };
   try {
     const text = await (await page.waitForFunction(contains, words)).jsonValue();
@@ -295,6 +295,7 @@ async function manyPools(browser, document) {
   view.pools[250].level = 'warning';
   view.findings = [{ code: 'slow', level: 'warning', pool: 'pool-250', node: 'a250', title: 'a250 is slow',
     fault: 'a250 answers <b>late</b>', next: 'look at its disk' }];
+  view.causes = view.findings.map(causeOf);
   await title(page, /^Pool pool-250: a250 is slow\.$/);
   assert.match(await page.innerText('#why'), /^a250 answers <b>late<\/b>\. Look at its disk\./);
   assert.equal(await page.getAttribute('#pool-rows tr', 'data-k'), 'pool-250');

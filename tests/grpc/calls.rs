@@ -172,7 +172,7 @@ fn status_in_trailers_counts_in_metrics_the_access_log_and_the_diagnosis() {
             || std::fs::read_to_string(&log).unwrap().matches(&format!("\"grpc_status\":\"{name}\"")).count();
         eventually("the calls are logged", || (lines() as u64 == count).then_some(()));
     }
-    front.wait_for_status("a responds with errors (5xx)", || call("13"));
+    front.wait_for_status("a ends calls with INTERNAL", || call("13"));
     assert_eq!(front.metric(&["ejections_total"]), 0);
 }
 
@@ -208,8 +208,7 @@ fn file_of_the_guide_checks_health_by_grpc() {
     let file = file.replace("10.0.0.1:50051", &servers[0].address.to_string());
     let front = Front::with_file(&file.replace("10.0.0.2:50051", &servers[1].address.to_string()));
     servers[0].state.is_sick.store(true, SeqCst);
-    front
-        .wait_for_status("other backends get its requests; it fails its health check: grpc.health.v1", || ());
+    front.wait_for_status("other backends get its requests (grpc.health.v1", || ());
     assert!((0..20).all(|room| front.channel.send("Echo", &room.to_string(), &[]).status() == "0"));
 }
 
@@ -248,4 +247,12 @@ fn command_line_names_grpc_servers() {
     );
     let proxy = wait_until_ready(Process::start(dir.path(), "proxy", &Vec::from_iter(line.split(' '))));
     eventually("a stream works", || Channel::open(&proxy.url)?.talk("r"));
+}
+
+#[test]
+fn alert_fires_for_refusing_grpc_codes_only() {
+    for (code, alerts) in [("UNAUTHENTICATED", &["RingwayGrpcCallsRefused"][..]), ("NOT_FOUND", &[])] {
+        let series = |code| serde_json::json!({ "series": format!("ringway_grpc_calls_total{{code=\"{code}\"}}"), "values": "0+60x60" });
+        crate::support::alerts::assert_firing(&["OK", code].map(series), alerts);
+    }
 }

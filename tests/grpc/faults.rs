@@ -118,9 +118,12 @@ fn call_is_repeated_only_if_its_server_has_not_processed_it() {
         (
             "REFUSED_STREAM after a head",
             Sends(|id| after_head(id, &frame(RESET, 0, id, &[0, 0, 0, 7]))),
-            BROKEN,
+            "14 upstream_protocol",
             1,
         ),
+        ("CANCEL", Sends(|id| frame(RESET, 0, id, &[0, 0, 0, 8])), "1 upstream_protocol", 1),
+        ("ENHANCE_YOUR_CALM", Sends(|id| frame(RESET, 0, id, &[0, 0, 0, 11])), "8 upstream_protocol", 1),
+        ("INADEQUATE_SECURITY", Sends(|id| frame(RESET, 0, id, &[0, 0, 0, 12])), "7 upstream_protocol", 1),
         ("no status", Sends(|id| after_head(id, &frame(0, END_STREAM, id, b""))), "2 upstream_protocol", 1),
         ("a broken frame", Sends(|id| frame(SETTINGS, 0, id, b"x")), LOST, 1),
         (

@@ -62,7 +62,7 @@ fn gone_pod_gets_no_request_although_its_address_responds_and_all_others_are_dow
     api.delete("b");
     proxy.wait_for_backends("a b:stopped c");
     drop((a, c));
-    proxy.wait_for_status("fail the health checks");
+    proxy.wait_for_status("look dead, so all are tried");
     assert!(!responders(&proxy).contains('b'));
 }
 

@@ -347,11 +347,11 @@ impl RouterCore {
         let pseudonym = &self.identity.pseudonym;
         let mut response =
             if facts.screened.grpc { problem.grpc_response(pseudonym) } else { problem.response(pseudonym) };
-        let is_reset =
-            matches!(facts.response_fault.get(), Some(UpstreamResponseError::Stream(StreamError::Reset(_))));
-        if facts.screened.grpc && shows_fault && is_reset {
-            // The backend may have processed the call, and clients repeat calls after `UNAVAILABLE`.
-            Code::INTERNAL.put(response.headers_mut());
+        if facts.screened.grpc
+            && shows_fault
+            && let Some(UpstreamResponseError::Stream(StreamError::Reset(error))) = facts.response_fault.get()
+        {
+            Code::of_reset(error).put(response.headers_mut());
         }
         put_request_id(&mut response, facts.request_id.as_ref());
         let is_end_uncertain = matches!(
@@ -400,7 +400,12 @@ impl RouterCore {
     fn count_cause(&self, facts: &RequestFacts, problem: &Problem<'_>) {
         let (metrics, route) = (&self.dispatcher.metrics, self.route_metrics(facts));
         let (reason, status) = (problem.reason.label(), problem.reason.status().into());
-        let example = problem.detail.unwrap_or_default().as_bytes();
+        let is_expired_call = facts.screened.grpc && problem.reason == Reason::Deadline;
+        let example = problem
+            .detail
+            .or(is_expired_call.then(|| Code::DEADLINE_EXCEEDED.name()))
+            .unwrap_or_default()
+            .as_bytes();
         if facts.has_removed_row {
             // Only the operator learns that the key had a row.
             metrics.error(reason);
@@ -454,14 +459,11 @@ impl RouterCore {
         if exchange.limits.errors_expected {
             return route.expected_error();
         }
-        route.cause(
-            Reason::Deadline.label(),
-            StatusClass::ServerError,
-            exchange.head().uri.path().as_bytes(),
-        );
+        let example = format!("{} for {}", Code::DEADLINE_EXCEEDED.name(), exchange.head().uri.path());
+        route.cause(Reason::Deadline.label(), StatusClass::ServerError, example.as_bytes());
         // Otherwise the backend may have waited for the client.
         if exchange.request_body.has_ended() {
-            progress.node.iter().for_each(|node| node.count_failure(now - progress.attempt_started));
+            progress.node.iter().for_each(|node| node.count_expired(now - progress.attempt_started));
         }
     }
 

@@ -14,6 +14,19 @@ pub const WRONG_PLACE: &str = "wrong_place";
 /// The label under which a protocol may have advice for slow servers.
 pub const SLOW: &str = "slow";
 
+/// The status codes of gRPC that concern operators, each with the next step. A code is the label of its cause.
+pub const GRPC_CODES: [(&str, &str); 9] = [
+    ("UNIMPLEMENTED", "deploy a version that has the method, or route it to the right pool"),
+    ("UNKNOWN", "look for uncaught exceptions in the backends' logs"),
+    ("INTERNAL", "see the backends' logs"),
+    ("DATA_LOSS", "see the backends' logs and disks"),
+    ("UNAVAILABLE", "see whether the backends are stopping, or lack a service that they need"),
+    ("DEADLINE_EXCEEDED", "find out what the backends wait for, or raise the clients' deadlines"),
+    ("RESOURCE_EXHAUSTED", "check the backends' quotas, and their limits on concurrency and message size"),
+    ("UNAUTHENTICATED", "renew the clients' credentials, or repair what verifies them"),
+    ("PERMISSION_DENIED", "check the clients' rights at the backends"),
+];
+
 /// The explanation of a cause of errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advice {
@@ -65,6 +78,9 @@ impl Advice {
             return Some(
                 Self::new("a backend says with 421 that their keys are not its own", remedy).never_noise(),
             );
+        }
+        if let Some((_, remedy)) = GRPC_CODES.iter().find(|(code, _)| *code == label) {
+            return Some(Self::new("their backends end them with a gRPC error", remedy));
         }
         Reason::ALL.into_iter().find(|reason| reason.label() == label).map(Reason::advice)
     }
@@ -160,7 +176,11 @@ impl Reason {
                 "slow down the client of a loud key, find out why the backends are slow, or add backends",
             ),
             Self::Draining => ("this process is shutting down", "take it out of the load balancer"),
-            Self::UpstreamRefused | Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
+            Self::UpstreamRefused => (
+                "their backends refuse connections",
+                "if that goes on, start the backends, or correct their addresses",
+            ),
+            Self::UpstreamUnreachable | Self::UpstreamConnectTimeout => (
                 "no connection to their backends could be made",
                 "if that goes on, start the backends, or correct their addresses",
             ),

@@ -1,5 +1,7 @@
 //! What an operator must know, as data. Views render a [`Finding`], and no code reads its sentences.
 
+use crate::failure::Failure;
+
 /// A fault or a risk, with the next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
@@ -15,6 +17,23 @@ pub struct Finding {
     pub remedy: Option<String>,
     /// The digest for `ringway commit` that the remedy names.
     pub digest: Option<String>,
+    /// What ties the finding to others of the same cause.
+    pub clues: Box<Clues>,
+}
+
+/// What a finding knows about its cause.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Clues {
+    /// How backends fail.
+    pub failure: Option<Failure>,
+    /// The label of most errors, such as `hold_expired`.
+    pub reason: Option<String>,
+    /// That reason as a clause for a headline.
+    pub because: Option<String>,
+    /// The backends that have the failures, if the subject is no backend.
+    pub suspects: Vec<String>,
+    /// The fault without its explanation, for a place that has named the cause.
+    pub brief: Option<String>,
 }
 
 /// Whether a finding makes `ringway status` fail.
@@ -51,7 +70,7 @@ impl Subject {
     }
 }
 
-/// Declares [`Code`] with the label and the headline of each code. `{}` stands for the subject.
+/// Declares [`Code`] with the label and the headline of each code, as a template for [`inflect`].
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident: $label:literal, $headline:literal;)+) => {
         /// The kinds of findings.
@@ -111,15 +130,15 @@ codes! {
     /// A backend does not take the record of the placement.
     RecordNotWritten: "record_not_written", "{} does not store the layout";
     /// A backend refuses writes, because its memory is full.
-    BackendFull: "backend_full", "{} is full";
+    BackendFull: "backend_full", "{} [is|are] full";
     /// A backend refuses writes for another reason.
-    WritesRefused: "writes_refused", "{} refuses writes";
+    WritesRefused: "writes_refused", "{} refuse[s|] writes";
     /// A backend cannot save its data.
-    SaveFailed: "save_failed", "{} cannot save its data";
+    SaveFailed: "save_failed", "{} cannot save [its|their] data";
     /// A backend takes no further connection.
-    ConnectionsRefused: "connections_refused", "{} refuses connections";
+    ConnectionsRefused: "connections_refused", "{} [is|are] at the limit of connections";
     /// A backend deletes keys when its memory is full.
-    Evicts: "evicts", "{} deletes keys when it is full";
+    Evicts: "evicts", "{} delete[s|] keys when [it is|they are] full";
     /// Two addresses of a backend call themselves its primary.
     TwoPrimaries: "two_primaries", "{} has two primaries";
     /// A primary would take writes after it has become a replica.
@@ -147,7 +166,7 @@ codes! {
     /// The backends have not had their first health check.
     NotChecked: "not_checked", "The backends have not been checked yet";
     /// A backend or a storage node is not alive.
-    BackendDown: "backend_down", "{} is down";
+    BackendDown: "backend_down", "{} [is|are] down";
     /// A server runs, and the process that announces it does not.
     CompanionDown: "companion_down", "The companion of {} is down";
     /// Announced backends have vanished, and their companions' group must not evict them.
@@ -173,17 +192,19 @@ codes! {
     /// Many requests to a backend fail.
     BackendFails: "backend_fails", "{} fails";
     /// A backend answers far more requests with 4xx than the others.
-    BackendRejects: "backend_rejects", "{} rejects requests";
+    BackendRejects: "backend_rejects", "{} reject[s|] requests";
     /// Many clients leave before their response begins.
     ClientsGiveUp: "clients_give_up", "Clients give up waiting";
     /// Requests are refused for a cause that an operator can mend.
     Refusals: "refusals", "Requests are refused";
     /// New connections of clients are closed at once.
     ClientsRefused: "clients_refused", "Connections are refused";
+    /// Connections of clients have as many streams as they may.
+    StreamsAtLimit: "streams_at_limit", "Connections are at their limit of streams";
     /// Many TLS handshakes of clients fail.
     HandshakesFail: "handshakes_fail", "TLS handshakes fail";
     /// A pool is much slower than it was, or a backend than the others.
-    Slow: "slow", "{} is slow";
+    Slow: "slow", "{} [is|are] slow";
     /// A backend gets many more requests than the others.
     HotBackend: "hot_backend", "{} is busier than the others";
     /// One key gets a large share of the requests.
@@ -215,7 +236,7 @@ codes! {
     /// Clocks differ.
     WrongClock: "wrong_clock", "A clock is wrong";
     /// The admin listener of a node does not respond.
-    AdminUnreachable: "admin_unreachable", "{} sends no report";
+    AdminUnreachable: "admin_unreachable", "{} send[s|] no report";
     /// Partitions have lost the disks of a quorum.
     QuorumLost: "quorum_lost", "Partitions have lost their quorum for good";
     /// Partitions have too few owners alive for a quorum.
@@ -229,13 +250,13 @@ codes! {
     /// Partitions have fewer copies than they should.
     CopiesMissing: "copies_missing", "Copies are missing";
     /// The copies of a node lack committed writes.
-    CopiesLag: "copies_lag", "{} lacks the latest writes";
+    CopiesLag: "copies_lag", "{} lack[s|] the latest writes";
     /// A node cannot read the log of a partition.
     LogUnreadable: "log_unreadable", "{} cannot read a log";
     /// The disk of a node that has just started is not known yet.
     DiskUnknown: "disk_unknown", "{} has just started";
     /// Disks are full.
-    DiskFull: "disk_full", "Disk space has run out";
+    DiskFull: "disk_full", "Disk space has run out[| at {}]";
     /// The disk of a node fails.
     DiskFails: "disk_fails", "The disk of {} fails";
     /// A node is too slow or too unsteady to lead partitions.
@@ -248,7 +269,20 @@ codes! {
     Other: "other", "Something needs attention";
 }
 
+/// Fills a template. `{}` stands for the names, and `[is|are]` for a singular and its plural.
+#[must_use]
+pub fn inflect(template: &str, names: &str, is_plural: bool) -> String {
+    let forms = template.split(['[', ']']).map(|part| part.split_once('|').unwrap_or((part, part)));
+    forms.map(|(one, many)| if is_plural { many } else { one }).collect::<String>().replace("{}", names)
+}
+
 impl Code {
+    /// The headline for several backends. `None`: each backend needs a text of its own.
+    #[must_use]
+    pub fn plural_headline(self, names: &str) -> Option<String> {
+        self.headline().contains('|').then(|| inflect(self.headline(), names, true))
+    }
+
     /// Whether the finding comes from the requests of the last minutes, so that it outlasts its cause.
     #[must_use]
     pub const fn is_of_past_requests(self) -> bool {
@@ -276,7 +310,15 @@ impl Finding {
         remedy: impl Into<String>,
     ) -> Self {
         let (fault, remedy) = (fault.into(), Some(remedy.into()));
-        Self { code, severity: Severity::Problem, subject, fault, remedy, digest: None }
+        Self {
+            code,
+            severity: Severity::Problem,
+            subject,
+            fault,
+            remedy,
+            digest: None,
+            clues: Box::default(),
+        }
     }
 
     /// A warning.
@@ -296,6 +338,20 @@ impl Finding {
         Self { digest: Some(digest), ..self }
     }
 
+    /// The same finding, with [`Clues::failure`].
+    #[must_use]
+    pub fn with_failure(mut self, failure: impl Into<Option<Failure>>) -> Self {
+        self.clues.failure = failure.into();
+        self
+    }
+
+    /// The same finding, with [`Clues::brief`].
+    #[must_use]
+    pub fn with_brief(mut self, brief: String) -> Self {
+        self.clues.brief = Some(brief);
+        self
+    }
+
     /// The same finding, without a next step.
     #[must_use]
     pub fn without_remedy(self) -> Self {
@@ -313,7 +369,7 @@ impl Finding {
             _ if headline.starts_with('{') => "The service".to_owned(),
             _ => "the service".to_owned(),
         };
-        headline.replace("{}", &name)
+        inflect(headline, &name, false)
     }
 
     /// Whether the finding is only a warning.

@@ -10,6 +10,7 @@
 //!   nothing of each other's types.
 
 pub mod advice;
+pub mod failure;
 pub mod finding;
 
 use std::fmt;

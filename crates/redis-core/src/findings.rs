@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 use ringway_resp::{merge, modules};
 use xxhash_rust::xxh3::xxh3_64;
@@ -334,6 +335,7 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
     let (name, address) = (watcher.name(), watcher.endpoint.address);
     let problem = |code, fault: String, remedy: String| Finding::problem(code, backend(name), fault, remedy);
     if let Err(trouble) = &watcher.report {
+        let failure = Failure::of_error(&trouble.problem);
         let remedy = match trouble.kind {
             _ if watcher.is_unconfirmed() => {
                 "list it if it belongs to this pool; otherwise commit the list, which leaves it out"
@@ -345,11 +347,22 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
             TroubleKind::Unreadable => {
                 format!("upgrade this proxy; or delete a damaged record by {DELETE_RECORD}")
             }
-            _ => "its keys get errors until it is back, or until its address or the login is corrected"
-                .to_owned(),
+            TroubleKind::Replica => {
+                "list the address of its primary, or make it the primary by `REPLICAOF NO ONE`".to_owned()
+            }
+            _ => match failure {
+                Some(Failure::Refused) => {
+                    "start it with its data, let a replica take over, or correct its address".to_owned()
+                }
+                Some(Failure::Silent) => "see whether it hangs, runs a slow command or is cut off".to_owned(),
+                Some(failure) => failure.step(false),
+                None => "see its log, and check its address; its keys get errors meanwhile".to_owned(),
+            },
         };
         let fault = format!("{name} cannot be used: {}", trouble.problem);
-        return watcher.reported_in.map(|_| problem(Code::BackendUnusable, fault, remedy));
+        return watcher
+            .reported_in
+            .map(|_| problem(Code::BackendUnusable, fault, remedy).with_failure(failure));
     }
     let newest = keeper.newest()?;
     Some(match keeper.standing(watcher, newest) {

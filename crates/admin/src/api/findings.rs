@@ -1,10 +1,12 @@
 //! The diagnosis as JSON.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use ringway_dispatch::{PoolProtocol, PoolTraits};
 use ringway_proxy::HttpPool;
-use ringway_reason::finding::{Code, Finding, Severity, Subject};
+use ringway_reason::failure::Failure;
+use ringway_reason::finding::{Clues, Code, Finding, Severity, Subject};
 use serde::{Deserialize, Serialize};
 
 /// A [`Finding`]. Earlier versions send only `fault`, `next` and `node`. `Display` puts the next step after the fault.
@@ -40,6 +42,35 @@ pub struct FindingView {
     /// The digest for `ringway commit` that `next` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
+    /// [`Clues::failure`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// [`Clues::reason`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// [`Clues::because`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub because: Option<String>,
+    /// [`Clues::brief`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub brief: Option<String>,
+    /// [`Clues::suspects`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<String>,
+}
+
+/// The findings that have one cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CauseView {
+    /// The cause and its next step, with the level of the worst finding.
+    #[serde(flatten)]
+    pub summary: FindingView,
+    /// The backends or nodes that have the fault.
+    pub nodes: Vec<String>,
+    /// What follows from the cause, as clauses with figures.
+    pub effects: Vec<String>,
+    /// The codes of the findings.
+    pub codes: BTreeSet<String>,
 }
 
 /// How much attention a finding, a node or a pool needs, from most to least.
@@ -89,7 +120,8 @@ impl FindingView {
 
 impl From<&Finding> for FindingView {
     fn from(finding: &Finding) -> Self {
-        let Finding { code, subject, fault, remedy, digest, .. } = finding.clone();
+        let Finding { code, subject, fault, remedy, digest, clues, .. } = finding.clone();
+        let Clues { failure, reason, because, suspects, brief } = *clues;
         let mut view = Self {
             fault,
             next: remedy,
@@ -97,6 +129,11 @@ impl From<&Finding> for FindingView {
             level: if finding.is_warning() { Level::Warning } else { Level::Problem },
             title: finding.headline(),
             digest,
+            failure: failure.map(|failure| failure.label().to_owned()),
+            reason,
+            because,
+            brief,
+            suspects,
             ..Self::default()
         };
         match subject {
@@ -112,7 +149,21 @@ impl From<&Finding> for FindingView {
 
 impl From<&FindingView> for Finding {
     fn from(view: &FindingView) -> Self {
-        let FindingView { fault, next, node, route, table, cause, digest, .. } = view.clone();
+        let FindingView {
+            fault,
+            next,
+            node,
+            route,
+            table,
+            cause,
+            digest,
+            reason,
+            because,
+            brief,
+            suspects,
+            ..
+        } = view.clone();
+        let failure = view.failure.as_deref().and_then(Failure::of_label);
         let subject = node.map(Subject::Backend).or(route.map(Subject::Route));
         let subject = subject.or(table.map(Subject::Table)).or(cause.map(Subject::Cause));
         Self {
@@ -121,6 +172,7 @@ impl From<&FindingView> for Finding {
             subject: subject.unwrap_or(Subject::Pool),
             fault,
             remedy: next,
+            clues: Box::new(Clues { failure, reason, because, suspects, brief }),
             digest,
         }
     }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
-pub use self::findings::{FindingView, Level, ProtocolView};
+pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
 pub use self::pools::{
     LookupView, MissingPoolView, PlaceView, PoolExplanationView, PoolView, PoolsView, RowView, TableRowsView,
     TableView, UnlistedView,
@@ -278,6 +278,9 @@ pub struct OverviewView {
     /// All findings, problems first. Those of the process and of its pools are among them.
     #[serde(default)]
     pub findings: Vec<FindingView>,
+    /// The findings, grouped by cause.
+    #[serde(default)]
+    pub causes: Vec<CauseView>,
     /// The problems among `findings`. Empty if all is well.
     pub problems: Vec<FindingView>,
     /// The warnings among `findings`.

@@ -4,7 +4,8 @@ use ringway_reason::finding::Code;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Explanation, FindingView, HistoryView, Level, MinuteView, OverviewNode, ProtocolView, RouteView,
+    CauseView, Explanation, FindingView, HistoryView, Level, MinuteView, OverviewNode, ProtocolView,
+    RouteView,
 };
 
 /// `/v1/pools`: the pools of a proxy.
@@ -24,6 +25,9 @@ pub struct PoolsView {
     /// The findings of the process, of its pools and of its tables, problems first; `None` from earlier versions.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub findings: Option<Vec<FindingView>>,
+    /// The findings, grouped by cause.
+    #[serde(default)]
+    pub causes: Vec<CauseView>,
     /// All requests of the process in the last ten minutes.
     #[serde(default)]
     pub history: HistoryView,

@@ -1,6 +1,7 @@
 //! The findings that follow from the map, the members and the nodes' reports.
 
 use ringway_control::Impairment;
+use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Subject};
 
 use super::NodeFacts;
@@ -73,6 +74,7 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
         (fault, "if the nodes are alive, check its network and its health checks")
     };
     Finding::problem(Code::HealthIgnored, Subject::Pool, fault, remedy)
+        .with_brief(format!("{dead} of {nodes} look dead, so all are tried"))
 }
 
 /// The state of each node, of the list and of the moves.
@@ -109,7 +111,14 @@ pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[F
 }
 
 fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Finding {
-    let state = format!("{} {}", node.id, text::state_of(&node.health));
+    let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
+    let check = failed_check
+        .filter(|_| node.health != "left")
+        .map(|error| (error, Failure::of_error(error).unwrap_or(Failure::Unhealthy)));
+    let state = match check {
+        Some((_, failure)) => failure.headline(&node.id, false),
+        None => format!("{} {}", node.id, text::state_of(&node.health)),
+    };
     let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
     let fault = match (members.backends.is_some(), map.cluster.replicas) {
         (true, 1) => format!("{state}, and requests for its keys fail"),
@@ -123,33 +132,30 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         }
         (false, _) => format!("{state} and owns {} partitions", node.owned),
     };
-    let problem =
-        |fault: String, remedy: &str| Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy);
+    let failure = check.map_or(Failure::Down, |(_, failure)| failure);
+    let problem = |fault: String, remedy: &str| {
+        Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy).with_failure(failure)
+    };
     if members.health_ignored && members.backends.is_none() && map.claims.is_none() && node.health == "dead" {
         let fault = format!("{state} by the gossip of this process, which still sends it requests");
         return problem(fault, "start it again, unless `ringway status` at another member shows it alive");
     }
-    let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
+    let mut step = failure.step(false);
     let is_announced = members.backends.as_ref().is_some_and(|list| list.companions.contains_key(&node.id));
-    if let Some(reason) = failed_check.filter(|_| is_announced) {
-        let check = if node.health == "left" { "" } else { "it fails its health check: " };
-        let remedy = format!(
-            "start it again; if it is gone for good, `ringway evict {}` gives its keys away",
-            node.id
-        );
-        return problem(format!("{fault}; {check}{reason}"), &remedy);
+    if is_announced {
+        step += &format!("; if it is gone for good, `ringway evict {}` gives its keys away", node.id);
+    }
+    if let Some((error, _)) = check {
+        return problem(format!("{fault} ({error})"), &step).with_brief(error.clone());
     }
     match (node.health.as_str(), failed_check) {
+        (_, Some(reason)) if is_announced => problem(format!("{fault}; {reason}"), &step),
         ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
             problem(format!("{fault}; {reason}"), "announce another backend in this pool")
         }
         ("left", Some(reason)) => problem(
             format!("{fault}; {reason}"),
             &format!("if it does not return soon, `kubectl describe pod {}` says why", node.id),
-        ),
-        (_, Some(reason)) => problem(
-            format!("{fault}; it fails its health check: {reason}"),
-            "repair it, or take it out of the list",
         ),
         ("dead" | "left", None) if members.backends.is_none() && map.claims.is_none() => problem(
             fault,
@@ -158,8 +164,8 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
                 node.id
             ),
         ),
-        ("dead" | "left", None) => problem(fault, "start it again"),
-        _ => problem(fault, "").without_remedy(),
+        ("dead" | "left", None) => problem(fault, &step),
+        _ => problem(fault, "if this lasts, see whether it runs, hangs or is cut off"),
     }
 }
 
@@ -212,7 +218,12 @@ pub(super) fn report_findings(nodes: &NodeFacts<'_>, map: &MapView) -> Vec<Findi
     if lagging.is_none() {
         findings.extend(reports.unreachable.iter().map(|id| {
             let fault = format!("the admin listener of {id} does not respond from here");
-            Finding::problem(Code::AdminUnreachable, of_node(id), fault, "").without_remedy()
+            Finding::problem(
+                Code::AdminUnreachable,
+                of_node(id),
+                fault,
+                "see whether it runs, and that its `listen.admin` is open",
+            )
         }));
         findings.extend(unknown_disks(reports, map));
     }

@@ -1,5 +1,5 @@
 //! The diagnosis: facts in, findings out. `ringway status`, `ringway top`, the web UI, events, exit codes and gauges only
-//! render the result of [`diagnose`].
+//! render the result of [`diagnose`]. The views for people first group it by [`causes()`].
 //!
 //! | module | what it judges |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! - This module opens no socket and reads no clock.
 //! - A finding is identified by its code and its subject. No code reads its sentences.
 
+mod causes;
 mod cluster;
 pub(crate) mod latency;
 mod process;
@@ -23,6 +24,7 @@ pub(crate) mod unusual;
 
 use ringway_reason::finding::{Code, Finding};
 
+pub use self::causes::causes;
 pub use self::process::OwnFacts;
 pub(crate) use self::process::of_table;
 use crate::api::{FindingView, Level, MapView, MembersView, NodeView};

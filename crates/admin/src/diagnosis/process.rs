@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use ringway_control::ClusterView;
 use ringway_control::backends::{RenamedBackend, UnresolvedBackend, UnusableEntry};
+use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use super::latency::LatencyHistory;
@@ -103,13 +104,17 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
 fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
     map.nodes.iter().find(|node| node.health == "alive")?;
     let fault = "no backend has passed a health check yet";
-    let (fault, remedy) = match members.backends.as_ref()?.failing.first_key_value() {
-        Some((id, problem)) => {
-            (format!("{fault}; {id}: {problem}"), "start the backends, or correct their addresses")
-        }
-        None => (fault.to_owned(), "wait a moment"),
+    let Some((id, error)) = members.backends.as_ref()?.failing.first_key_value() else {
+        return Some(Finding::problem(Code::NotChecked, Subject::Pool, fault, "wait a moment"));
     };
-    Some(Finding::problem(Code::NotChecked, Subject::Pool, fault, remedy))
+    let failure = Failure::of_error(error).unwrap_or(Failure::Unhealthy);
+    let finding = Finding::problem(
+        Code::NotChecked,
+        Subject::Pool,
+        format!("{fault}; {id}: {error}"),
+        failure.step(true),
+    );
+    Some(finding.with_failure(failure).with_brief(fault.to_owned()))
 }
 
 /// The findings about a table.

@@ -15,7 +15,8 @@ use ringway_proxy::metrics::{
 };
 use ringway_reason::Reason;
 use ringway_reason::advice::{Advice, REMOVED_ROW};
-use ringway_reason::finding::{Code, Finding, Severity, Subject};
+use ringway_reason::failure::Failure;
+use ringway_reason::finding::{Clues, Code, Finding, Severity, Subject};
 
 use crate::api::MinuteView;
 use crate::text;
@@ -28,6 +29,9 @@ const REQUESTS_MIN: u64 = 100;
 const ALIKE_TIMES_MAX: u64 = 3;
 /// For this long after the last failure, failed requests are a problem of a storage cluster.
 const CURRENT: Duration = Duration::from_secs(3);
+
+/// Longest clause that fits into a headline, in bytes.
+const HEADLINE_CLAUSE_MAX: usize = 72;
 
 const SHARED_CAUSE: &str = "look at what the backends share, such as a database or the network";
 
@@ -178,6 +182,7 @@ impl RequestHistory {
         self.others = others
             .chain(judge.rejecting_servers())
             .chain(judge.failed_handshakes())
+            .chain(unseen::full_connections(totals.full_connections))
             .chain(bypassed)
             .chain(totals.nodes.keys().filter_map(|id| judge.long_queue(id)))
             .collect();
@@ -308,7 +313,8 @@ impl<'j> Judge<'j> {
             });
             let failing =
                 attempts.filter(|attempts| is_failing(&Subject::Pool, attempts, server_percent_max));
-            findings.extend(failing.map(|attempts| hidden_failures(&attempts)));
+            let failure = suspects(&servers, 0).first().map(|(id, recent)| self.failure_of(id, recent));
+            findings.extend(failing.map(|attempts| hidden_failures(&attempts).with_failure(failure)));
         }
         let calm_for = self.latest.at.saturating_sub(self.history.last_failure_at);
         // The streams that replace broken ones count only when they end, so no success outweighs those.
@@ -318,8 +324,30 @@ impl<'j> Judge<'j> {
         }
         findings
             .into_iter()
-            .map(|finding| (finding.subject.clone(), self.soften(finding, calm_for < CURRENT)))
+            .map(|finding| {
+                (finding.subject.clone(), self.soften(self.mark_ended(finding), calm_for < CURRENT))
+            })
             .collect()
+    }
+
+    /// A finding outlasts its failures. They have ended if the latest requests would have had several at the same share.
+    fn mark_ended(&self, finding: Finding) -> Finding {
+        let subject = &finding.subject;
+        let (Some(all), Some(before)) = (self.recent(subject), self.history.samples.iter().nth_back(1))
+        else {
+            return finding;
+        };
+        let latest = self.latest.counts(subject).since(before.counts(subject));
+        // Retries and a backup hide failed attempts from the clients.
+        let attempts = |sample: &Sample| sample.servers.values().map(|counts| counts.failed()).sum::<u64>();
+        let are_hidden = *subject == Subject::Pool && attempts(self.latest) > attempts(before);
+        if are_hidden
+            || latest.failed() > 0
+            || latest.requests * all.counts.failed() <= FAILURES_MIN * all.counts.requests
+        {
+            return finding;
+        }
+        Finding { remedy: Some(Failure::Ended.step(false)), ..finding }.with_failure(Failure::Ended)
     }
 
     fn has_table(&self, route: &Subject) -> bool {
@@ -336,42 +364,48 @@ impl<'j> Judge<'j> {
     }
 
     fn failing_server(&self, server: Subject, recent: &Recent<'_>) -> Finding {
-        let Recent { counts: Counts { requests, errors, incomplete, unanswered, .. }, time, .. } = recent;
+        let Recent { counts, time, .. } = recent;
         let id = server.backend().unwrap_or_default();
-        let has_cause =
-            |reason: Reason| self.nodes.get(id).is_some_and(|it| it.last_failure == reason.label());
-        let (fault, remedy) = if unanswered > errors && has_cause(Reason::Deadline) {
-            (
-                format!("{id} does not respond to {unanswered}"),
-                "see whether it hangs; if it does not, check the clients' deadlines and the timeouts",
-            )
-        } else if unanswered > errors && has_cause(Reason::UpstreamProtocol) {
-            (
-                format!("{id} sends no valid response to {unanswered}"),
-                "check its log, its port and `upstream.protocol`",
-            )
-        } else if unanswered > errors {
-            (
-                format!("{id} does not respond to {unanswered}"),
-                "see whether it hangs or is down, and restart it",
-            )
-        } else if incomplete * 2 > *errors {
-            (format!("{id} breaks off or stalls its responses to {incomplete}"), "see its log and its disks")
+        let failure = self.failure_of(id, recent);
+        let count = if failure == Failure::Incomplete {
+            counts.incomplete
         } else {
-            (format!("{id} responds with errors (5xx) to {errors}"), "see its log")
+            counts.errors.max(counts.unanswered)
         };
-        let fault = format!("{fault} of {requests} {} in {time}", self.unit);
+        let figure = format!("{count} of {} {} in {time}", counts.requests, self.unit);
+        let mut fault = match failure {
+            Failure::Silent => format!("{id} does not respond to {figure}"),
+            Failure::Errors => format!("{id} responds with errors (5xx) to {figure}"),
+            Failure::Invalid | Failure::Incomplete => format!("{} to {figure}", failure.headline(id, false)),
+            _ => format!("{}: {figure}", failure.headline(id, false)),
+        };
         // The causes are those of the whole pool. Errors of other servers do not explain the silence of this one.
-        let cause = self.main_cause(None, recent).filter(|_| unanswered <= errors);
-        // Without failover, a restart or a removal can lose keys.
-        let (fault, remedy) = match (self.standards.protocol.traits().fails_over, cause) {
-            (true, _) => (fault, format!("{remedy}, or take it out of the list")),
-            (false, Some((cause, _))) => {
-                (fault + &cause, "see its log, and the other findings about it".to_owned())
-            }
-            (false, None) => (fault, "see its log, and that of the proxy".to_owned()),
+        let is_own = |label: &str| match failure {
+            Failure::Silent => label == Reason::Deadline.label(),
+            Failure::Errors => !self.standards.protocol.traits().fails_over,
+            _ => matches!(failure, Failure::Status(_) | Failure::Resets | Failure::Incomplete),
         };
-        Finding::problem(Code::BackendFails, server, fault, remedy)
+        let cause = self.main_cause(None, recent).filter(|(key, _)| is_own(key.1));
+        fault.extend(cause.map(|(key, _)| self.evidence(key)));
+        let brief = format!("{id} failed {figure}");
+        Finding::problem(Code::BackendFails, server, fault, failure.step(false))
+            .with_failure(failure)
+            .with_brief(brief)
+    }
+
+    /// How most of the failed attempts at a server have failed.
+    fn failure_of(&self, id: &str, recent: &Recent<'_>) -> Failure {
+        let Counts { errors, incomplete, unanswered, .. } = recent.counts;
+        let last = self.nodes.get(id).map_or("", |node| node.last_failure);
+        let main = self.main_cause(None, recent).map(|(key, _)| (key.1, self.causes[key].example.as_str()));
+        if unanswered > errors {
+            let example = main.filter(|(label, _)| *label == last).map_or("", |(_, example)| example);
+            return Failure::of_cause(last, example)
+                .or_else(|| Failure::of_error(last))
+                .unwrap_or(Failure::Silent);
+        }
+        let status = main.and_then(|(label, _)| Failure::of_label(label));
+        if incomplete * 2 > errors { Failure::Incomplete } else { status.unwrap_or(Failure::Errors) }
     }
 
     /// The finding about all requests, or those of a route. The one of `servers` that has most failures is named.
@@ -395,7 +429,8 @@ impl<'j> Judge<'j> {
             Some(id) => format!(", most of them at {id}"),
             None => String::new(),
         };
-        let (cause, remedy) = self.main_cause(route, recent).unwrap_or_else(|| {
+        let main = self.main_cause(route, recent);
+        let (cause, remedy) = main.map(|(key, advice)| (self.because(key, advice), advice.remedy)).unwrap_or_else(|| {
             let remedy = match route {
                 Some(_) => {
                     "look at what the backends need for these requests, such as a database; if their errors are meant, \
@@ -407,11 +442,37 @@ impl<'j> Judge<'j> {
             (self.example(EXAMPLE_OF_ERROR, route, recent), remedy)
         });
         let code = if route.is_some() { Code::RouteFails } else { Code::RequestsFail };
-        Finding::problem(code, subject, format!("{fault}{place}{cause}"), remedy)
+        let suspects = suspects(servers, failed);
+        let failure = match main {
+            None => Some(Failure::Errors),
+            // These reasons do not say whether a backend has failed, or how.
+            Some((key, _))
+                if [Reason::Deadline, Reason::OutcomeUnknown].map(Reason::label).contains(&key.1) =>
+            {
+                suspects.first().map(|(id, recent)| self.failure_of(id, recent))
+            }
+            Some((key, _)) => Failure::of_cause(key.1, &self.causes[key].example),
+        };
+        let of_suspects = failure.filter(|_| !suspects.is_empty());
+        let step = of_suspects.filter(|_| main.is_some() || !are_alike).map(|it| it.step(suspects.len() > 1));
+        let evidence = match main {
+            None => cause.clone(),
+            Some((key, _)) if of_suspects.is_some() => self.evidence(key),
+            Some((key, _)) => format!(" ({})", key.1),
+        };
+        let remedy = step.as_deref().unwrap_or(remedy);
+        let clues = Box::new(Clues {
+            failure,
+            reason: main.map(|(key, _)| key.1.to_owned()),
+            because: main.and_then(|(_, advice)| headline_clause(advice)),
+            suspects: suspects.iter().map(|(id, _)| (*id).to_owned()).collect(),
+            brief: Some(format!("{fault}{evidence}")),
+        });
+        Finding { clues, ..Finding::problem(code, subject, format!("{fault}{place}{cause}"), remedy) }
     }
 
-    /// The known cause of most failures, as the end of a sentence, and its remedy. `None`: the servers have made most errors.
-    fn main_cause(&self, route: Option<&str>, recent: &Recent<'_>) -> Option<(String, &'static str)> {
+    /// The known cause of most failures. `None`: the servers have made most errors.
+    fn main_cause(&self, route: Option<&str>, recent: &Recent<'_>) -> Option<(&'j CauseKey, Advice)> {
         let is_relevant = |(key, cause): &(&CauseKey, &CauseTraffic)| {
             let is_example = [EXAMPLE_OF_ERROR, EXAMPLE_OF_ABANDONED].contains(&key.1);
             !cause.is_refusal && !is_example && route.is_none_or(|route| route == key.0)
@@ -421,7 +482,7 @@ impl<'j> Judge<'j> {
         let (_, key) = counts.clone().max()?;
         let is_main = counts.map(|(count, _)| count).sum::<u64>() * 2 > recent.counts.failed();
         let advice = self.advice(key).filter(|_| is_main)?;
-        Some((self.because(key, advice), advice.remedy))
+        Some((key, advice))
     }
 
     /// For each cause of refusals, the route that has most of them.
@@ -461,7 +522,12 @@ impl<'j> Judge<'j> {
             let severity = if is_outage { Severity::Problem } else { Severity::Warning };
             let finding =
                 Finding::warning(Code::Refusals, Subject::Cause((*label).to_owned()), fault, advice.remedy);
-            (count, Finding { severity, ..finding })
+            let clues = Clues {
+                failure: Failure::of_label(label),
+                because: headline_clause(advice),
+                ..Clues::default()
+            };
+            (count, Finding { severity, clues: Box::new(clues), ..finding })
         })
     }
 
@@ -479,10 +545,15 @@ impl<'j> Judge<'j> {
     }
 
     fn because(&self, key: &CauseKey, advice: Advice) -> String {
+        format!(", because {}{}", advice.cause, self.evidence(key))
+    }
+
+    /// The label of a cause and its example, in brackets.
+    fn evidence(&self, key: &CauseKey) -> String {
         let example =
             self.causes.get(key).map(|cause| cause.example.trim()).filter(|example| !example.is_empty());
         let example = example.map_or_else(String::new, |example| format!(": {}", text::printable(example)));
-        format!(", because {} ({}{example})", advice.cause, key.1)
+        format!(" ({}{example})", key.1)
     }
 
     /// The last request with this label on the route that has most of them, as a part of a sentence.
@@ -627,6 +698,22 @@ fn hidden_failures(Recent { counts, time, .. }: &Recent<'_>) -> Finding {
         counts.requests
     );
     Finding::problem(Code::RequestsFail, Subject::Pool, fault, SHARED_CAUSE)
+}
+
+/// The servers that fail about as often as the worst one. Empty if most of the `failed` requests have reached no server.
+fn suspects<'s, 'h>(servers: &'s [(Subject, Recent<'h>)], failed: u64) -> Vec<(&'s str, &'s Recent<'h>)> {
+    let counts = || servers.iter().map(|(_, recent)| recent.counts);
+    let permille = |counts: Counts| counts.failed() * 1_000 / counts.requests.max(FAILURES_MIN);
+    let worst =
+        counts().map(permille).max().filter(|_| counts().map(Counts::failed).sum::<u64>() * 2 > failed);
+    let failing = servers
+        .iter()
+        .filter(|(_, it)| worst.is_some_and(|worst| permille(it.counts) * ALIKE_TIMES_MAX >= worst));
+    failing.filter_map(|(server, recent)| Some((server.backend()?, recent))).collect()
+}
+
+fn headline_clause(advice: Advice) -> Option<String> {
+    (advice.cause.len() <= HEADLINE_CLAUSE_MAX).then(|| advice.cause.to_owned())
 }
 
 fn route_of(subject: &Subject) -> Option<&str> {

@@ -327,7 +327,7 @@ fn bypassed_server_is_named_until_it_succeeds() {
         history
             .findings()
             .iter()
-            .any(|it| it.fault.starts_with("b is bypassed") && it.fault.contains("wrong certificate"))
+            .any(|it| it.fault.contains("b is bypassed") && it.fault.contains("wrong certificate"))
     };
     let named: Vec<u64> = (0..400).filter(is_named).collect();
     assert!(
@@ -423,4 +423,16 @@ fn refusals_of_full_workers_are_an_overload_of_the_cluster_only_at_a_node() {
             "{faults:?}"
         );
     }
+}
+
+#[test]
+fn failures_are_marked_as_ended_soon_after_the_last_one_and_never_before() {
+    let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+    let has_ended = |at: &u64| {
+        let errors = if *at < 100 { 10 } else { 0 };
+        second(&mut history, &mut totals, *at, &[("a", 10, 0, 0), ("b", 10 - errors, errors, 0)]);
+        history.findings().iter().any(|it| it.clues.failure == Some(Failure::Ended))
+    };
+    let first = (0..200).find(has_ended);
+    assert!(matches!(first, Some(110..=120)), "{first:?}");
 }

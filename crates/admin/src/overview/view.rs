@@ -14,8 +14,8 @@ use crate::api::{
     ClaimsView, FindingView, LastCheckView, LeavingView, Level, MembersView, MovesView, NodeView,
     OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
 };
-use crate::diagnosis::node_state;
 use crate::diagnosis::unusual::UnusualNode;
+use crate::diagnosis::{causes, node_state};
 use crate::reports::NodeReports;
 use crate::{AdminState, VERSION, pools};
 
@@ -71,6 +71,7 @@ pub(super) fn overview(state: &AdminState) -> OverviewView {
         isolated_seconds: seconds_since(view.isolated_since),
         replace_after_seconds: reported.find_map(|report| report.replace_after_seconds),
         pool: state.sources.events.pool().map(str::to_owned),
+        causes: causes(&findings),
         findings,
         problems,
         warnings,
@@ -120,6 +121,7 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
         asked: sources.id.clone(),
         at_ms: wall_generation(),
         life: state.overview.life,
+        causes: causes(&findings),
         findings: Some(findings),
         history: past.whole_traffic.view(),
         routes: routes.collect(),

@@ -18,6 +18,8 @@ const svg = (tag, props = {}, ...children) =>
   fill(document.createElementNS('http://www.w3.org/2000/svg', tag), props, children);
 
 const icon = (level) => svg('svg', { class: 'i ' + level, 'aria-hidden': 'true' }, svg('use', { href: '#i-' + level }));
+/* The listener puts commands and settings between backticks. */
+const withCode = (text) => text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? el('code', {}, part) : part));
 const bold = (text) => el('b', { textContent: text });
 const end = (...text) => el('span', { className: 'end soft' }, ...text);
 const cell = (content, kind = '') => el('td', { className: kind }, content);

@@ -67,7 +67,7 @@ function unusualState(silence) {
   if (overview.isolated_seconds != null) {
     const silent = lasts(overview.isolated_seconds);
     const text = `It has heard nothing from other members for ${silent}. What you see below may be outdated. `;
-    const points = [point('bad', text, ...otherMembers()), said()];
+    const points = [point('bad', text, bold('Start them, or check the network. '), ...otherMembers()), said()];
     return { level: 'bad', title: `${overview.asked} is cut off.`, points };
   }
   if (!overview.ready && !overview.nodes.length && !overview.backends) {

@@ -58,14 +58,14 @@ const LOSSES = [[FAILED, 'fail', 'failed'], [REFUSED, 'are refused', 'refused'],
 const HEADLINE_SECONDS = 10, FACT_SECONDS = 5;
 const shareOf = (rows, column) => total(rows, column) / (total(rows, ANSWERED) + total(rows, ABANDONED));
 
-/* The verdict while answers come: the findings, else what moves, else that all is well. Returns its title. */
+/* The verdict while answers come: the causes, else what moves, else that all is well. Returns its title. */
 function drawHealth(S) {
-  const { findings } = S, [first] = findings, isMoving = S.moves?.to_move > 0, loss = recentLoss(S);
+  const { causes } = S, [first] = causes, isMoving = S.moves?.to_move > 0, loss = recentLoss(S);
   const level = first ? LEVELS[first.level] : isMoving ? 'busy' : loss ? 'note' : 'fine';
   const cause = first ? titleOf(first) : isMoving ? 'Partitions move.' : '';
   const title = `${cause} ${clientsNotice(S, cause, loss)}`.trim() || 'All is well.';
-  const points = findings.slice(0, view.findings).map((finding, i) => findingPoint(S, finding, !i));
-  const hidden = findings.length - points.length;
+  const points = causes.slice(0, view.findings).map((each, i) => causePoint(S, each, !i));
+  const hidden = causes.length - points.length;
   if (hidden) points.push(point('note', button(`Show ${num(hidden)} more`, 'findings', '', { className: 'link' })));
   if (!first) points.push(point('fine', summaryOf(S)), pastLosses(S));
   if (S.unreachable?.length) {
@@ -73,11 +73,12 @@ function drawHealth(S) {
     const text = `${S.asked} does not reach the admin listener of ${names}, so some problems may be missing here.`;
     points.push(point('note', text));
   }
-  drawVerdict({ level, title, points, counts: S.pools.length ? poolCounts(S) : S.count }, findings.length);
+  drawVerdict({ level, title, points, counts: S.pools.length ? poolCounts(S) : S.count }, causes.length);
   return title;
 }
 
-const titleOf = ({ pool, title }) => `${pool ? `Pool ${pool}: ` : ''}${title}.`;
+const titleOf = ({ pool, title, nodes }) => `${pool ? `Pool ${pool}: ` : ''}${capital(title, nodes)}.`;
+const nextStep = (next, names) => el('b', {}, ...withCode(sentence(next, names)));
 
 /* The largest share of the recent requests that got no regular response, as a sentence; empty if all got one. */
 function recentLoss(S) {
@@ -125,12 +126,13 @@ function historyLength({ history: { rows, step_ms: step } }) {
   return seconds < 90 ? many(seconds, 'second') : many(Math.round(seconds / 60), 'minute');
 }
 
-/* A finding as a point. The title of the first one is the headline. */
-function findingPoint(S, finding, isHeadline) {
-  const { level, code, fault, next, pool } = finding, names = [finding.node, ...S.names];
-  const node = !pool && S.nodes.find(({ id }) => id === finding.node), detail = node && detailOf(S, finding, node);
-  const parts = [[!isHeadline && titleOf(finding), bold], [sentence(fault, names), String], [detail, String],
-    [sentence(next, names), bold]].filter(([words]) => words).map(([words, style]) => style(words + ' '));
+/* A cause as a paragraph: the fault, the next step and the effects. The title of the first one is the headline. */
+function causePoint(S, cause, isHeadline) {
+  const { level, code, fault, next, pool, effects } = cause, names = [...cause.nodes, ...S.names];
+  const node = !pool && S.nodes.find(({ id }) => id === cause.node), detail = node && detailOf(S, cause, node);
+  const rest = [...effects.map((effect) => sentence(effect, names)), detail].filter(Boolean).join(' ');
+  const parts = [pool && !isHeadline ? bold(`Pool ${pool}: `) : null, ...withCode(sentence(fault, names) + ' '),
+    nextStep(next, names), el('span', { className: 'soft' }, ...withCode(` ${rest} `))];
   if (pool) parts.push(poolLink(pool, 'Look at ' + pool));
   if (node) parts.push(button('Look at ' + node.id, 'node', node.id, { className: 'link' }));
   if (code === 'drained' && node?.done != null) parts.push(bar(node.id + ' leaves', node.done));

@@ -99,7 +99,7 @@ function serverDialog(S, node) {
       + 'backend keeps in memory, such as sessions.')
       : point('bad', bold('No. '), 'No other backend is up.');
   return [el('p', { className: 'soft' }, figures.filter(Boolean).join(', ') + '.'),
-    ...findings.map(({ fault, next }) => el('p', {}, sentence(fault, [id]) + ' ', bold(sentence(next, [id])))),
+    ...findings.map(({ fault, next }) => el('p', {}, ...withCode(sentence(fault, [id]) + ' '), nextStep(next, [id]))),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
     companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other backends.'

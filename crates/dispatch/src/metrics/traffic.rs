@@ -22,6 +22,8 @@ pub struct TrafficTotals {
     pub refused: u64,
     /// Number of connections that were closed at once, because `connections_max` or the limit of open files was reached.
     pub refused_connections: u64,
+    /// Number of connections that have as many streams as they may.
+    pub full_connections: u64,
     /// The TLS handshakes of clients.
     pub handshakes: Handshakes,
     /// Times from the head of a request to the head of its response.
@@ -57,8 +59,15 @@ impl TrafficTotals {
     pub fn outside_pools(&self, has_pool: impl Fn(&str) -> bool) -> Self {
         let mut part = self.pools.get("").cloned().unwrap_or_default();
         part.routes.retain(|name, _| !has_pool(name));
-        let Self { refused, refused_connections, held, .. } = *self;
-        Self { refused, refused_connections, held, handshakes: self.handshakes.clone(), ..part }
+        let Self { refused, refused_connections, full_connections, held, .. } = *self;
+        Self {
+            refused,
+            refused_connections,
+            full_connections,
+            held,
+            handshakes: self.handshakes.clone(),
+            ..part
+        }
     }
 
     /// Number of requests that were refused for a fault of their own, of which the cause is known.

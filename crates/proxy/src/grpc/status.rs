@@ -38,8 +38,9 @@ impl Code {
     pub(super) const UNKNOWN: Self = Self(2);
     pub(crate) const DEADLINE_EXCEEDED: Self = Self(4);
     const PERMISSION_DENIED: Self = Self(7);
+    const RESOURCE_EXHAUSTED: Self = Self(8);
     const UNIMPLEMENTED: Self = Self(12);
-    pub(crate) const INTERNAL: Self = Self(13);
+    const INTERNAL: Self = Self(13);
     const UNAVAILABLE: Self = Self(14);
     const DATA_LOSS: Self = Self(15);
     const UNAUTHENTICATED: Self = Self(16);
@@ -63,6 +64,21 @@ impl Code {
             429 | 502..=504 => Self::UNAVAILABLE,
             _ => Self::UNKNOWN,
         }))
+    }
+
+    /// The code for the error code of a backend's `RST_STREAM` ("gRPC over HTTP2", section "Errors").
+    pub(crate) fn of_reset(error: u32) -> Self {
+        const REFUSED_STREAM: u32 = 7;
+        const CANCEL: u32 = 8;
+        const ENHANCE_YOUR_CALM: u32 = 11;
+        const INADEQUATE_SECURITY: u32 = 12;
+        match error {
+            REFUSED_STREAM => Self::UNAVAILABLE,
+            CANCEL => Self::CANCELLED,
+            ENHANCE_YOUR_CALM => Self::RESOURCE_EXHAUSTED,
+            INADEQUATE_SECURITY => Self::PERMISSION_DENIED,
+            _ => Self::INTERNAL,
+        }
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -96,6 +112,7 @@ impl CallEnd {
             Self::Status(code) => code,
             // Clients connect again after this code, and give up after `INTERNAL`.
             Self::Broken(StreamError::ConnectionLost { .. }) | Self::Moved => Code::UNAVAILABLE,
+            Self::Broken(StreamError::Reset(error)) => Code::of_reset(error),
             Self::Broken(_) => Code::INTERNAL,
             Self::RequestFailed(reason) => Code(reason.grpc_status()),
             Self::Expired => Code::DEADLINE_EXCEEDED,
@@ -106,12 +123,14 @@ impl CallEnd {
     /// The class under which the views count the call. `None`: it is neither a success nor a failure.
     pub(super) fn class(self) -> Option<StatusClass> {
         match (self, self.code()) {
+            (Self::Broken(_), _) => Some(StatusClass::ServerError),
             (Self::Moved, _) | (_, Code::CANCELLED) => None,
             (Self::RequestFailed(reason), _) => Some(reason.status().into()),
             (_, Code::OK) => Some(StatusClass::Success),
             (
                 _,
                 Code::UNKNOWN
+                | Code::UNIMPLEMENTED
                 | Code::INTERNAL
                 | Code::DATA_LOSS
                 | Code::UNAVAILABLE
@@ -170,6 +189,6 @@ mod tests {
         let against: Vec<_> = ends.clone().filter(|end| end.is_backend_working() == Some(false)).collect();
         assert_eq!(against, [CallEnd::Status(Code::UNAVAILABLE), lost(true)]);
         let failures = ends.filter(|end| end.class() == Some(StatusClass::ServerError));
-        assert_eq!(Vec::from_iter(failures.map(|end| end.code().0)), [2, 4, 13, 14, 15, 14, 14, 13, 4]);
+        assert_eq!(Vec::from_iter(failures.map(|end| end.code().0)), [2, 4, 12, 13, 14, 15, 14, 14, 13, 4]);
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use ringway_dispatch::{Node, Nodes};
 use ringway_http::clock;
 use ringway_route::Reason;
-use ringway_route::reason::advice::INCOMPLETE_RESPONSE;
+use ringway_route::reason::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
 use tokio::time::Instant;
 
 use super::status::CallEnd;
 use crate::exchange::Exchange;
-use crate::metrics::{EXAMPLE_OF_ERROR, MethodClass, RouteMetrics, StatusClass};
+use crate::metrics::{MethodClass, RouteMetrics, StatusClass};
 use crate::router_core::RouterCore;
 
 /// The counters of a call's route and backend.
@@ -49,14 +49,16 @@ impl Tally {
     }
 
     pub(super) fn count(self, end: CallEnd) {
-        self.route.code(end.code().name());
+        let code = end.code().name();
+        let example = || format!("{code} for {}", self.path);
+        self.route.code(code);
         let is_expected = self.are_errors_expected && !matches!(end, CallEnd::Broken(_));
         end.is_backend_working().inspect(|is_working| self.report(*is_working || is_expected));
         let Some(class) = end.class() else { return };
         self.route.response(self.method.into(), class, self.elapsed.0);
         match end {
             CallEnd::Expired if !is_expected => {
-                self.route.cause(Reason::Deadline.label(), class, self.path.as_bytes());
+                self.route.cause(Reason::Deadline.label(), class, example().as_bytes());
                 return self.node.count_expired(self.elapsed.1);
             }
             CallEnd::RequestFailed(reason) => self.route.cause(reason.label(), class, self.path.as_bytes()),
@@ -69,15 +71,13 @@ impl Tally {
                 self.node.count_expected_error();
             }
             (StatusClass::ServerError, false) if matches!(end, CallEnd::Broken(_)) => {
-                self.route.cause(INCOMPLETE_RESPONSE, class, self.path.as_bytes());
+                self.route.cause(INCOMPLETE_RESPONSE, class, example().as_bytes());
                 self.node.count_broken_error();
             }
-            (StatusClass::ServerError, false) => {
-                self.route.cause(
-                    EXAMPLE_OF_ERROR,
-                    class,
-                    format!("{} for {}", end.code().name(), self.path).as_bytes(),
-                );
+            (StatusClass::ServerError | StatusClass::ClientError, false)
+                if matches!(end, CallEnd::Status(_)) && GRPC_CODES.iter().any(|(name, _)| *name == code) =>
+            {
+                self.route.cause(code, class, self.path.as_bytes());
             }
             _ => {}
         }

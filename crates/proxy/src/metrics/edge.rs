@@ -71,6 +71,7 @@ impl Metrics {
             totals.refused = rejected(EdgeRejection::Concurrency);
             totals.refused_connections =
                 rejected(EdgeRejection::Connections) + rejected(EdgeRejection::OpenFiles);
+            totals.full_connections = workers.gauge(|cells| &cells.full_connections) as u64;
             totals.handshakes = workers.handshakes();
             totals
         }
@@ -174,6 +175,11 @@ const EDGE_METRICS: &[Metric<EdgeScrape>] = &[
     Metric::gauge("connections", "Open client connections, by phase.", |edge| {
         by_label("phase", ConnectionPhase::ALL, |at| edge.gauge(|cells| &cells.connections[at]))
     }),
+    Metric::gauge(
+        "connections_at_stream_limit",
+        "Client connections with as many streams as `edge.streams_max` allows; checked every 20 s.",
+        |edge| vec![Series::new(edge.gauge(|cells| &cells.full_connections))],
+    ),
     Metric::counter("connections_accepted_total", "Client connections accepted.", |edge| {
         vec![Series::new(edge.counter(|cells| &cells.worker.connections_accepted))]
     }),

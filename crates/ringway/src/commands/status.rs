@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ringway_admin::api::{
-    BackendsView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow, NodeView,
-    PoolView, PoolsView, TableView, WaitingView,
+    BackendsView, CauseView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow,
+    NodeView, PoolView, PoolsView, TableView, WaitingView,
 };
 use ringway_admin::client::AdminClient;
-use ringway_admin::diagnosis::{Facts, NodeFacts, diagnose};
+use ringway_admin::diagnosis::{Facts, NodeFacts, causes, diagnose};
 use ringway_admin::hot::HotView;
 use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
 use ringway_admin::text::{bytes, printable, table, with_warming};
@@ -53,6 +53,7 @@ struct Status {
     /// The warnings among `findings`, as sentences.
     warnings: Vec<String>,
     findings: Vec<FindingView>,
+    causes: Vec<CauseView>,
     /// `None` for a proxy with nothing but several pools.
     #[serde(flatten)]
     cluster: Option<Cluster>,
@@ -101,7 +102,12 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
         }
         let is_waiting = args.wait && deadline.is_none_or(|deadline| Clock::now() < deadline);
         let reason = match &result {
-            Ok(status) => status.problems.first().cloned().unwrap_or_default(),
+            Ok(status) => status
+                .causes
+                .first()
+                .filter(|_| !status.ok)
+                .map(|it| it.summary.to_string())
+                .unwrap_or_default(),
             Err(failure) if failure.is_unreachable() => failure.to_string(),
             Err(_) => String::new(),
         };
@@ -225,6 +231,7 @@ impl Status {
             ok: problems.is_empty(),
             problems,
             warnings,
+            causes: causes(&findings),
             findings,
             cluster,
             pools: view.pools,
@@ -283,8 +290,11 @@ fn render(status: &Status) -> String {
         out.extend(warming.map(|(id, percent)| format!("pool {name}: {id} is warming, {percent} %\n")));
         out.extend(notes.iter().map(|note| format!("pool {name}: {}\n", printable(note))));
     }
-    out.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
-    out.extend(status.problems.iter().map(|problem| format!("NOT OK: {}\n", printable(problem))));
+    for CauseView { summary, effects, .. } in &status.causes {
+        let level = if summary.is_problem() { "NOT OK" } else { "warning" };
+        out += &format!("{level}: {}\n", printable(&summary.to_string()));
+        out.extend(effects.iter().map(|effect| format!("  effect: {}\n", printable(effect))));
+    }
     if status.ok { out + "ok\n" } else { out }
 }
 

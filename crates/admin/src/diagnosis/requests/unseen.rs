@@ -4,6 +4,7 @@
 use ringway_dispatch::metrics::Handshakes;
 use ringway_dispatch::metrics::worker::FAILURE_OF_PATH;
 use ringway_proxy::metrics::EXAMPLE_OF_ABANDONED;
+use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use super::{Counts, Judge, Recent, Role, is_share};
@@ -44,14 +45,14 @@ impl Judge<'_> {
             let route = self.latest.routes.keys().find(of_route).filter(|_| self.latest.routes.len() > 1);
             let place = route.map_or_else(String::new, |name| format!(", most of them on route {name}"));
             let example = self.example(EXAMPLE_OF_ABANDONED, None, &recent);
-            let fault = format!(
-                "clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}{place}{example}, and \
-                 response times leave these out"
-            );
+            let brief =
+                format!("clients gave up waiting for {whom} in {abandoned} of {all} {unit} in {time}");
+            let fault = format!("{brief}{place}{example}, and response times leave these out");
             let finding = match is_above(&recent, ABANDONED_PROBLEM_PERCENT) {
                 true => Finding::problem(Code::ClientsGiveUp, subject, fault, remedy),
                 false => Finding::warning(Code::ClientsGiveUp, subject, fault, remedy),
             };
+            let finding = finding.with_failure(Failure::Silent).with_brief(brief);
             self.soften(finding, self.latest.all.abandoned > self.history.latest.all.abandoned)
         };
         let servers = self.servers();
@@ -125,13 +126,23 @@ impl Judge<'_> {
                 "compare the MTU along the path: `ping -M do -s 1472 HOST` shows whether large packets pass";
             return Some(Finding::warning(Code::BackendFails, server, fault, remedy));
         }
-        periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
-        let why = if last_failure.is_empty() { String::new() } else { format!(" ({last_failure})") };
+        let counts = periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
+        let failure = self.failure_of(id, &Recent { counts, ..self.recent(&server)? });
+        let brief = format!("{id} is bypassed");
+        let why = if last_failure.is_empty() || counts.unanswered == 0 {
+            String::new()
+        } else {
+            format!(" ({last_failure})")
+        };
         let fault = format!(
-            "{id} is bypassed, because its requests keep failing{why}; its keys go to other backends where the pool allows that"
+            "{}{why}, so {brief}; its keys go to other backends where the pool allows that",
+            failure.headline(id, false)
         );
-        let remedy = "see its log, and that the proxy can reach it as the settings say";
-        Some(Finding::warning(Code::BackendFails, server, fault, remedy))
+        Some(
+            Finding::warning(Code::BackendFails, server, fault, failure.step(false))
+                .with_failure(failure)
+                .with_brief(brief),
+        )
     }
 
     pub(super) fn refused_connections(&self) -> Option<Finding> {
@@ -171,4 +182,14 @@ impl Judge<'_> {
         let finding = Finding::warning(Code::HandshakesFail, Subject::Process, fault, remedy);
         Some(self.soften(Finding { severity, ..finding }, is_current))
     }
+}
+
+/// A client queues the requests for which its connection has no stream, so the proxy never sees them.
+pub(super) fn full_connections(count: u64) -> Option<Finding> {
+    let connections = if count == 1 { "connection has" } else { "connections have" };
+    let fault = format!(
+        "{count} client {connections} as many streams as `edge.streams_max` allows, so further calls wait in the client"
+    );
+    let remedy = "raise that limit, or let the client open more connections";
+    (count > 0).then(|| Finding::warning(Code::StreamsAtLimit, Subject::Process, fault, remedy))
 }

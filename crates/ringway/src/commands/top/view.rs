@@ -1,7 +1,7 @@
 //! The screen of `ringway top`, as lines.
 
 use ringway_admin::api::{FindingView, Level, ProtocolView};
-use ringway_admin::diagnosis::node_state;
+use ringway_admin::diagnosis::{causes, node_state};
 use ringway_admin::text;
 use ringway_reason::finding::Finding;
 
@@ -37,13 +37,14 @@ impl View {
             None => Line::new(Style::Bold, format!("{} pools", pools.pools.len()))
                 .add(Style::Plain, format!(", seen by {}: ", pools.asked)),
         };
-        let mut head = vec![title(name, &findings), requests(&history, &protocol.unit)];
+        let causes: Vec<_> = causes(&findings).into_iter().map(|cause| cause.summary).collect();
+        let mut head = vec![title(name, &causes), requests(&history, &protocol.unit)];
         if has_bars && history.rows.len() > 1 {
             head.push(bars(&history, columns));
         }
         head.extend(overview.as_ref().and_then(partitions));
         head.push(Line::default());
-        head.extend(problems(&findings, columns));
+        head.extend(problems(&causes, columns));
         let mut table = overview.as_ref().map(|overview| table(overview, &findings)).unwrap_or_default();
         if !pools.pools.is_empty() {
             table.extend(overview.as_ref().map(|_| Line::default()));

@@ -1,0 +1,110 @@
+//! The grouping of findings by cause.
+
+use ringway_reason::finding::{Finding, Subject};
+
+use super::*;
+use crate::api::Level;
+
+fn finding(code: Code, node: &str, failure: Option<Failure>) -> FindingView {
+    let subject = if node.is_empty() { Subject::Pool } else { Subject::Backend(node.to_owned()) };
+    let step = failure.map_or_else(|| "mend it".to_owned(), |it| it.step(false));
+    (&Finding::problem(code, subject, code.label(), step).with_failure(failure)).into()
+}
+
+fn titles(findings: &[FindingView]) -> Vec<String> {
+    causes(findings).into_iter().map(|cause| cause.summary.title).collect()
+}
+
+#[test]
+fn backends_with_the_same_failure_share_one_cause_with_its_effects() {
+    let mut findings = vec![finding(Code::HealthIgnored, "", None), finding(Code::Slow, "", None)];
+    for node in ["a", "b", "c", "d", "e"] {
+        findings.extend(
+            [Code::BackendDown, Code::BackendFails].map(|code| finding(code, node, Some(Failure::Expired))),
+        );
+    }
+    let [cause] = &causes(&findings)[..] else { panic!("{:?}", titles(&findings)) };
+    assert_eq!(
+        cause.summary.to_string(),
+        "The certificates of a, b, c and 2 more have expired (backend_down); renew them"
+    );
+    assert_eq!(cause.effects, ["health_ignored", "backend_fails, and 4 more alike", "slow"]);
+    assert_eq!(cause.nodes.len(), 5);
+}
+
+#[test]
+fn dead_backend_hides_no_independent_trouble() {
+    let dead = finding(Code::BackendDown, "a", Some(Failure::Refused));
+    for other in [
+        finding(Code::RequestsFail, "", Some(Failure::Errors)),
+        finding(Code::RequestsFail, "", Some(Failure::Silent)),
+        finding(Code::RequestsFail, "", Some(Failure::Refused)).in_pool("other"),
+        finding(Code::BackendFails, "b", Some(Failure::Closes)),
+        finding(Code::BackendDown, "b", Some(Failure::Expired)),
+        finding(Code::QuorumLost, "", None),
+        FindingView { code: "of_a_later_version".to_owned(), ..finding(Code::Other, "a", None) },
+    ] {
+        assert_eq!(titles(&[dead.clone(), other.clone()]).len(), 2, "{other:?}");
+    }
+}
+
+#[test]
+fn ended_failures_come_after_those_that_go_on() {
+    let findings = [("a", Failure::Ended), ("b", Failure::Errors)]
+        .map(|(id, it)| finding(Code::BackendFails, id, Some(it)));
+    assert_eq!(titles(&findings), ["b responds with errors", "a had failures, which have ended"]);
+    let bypassed = [finding(Code::RequestsFail, "", Some(Failure::Ended)), findings[1].clone()];
+    assert_eq!(titles(&bypassed), ["b responds with errors"]);
+}
+
+#[test]
+fn random_findings_keep_their_codes_and_their_worst_level_and_form_no_cycle() {
+    use Code::*;
+    let codes = [
+        BackendDown,
+        HealthIgnored,
+        NoQuorum,
+        DiskFull,
+        RequestsFail,
+        RouteFails,
+        BackendFails,
+        Slow,
+        ClientsGiveUp,
+        Other,
+    ];
+    let failures =
+        [None, Some(Failure::Refused), Some(Failure::Silent), Some(Failure::Errors), Some(Failure::Ended)];
+    let mut seed = 1_u64;
+    let mut below = |bound: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as usize % bound
+    };
+    for round in 0..5_000 {
+        let random = |_| FindingView {
+            level: [Level::Problem, Level::Warning][below(2)],
+            ..finding(codes[below(codes.len())], ["", "a", "b"][below(3)], failures[below(failures.len())])
+        };
+        let findings: Vec<_> = (0..=round % 8).map(random).collect();
+        let (causes, parents) = (causes(&findings), parents(&Vec::from_iter(findings.iter().map(Part::new))));
+        assert_eq!(Some(causes[0].summary.level), findings.iter().map(|it| it.level).min(), "{findings:?}");
+        for (at, finding) in findings.iter().enumerate() {
+            assert!(causes.iter().any(|cause| cause.codes.contains(&finding.code)), "{findings:?}");
+            assert_eq!(
+                std::iter::successors(Some(at), |at| parents[*at]).nth(CHAIN_MAX),
+                None,
+                "{findings:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn failure_of_a_health_check_does_not_depend_on_its_path() {
+    for path in ["/", "/TLS", "/password/unreachable"] {
+        let failure = |status| Failure::of_error(&format!("GET {path} at 10.0.0.1:404: {status}"));
+        assert_eq!(
+            (failure("404 Not Found"), failure("503 Service Unavailable")),
+            (Some(Failure::CheckRejected), None)
+        );
+    }
+}
