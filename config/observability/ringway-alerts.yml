@@ -239,7 +239,8 @@ groups:
           next: >-
             The hash of the key is {{ $labels.hash }}; `ringway explain KEY` shows the hash of a key. Keep the value
             in the clients, or slow down the client that asks for it. In a storage cluster, if reads may be stale, also
-            read it from all copies (`reads: any` in the route).
+            read it from all copies (`reads: any` in the route). For caches, set `spread`; otherwise `queue` protects
+            the other keys of its backend.
 
       - alert: RingwayPathBroken
         expr: ringway_broken_paths > 0

@@ -88,14 +88,15 @@ impl<'f> Part<'f> {
         match (self.code, effect.code) {
             (
                 BackendDown,
-                HealthIgnored | NotChecked | NoQuorum | Unserved | NoPrimary | AdminUnreachable,
+                HealthIgnored | NotChecked | NoQuorum | Unserved | NoPrimary | AdminUnreachable | LongQueue,
             )
             | (BrokenPath | NodeImpaired | DiskFails, CopiesLag | NoPrimary)
             | (QuorumLost | NotReady, Unserved)
             | (QuorumLost, CopiesMissing)
             | (NoQuorum | DiskFull | LogUnreadable, CopiesLag)
+            | (MoveStalled, KeysMoving)
             | (HotKey, HotBackend) => true,
-            (DiskFull, DiskFull) | (Slow, Slow) => is_narrower,
+            (DiskFull, DiskFull) | (Slow | LongQueue, Slow) | (LongQueue, ClientsGiveUp) => is_narrower,
             (Slow, ClientsGiveUp) => self.view.node.is_some(),
             (ClientsGiveUp, Slow) => effect.view.node.is_none(),
             // Requests stop failing when their backend is bypassed.
@@ -124,6 +125,7 @@ impl<'f> Part<'f> {
         match (self.code, effect.reason) {
             (PoolMissing, Some(Reason::PoolMissing))
             | (TableUnusable, Some(Reason::DirectoryFailed | Reason::NotReady))
+            | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout))
             | (Overloaded, Some(Reason::NodeOverloaded | Reason::Overloaded)) => true,
             (
                 _,

@@ -49,6 +49,14 @@ fn dead_backend_hides_no_independent_trouble() {
 }
 
 #[test]
+fn long_queue_explains_its_refusals_and_waits_and_no_other_errors() {
+    let (queue, errors) = (finding(Code::LongQueue, "a", None), finding(Code::RequestsFail, "", None));
+    let refusals = FindingView { reason: Some(Reason::QueueFull.label().to_owned()), ..errors.clone() };
+    assert_eq!(titles(&[refusals, finding(Code::Slow, "", None), queue.clone()]), [queue.title.as_str()]);
+    assert_eq!(titles(&[errors, queue]).len(), 2);
+}
+
+#[test]
 fn ended_failures_come_after_those_that_go_on() {
     let findings = [("a", Failure::Ended), ("b", Failure::Errors)]
         .map(|(id, it)| finding(Code::BackendFails, id, Some(it)));
