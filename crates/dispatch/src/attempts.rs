@@ -110,7 +110,7 @@ pub(crate) fn choose_again(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
 ) -> Result<AttemptTarget, Verdict> {
-    (request.resends, request.place) = (0, None);
+    (request.resends, *request.place.get_mut()) = (0, None);
     choose(dispatcher, request)
 }
 
@@ -134,7 +134,7 @@ async fn take_step<'r>(
     if let Some(target) = target.filter(|_| !matches!(step, Step::Resend(_))) {
         record::record_end_of_resends(dispatcher, exchange.request(), target, outcome, can_repeat);
         // A response keeps its place, because the client may still get it.
-        exchange.request().place.take_if(|_| outcome != AttemptOutcome::Answered);
+        exchange.request().place.get_mut().take_if(|_| outcome != AttemptOutcome::Answered);
     }
     while !carry_out(dispatcher, exchange, (target, outcome), step, &mut facts).await? {
         facts.time_left = exchange.request().time_left();

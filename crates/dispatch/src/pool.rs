@@ -379,7 +379,8 @@ pub struct Pool {
     /// [`PoolSource::ramp`].
     pub ramp: Arc<SharedRamp>,
     pub(crate) has_slow_start: bool,
-    pub(crate) has_queue: bool,
+    /// Whether [`PoolOptions::queue`] is set.
+    pub has_queue: bool,
     /// [`QueueOptions::time`].
     pub(crate) queue_time: Duration,
     pub(crate) spread: RefCell<PoolSpread>,

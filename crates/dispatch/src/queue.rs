@@ -68,10 +68,10 @@ struct TimedWait<'e, 'r, E: Exchange<'r>> {
 #[inline(never)]
 pub(crate) fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) -> bool {
     let queue = request.pool.queue_of(&target.node);
-    if request.place.is_none() && queue.change(FairQueue::try_open) {
-        request.place = Some(Place(Arc::clone(queue)));
+    if request.place.get_mut().is_none() && queue.change(FairQueue::try_open) {
+        request.place.set(Some(Place(Arc::clone(queue))));
     }
-    request.place.is_some()
+    request.place.get_mut().is_some()
 }
 
 /// Waits until the request has a place at the target, or belongs elsewhere. Returns the choice for its next attempt.
@@ -109,9 +109,10 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
     };
     request.extend_deadline(client_delay_end);
     request.progress.has_waited = true;
-    let (pool, deadline) = (request.pool, request.deadline());
+    let pool = request.pool;
     let waited = Duration::from_micros(request.progress.queued_micros.into());
-    let until = deadline.min(waiter.since + pool.queue_time.saturating_sub(waited));
+    // In a long line, each request would otherwise be sent too late, and the backend would work for nobody.
+    let until = waiter.since + pool.queue_time.saturating_sub(waited).min(request.time_left() / 2);
     // Each choice for such a request may differ, so the request would never reach the head of a line.
     let is_choice_random = request.progress.is_keyless || request.access == Access::ReadAny;
     let backend_state = || {
@@ -126,7 +127,7 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
         waiter.is_refused = place.as_ref().map_or(Instant::now() >= until, Result::is_err);
         let place = place.transpose().or(Err(Reason::QueueFull))?;
         if waiter.is_refused {
-            return Err(if until < deadline { Reason::QueueTimeout } else { Reason::Deadline });
+            return Err(Reason::QueueTimeout);
         }
         if !timed.exchange.confirm_pool()? {
             return Ok(None);
@@ -137,7 +138,7 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
         let choice = if stays { Ok(target.clone()) } else { choose_again(dispatcher, request) };
         let is_same_backend = choice.as_ref().is_ok_and(|it| it.node.addr == node.addr);
         if place.is_some() || !is_same_backend {
-            request.place = place.filter(|_| is_same_backend);
+            request.place.set(place.filter(|_| is_same_backend));
             return Ok(Some(choice));
         }
     }
@@ -155,7 +156,7 @@ impl<'w> Waiter<'w> {
             (!rule.try_open()).then(|| (rule.arrive(key, sender, must_not_grow), rule.longest_line()))
         });
         let Some(((ticket, _refused), longest_line)) = arrival else {
-            request.place = Some(Place(Arc::clone(queue)));
+            request.place.set(Some(Place(Arc::clone(queue))));
             return None;
         };
         cells.waiting.add(1);

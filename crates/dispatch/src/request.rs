@@ -217,7 +217,7 @@ pub struct RoutedRequest<'r> {
     /// Set once the request has had its turn after a hold.
     pub(crate) release: Option<Box<Release>>,
     /// The request's place at a backend with a queue. The protocol keeps it until the response has ended.
-    pub place: Option<Place>,
+    pub place: Cell<Option<Place>>,
     /// Number of repeats that count towards the pool's limit.
     pub retries: u32,
     /// In `claimed` ownership: number of attempts that failed because of a newer claim, counted from the last hold.
@@ -270,7 +270,7 @@ impl<'r> RoutedRequest<'r> {
             detour: Detour::NotNeeded,
             held: None,
             release: None,
-            place: None,
+            place: Cell::new(None),
             retries: 0,
             misdirected_count: 0,
             is_open: false,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_dispatch::{AttemptFailure, Node, NodeRefusal, Pool};
+use ringway_dispatch::{AttemptFailure, Node, NodeRefusal, Pool, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
@@ -16,9 +16,10 @@ use tokio::sync::Semaphore;
 
 use crate::claim::Claim;
 use crate::forward_http2::forward_http2;
+use crate::given_up::watched_head;
 use crate::grpc::Deadline;
 use crate::headers::{AttemptRequest, RINGWAY_CLAIM, RINGWAY_OUTCOME};
-use crate::table::{OpenRequest, watched_head};
+use crate::table::OpenRequest;
 
 /// Largest body of a node's refusal that is read to its end, so that its connection can be reused.
 const REFUSAL_BODY_BYTES_MAX: u64 = 4_096;
@@ -65,6 +66,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) claimed: bool,
     /// The pool of the node.
     pub(crate) pool: &'a Pool,
+    /// The request, if it has a place in the queue of this node.
+    pub(crate) placed: Option<&'a RoutedRequest<'a>>,
     /// The client's own deadline.
     pub(crate) deadline: Option<&'a Deadline>,
     /// Asked if the pool has no connection at hand.
@@ -109,11 +112,10 @@ pub(crate) fn forward(
         let failure = move |error| classify_failure(attempt, is_reused, error);
         let mut call = UpstreamCall::new(lease, PreparedRequest::new(attempt_request).map_err(failure)?);
         let head;
-        match attempt.open_write {
-            None => head = call.head(&attempt.sent).await,
-            Some(open) => {
-                (call, head) = out_of_line(watched_head(call, open, &attempt.sent)).await.map_err(failure)?
-            }
+        if attempt.open_write.is_some() || attempt.placed.is_some() {
+            (call, head) = out_of_line(watched_head(call, attempt)).await.map_err(failure)?;
+        } else {
+            head = call.head(&attempt.sent).await;
         }
         let response =
             call.begin_response(head.map_err(failure)?, outstanding, response_slot).map_err(failure)?;

@@ -92,6 +92,7 @@ mod forward;
 mod forward_http2;
 mod forwarded;
 mod front_door;
+mod given_up;
 mod grpc;
 mod headers;
 pub mod hints;

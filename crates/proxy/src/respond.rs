@@ -119,7 +119,7 @@ impl RouterCore {
         };
         let ends_with_status = exchange.ends_with_status(&node_response);
         // The backend has finished, however slowly the client reads.
-        exchange.routed.place.take_if(|_| node_response.body().has_arrived());
+        exchange.routed.place.get_mut().take_if(|_| node_response.body().has_arrived());
         let may_be_long =
             exchange.facts.tunnel.is_some() || node_response.body().size_hint().exact().is_none();
         if exchange.routed.progress.is_outcome_unknown() {
@@ -144,7 +144,7 @@ impl RouterCore {
             node_response.map(Body::upstream)
         };
         let mut connection = if may_be_long { rooms::follow(self, exchange, &response) } else { None };
-        if exchange.routed.place.is_some() && connection.is_none() {
+        if exchange.routed.place.get_mut().is_some() && connection.is_none() {
             keep_place(exchange, &mut response);
         }
         exchange.recycle_headers();

@@ -69,6 +69,8 @@ pub(crate) fn send(
                 request_body: &shared.request_body,
                 claimed: target.claimed,
                 pool: shared.routed.pool,
+                placed: Some(&shared.routed)
+                    .filter(|it| it.pool.has_queue && matches!(purpose, Purpose::Attempt)),
                 deadline: shared.deadline(),
                 fallback: &move || match purpose {
                     Purpose::Attempt => {

@@ -1,6 +1,5 @@
 //! Requests of a movable table that stay open after the router has responded, or has given up.
 
-use std::cell::Cell;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
@@ -12,9 +11,7 @@ use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use ringway_http::body::{Body, BodyFollower, BoxError};
-use ringway_http::upstream::{
-    StreamError, UpstreamCall, UpstreamCallError, UpstreamResponseHead, is_connection_timeout,
-};
+use ringway_http::upstream::{StreamError, is_connection_timeout};
 use tokio::runtime::Handle;
 
 use super::open_requests::OpenRequest;
@@ -22,39 +19,8 @@ use super::open_requests::OpenRequest;
 /// Longest wait for the answer to a write that was given up. It frees the connection of a server that never answers.
 const ABANDONED_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// [`UpstreamCall::head`] for a write. Returns the call with its result.
-///
-/// If this future is dropped, or the client's body breaks off, the server may still carry the write out. A task then
-/// waits for the server's answer, and the request stays open meanwhile.
-pub(crate) async fn watched_head(
-    call: UpstreamCall,
-    open: &OpenRequest,
-    sent: &Cell<bool>,
-) -> Result<(UpstreamCall, Result<UpstreamResponseHead, UpstreamCallError>), UpstreamCallError> {
-    let mut write = WatchedWrite { call: None, open, sent };
-    match write.call.insert(call).head(sent).await {
-        Err(error @ UpstreamCallError::RequestBody) => Err(error),
-        head => write.call.take().map(|call| (call, head)).ok_or(UpstreamCallError::NoResponse),
-    }
-}
-
-/// A write on its connection, until it has a result.
-struct WatchedWrite<'a> {
-    call: Option<UpstreamCall>,
-    open: &'a OpenRequest,
-    sent: &'a Cell<bool>,
-}
-
-impl Drop for WatchedWrite<'_> {
-    fn drop(&mut self) {
-        if let Some(call) = self.call.take().filter(|_| self.sent.get()) {
-            keep_open(self.open, call.wait_for_answer());
-        }
-    }
-}
-
 /// Keeps a write open that the router has given up, until its server has answered.
-fn keep_open(open: &OpenRequest, answer: impl Future<Output = ()> + 'static) {
+pub(crate) fn keep_open(open: &OpenRequest, answer: impl Future<Output = ()> + 'static) {
     // If the worker ends first, the request stays open, and the proxy stays registered.
     let open = ManuallyDrop::new(open.abandon());
     if Handle::try_current().is_err() {

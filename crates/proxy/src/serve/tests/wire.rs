@@ -83,6 +83,7 @@ impl Side {
             sent: Cell::new(false),
             response_fault: &response_fault,
             open_write: None,
+            placed: None,
         };
         let outstanding = self.node.begin_attempt(|| Duration::ZERO);
         let request = plain_request(&parts, request_body.start_attempt());
@@ -654,6 +655,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             sent: Cell::new(false),
             response_fault: &malformed,
             open_write: None,
+            placed: None,
         };
         let sent = &attempt.sent;
         let (outstanding, mut response) = (side.node.begin_attempt(|| Duration::ZERO), None);

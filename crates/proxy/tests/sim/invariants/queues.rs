@@ -1,5 +1,6 @@
 //! Invariants 9 and 10: a backend has at most `queue.open_max` requests from one proxy, and waiting keys take turns.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ringway_proxy::Reason;
@@ -7,7 +8,7 @@ use ringway_proxy::Reason;
 use super::Checker;
 use super::Invariant::{Fairness, QueueLimit};
 use crate::history::{Head, Record};
-use crate::plan::{BackendId, KEYS, Millis, Routing};
+use crate::plan::{BackendId, KEYS, Millis, Operation, Routing};
 
 impl Checker<'_> {
     /// The further requests of `misses` take no place, and look like the client's own.
@@ -55,7 +56,15 @@ impl Checker<'_> {
         let Some((queue, Head::Proxy(reason))) = self.setup.queue.zip(record.head) else { return };
         let line = || 1 + self.rivals(record).filter(|it| it.request.key == record.request.key).count();
         let is_due = match reason {
-            Reason::QueueTimeout => u128::from(record.responded - record.began) >= queue.time.as_millis(),
+            Reason::QueueTimeout => {
+                let own = if let Operation::Call { deadline, .. } = record.request.operation {
+                    deadline
+                } else {
+                    Millis::MAX
+                };
+                record.responded - record.began
+                    >= (queue.time.as_millis() as Millis).min(self.setup.total_timeout.min(own) / 2)
+            }
             Reason::QueueFull => {
                 self.rivals(record).count() >= (queue.open_max + queue.waiting_max) as usize
                     && (line() * KEYS > queue.waiting_max as usize || self.setup.routing == Routing::Sticky)
@@ -75,7 +84,17 @@ impl Checker<'_> {
     /// The other requests that may have been open at the same proxy.
     fn rivals(&self, record: &Record) -> impl Iterator<Item = &Record> {
         let proxy = |it: &Record| self.setup.proxy_of(it.request.worker);
-        self.neighbours(record).filter(move |other| other.id != record.id && proxy(other) == proxy(record))
+        let neighbours: BTreeSet<_> = self.neighbours(record).map(|other| other.id).collect();
+        let overlaps = move |other: &Record| {
+            let last_send = other.sends.last().filter(|_| !other.has_succeeded());
+            let has_kept_place = last_send
+                .is_some_and(|it| it.at <= record.ended && record.began <= it.at + self.setup.head_timeout);
+            has_kept_place || neighbours.contains(&other.id)
+        };
+        self.history
+            .records
+            .iter()
+            .filter(move |other| other.id != record.id && proxy(other) == proxy(record) && overlaps(other))
     }
 
     /// The backend that has served a request, and a time in which the proxy has waited for that response.

@@ -25,8 +25,9 @@ fn quiet_key_waits_one_turn_behind_a_flood_from_all_workers_and_only_the_flood_i
 }
 
 #[test]
-fn wait_counts_for_the_queue_time_and_total_timeout_but_not_for_head_timeout() {
-    for (total_timeout, reason, end) in [(15_000, Reason::QueueTimeout, 510), (300, Reason::Deadline, 300)] {
+fn wait_ends_after_the_queue_time_or_half_of_total_timeout_whatever_head_timeout_is() {
+    let reason = Reason::QueueTimeout;
+    for (total_timeout, end) in [(15_000, 510), (320, 160)] {
         let queue = Some(QueueOptions { time: Duration::from_millis(510), ..QueueOptions::new(1) });
         let setup = Setup { queue, total_timeout, head_timeout: 2 * WORK, ..queued(Http1) };
         let history = plan(setup).flood(0, 30, Post).run();
@@ -60,7 +61,7 @@ fn waiting_requests_follow_their_key_although_no_place_becomes_free() {
 fn waiting_write_keeps_its_deadline_through_a_move() {
     let plan = blocked(Setup { routing: Routing::Table, total_timeout: 4_000, ..queued(Http1) });
     let plan = plan.with(Request { work: 3_000, ..Request::new(10, Post) });
-    let history = plan.change(2_000, Change::Move { key: 0, copy_time: 50 }).run();
+    let history = plan.change(1_500, Change::Move { key: 0, copy_time: 50 }).run();
     history.expect(2.., |it| it.head == Some(Head::Proxy(Reason::Deadline)));
 }
 
@@ -90,6 +91,26 @@ fn departed_writer_frees_its_place_in_the_queue() {
         let history =
             plan.with(Request { protocol, conduct, ..Request::new(10, Put) }).request(400, Put).run();
         assert!(history.records[2].sends.is_empty() && history.records[3].has_succeeded(), "{conduct:?}");
+    }
+}
+
+#[test]
+fn sent_request_of_a_departed_client_keeps_its_place_until_the_response_or_head_timeout() {
+    for routing in [Routing::Key, Routing::Table] {
+        for (operation, work, free_at) in
+            [(Get, 900, 900), (Post, 900, 900), (Get, 4_000, 2_000), (Post, 4_000, 2_000)]
+        {
+            let setup =
+                Setup { routing, queue: Some(QueueOptions::new(1)), head_timeout: 2_000, ..queued(Http1) };
+            let departed = Request {
+                work,
+                protocol: Http2,
+                conduct: Conduct::ResetsAfter(50),
+                ..Request::new(0, operation)
+            };
+            let history = plan(setup).with(departed).request(100, Get).run();
+            history.expect(1.., |it| it.has_succeeded() && it.sends[0].at == free_at);
+        }
     }
 }
 
