@@ -11,6 +11,20 @@ fn record_has(server: &RedisServer, part: &str) -> bool {
     server.client().call("GET ringway:record").contains(part)
 }
 
+/// Lets a move go on whose source has refused `PTTL`. Returns in its hold, with a connection that prolongs it.
+fn await_slow_hold(proxy: &RedisProxy, source: &RedisServer) -> RedisClient {
+    proxy.wait_for_status("the last attempt");
+    // The fence waits 1.5 s for a connection with this name.
+    let mut straggler = source.client();
+    straggler.call("CLIENT SETNAME ringway; CONFIG RESETSTAT; ACL SETUSER default +pttl");
+    let is_fencing = || {
+        record_has(source, "held")
+            && (!source.is_modern() || source.client().call("INFO commandstats").contains("client|list"))
+    };
+    eventually("the hold begins", || (is_fencing() || !record_has(source, "\"boundary\":0,")).then_some(()));
+    straggler
+}
+
 #[test]
 fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
     for rules in ["", "transactions: strict, together: ['group*']"] {
@@ -35,13 +49,7 @@ fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
         }
         source.client().call("ACL SETUSER default -pttl");
         proxy.begin_move(&config(&servers, rules, PATIENT));
-        proxy.wait_for_status("the last attempt");
-        // The fence waits 1.5 s for a connection with this name.
-        let mut straggler = source.client();
-        straggler.call("CLIENT SETNAME ringway; ACL SETUSER default +pttl");
-        eventually("the hold begins", || {
-            (record_has(source, "held") || !record_has(source, "\"boundary\":0,")).then_some(())
-        });
+        let _straggler = await_slow_hold(&proxy, source);
         source.client().call("CONFIG RESETSTAT");
         let late_readers = start("XREAD BLOCK 0 STREAMS s# $");
         // On a slow machine the hold may be over, and then the readers wait at their servers.
@@ -99,4 +107,21 @@ fn proxy_that_stops_releases_its_move() {
     eventually("a mover", || (is_claimed() || !record_has(&servers[0], "mover")).then_some(()));
     proxy.process.stop();
     assert!(!is_claimed());
+}
+
+#[test]
+fn hold_of_a_cache_that_is_evicted_and_written_back_ends_its_attempt() {
+    const WRITE_BACK: &str = "EVAL \"local text = redis.call('GET', KEYS[1]) redis.call('DEL', KEYS[1]) \
+                              redis.call('SET', KEYS[1], text) return text\" 1 ringway:record";
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let (proxy, source) = (RedisProxy::in_front_of(&servers[..1]), &servers[0]);
+    proxy.client().fill(KEYS);
+    source.client().call("ACL SETUSER default -pttl");
+    proxy.reload(&config(&servers, "", PATIENT));
+    proxy.operate(&["commit", &proxy.offered_digest("warning: "), "--move", "--allow-eviction"]);
+    // The fence kills this connection, so a reply comes from before its end.
+    let is_in_time = await_slow_hold(&proxy, source).call(WRITE_BACK).contains("held") && source.is_modern();
+    proxy.finish_move();
+    assert!(!is_in_time || proxy.process.log().contains("it has not kept the hold"));
+    assert_eq!(proxy.client().found(KEYS), KEYS);
 }

@@ -48,6 +48,8 @@ pub struct Greeting {
     /// Send them in one write.
     pub commands: Vec<Vec<u8>>,
     pub(super) server: ServerFacts,
+    /// The read whose questions end the commands. Empty if there is none.
+    pub(super) read: Vec<u8>,
     stamp: Option<Stamp>,
     is_cluster: bool,
     record: RecordCheck,
@@ -97,6 +99,7 @@ impl Greeting {
         let mut greeting = Self {
             commands: vec![hello(dialect.version, login)],
             server: server.clone(),
+            read: Vec::new(),
             stamp,
             is_cluster: conditions.is_cluster,
             record: RecordCheck::default(),

@@ -19,10 +19,10 @@ impl<R: Recipient> Link<R> {
     /// Adds the questions of such a read to a greeting. Pass its replies to [`Self::take_answers`].
     pub fn add_questions(&mut self, greeting: &mut Greeting) {
         if self.has_questions_for(&greeting.server) {
-            self.has_asked = true;
             self.change_read(|sending, commands| {
                 request::for_each(commands, |request| greeting.commands.push(request.bytes().to_vec()));
                 greeting.commands.pop();
+                greeting.read = commands.to_vec();
                 (sending, commands.to_vec())
             });
         }
@@ -30,12 +30,16 @@ impl<R: Recipient> Link<R> {
 
     /// Gives the read its ids. After the hold, the server may have deleted the streams.
     pub fn take_answers(&mut self, greeting: &Greeting, replies: &[Vec<u8>]) {
-        if self.has_asked && greeting.has_found_hold(replies) {
+        if !greeting.read.is_empty() && greeting.has_found_hold(replies) {
+            let is_waiting = self.waiters().any(has_questions);
+            self.has_asked = is_waiting;
             self.change_read(|sending, commands| {
                 let answers = &replies[replies.len().saturating_sub(sending.dropped_replies as usize)..];
                 match answers.iter().map(|reply| last_id(Reply(reply))).collect::<Option<Vec<_>>>() {
-                    Some(ids) => (sending.with_known_ids(), with_ids(commands, &ids)),
-                    None => (sending, commands.to_vec()),
+                    Some(ids) if commands == greeting.read => {
+                        (sending.with_known_ids(), with_ids(commands, &ids))
+                    }
+                    _ => (sending, commands.to_vec()),
                 }
             });
         }

@@ -149,11 +149,12 @@ impl Supervisor {
         }
         let databases = databases.or(before.map(|facts| facts.databases)).unwrap_or(DATABASES.into());
         let (stamp, moving) = (servers.values().filter_map(|server| server.stamp).max(), self.move_facts());
+        // A joining server has the term 0 until its primary is found.
         let keeps_writes = |before: &&Facts| {
             (before.servers.keys().eq(servers.keys()) || before.moving.is_some() || moving.is_some())
-                && servers
-                    .iter()
-                    .all(|(id, server)| before.servers.get(id).is_none_or(|it| it.term == server.term))
+                && servers.iter().all(|(id, server)| {
+                    before.servers.get(id).is_none_or(|it| [0, server.term].contains(&it.term))
+                })
         };
         Some(Ok(Facts {
             era: before.filter(keeps_writes).map_or(self.io.tick, |before| before.era),

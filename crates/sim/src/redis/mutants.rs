@@ -15,9 +15,9 @@ const SEEDS_WITH_READERS: u64 = 80;
 /// Mutants that fail in only one of some hundred schedules, each with such a seed. If a change of the schedules makes one
 /// pass, find another seed by a run with more of them.
 const RARE_FAILURES: [(RedisMutant, u64); 3] = [
-    (RedisMutant::MoveSurvivesLostReports, 148),
-    (RedisMutant::MoveIgnoresToken, 317),
-    (RedisMutant::MoveIgnoresReplicas, 154),
+    (RedisMutant::GreetingIgnoresEdition, 478),
+    (RedisMutant::MoveCleansUpAfterRollback, 230),
+    (RedisMutant::MoveIgnoresToken, 494),
 ];
 
 #[test]

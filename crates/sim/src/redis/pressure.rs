@@ -39,6 +39,11 @@ impl Pressure {
         (server.is_cache, server.large_keys) = (self.has_caches, self.large_keys.clone());
     }
 
+    /// Large keys delay the end of a move, most of all if a mover has died in a long hold.
+    pub(super) fn further_time(&self) -> Duration {
+        Duration::from_secs(if self.large_keys.is_empty() { 0 } else { 20 })
+    }
+
     pub(super) fn note_order(&mut self) {
         self.copies.clear();
     }

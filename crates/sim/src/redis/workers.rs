@@ -98,6 +98,9 @@ impl World {
                 workers.latest_length.get_or_insert(length);
             }
             return;
+        } else if self.rng.below(6) > 0 {
+            // Otherwise nearly all reads would begin before a hold.
+            return;
         }
         *workers = Workers {
             is_reading: true,
@@ -119,8 +122,12 @@ impl World {
         );
     }
 
-    pub(super) fn note_blocked_read(&mut self, key: &[u8], length: usize) {
+    pub(super) fn note_blocked_read(&mut self, key: &[u8], length: usize, has_id: bool) {
         let proxy = usize::from(key == WATCHED_KEYS[0].as_bytes());
+        let is_timely = has_id || self.has_caches() || self.proxies[proxy].workers.latest_length.is_none();
+        self.audit_success(is_timely, || {
+            format!("a reader at p{proxy} has waited, and still reads from `$`")
+        });
         let workers = &mut self.proxies[proxy].workers;
         workers.latest_length.get_or_insert(length);
         if std::mem::replace(&mut workers.is_sent, true) {

@@ -57,6 +57,7 @@ pub(super) enum Effect {
     Blocked {
         key: Vec<u8>,
         length: usize,
+        has_id: bool,
     },
 }
 

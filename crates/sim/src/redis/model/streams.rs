@@ -16,7 +16,11 @@ impl Server {
     pub(super) fn read_stream(&mut self, client: &mut Client, request: Request<'_>) -> Option<Vec<u8>> {
         let length = self.data.list(client.database, request.word(4)).len();
         let after = *client.reads_after.get_or_insert_with(|| {
-            self.effects.push(Effect::Blocked { key: request.word(4).to_vec(), length });
+            self.effects.push(Effect::Blocked {
+                key: request.word(4).to_vec(),
+                length,
+                has_id: request.word(5) != b"$",
+            });
             request.word(5).strip_suffix(b"-0").and_then(parse_integer).map_or(length, |id| id as usize)
         });
         client.reads_after.take_if(|_| length > after).map(|_| write::integer(after + 1))
