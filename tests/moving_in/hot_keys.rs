@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
 
@@ -31,6 +31,12 @@ impl Site {
             |it: &str| it.starts_with("ringway_queue_waiting") && it.ends_with(&format!(" {length}"));
         eventually("requests wait", || self.admin_page("/metrics").lines().any(is_gauge).then_some(()));
     }
+}
+
+fn assert_is_served(stream: &mut TcpStream) {
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
 }
 
 /// A backend whose requests with `slow` in their targets wait at the gate.
@@ -64,6 +70,47 @@ fn spread_key_shows_in_the_views_and_causes_no_warning() {
 }
 
 #[test]
+fn event_stream_that_its_request_does_not_announce_stays_open_only_at_the_owner() {
+    const HEAD: &str =
+        "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
+    let servers = ["a", "b", "c"].map(|name| {
+        let respond = move |request: &str| match request.contains("/events") {
+            true => format!("{HEAD}1\r\n{name}\r\n"),
+            false => ok(name, ""),
+        };
+        Server::answering(name, ([127, 0, 0, 1], 0).into(), Arc::new(respond))
+    });
+    let site =
+        Site::in_front_of(&servers, "routes: [{ key: { query: k }, spread: true }]\nedge: { workers: 1 }");
+    let is_ended = |room: &usize| {
+        let readers = Vec::from_iter((0..20 + room).map(|_| site.server_of(&format!("/?k={room}"), &[])));
+        let lines = BufReader::new(site.begin_get(&format!("/events?k={room}"))).lines().map(Result::unwrap);
+        let event = lines.skip_while(|line| !line.is_empty()).nth(2).unwrap();
+        assert!(event.is_empty() || event == readers[0], "{event} after {readers:?}");
+        event.is_empty()
+    };
+    assert!((0..12).filter(is_ended).count() > 0);
+}
+
+#[test]
+fn keyless_requests_leave_the_queue_of_a_stuck_backend() {
+    let gates = [Gate::default(), Gate::default()];
+    let site_lines = "  queue: { open_max: 1, time: 1h }
+routes: [{ key: { query: k }, without_key: any, timeouts: { total: 0s, head: 1h } }]";
+    let servers = [gated("a", &gates[0]), gated("b", &gates[1])];
+    let site = Site::in_front_of(&servers, &format!("{site_lines}\nedge: {{ workers: 1 }}"));
+    let _open = [(); 2].map(|()| site.begin_get("/slow"));
+    eventually("both backends are full", || gates.iter().all(|gate| gate.waiting() == 1).then_some(()));
+    let waiting = [(); 4].map(|()| site.begin_get("/"));
+    site.wait_for_queue(2);
+    gates[0].open();
+    for mut stream in waiting {
+        assert_is_served(&mut stream);
+    }
+    gates[1].open();
+}
+
+#[test]
 fn queue_limits_all_workers_names_the_loud_key_and_follows_reloads() {
     for (section, pool) in [("backends:", ""), ("pools:\n p:", "pool: p")] {
         let (gate, log) = (Gate::default(), tempfile::NamedTempFile::new().unwrap());
@@ -92,9 +139,7 @@ routes: [{{ key: {{ query: k }}, timeouts: {{ total: 0s }}, {pool} }}]\naccess_l
         eventually("all requests are open", || (gate.waiting() == 12).then_some(()));
         gate.open();
         for mut stream in flood {
-            let mut status = [0; 12];
-            stream.read_exact(&mut status).unwrap();
-            assert_eq!(&status, b"HTTP/1.1 200");
+            assert_is_served(&mut stream);
         }
         eventually("the log has the wait", || fs::read_to_string(&log).unwrap().find(r#""queue_ms":"#));
     }

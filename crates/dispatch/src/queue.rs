@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_route::queue::{FairQueue, LongestLine, QueueOptions, Ticket};
+use ringway_route::queue::{FairQueue, LongestLine, Prospect, QueueOptions, Ticket};
 use ringway_route::{Access, PoolChange, Reason, TriedOwners, Verdict};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -22,6 +22,8 @@ use crate::{AttemptTarget, Dispatcher, Exchange, Node, Pool, RoutedRequest, Uplo
 /// A waiting request chooses its backend again after each such pause, and when it gets a place. No single event
 /// announces all causes: maps, tables, rooms, ejections, slow starts and clients that have closed.
 const RECHECK_PAUSE: Duration = Duration::from_millis(250);
+/// Added to the load of a stalled backend, so that requests without a key choose it last.
+const STALLED_LOAD: u32 = 1 << 24;
 /// For the requests that began before a reload removed the setting.
 const NO_LIMIT: QueueOptions = QueueOptions::new(u32::MAX);
 
@@ -113,13 +115,14 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
     let waited = Duration::from_micros(request.progress.queued_micros.into());
     // In a long line, each request would otherwise be sent too late, and the backend would work for nobody.
     let until = waiter.since + pool.queue_time.saturating_sub(waited).min(request.time_left() / 2);
-    // Each choice for such a request may differ, so the request would never reach the head of a line.
+    // Each choice for such a request may differ, so it follows only one with a better [`Prospect`].
     let is_choice_random = request.progress.is_keyless || request.access == Access::ReadAny;
     let backend_state = || {
         let listed = pool
             .with_map(|map| map.node_by_id(&node.id).map(|(_, it)| (it.data, it.phase, it.health.is_down())));
         (listed, node.is_spared(dispatcher.now()))
     };
+    let prospect = |node: &Node| pool.queue_of(node).change(|rule| rule.prospect());
     let state_at_arrival = backend_state();
     let timed = TimedWait { exchange, since: waiter.since, request: PhantomData };
     loop {
@@ -134,8 +137,15 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
         }
         let request = timed.exchange.request();
         request.tried = TriedOwners::default();
-        let stays = is_choice_random && backend_state() == state_at_arrival;
-        let choice = if stays { Ok(target.clone()) } else { choose_again(dispatcher, request) };
+        if waiter.since.elapsed() >= (until - waiter.since) / 4 {
+            waiter.queue.change(|rule| rule.note_long_wait(waiter.ticket));
+        }
+        let choice = if is_choice_random && backend_state() == state_at_arrival {
+            let other = place.is_none().then(|| choose_again(dispatcher, request).ok()).flatten();
+            Ok(other.filter(|it| prospect(&it.node) < prospect(node)).unwrap_or_else(|| target.clone()))
+        } else {
+            choose_again(dispatcher, request)
+        };
         let is_same_backend = choice.as_ref().is_ok_and(|it| it.node.addr == node.addr);
         if place.is_some() || !is_same_backend {
             request.place.set(place.filter(|_| is_same_backend));
@@ -185,7 +195,7 @@ impl Drop for Place {
 }
 
 impl Pool {
-    /// Number of open and waiting requests of all workers at a backend.
+    /// Number of open and waiting requests of all workers at a backend, plus [`STALLED_LOAD`] if it is stalled.
     pub(crate) fn queue_load(&self, node: &Node) -> u32 {
         self.queue_of(node).load.load(Ordering::Relaxed)
     }
@@ -219,7 +229,8 @@ impl BackendQueue {
     fn change<T>(&self, change: impl FnOnce(&mut FairQueue<oneshot::Sender<Place>>) -> T) -> T {
         let mut rule = self.rule.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut rule);
-        self.load.store(rule.load(), Ordering::Relaxed);
+        let penalty = if rule.prospect() == Prospect::Stalled { STALLED_LOAD } else { 0 };
+        self.load.store(rule.load() + penalty, Ordering::Relaxed);
         result
     }
 

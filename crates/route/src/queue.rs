@@ -35,6 +35,9 @@ pub struct FairQueue<T> {
     lengths: BTreeSet<(usize, Ticket)>,
     /// Numbers both requests and turns.
     sequence: u64,
+    /// The sequence number at the last end of an open request.
+    last_finish: u64,
+    is_stalled: bool,
 }
 
 /// Identifies a waiting request. A later request has a greater ticket.
@@ -53,6 +56,18 @@ pub struct LongestLine {
     pub length: u32,
     /// Number of requests in all lines.
     pub waiting: u32,
+}
+
+/// What a queue offers a new request, from best to worst. A request without a key changes only to a better queue,
+/// because it loses its position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Prospect {
+    /// A place is free.
+    Free,
+    /// All places are taken.
+    Full,
+    /// No open request has ended during a long wait, nor since.
+    Stalled,
 }
 
 #[derive(Debug)]
@@ -80,7 +95,17 @@ impl<T> FairQueue<T> {
     #[must_use]
     pub fn new(options: QueueOptions) -> Self {
         let (lines, turns, lengths) = Default::default();
-        Self { options, open: 0, waiting: 0, lines, turns, lengths, sequence: 0 }
+        Self {
+            options,
+            open: 0,
+            waiting: 0,
+            lines,
+            turns,
+            lengths,
+            sequence: 0,
+            last_finish: 0,
+            is_stalled: false,
+        }
     }
 
     /// Takes a place if one is free. No request waits then.
@@ -114,6 +139,7 @@ impl<T> FairQueue<T> {
     /// Ends an open request. Returns the request that gets its place.
     pub fn finish(&mut self) -> Option<T> {
         self.open -= 1;
+        (self.last_finish, self.is_stalled) = (self.sequence, false);
         self.open_next()
     }
 
@@ -121,6 +147,21 @@ impl<T> FairQueue<T> {
     pub fn set_options(&mut self, options: QueueOptions) -> Vec<T> {
         self.options = options;
         std::iter::from_fn(|| self.open_next()).collect()
+    }
+
+    /// Notes that this request has waited long.
+    pub fn note_long_wait(&mut self, ticket: Ticket) {
+        self.is_stalled |= self.last_finish < ticket.number;
+    }
+
+    /// What the queue offers a new request.
+    #[must_use]
+    pub fn prospect(&self) -> Prospect {
+        match (self.open < self.options.open_max, self.is_stalled) {
+            (true, _) => Prospect::Free,
+            (false, false) => Prospect::Full,
+            (false, true) => Prospect::Stalled,
+        }
     }
 
     /// Number of open and waiting requests.

@@ -46,7 +46,7 @@ pub(crate) fn follow(
     exchange.request_body.stop_buffering();
     let only_reads = exchange.routed.is_safe();
     let is_stream = only_reads || !exchange.request_body.has_ended();
-    exchange.routed.place.get_mut().take_if(|_| is_stream);
+    exchange.routed.place.get_mut().take_if(|_| is_stream && !exchange.limits.keeps_streams);
     let idle_max = exchange.limits.calls.as_ref().and_then(|limits| limits.idle);
     response.map(|body| {
         let call = CallResponse {

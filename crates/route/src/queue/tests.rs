@@ -88,3 +88,18 @@ fn queue_keeps_its_limit_its_turns_and_all_places_through_departures_and_reloads
         assert_eq!((queue.load(), queue.lines.len(), queue.turns.len(), queue.lengths.len()), (0, 0, 0, 0));
     }
 }
+
+#[test]
+fn queue_is_stalled_from_a_long_wait_without_a_turn_until_the_next_turn() {
+    let mut queue = FairQueue::new(QueueOptions::new(1));
+    assert_eq!(
+        (queue.prospect(), queue.try_open(), queue.prospect()),
+        (Prospect::Free, true, Prospect::Full)
+    );
+    let [_, second] = [(); 2].map(|()| queue.arrive(0, (), false).0);
+    queue.note_long_wait(second);
+    assert_eq!(queue.prospect(), Prospect::Stalled);
+    queue.finish();
+    queue.note_long_wait(second);
+    assert_eq!(queue.prospect(), Prospect::Full);
+}

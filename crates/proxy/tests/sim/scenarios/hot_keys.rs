@@ -135,6 +135,17 @@ fn open_stream_has_no_place_and_an_unfinished_response_has_one() {
 }
 
 #[test]
+fn grpc_stream_that_does_not_follow_its_key_keeps_its_place() {
+    let setup = Setup { queue: Some(QueueOptions::new(1)), keeps_streams: true, ..queued(Http2) };
+    let stream = Request { protocol: Http2, ..Request::new(0, Stream { length: 2_000 }) };
+    plan(setup)
+        .with(stream)
+        .request(100, Get)
+        .run()
+        .expect(1.., |it| it.has_succeeded() && it.ended >= 2_000);
+}
+
+#[test]
 fn waiting_uploads_do_not_stall_the_open_ones_of_their_http2_connection() {
     let upload = |at: Millis| Request { protocol: Http2, bytes: 600 << 10, ..Request::new(10 + at, Put) };
     (0..12).map(upload).fold(blocked(queued(Http1)), Plan::with).run().expect(0.., Record::has_succeeded);
