@@ -168,17 +168,19 @@ impl Stats {
         if phase != Phase::Load {
             return;
         }
-        if let Some(periods) = &mut self.periods {
-            periods.count(request);
+        // The service has not caused a timeout if the generator was late for most of the wait.
+        let has_timed_out = matches!(outcome, Outcome::Failed { kind, .. } if kind.starts_with(TIMEOUT));
+        if !has_timed_out || request.net_wait >= ns / 2 {
+            self.periods.iter_mut().for_each(|periods| periods.count(request));
+            self.without_lateness.count(request.net_wait, is_ok);
         }
-        self.without_lateness.count(request.net_wait, is_ok);
         self.methods.entry(method).or_default().count(ns, is_ok);
         match outcome {
             Outcome::Done => {}
             Outcome::Absent => self.absent += 1,
             Outcome::Unmet => self.unmet += 1,
             Outcome::Failed { kind, .. } => {
-                self.failed_waits.record(if kind.starts_with(TIMEOUT) { u64::MAX } else { ns });
+                self.failed_waits.record(if has_timed_out { u64::MAX } else { ns });
                 let is_listed = self.kinds.contains_key(kind) || self.kinds.len() < KINDS_MAX;
                 let kind = if is_listed { kind.clone() } else { "other".to_owned() };
                 *self.kinds.entry(kind).or_default() += 1;
@@ -252,6 +254,21 @@ mod tests {
 
     fn finished(due: u64, answered: u64, outcome: &Outcome) -> Finished<'_> {
         Finished { method: Method::Write, ..Finished::read(due, answered, outcome) }
+    }
+
+    #[test]
+    fn timeout_by_the_generators_lateness_is_an_error_only_of_the_whole_run() {
+        for (is_sent, net_wait, errors) in
+            [(false, 0, 0), (true, SECOND / 9, 0), (true, SECOND - 9, 1), (false, SECOND, 1)]
+        {
+            let mut stats = Stats { periods: Some(Periods::new(0)), ..Stats::default() };
+            stats.count(&Finished {
+                net_wait,
+                ..Finished::read(0, SECOND, &crate::outcome::timeout(is_sent))
+            });
+            assert_eq!((stats.totals(), stats.without_lateness.errors), ((1, 1), errors));
+            assert_eq!(stats.periods.unwrap().baseline().errors, errors);
+        }
     }
 
     #[test]
