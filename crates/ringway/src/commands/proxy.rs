@@ -95,10 +95,10 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
         KeyPlace::Named(..) => String::new(),
     };
     format!(
-        "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  web UI   {admin}\n\\
-         nOpen the web UI in a browser to watch the backends. Send a request:\n\n  \
-         curl {request}\n{explain}  ringway status{admin_option}\n\\
-         nCtrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
+        "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  web UI   {admin}\n\n\
+         Open the web UI in a browser to watch the backends. Send a request:\n\n  \
+         curl {request}\n{explain}  ringway status{admin_option}\n\n\
+         Ctrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
     )
 }
 
@@ -109,8 +109,8 @@ fn redis_greeting(url: &str, admin: &str, servers: usize) -> String {
     format!(
         "The proxy runs, in front of {servers}.\nDatabase 0 is spread over the servers. Each other database lives on one.\n\n  \
          clients  {url}\n  web UI   {admin}\n\nSend a command:\n\n  redis-cli -u {url} SET user:7 hello\n  \
-         ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\\
-         nCtrl-C ends the proxy. `ringway init redis` writes a file for all other settings.\n"
+         ringway explain user:7{admin_option}\n  ringway status{admin_option}\n\n\
+         Ctrl-C ends the proxy. `ringway init redis` writes a file for all other settings.\n"
     )
 }
 
@@ -252,6 +252,15 @@ mod tests {
         let servers: Vec<BackendAddress> = servers.iter().map(|server| server.parse().unwrap()).collect();
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         load_text(&config_text(&servers, &key.parse().unwrap(), false, any, any))
+    }
+
+    #[test]
+    fn greeting_has_whole_lines() {
+        let text = redis_greeting("redis://0.0.0.0:6379", "http://127.0.0.1:8081", 2);
+        assert!(
+            text.contains("  ringway status\n\nCtrl-C ends the proxy.") && !text.contains('\\'),
+            "{text}"
+        );
     }
 
     #[test]
