@@ -228,3 +228,28 @@ fn alerts_fire_for_panics_ownership_conflicts_and_corrupt_stored_values() {
         assert_firing(&series("0x30 1x30"), &[alert]);
     }
 }
+
+#[test]
+fn critical_alerts_follow_what_clients_get_and_not_the_health_checks() {
+    let series = |all: &[(&str, &str)]| {
+        Vec::from_iter(
+            all.iter().map(|(series, values)| serde_json::json!({ "series": series, "values": values })),
+        )
+    };
+    for (successes, alerts) in [
+        ("0+600x60", &["RingwayBackendDown"][..]),
+        ("5x60", &["RingwayBackendDown", "RingwayPartitionsNotServed"]),
+    ] {
+        let all = [
+            ("ringway_partitions{state='no_live_owner'}", "64x60"),
+            ("ringway_backend_up{node='a'}", "0x60"),
+            ("ringway_findings{code='health_ignored'}", "1x60"),
+            ("ringway_requests_total{status='2xx'}", successes),
+        ];
+        assert_firing(&series(&all), alerts);
+    }
+    assert_firing(
+        &series(&[("ringway_findings{code='clients_give_up',severity='problem'}", "1x60")]),
+        &["RingwayClientsGiveUp"],
+    );
+}

@@ -5,9 +5,12 @@ groups:
     rules:
       - alert: RingwayPartitionsNotServed
         # The second part finds partitions that no node leads also if the members cannot ask each other. It needs the
-        # figures of every live member.
+        # figures of every live member. Backends that all fail their health checks are tried, and may serve.
         expr: >-
-          max by (cluster, state) (ringway_partitions{state!="served"}) > 0
+          max by (cluster, state) (ringway_partitions{state!="served"} unless on (cluster, instance, pool) (
+            ringway_backend_up
+            and on (cluster, instance, pool) ringway_findings{code="health_ignored"} > 0
+            and on (cluster, instance, pool) rate(ringway_requests_total{status="2xx"}[2m]) > 0)) > 0
           or label_replace(
             max by (cluster) (sum by (cluster, instance) (ringway_partitions))
             - sum by (cluster) (ringway_owner_led), "state", "no_primary", "", "") > 0
@@ -42,6 +45,15 @@ groups:
           next: >-
             Type `ringway status`. If it says `ok`, look at ringway_errors_total, which counts the errors of ringway
             by reason. All other errors come from the backends behind it.
+
+      # A request whose client has left has no status, so RingwayRequestsFail does not see it.
+      - alert: RingwayClientsGiveUp
+        expr: max by (cluster, instance, pool) (ringway_findings{code="clients_give_up", severity="problem"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients give up waiting at {{ $labels.instance }}{{ with $labels.pool }} in the pool {{ . }}{{ end }}"
+          next: Type `ringway status`, which names slow backends and routes.
 
       - alert: RingwayGrpcCallsRefused
         expr: >-

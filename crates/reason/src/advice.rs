@@ -15,7 +15,8 @@ pub const WRONG_PLACE: &str = "wrong_place";
 pub const SLOW: &str = "slow";
 
 /// The status codes of gRPC that concern operators, each with the next step. A code is the label of its cause.
-pub const GRPC_CODES: [(&str, &str); 9] = [
+pub const GRPC_CODES: [(&str, &str); 10] = [
+    ("CANCELLED", "see the backends' logs, because the clients were still waiting"),
     ("UNIMPLEMENTED", "deploy a version that has the method, or route it to the right pool"),
     ("UNKNOWN", "look for uncaught exceptions in the backends' logs"),
     ("INTERNAL", "see the backends' logs"),

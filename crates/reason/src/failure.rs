@@ -72,19 +72,22 @@ failures! {
     Login: "login_refused", "{} refuse[s|] the proxy's login", "correct the password in the proxy's file, and run `ringway reload`";
     CheckRejected: "check_rejected", "{} run[s|], but reject[s|] the health check",
         "correct `health.path` or the rest of `health`, and run `ringway reload`; or restore the endpoint";
+    CheckMisread: "check_misread", "{} run[s|], but do[es|] not understand the health check",
+        "set `upstream.tls` for a TLS port, or `health.check: grpc` in place of `health.path` for gRPC; otherwise check `health.host`";
     Unhealthy: "unhealthy", "{} fail[s|] the health check", "see [its log|their logs], and what [it needs|they need], such as a database";
     Errors: "errors", "{} respond[s|] with errors", "see [its log|their logs]";
-    Ended: "ended", "{} had failures, which have ended", "no step is needed; `ringway events` says what has happened";
+    Ended: "ended", "{} had failures, which have ended", "see `ringway events` and the backends' logs for the cause, which may return";
 }
 
 /// Health checks report text, which comes from the operating system, TLS or the backend. The first match counts.
-const SIGNS: [(Failure, &[&str]); 10] = [
+const SIGNS: [(Failure, &[&str]); 11] = [
     (Failure::Refused, &["Connection refused", "refuses connections"]),
     (Failure::Unreachable, &["unreachable", "No route to host"]),
     (Failure::Expired, &["certificate has expired"]),
     (Failure::Certificate, &["backend's certificate"]),
     (Failure::Tls, &["TLS", "client certificate"]),
     (Failure::Login, &["password"]),
+    (Failure::CheckMisread, &[": 400", ": 415", "reset the check"]),
     (Failure::Resets, &["stream was reset"]),
     (Failure::Invalid, &["`upstream.protocol", "invalid HTTP"]),
     (Failure::Silent, &["no response within", "does not respond"]),

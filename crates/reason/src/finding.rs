@@ -34,6 +34,8 @@ pub struct Clues {
     pub suspects: Vec<String>,
     /// The fault without its explanation, for a place that has named the cause.
     pub brief: Option<String>,
+    /// What all clients of the pool get, if no other finding says so.
+    pub impact: Option<String>,
 }
 
 /// Whether a finding makes `ringway status` fail.

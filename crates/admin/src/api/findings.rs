@@ -54,6 +54,9 @@ pub struct FindingView {
     /// [`Clues::brief`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brief: Option<String>,
+    /// [`Clues::impact`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impact: Option<String>,
     /// [`Clues::suspects`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub suspects: Vec<String>,
@@ -121,7 +124,7 @@ impl FindingView {
 impl From<&Finding> for FindingView {
     fn from(finding: &Finding) -> Self {
         let Finding { code, subject, fault, remedy, digest, clues, .. } = finding.clone();
-        let Clues { failure, reason, because, suspects, brief } = *clues;
+        let Clues { failure, reason, because, suspects, brief, impact } = *clues;
         let mut view = Self {
             fault,
             next: remedy,
@@ -133,6 +136,7 @@ impl From<&Finding> for FindingView {
             reason,
             because,
             brief,
+            impact,
             suspects,
             ..Self::default()
         };
@@ -160,6 +164,7 @@ impl From<&FindingView> for Finding {
             reason,
             because,
             brief,
+            impact,
             suspects,
             ..
         } = view.clone();
@@ -172,7 +177,7 @@ impl From<&FindingView> for Finding {
             subject: subject.unwrap_or(Subject::Pool),
             fault,
             remedy: next,
-            clues: Box::new(Clues { failure, reason, because, suspects, brief }),
+            clues: Box::new(Clues { failure, reason, because, suspects, brief, impact }),
             digest,
         }
     }

@@ -22,7 +22,8 @@ struct Part<'f> {
     reason: Option<Reason>,
 }
 
-/// The causes of these findings: problems first, and within a level those that go on.
+/// The causes of these findings: problems first. Within a level, errors that reach clients come first, because failover
+/// hides a dead backend from them. Failures that have ended come last.
 pub fn causes(findings: &[FindingView]) -> Vec<CauseView> {
     let parts: Vec<_> = findings.iter().map(Part::new).collect();
     let parents = parents(&parts);
@@ -37,8 +38,12 @@ pub fn causes(findings: &[FindingView]) -> Vec<CauseView> {
     }
     let mut causes: Vec<_> =
         groups.iter().map(|(first, (alike, effects))| describe(&parts[*first], alike, effects)).collect();
-    causes
-        .sort_by_key(|it| (it.summary.level, it.summary.failure.as_deref() == Some(Failure::Ended.label())));
+    causes.sort_by_key(|CauseView { summary, .. }| {
+        let part = Part::new(summary);
+        let reaches_clients =
+            part.is_error() && (part.code == Code::RequestsFail || summary.impact.is_some());
+        (summary.level, part.has_ended(), !reaches_clients)
+    });
     causes
 }
 
@@ -97,6 +102,7 @@ impl<'f> Part<'f> {
             | (MoveStalled, KeysMoving)
             | (HotKey, HotBackend) => true,
             (DiskFull, DiskFull) | (Slow | LongQueue, Slow) | (LongQueue, ClientsGiveUp) => is_narrower,
+            (Refusals, BackendRejects) => self.is_error(),
             (Slow, ClientsGiveUp) => self.view.node.is_some(),
             (ClientsGiveUp, Slow) => effect.view.node.is_none(),
             // Requests stop failing when their backend is bypassed.
@@ -119,7 +125,7 @@ impl<'f> Part<'f> {
     /// Whether this state makes requests fail or wait as `effect` says. A dead backend must not hide the errors of others.
     fn explains_traffic(&self, effect: &Self) -> bool {
         use Code::*;
-        let is_error = matches!(effect.failure, Some(Failure::Errors | Failure::Status(_)));
+        let is_error = effect.is_error();
         let is_held =
             matches!(effect.reason, Some(Reason::HoldExpired | Reason::HoldFull | Reason::ClientClosed));
         match (self.code, effect.reason) {
@@ -144,7 +150,9 @@ impl<'f> Part<'f> {
                 self.view.is_problem() && !effect.is_wait()
             }
             (BackendDown | NotChecked, _) => match self.failure {
-                Some(Failure::CheckRejected) => effect.reason == Some(Reason::NoLiveOwner),
+                Some(Failure::CheckRejected | Failure::CheckMisread) => {
+                    effect.reason == Some(Reason::NoLiveOwner)
+                }
                 _ if effect.backends().len() == 1 || effect.has_ended() => true,
                 Some(Failure::Unhealthy) => true,
                 Some(Failure::Silent | Failure::Unreachable | Failure::Down) | None => !is_error,
@@ -162,6 +170,10 @@ impl<'f> Part<'f> {
             ) => self.view.is_problem(),
             _ => false,
         }
+    }
+
+    fn is_error(&self) -> bool {
+        matches!(self.failure, Some(Failure::Errors | Failure::Status(_)))
     }
 
     fn has_ended(&self) -> bool {
@@ -203,8 +215,9 @@ fn describe(first: &Part<'_>, alike: &[&Part<'_>], effects: &[&Part<'_>]) -> Cau
         0 => brief.to_owned(),
         _ => format!("{brief}, and {more} more alike"),
     };
+    let impact = all().find_map(|part| part.view.impact.clone());
     let codes = all().map(|part| part.view.code.clone()).collect();
-    CauseView { summary, nodes, effects: by_code.into_values().map(figure).collect(), codes }
+    CauseView { summary, nodes, effects: by_code.into_values().map(figure).chain(impact).collect(), codes }
 }
 
 fn title(Part { view, code, failure, .. }: &Part<'_>, nodes: &[String]) -> String {

@@ -57,6 +57,39 @@ fn long_queue_explains_its_refusals_and_waits_and_no_other_errors() {
 }
 
 #[test]
+fn errors_that_reach_clients_come_before_a_dead_backend_and_have_the_total() {
+    let dead = finding(Code::BackendDown, "a", Some(Failure::Refused));
+    for failure in [Failure::Errors, Failure::Status("UNIMPLEMENTED")] {
+        for (impact, first) in [(Some("all failed".to_owned()), "b"), (None, "a")] {
+            let errors =
+                FindingView { impact: impact.clone(), ..finding(Code::BackendFails, "b", Some(failure)) };
+            let cause = causes(&[dead.clone(), errors]).remove(0);
+            assert_eq!((cause.nodes.concat(), cause.effects), (first.to_owned(), Vec::from_iter(impact)));
+        }
+    }
+}
+
+#[test]
+fn refusals_with_a_status_code_explain_the_backend_that_rejects_most() {
+    for (code, count) in [(Some("UNAUTHENTICATED"), 1), (Some("RESOURCE_EXHAUSTED"), 1), (None, 2)] {
+        let refusals = finding(Code::Refusals, "", code.map(Failure::Status));
+        assert_eq!(titles(&[finding(Code::BackendRejects, "b", None), refusals]).len(), count);
+    }
+}
+
+#[test]
+fn health_check_that_a_backend_cannot_read_is_no_wrong_path() {
+    for (problem, failure) in [
+        ("400 Bad Request", Failure::CheckMisread),
+        ("415 Unsupported Media Type", Failure::CheckMisread),
+        ("the backend has reset the check (stream error)", Failure::CheckMisread),
+        ("404 Not Found", Failure::CheckRejected),
+    ] {
+        assert_eq!(Failure::of_error(&format!("GET /up at 127.0.0.1:400: {problem}")), Some(failure));
+    }
+}
+
+#[test]
 fn ended_failures_come_after_those_that_go_on() {
     let findings = [("a", Failure::Ended), ("b", Failure::Errors)]
         .map(|(id, it)| finding(Code::BackendFails, id, Some(it)));

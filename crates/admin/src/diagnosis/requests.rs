@@ -215,12 +215,17 @@ impl RequestHistory {
         let worst = specific.map(|finding| finding.severity).max();
         let is_shown =
             |finding: &&Finding| finding.subject != Subject::Pool || Some(finding.severity) > worst;
-        self.overload
-            .iter()
-            .chain(self.failures.values().filter(is_shown))
-            .chain(&self.others)
-            .cloned()
-            .collect()
+        let general = self
+            .failures
+            .get(&Subject::Pool)
+            .filter(|it| !is_shown(it) && it.clues.failure != Some(Failure::Ended));
+        let failures = self.failures.values().filter(is_shown).cloned().map(|mut finding| {
+            let is_suspect =
+                |it: &&Finding| it.clues.suspects.iter().any(|id| finding.subject.backend() == Some(id));
+            finding.clues.impact = general.filter(is_suspect).and_then(|it| it.clues.brief.clone());
+            finding
+        });
+        self.overload.iter().cloned().chain(failures).chain(self.others.iter().cloned()).collect()
     }
 
     /// All requests of the last minute.
@@ -442,7 +447,8 @@ impl<'j> Judge<'j> {
             (self.example(EXAMPLE_OF_ERROR, route, recent), remedy)
         });
         let code = if route.is_some() { Code::RouteFails } else { Code::RequestsFail };
-        let suspects = suspects(servers, failed);
+        let mut suspects = suspects(servers, failed);
+        suspects.retain(|(_, server)| main.is_some() || server.counts.errors > 0);
         let failure = match main {
             None => Some(Failure::Errors),
             // These reasons do not say whether a backend has failed, or how.
@@ -467,6 +473,7 @@ impl<'j> Judge<'j> {
             because: main.and_then(|(_, advice)| headline_clause(advice)),
             suspects: suspects.iter().map(|(id, _)| (*id).to_owned()).collect(),
             brief: Some(format!("{fault}{evidence}")),
+            impact: None,
         });
         Finding { clues, ..Finding::problem(code, subject, format!("{fault}{place}{cause}"), remedy) }
     }

@@ -77,11 +77,16 @@ async fn exchange<F: Future<Output = Result<(), Failure>>>(
     let handshake =
         h2::client::Builder::new().enable_push(false).max_header_list_size(HEAD_BYTES_MAX).handshake(stream);
     let (mut sender, connection) = handshake.await?;
-    let (response, mut upload) = sender.send_request(request, body.is_empty())?;
-    if !body.is_empty() {
+    let is_plain_request = body.is_empty();
+    let (response, mut upload) = sender.send_request(request, is_plain_request)?;
+    if !is_plain_request {
         upload.send_data(body, true)?;
     }
-    let no_response = |error| format!("no response over HTTP/2 ({error}); check `upstream.protocol`");
+    let no_response = |error: h2::Error| match error.is_reset() && error.is_remote() {
+        true if is_plain_request => format!("the backend has reset the check ({error})"),
+        true => format!("the stream was reset ({error})"),
+        false => format!("no response over HTTP/2 ({error}); check `upstream.protocol`"),
+    };
     let mut verdict = std::pin::pin!(async { judge(response.await.map_err(no_response)?).await });
     tokio::select! {
         verdict = &mut verdict => verdict,

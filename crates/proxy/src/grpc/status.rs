@@ -123,7 +123,7 @@ impl CallEnd {
     /// The class under which the views count the call. `None`: it is neither a success nor a failure.
     pub(super) fn class(self) -> Option<StatusClass> {
         match (self, self.code()) {
-            (Self::Broken(_), _) => Some(StatusClass::ServerError),
+            (Self::Broken(_) | Self::Status(Code::CANCELLED), _) => Some(StatusClass::ServerError),
             (Self::Moved, _) | (_, Code::CANCELLED) => None,
             (Self::RequestFailed(reason), _) => Some(reason.status().into()),
             (_, Code::OK) => Some(StatusClass::Success),
@@ -189,6 +189,9 @@ mod tests {
         let against: Vec<_> = ends.clone().filter(|end| end.is_backend_working() == Some(false)).collect();
         assert_eq!(against, [CallEnd::Status(Code::UNAVAILABLE), lost(true)]);
         let failures = ends.filter(|end| end.class() == Some(StatusClass::ServerError));
-        assert_eq!(Vec::from_iter(failures.map(|end| end.code().0)), [2, 4, 12, 13, 14, 15, 14, 14, 13, 4]);
+        assert_eq!(
+            Vec::from_iter(failures.map(|end| end.code().0)),
+            [1, 2, 4, 12, 13, 14, 15, 14, 14, 13, 4]
+        );
     }
 }
