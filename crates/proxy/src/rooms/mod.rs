@@ -17,7 +17,6 @@ use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{Node, Pool};
 use ringway_http::body::Body;
 use ringway_http::http1::unparsed_head::response_values;
-use ringway_route::PickReason;
 use ringway_route::candidates::{PoolOrder, Side};
 pub(crate) use ringway_route::ramp::MOVE_SPREAD;
 use ringway_route::room::{RoomContext, RoomVerdict, delay, room_verdict};
@@ -98,9 +97,6 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
         || (follows_rooms(exchange) && facts.sticky_session.is_none());
     let room = (has_room && !exchange.limits.keeps_streams)
         .then(|| pool.join_room(hash, (side, server), &state.map(|it| it.room.clone()).unwrap_or_default()));
-    // Only its response has shown that this read is a stream. It would miss the writes of its key.
-    let is_misplaced =
-        request.progress.pick_reason == Some(PickReason::Spread) && !exchange.limits.keeps_streams;
     let connection = Rc::new(LongConnection {
         method: exchange.method().clone(),
         // A copy, which holds no buffer of the client's connection.
@@ -116,7 +112,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
         key_rule: Cell::new(limits.key_rule),
         pool: pool.name.clone(),
         hash,
-        has_ended: Cell::new(is_misplaced || matches!(room, Some(None))),
+        has_ended: Cell::new(matches!(room, Some(None))),
         room: room.flatten(),
         was_at_owner: Cell::new(false),
         waker: Cell::new(None),
