@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use super::{Site, assert_refused, assert_route_refused, echoing};
@@ -70,7 +70,7 @@ fn spread_key_shows_in_the_views_and_causes_no_warning() {
 }
 
 #[test]
-fn event_stream_that_its_request_does_not_announce_stays_open_only_at_the_owner() {
+fn event_stream_that_its_request_does_not_announce_comes_from_the_owner() {
     const HEAD: &str =
         "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
     let servers = ["a", "b", "c"].map(|name| {
@@ -82,14 +82,35 @@ fn event_stream_that_its_request_does_not_announce_stays_open_only_at_the_owner(
     });
     let site =
         Site::in_front_of(&servers, "routes: [{ key: { query: k }, spread: true }]\nedge: { workers: 1 }");
-    let is_ended = |room: &usize| {
+    for room in 0..12 {
         let readers = Vec::from_iter((0..20 + room).map(|_| site.server_of(&format!("/?k={room}"), &[])));
         let lines = BufReader::new(site.begin_get(&format!("/events?k={room}"))).lines().map(Result::unwrap);
         let event = lines.skip_while(|line| !line.is_empty()).nth(2).unwrap();
-        assert!(event.is_empty() || event == readers[0], "{event} after {readers:?}");
-        event.is_empty()
-    };
-    assert!((0..12).filter(is_ended).count() > 0);
+        assert_eq!(event, readers[0], "{readers:?}");
+    }
+}
+
+#[test]
+fn upload_that_breaks_off_is_reset_at_a_backend_with_a_queue() {
+    let backend = TcpListener::bind("127.0.0.1:0").unwrap();
+    let site = Site::start(&format!(
+        "backends: {{ list: {{ a: '{}' }}, queue: {{ open_max: 1 }} }}\nroutes: [{{ key: {{ target: true }} }}]\n",
+        backend.local_addr().unwrap()
+    ));
+    for framing in [
+        "content-length: 900\r\n\r\n",
+        "content-length: 9000000\r\n\r\n",
+        "transfer-encoding: chunked\r\n\r\n99\r\n",
+    ] {
+        let mut client = TcpStream::connect(addr_of(&site.proxy.url)).unwrap();
+        client.write_all(format!("PUT /a HTTP/1.1\r\nhost: a\r\n{framing}half").as_bytes()).unwrap();
+        // Health checks send nothing.
+        let has_request = |stream: &TcpStream| matches!(stream.peek(&mut [0]), Ok(1));
+        let mut upload = backend.incoming().map(Result::unwrap).find(has_request).unwrap();
+        drop(client);
+        let end = upload.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert_eq!(end, Err(ErrorKind::ConnectionReset), "{framing}");
+    }
 }
 
 #[test]

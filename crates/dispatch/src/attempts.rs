@@ -37,6 +37,11 @@ pub trait Exchange<'r> {
     /// Puts the last response aside, because a further attempt follows.
     fn withhold_response(&mut self) {}
 
+    /// Whether the proxy has made up the request's key. In a queue, such a request waits with those that have none.
+    fn has_new_key(&self) -> bool {
+        false
+    }
+
     /// Looks at a request that waits in a queue, before its backend is chosen again. `false`: its key is leaving the
     /// pool, and [`PoolChange::AwaitMove`] follows.
     ///

@@ -105,8 +105,10 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
     target: &AttemptTarget,
 ) -> Result<Option<Result<AttemptTarget, Verdict>>, Reason> {
     let client_delay_end = exchange.upload().client_delay_until();
+    let is_keyless = exchange.has_new_key() || exchange.request().progress.is_keyless;
     let (request, node) = (exchange.request(), &*target.node);
-    let Some(mut waiter) = Waiter::arrive(dispatcher, request, node) else {
+    let key = if is_keyless { LongestLine::KEYLESS } else { request.progress.hash };
+    let Some(mut waiter) = Waiter::arrive(dispatcher, request, node, key) else {
         return Ok(Some(Ok(target.clone())));
     };
     request.extend_deadline(client_delay_end);
@@ -156,9 +158,13 @@ async fn wait_in_line<'r, E: Exchange<'r>>(
 
 impl<'w> Waiter<'w> {
     /// `None`: a place has just become free, and the request has it.
-    fn arrive(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>, node: &'w Node) -> Option<Self> {
+    fn arrive(
+        dispatcher: &Dispatcher,
+        request: &mut RoutedRequest<'_>,
+        node: &'w Node,
+        key: u64,
+    ) -> Option<Self> {
         let (queue, cells) = (request.pool.queue_of(node), node.metrics.queue());
-        let key = if request.progress.is_keyless { LongestLine::KEYLESS } else { request.progress.hash };
         // A queue takes no more of the worker's places for requests than it leaves to the other backends.
         let must_not_grow = cells.waiting.value() as usize >= dispatcher.free_places(request.pool);
         let (sender, place) = oneshot::channel();

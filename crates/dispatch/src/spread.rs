@@ -48,4 +48,10 @@ impl RoutedRequest<'_> {
         });
         other.inspect(|server| self.prefer(*server)).is_some()
     }
+
+    /// Takes back [`Self::spread`] after a response, so that the request can be dispatched again.
+    pub fn undo_spread(&mut self) {
+        (self.preferred_server, self.progress.pick_reason) = (None, None);
+        (self.tried, self.resends, self.place) = Default::default();
+    }
 }

@@ -1,5 +1,8 @@
 //! A backend may go on with a request that the proxy has given up. The request then keeps its place in a `queue`, and a
 //! write keeps its row from moving.
+//!
+//! A backend that has the whole request is not told, because many close the connection and work on. A place alone keeps no
+//! incomplete request: its connection is reset, because some backends take an orderly end for the end of the body.
 
 use std::pin::pin;
 
@@ -45,9 +48,9 @@ impl Drop for WatchedCall<'_> {
                     answer.await;
                 }
             });
-        } else if place.is_some() && Handle::try_current().is_ok() {
+        } else if place.is_some() && call.is_sent() && Handle::try_current().is_ok() {
             tokio::task::spawn_local(async move {
-                let _ = timeout_at(until, call.cancel()).await;
+                let _ = timeout_at(until, call.wait_for_answer()).await;
                 drop(place);
             });
         }

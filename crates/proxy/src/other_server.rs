@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-use http::{Method, Response, StatusCode};
+use http::{Method, Response, StatusCode, header};
 use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{
-    AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, PreferredServer, RoutedRequest,
+    AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, PreferredServer, RoutedRequest, Upload,
 };
 use ringway_http::body::Body;
+use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Side};
 use ringway_route::spread::SpreadOptions;
@@ -22,6 +23,7 @@ use crate::RoutePolicy;
 use crate::exchange::Exchange;
 use crate::follow_body::keep_until_end;
 use crate::limits::RouteLimits;
+use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 
 type NodeResponse = Response<UpstreamBody>;
@@ -187,6 +189,21 @@ fn spread(core: &RouterCore, exchange: &mut Exchange<'_>, options: SpreadOptions
     if is_spread {
         core.route_metrics(&exchange.facts).spread();
     }
+}
+
+/// Drops the response to a spread read if it opens an event stream, which would miss the writes of its key. Returns
+/// whether the read must be sent again, to the backend of its key.
+#[cold]
+pub(crate) fn undo_spread(exchange: &mut Exchange<'_>, response: &mut Option<NodeResponse>) -> bool {
+    let may_join_room = exchange.method() == Method::GET && Upload::can_repeat(&&*exchange);
+    let is_stream = |it: &mut NodeResponse| upstream_values(it, header::CONTENT_TYPE).any(is_event_stream);
+    if !may_join_room || response.take_if(is_stream).is_none() {
+        return false;
+    }
+    exchange.facts.other_server.get_or_insert_default().is_spread = false;
+    exchange.routed.undo_spread();
+    follow_room_again(exchange);
+    true
 }
 
 /// Lets a session's request pass its server while that keeps failing, if the server has been silent only for this page. It

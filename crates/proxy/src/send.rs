@@ -193,7 +193,8 @@ impl<'a> Sending<'a> {
         }
     }
 
-    /// Whose fault it is that the attempt was given up. A backend is blamed only if it has had half of its time.
+    /// Whose fault it is that the attempt was given up. A backend is blamed only if it has had half of its time, and
+    /// has lost none to its `queue`. Otherwise a flood would eject it, and move on.
     #[cold]
     fn judge_timeout(&self, reason: Reason, was_sent: bool) -> AttemptFailure {
         let (exchange, request, now) = (self.exchange, &self.exchange.routed, Instant::now());
@@ -208,6 +209,7 @@ impl<'a> Sending<'a> {
         let started = request.progress.attempt_started;
         let has_expired = reason == Reason::Deadline || now >= started + request.attempt_limit;
         match was_sent {
+            true if reason == Reason::Deadline && request.progress.queued_micros > 0 => Blameless(reason),
             true if has_expired && now < self.unsent_at.unwrap_or(started) + fair_time => Blameless(reason),
             false if has_expired && now < started + fair_time => RequestFailed(reason),
             false if is_attempt && request.pool.is_plain && !self.node.pool.is_full() => {

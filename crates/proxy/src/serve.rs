@@ -11,7 +11,7 @@ use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::upstream::UpstreamBody;
 use ringway_http::{clock, out_of_line, task_yield};
-use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, StatusRule};
+use ringway_route::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
 
 use crate::exchange::{Exchange, RequestOrigin};
 use crate::headers::ScreeningResult;
@@ -71,8 +71,14 @@ pub(crate) fn serve_request(
         }
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
-        let result =
-            dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+        let result = loop {
+            let result =
+                dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+            let is_spread = exchange.routed.progress.pick_reason == Some(PickReason::Spread);
+            if !is_spread || result.is_err() || !other_server::undo_spread(exchange, &mut response) {
+                break result;
+            }
+        };
         if exchange.facts.table_key.is_some() {
             table::doubt_failing_pool(
                 core,
@@ -156,6 +162,14 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
 
     fn withhold_response(&mut self) {
         other_server::withhold(self.exchange, self.response.take());
+    }
+
+    fn has_new_key(&self) -> bool {
+        self.exchange
+            .facts
+            .sticky_session
+            .as_ref()
+            .is_some_and(|session| session.preferred_server().is_none())
     }
 
     fn confirm_pool(&mut self) -> Result<bool, Reason> {

@@ -101,6 +101,12 @@ impl<'f> Part<'f> {
             | (NoQuorum | DiskFull | LogUnreadable, CopiesLag)
             | (MoveStalled, KeysMoving)
             | (HotKey, HotBackend) => true,
+            // The wait has used up the time of these requests.
+            (LongQueue, RequestsFail | RouteFails | BackendFails | ClientsGiveUp)
+                if effect.is_wait() && effect.backends().len() == 1 =>
+            {
+                true
+            }
             (DiskFull, DiskFull) | (Slow | LongQueue, Slow) | (LongQueue, ClientsGiveUp) => is_narrower,
             (Refusals, BackendRejects) => self.is_error(),
             (Slow, ClientsGiveUp) => self.view.node.is_some(),

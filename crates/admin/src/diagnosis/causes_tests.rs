@@ -53,6 +53,10 @@ fn long_queue_explains_its_refusals_and_waits_and_no_other_errors() {
     let (queue, errors) = (finding(Code::LongQueue, "a", None), finding(Code::RequestsFail, "", None));
     let refusals = FindingView { reason: Some(Reason::QueueFull.label().to_owned()), ..errors.clone() };
     assert_eq!(titles(&[refusals, finding(Code::Slow, "", None), queue.clone()]), [queue.title.as_str()]);
+    for (code, failure) in [(Code::ClientsGiveUp, None), (Code::BackendFails, Some(Failure::Silent))] {
+        assert_eq!(titles(&[finding(code, "a", failure), queue.clone()]), [queue.title.as_str()]);
+        assert_eq!(titles(&[finding(code, "b", failure), queue.clone()]).len(), 2);
+    }
     assert_eq!(titles(&[errors, queue]).len(), 2);
 }
 

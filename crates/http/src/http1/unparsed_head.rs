@@ -18,6 +18,7 @@ use crate::fields::{is_grpc, is_host, is_ringway_field, is_x_forwarded_field};
 use crate::http1::buffers;
 use crate::http1::head::HeadText;
 use crate::http1::output_buffer::OutputBuffer;
+use crate::upstream::UpstreamBody;
 
 /// A request's path and query as the client wrote them. An extension of requests whose [`http::Uri`] holds a
 /// percent-encoded form.
@@ -120,11 +121,19 @@ fn values_in<'m>(
 
 /// All values of a response's field, also of one that is forwarded unparsed.
 pub fn response_values(response: &Response<Body>, name: HeaderName) -> impl Iterator<Item = &[u8]> {
-    let lines: &[u8] = match response.body().unparsed_head() {
+    values_in(response.headers(), response_lines(response.body().unparsed_head()), name)
+}
+
+/// [`response_values`] for a response as it comes from a backend.
+pub fn upstream_values(response: &Response<UpstreamBody>, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    values_in(response.headers(), response_lines(response.body().unparsed_head.as_ref()), name)
+}
+
+fn response_lines(head: Option<&UnparsedHead>) -> &[u8] {
+    match head {
         Some(UnparsedHead::Answer(opening)) => &opening.text,
         _ => &[],
-    };
-    values_in(response.headers(), lines, name)
+    }
 }
 
 /// The beginning of a response in the form in which it is written: the status line and the forwarded fields. It

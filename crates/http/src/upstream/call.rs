@@ -129,14 +129,10 @@ impl UpstreamCall {
         }
     }
 
-    /// Closes the sending side, so that a node that watches its connections stops its work. Ready when the node responds or
-    /// closes the connection. Lost bytes are not sent again.
-    pub async fn cancel(self) {
-        let Self { mut lease, mut input, upload } = self;
-        drop(upload);
-        lease.stop_retransmitting();
-        let _ = poll_fn(|cx| Pin::new(&mut lease).poll_shutdown(cx)).await;
-        let _ = poll_fn(|cx| lease.poll_receive(cx, &mut input)).await;
+    /// Whether the connection has taken the whole request.
+    #[must_use]
+    pub fn is_sent(&self) -> bool {
+        self.upload.is_done()
     }
 
     #[inline(never)]

@@ -56,6 +56,10 @@ pub(crate) struct LongConnection {
     waker: Cell<Option<Waker>>,
 }
 
+pub(crate) fn is_event_stream(content_type: &[u8]) -> bool {
+    content_type.get(..EVENT_STREAM.len()).is_some_and(|it| it.eq_ignore_ascii_case(EVENT_STREAM))
+}
+
 /// Follows the key of a request whose response opens a tunnel or an event stream. A response to a `POST` is never cut.
 #[cold]
 pub(crate) fn follow(
@@ -63,9 +67,6 @@ pub(crate) fn follow(
     exchange: &Exchange<'_>,
     response: &Response<Body>,
 ) -> Option<Rc<LongConnection>> {
-    let is_event_stream = |value: &[u8]| {
-        value.get(..EVENT_STREAM.len()).is_some_and(|it| it.eq_ignore_ascii_case(EVENT_STREAM))
-    };
     let is_long = || {
         response.status().is_informational()
             || (response.status().is_success()

@@ -25,6 +25,15 @@ fn quiet_key_waits_one_turn_behind_a_flood_from_all_workers_and_only_the_flood_i
 }
 
 #[test]
+fn session_waits_one_turn_behind_a_flood_without_cookies() {
+    for (protocol, operation) in [(Http1, Get), (Http1, Post), (Http2, Put)] {
+        let plan = plan(Setup { routing: Routing::Sticky, ..queued(protocol) }).with(of_key_1(0, Get));
+        let history = plan.flood(100, 200, operation).with(of_key_1(110, operation)).run();
+        history.expect(201.., |it| it.has_succeeded() && it.time() <= 2 * WORK);
+    }
+}
+
+#[test]
 fn wait_ends_after_the_queue_time_or_half_of_total_timeout_whatever_head_timeout_is() {
     let reason = Reason::QueueTimeout;
     for (total_timeout, end) in [(15_000, 510), (320, 160)] {
@@ -34,6 +43,16 @@ fn wait_ends_after_the_queue_time_or_half_of_total_timeout_whatever_head_timeout
         history
             .expect(0.., |it| it.has_succeeded() || (it.head, it.ended) == (Some(Head::Proxy(reason)), end));
         assert!(history.records.iter().any(|it| it.is_refused(reason)));
+    }
+}
+
+#[test]
+fn flood_whose_waits_leave_too_little_time_for_its_work_ejects_no_backend() {
+    for (protocol, work) in [(Http1, 3_000), (Http1, 4_500), (Http2, 4_000)] {
+        let setup = Setup { total_timeout: 5_000, head_timeout: 5_000, ..queued(protocol) };
+        let request = |step: Millis| Request { work, ..Request::new(step * 170, Post) };
+        let history = (0..200).map(request).fold(plan(setup), Plan::with).run();
+        history.expect(0.., |it| it.sends.iter().all(|send| send.link.backend == 0));
     }
 }
 
