@@ -497,7 +497,7 @@ impl World {
         self.audit.well_since = is_well.then(|| self.audit.well_since.unwrap_or(self.now));
         self.audit.is_complete =
             self.audit.well_since.is_some_and(|since| self.now > since + RECOVERY_TIME + GRACE);
-        if self.now > FAULTS_END + CONVERGENCE_MAX + self.pressure.further_time() {
+        if !is_well && self.now > FAULTS_END + CONVERGENCE_MAX + self.pressure.further_time() {
             let left: Vec<String> =
                 self.proxies.iter().flat_map(|proxy| &proxy.findings).map(|it| it.fault.clone()).collect();
             self.check(false, Invariant::Recovery, || format!("the pool has not recovered: {left:?}"));
