@@ -137,7 +137,7 @@ impl<'f> Part<'f> {
         match (self.code, effect.reason) {
             (PoolMissing, Some(Reason::PoolMissing))
             | (TableUnusable, Some(Reason::DirectoryFailed | Reason::NotReady))
-            | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout))
+            | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout | Reason::ClientClosed))
             | (Overloaded, Some(Reason::NodeOverloaded | Reason::Overloaded)) => true,
             (
                 _,
