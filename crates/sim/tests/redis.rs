@@ -38,7 +38,6 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
         "rules changed",
         "hidden keys deleted",
         "switch reverted",
-        "loses its copies in the clean-up",
         "proxy crashed",
         "is deposed while it runs",
     ];
@@ -57,11 +56,21 @@ fn caches_and_replica_reads_keep_their_bounds_through_faults_and_moves() {
     assert_all_hold(("redis-reads", run_with_readers), SEEDS_WITH_READERS, &events);
 }
 
-/// A script invents a refusal just before a demotion; three servers lose their data while a move is paused.
+/// A script invents a refusal just before a demotion; servers lose their data while a move is paused.
 #[test]
 fn rare_redis_moves_keep_every_invariant() {
-    for seed in [4051, 8664] {
+    for seed in [4051, 5144, 8664] {
         assert_eq!(run_with_moves(seed, Trace::Off).violation, None, "seed {seed}");
+    }
+}
+
+/// About one schedule in a hundred has this fault.
+#[test]
+fn target_that_loses_its_copies_in_the_clean_up_breaks_no_invariant() {
+    for seed in [230, 243, 302, 380, 455] {
+        let Outcome { counts, violation, .. } = run_with_moves(seed, Trace::Off);
+        assert!(counts.contains_key("loses its copies in the clean-up"), "seed {seed}");
+        assert_eq!(violation, None, "seed {seed}");
     }
 }
 
