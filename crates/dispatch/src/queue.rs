@@ -39,7 +39,7 @@ pub(crate) struct PoolQueues {
 pub(crate) struct BackendQueue {
     /// A dropped sender is a refusal.
     rule: Mutex<FairQueue<oneshot::Sender<Place>>>,
-    /// [`FairQueue::load`], for readers without the lock.
+    /// The result of [`Pool::queue_load`], for readers without the lock.
     load: AtomicU32,
 }
 
