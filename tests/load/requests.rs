@@ -70,6 +70,20 @@ fn keys_of_a_file_are_only_read_and_are_encoded_for_their_place() {
 }
 
 #[test]
+fn body_makes_every_request_a_post_with_one_content_type() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("body.json"), r#"{"user": "{key}"}"#).unwrap();
+    fs::write(dir.path().join("chat.yaml"), "body: '@body.json'\nkeys: 1\n").unwrap();
+    let sent = heads(dir.path(), "http://shop/{key}", &["--scenario", "chat.yaml"]);
+    assert_eq!(lines(&sent, "P"), ["POST /k00000000 HTTP/1.1"]);
+    assert_eq!(lines(&sent, "Content"), ["Content-Length: 21", "Content-Type: application/json"]);
+    let more = ["--scenario", "chat.yaml", "--method", "patch", "--header", "Content-Type: a/b"];
+    let sent = heads(dir.path(), "http://shop/", &more);
+    assert_eq!(lines(&sent, "P"), ["PATCH / HTTP/1.1"]);
+    assert_eq!(lines(&sent, "Content-Type"), ["Content-Type: a/b"]);
+}
+
+#[test]
 fn each_key_has_its_own_host_and_cookies() {
     let dir = tempfile::tempdir().unwrap();
     let more = ["--keys", "3", "--cookies", "--header", "Cookie: user={key}"];

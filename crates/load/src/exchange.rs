@@ -145,10 +145,14 @@ impl Engine {
             true => jars.of(job.key, self.clock.unix_ms()).collect(),
             false => Vec::new(),
         };
-        let body_bytes = job.method.has_value().then_some(self.options.value_bytes);
-        RequestHead { target, job, key: self.keys.name(job.key, &mut name), token, cookies, body_bytes }
-            .write(out);
-        if job.method.has_value() {
+        let key = self.keys.name(job.key, &mut name);
+        let body = target.body_with(key);
+        let value_bytes = job.method.has_value().then_some(self.options.value_bytes);
+        let body_bytes = body.as_ref().map(String::len).or(value_bytes);
+        RequestHead { target, job, key, token, cookies, body_bytes }.write(out);
+        if let Some(body) = body {
+            out.extend_from_slice(body.as_bytes());
+        } else if job.method.has_value() {
             self.values.write(job.key, job.number, out);
         }
     }

@@ -30,7 +30,7 @@ impl Keys {
     /// *Cost*: linear in the file.
     pub(crate) fn read(path: &Path) -> Result<(Self, Vec<String>), OptionsError> {
         let of_file = |text: String| format!("--keys-file {}: {text}", path.display());
-        let parsed = read_text(path).and_then(|text| Self::parse(&text, KEYS_MAX));
+        let parsed = read_text(path, FILE_BYTES_MAX).and_then(|text| Self::parse(&text, KEYS_MAX));
         let (keys, notes) = parsed.map_err(|problem| OptionsError(of_file(problem)))?;
         Ok((keys, notes.into_iter().map(of_file).collect()))
     }
@@ -122,20 +122,18 @@ fn check_key(key: &str) -> Result<(), String> {
 }
 
 /// Reads UTF-8, or UTF-16 with a byte order mark.
-fn read_text(path: &Path) -> Result<String, String> {
-    let too_long = || format!("the file has more than {} MiB", FILE_BYTES_MAX >> 20);
+pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
+    let too_long = || format!("the file has more than {} MiB", bytes_max >> 20);
     let file: Box<dyn Read> = match path.to_str() {
         Some("-") if io::stdin().is_terminal() => {
-            return Err("standard input is a terminal; pipe the keys into it, or name a file".to_owned());
+            return Err("standard input is a terminal; pipe the text into it, or name a file".to_owned());
         }
         Some("-") => Box::new(io::stdin()),
-        _ if path.metadata().is_ok_and(|metadata| metadata.len() > FILE_BYTES_MAX) => return Err(too_long()),
+        _ if path.metadata().is_ok_and(|metadata| metadata.len() > bytes_max) => return Err(too_long()),
         _ => Box::new(File::open(path).map_err(|error| error.to_string())?),
     };
     let mut bytes = Vec::new();
-    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| it.to_string())? as u64
-        > FILE_BYTES_MAX
-    {
+    if file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|it| it.to_string())? as u64 > bytes_max {
         return Err(too_long());
     }
     decode(bytes)
@@ -221,7 +219,10 @@ mod tests {
     fn key_file_with_too_many_bytes_is_refused() {
         let sparse = tempfile::NamedTempFile::new().unwrap();
         sparse.as_file().set_len(FILE_BYTES_MAX + 1).unwrap();
-        assert_eq!(read_text(sparse.path()).err().as_deref(), Some("the file has more than 1024 MiB"));
+        assert_eq!(
+            read_text(sparse.path(), FILE_BYTES_MAX).err().as_deref(),
+            Some("the file has more than 1024 MiB")
+        );
     }
 
     #[test]

@@ -23,6 +23,7 @@
 //! - `observer/` starts the actions and asks the admin listeners. `cost.rs` and `moves.rs` decide what an action cost.
 
 pub mod audit;
+mod body;
 mod clock;
 mod cookies;
 mod cost;
@@ -55,6 +56,7 @@ mod value;
 mod wire;
 pub mod workload;
 
+pub use body::Body;
 pub use cost::{Cost, Limits};
 pub use engine::IN_FLIGHT_MAX;
 pub use experiment::{ACTIONS_MAX, Experiment, TimedAction};

@@ -115,8 +115,14 @@ impl Options {
                 self.targets.len()
             ));
         }
+        let needs_store = self.audit || self.preload || self.mix.reads < 1.0;
+        if needs_store && self.targets.iter().any(|target| target.body.is_some()) {
+            return refuse(
+                "writes, --audit and --preload send their own values; remove them or --body".to_owned(),
+            );
+        }
         let without_key = self.targets.iter().find(|target| !target.has_key());
-        if let Some(target) = without_key.filter(|_| self.audit || self.preload || self.mix.reads < 1.0) {
+        if let Some(target) = without_key.filter(|_| needs_store) {
             return refuse(format!(
                 "{target} gets reads only, as its URL and headers have no {KEY_PLACEHOLDER}; writes and an audit need a path like \
                  {PATH_DEFAULT}"

@@ -34,10 +34,11 @@ impl RequestHead<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         let Self { target, job, key, .. } = *self;
         out.extend_from_slice(match job.method {
-            Method::Read => b"GET ",
-            Method::Write | Method::ConditionalWrite => b"PUT ",
-            Method::Delete => b"DELETE ",
+            Method::Read => target.read_method().as_bytes(),
+            Method::Write | Method::ConditionalWrite => b"PUT",
+            Method::Delete => b"DELETE",
         });
+        out.push(b' ');
         target.path.write(&encode(key), out);
         out.extend_from_slice(b" HTTP/1.1\r\nHost: ");
         target.host.write(key, out);
@@ -55,6 +56,9 @@ impl RequestHead<'_> {
             Some((_, Some(etag))) => field(out, "If-Match", etag),
             Some((_, None)) => field(out, "If-None-Match", b"*"),
             None => {}
+        }
+        if let Some(media_type) = target.implied_content_type() {
+            field(out, "Content-Type", media_type.as_bytes());
         }
         if let Some(bytes) = self.body_bytes {
             // Writing to a vector cannot fail.

@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
 use crate::audit::{Auditor, Recorder};
+use crate::body::Body;
 use crate::clock::Clock;
 use crate::cookies::CLIENTS_MAX;
 use crate::engine::{Destinations, Engine};
@@ -183,6 +184,7 @@ async fn load(
 ) -> Result<Summary, LoadError> {
     raise_descriptors(options.connections as u64 + DESCRIPTORS_SPARE);
     let (keys, mut notes) = read_keys(&mut options, experiment)?;
+    notes.extend(bound_connections(&mut options));
     let keys = Arc::new(keys);
     let dialers = dial_every_address(&options, &keys.owned_name(0), &mut notes).await?;
     let admins = options.admins.iter().cloned().zip(dial(&options.admins).await?).collect();
@@ -255,7 +257,7 @@ fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<(Keys, Ve
     let (keys, notes) = experiment.keys_file.as_deref().map(Keys::read).transpose()?.unwrap_or_default();
     if keys.listed() > 0 && !options.targets.iter().any(Target::has_key) {
         return Err(OptionsError(format!(
-            "--keys-file needs {KEY_PLACEHOLDER} in the target or in a header"
+            "--keys-file needs {KEY_PLACEHOLDER} in the target, a header or the body"
         )));
     } else if keys.listed() > 0 {
         options.keys = keys.listed();
@@ -265,10 +267,26 @@ fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<(Keys, Ve
     {
         return Err(OptionsError(format!("the key `{key}` cannot be a part of a host name")));
     }
+    let is_number = |key| keys.owned_name(key).parse::<serde_json::Number>().is_ok();
+    let mut bodies = options.targets.iter().filter_map(|target| target.body.as_deref());
+    if bodies.any(Body::needs_numbers) && !(0..options.keys).all(is_number) {
+        return Err(OptionsError(format!(
+            "not every key is a number; put {KEY_PLACEHOLDER} in --body in quotes"
+        )));
+    }
     if options.keys > CLIENTS_MAX && options.targets.iter().any(|target| target.keeps_cookies) {
         return Err(OptionsError(format!("{} keys; --cookies accepts at most {CLIENTS_MAX}", options.keys)));
     }
     Ok((keys, notes))
+}
+
+/// Lowers the number of connections for a large body, so that a stalled target cannot exhaust the memory. Returns a
+/// remark if it does.
+fn bound_connections(options: &mut Options) -> Option<String> {
+    let bodies = options.targets.iter().filter_map(|target| target.body.as_deref());
+    let max = bodies.map(Body::connections_max).min().filter(|max| *max < options.connections)?;
+    options.connections = max.max(options.targets.len());
+    Some(format!("the size of --body allows at most {} connections", options.connections))
 }
 
 async fn dial_every_address(

@@ -6,10 +6,11 @@ use std::str::FromStr;
 
 use ringway_net::tls::{CertificateFiles, UpstreamTlsOptions};
 
+use crate::body::Body;
 use crate::header::{HIDDEN, Header, without_credentials};
 use crate::options::{OptionsError, Reads};
 
-/// The placeholder for the key in a target's URL and headers.
+/// The placeholder for the key in a target's URL, headers and body.
 pub(crate) const KEY_PLACEHOLDER: &str = "{key}";
 /// The path of a target whose URL has none.
 pub(crate) const PATH_DEFAULT: &str = "/kv/{key}";
@@ -29,6 +30,8 @@ pub struct Target {
     pub(crate) host: Template,
     /// Further headers.
     pub(crate) headers: Vec<Header>,
+    /// The body and method that replace `GET`.
+    pub(crate) body: Option<Box<Body>>,
     /// Whether the URL's path is `/`, for which `path` has the default.
     is_root: bool,
     /// Whether a 404 means that the key has no value. Otherwise the target is a page, and a 404 is an error.
@@ -88,7 +91,10 @@ impl Target {
     /// Whether requests depend on the key. Only such a target can store values.
     #[must_use]
     pub fn has_key(&self) -> bool {
-        self.has_key_in_path() || self.host.has_key() || self.headers.iter().any(|it| it.value.has_key())
+        self.has_key_in_path()
+            || self.host.has_key()
+            || self.headers.iter().any(|it| it.value.has_key())
+            || self.body.as_ref().is_some_and(|it| it.text.has_key())
     }
 
     /// Whether the path or the query depends on the key.
@@ -131,6 +137,12 @@ impl Target {
             self.headers.push(header);
         }
         self
+    }
+
+    /// Sends this body with its method in place of each `GET`. The target is then a page, whose 404 is an error.
+    #[must_use]
+    pub fn with_body(self, body: Body) -> Self {
+        Self { body: Some(Box::new(body)), is_store: false, ..self }
     }
 
     /// Trusts the authorities in this PEM file, and not those of the system, if the target uses TLS.
@@ -192,6 +204,7 @@ impl Target {
         let has_http_options = !self.headers.is_empty() || self.speaks_http2 || self.keeps_cookies;
         let problem = match &self.redis {
             Some(_) if self.reads.is_some() || self.keeps_sessions => "--reads and --sessions are for HTTP",
+            Some(_) if self.body.is_some() => "--body is for HTTP",
             Some(_) if has_http_options => "--header, --cookies and --http2 are for HTTP",
             Some(RedisSession { user: Some(_), password: None, .. }) => {
                 "set REDISCLI_AUTH to the user's password"
@@ -202,9 +215,34 @@ impl Target {
             None if self.headers.len() > HEADERS_MAX => {
                 &format!("at most {HEADERS_MAX} headers are accepted")
             }
+            None if self.content_type().is_none()
+                && self.body.as_deref().is_some_and(Body::is_broken_json) =>
+            {
+                "--body begins with `{` but is no JSON; correct it, or set Content-Type with --header"
+            }
             _ => return Ok(()),
         };
         Err(OptionsError(format!("{self}: {problem}")))
+    }
+
+    /// The method of the reads.
+    pub(crate) fn read_method(&self) -> &'static str {
+        self.body.as_ref().map_or("GET", |body| body.method)
+    }
+
+    /// The user's body for this key.
+    pub(crate) fn body_with(&self, key: &str) -> Option<String> {
+        let body = self.body.as_ref()?;
+        Some(body.with(key, &self.content_type().map(|it| it.value.with(key)).unwrap_or_default()))
+    }
+
+    /// The media type of the user's body, unless a header names one.
+    pub(crate) fn implied_content_type(&self) -> Option<&'static str> {
+        self.body.as_deref().filter(|_| self.content_type().is_none()).map(Body::media_type)
+    }
+
+    fn content_type(&self) -> Option<&Header> {
+        self.headers.iter().find(|header| header.is("content-type"))
     }
 
     /// Whether any owner may respond to the reads of the load.
@@ -223,6 +261,7 @@ impl Target {
             host: Template::new(&authority),
             authority,
             headers: Vec::new(),
+            body: None,
             is_root: false,
             is_store: path.contains(KEY_PLACEHOLDER),
             connect_to: None,

@@ -2,11 +2,13 @@
 
 mod server;
 
+use std::io::{self, Write};
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use ringway_load::workload::{Distribution, Mix, Preset};
 use ringway_load::{
-    Experiment, LoadError, Objectives, Options, Reads, Summary, TimedAction, run, run_experiment,
+    Body, Experiment, LoadError, Objectives, Options, Reads, Summary, TimedAction, run, run_experiment,
 };
 use server::{Fault, Server};
 
@@ -55,6 +57,44 @@ fn load_run_against_a_correct_server_passes() {
     assert_eq!((summary.requests, summary.errors, summary.unknown), (1_000, 0, 0));
     let audit = summary.audit.unwrap();
     assert_eq!((audit.violated(), audit.undecided, audit.operations), (0, 0, 1_020));
+}
+
+fn options_with_body(server: &Server, url: &str, text: &str) -> Options {
+    let target: ringway_load::Target = url.parse().expect("the URL is valid");
+    let targets = vec![target.with_body(Body::read(text, Some("put")).expect("the body is valid"))];
+    Options { targets, audit: false, mix: Mix::of(1.0, 0.0), keys: 1, rate: 10.0, ..options(server) }
+}
+
+#[test]
+fn body_reaches_the_server_with_its_key_and_is_in_no_report() {
+    let server = Server::start(Fault::None);
+    let (url, padding) = (format!("http://{}/kv/a", server.address), " ".repeat(1 << 20));
+    let options = options_with_body(&server, &url, &format!(r#"["private", "{{key}}"]{padding}"#));
+    let summary = load(Options { connections: 4_096, ..options });
+    assert_eq!((summary.ok, summary.options.connections), (5, 1_023));
+    assert!(!(summary.to_json() + &ringway_load::report::html(&summary)).contains("private"));
+
+    let mut stream = TcpStream::connect(server.address).unwrap();
+    stream.write_all(b"GET /kv/a HTTP/1.1\r\n\r\n").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let stored = io::read_to_string(stream).unwrap();
+    assert!(stored.ends_with(&format!(r#"["private", "k00000000"]{padding}"#)), "{}", stored.trim_end());
+}
+
+#[test]
+fn body_that_contradicts_the_options_is_refused() {
+    let server = Server::start(Fault::None);
+    let with = |scheme, text| options_with_body(&server, &format!("{scheme}://{}", server.address), text);
+    for (options, expected) in [
+        (Options { audit: true, ..with("http", "{key}") }, "their own values"),
+        (Options { mix: Mix::of(0.5, 0.0), ..with("http", "{key}") }, "their own values"),
+        (with("redis", "{key}"), "--body is for HTTP"),
+        (with("http", "{user: {key}}"), "is no JSON"),
+        (with("http", r#"{"user": {key}}"#), "in quotes"),
+    ] {
+        let error = run(options, |_| {}, std::future::pending()).unwrap_err().to_string();
+        assert!(error.contains(expected), "expected `{expected}` in: {error}");
+    }
 }
 
 #[test]

@@ -117,8 +117,11 @@ impl KeySample {
         let (count, size) = (u64::from(count), u64::from(count.min(KEYS_MAX)));
         let names = (0..size).map(|part| keys.owned_name(key_in_part(part, size, count) as u32)).collect();
         let reads = mix.reads + mix.scans;
-        let shares =
-            [("GET", reads + mix.updates), ("PUT", 1.0 - reads - mix.deletes), ("DELETE", mix.deletes)];
+        let shares = [
+            (target.read_method(), reads + mix.updates),
+            ("PUT", 1.0 - reads - mix.deletes),
+            ("DELETE", mix.deletes),
+        ];
         let methods =
             shares.iter().filter(|(_, share)| *share > f64::EPSILON).map(|(method, _)| *method).collect();
         Self { target: target.clone(), methods, names }
@@ -172,8 +175,12 @@ impl KeySample {
             let mut headers = vec![("Host", target.host.with(name))];
             headers
                 .extend(target.headers.iter().map(|header| (header.name.as_str(), header.value.with(name))));
-            let request =
+            headers.extend(target.implied_content_type().map(|it| ("Content-Type", it.to_owned())));
+            let mut request =
                 json!({ "method": method, "target": target.path(&encode(name)), "headers": headers });
+            if let Some(body) = target.body_with(name) {
+                request["body"] = body.into();
+            }
             let explained: RequestExplanation =
                 ask(admin, "/v1/explain/request", "application/json", &request.to_string()).await?;
             let key =

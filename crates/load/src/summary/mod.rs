@@ -119,7 +119,7 @@ pub struct AskedFor {
     pub distribution: String,
     /// Share of reads, deletes, inserts, scans and read-modify-writes; the rest is writes.
     pub shares: BTreeMap<&'static str, f64>,
-    /// Size of a value in bytes.
+    /// Size of a value, or of the user's body without its keys, in bytes.
     pub value_bytes: usize,
     /// Seed of the operations.
     pub seed: u64,
@@ -382,7 +382,7 @@ impl AskedFor {
                 ("scans", mix.scans),
                 ("read_modify_writes", mix.updates),
             ]),
-            value_bytes: options.value_bytes,
+            value_bytes: target.body.as_ref().map_or(options.value_bytes, |body| body.bytes()),
             seed: options.seed,
             connections: options.connections,
             timeout_seconds: options.timeout.as_secs_f64(),

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use ringway_admin::read_tokens;
 use ringway_admin::text::parse_duration;
 use ringway_load::workload::{Distribution, Mix, Preset, THETA};
-use ringway_load::{Experiment, Header, Objectives, Options, OptionsError, Reads, Target, TimedAction};
+use ringway_load::{Body, Experiment, Header, Objectives, Options, OptionsError, Reads, Target, TimedAction};
 
 use crate::exit::Failure;
 use crate::log;
@@ -50,6 +50,14 @@ pub(crate) struct LoadArgs {
     /// A header of every request, like 'X-User: {key}'. No report shows its value. Repeatable.
     #[arg(long, help_heading = REQUESTS, value_name = "NAME: VALUE")]
     header: Vec<String>,
+    /// The body of every request, like '{"user": "{key}"}', or `@FILE`. No report shows it.
+    #[arg(long, help_heading = REQUESTS, value_name = "TEXT")]
+    #[arg(conflicts_with_all = ["audit", "preload", "workload", "read_ratio", "delete_ratio", "value_bytes"])]
+    #[arg(conflicts_with_all = ["reads", "sessions"])]
+    body: Option<String>,
+    /// The method of the requests with --body. Default: POST.
+    #[arg(long, help_heading = REQUESTS, value_name = "NAME")]
+    method: Option<String>,
     /// Make each key a client, which sends back the cookies that it has received.
     #[arg(long, help_heading = REQUESTS)]
     cookies: bool,
@@ -204,6 +212,9 @@ enum Ycsb {
 
 impl LoadArgs {
     pub(super) fn into_settings(self, access: AdminAccess) -> Result<(Options, Experiment), Failure> {
+        if self.method.is_some() && self.body.is_none() {
+            return Err(Failure::bad_input("--method needs --body; for an empty body, write --body ''"));
+        }
         let targets = self.targets().map_err(Failure::bad_input)?;
         let tls_flag =
             self.ca.as_ref().map(|_| "--ca").or(self.certificate.as_ref().map(|_| "--certificate"));
@@ -251,6 +262,11 @@ impl LoadArgs {
         Ok((options, experiment))
     }
 
+    /// The file of `--body @FILE`.
+    pub(super) fn body_file(&self) -> Option<PathBuf> {
+        self.body.as_deref()?.strip_prefix('@').map(PathBuf::from)
+    }
+
     /// Whether a flag makes sense only for a store.
     fn is_for_store(&self) -> bool {
         let has_writes = self.read_ratio.is_some_and(|ratio| ratio < 1.0) || self.delete_ratio > 0.0;
@@ -261,12 +277,14 @@ impl LoadArgs {
     fn targets(&self) -> Result<Vec<Target>, OptionsError> {
         // Headers are parsed here, because the messages of clap would show their values.
         let headers = self.header.iter().map(|text| text.parse()).collect::<Result<Vec<Header>, _>>()?;
+        let body = self.body.as_deref().map(|text| Body::read(text, self.method.as_deref())).transpose()?;
         let password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
         let configure = |target: &Target| {
             let mut target =
                 target.clone().with_redis_password(password.clone()).with_authorities(self.ca.clone());
             target = target.with_certificate(self.certificate.clone());
             target = headers.iter().cloned().fold(target, Target::with_header);
+            target = body.iter().cloned().fold(target, Target::with_body);
             target = self.reads.into_iter().fold(target, Target::with_reads);
             type Switch = fn(Target) -> Target;
             let switches: [(bool, Switch); 5] = [
@@ -294,6 +312,7 @@ impl LoadArgs {
         });
         // The keys of a file may be real ones, and a key in a header may name a user of any page.
         let writes_by_default = match self.is_for_store() {
+            _ if self.body.is_some() => false,
             true if self.keys_file.is_some() => self.audit || self.preload || self.delete_ratio > 0.0,
             true => targets.iter().all(Target::has_key),
             false => self.keys_file.is_none() && targets.iter().all(Target::has_key_in_path),

@@ -41,9 +41,10 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
     if !args.compare.is_empty() {
         return compare(&args.compare, report.as_ref());
     }
+    let body_file = args.body_file();
     let (options, experiment) = args.into_settings(access)?;
     for output in outputs.into_iter().flatten() {
-        if let Some(input) = [&experiment.scenario, &experiment.keys_file]
+        if let Some(input) = [&experiment.scenario, &experiment.keys_file, &body_file]
             .into_iter()
             .flatten()
             .find(|it| is_same_file(output, it))
