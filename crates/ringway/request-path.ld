@@ -29,7 +29,7 @@ SECTIONS {
       .text.*RequestGate*enter* .text.*edge?http1?send* .text.*edge?http1?response*
 
       /* the router */
-      .text.*Exchange?open* .text.*key?matches* .text.*match_segments* .text.*HeaderFindings?of*
+      .text.*Exchange?open* .text.*matching?matches* .text.*match_segments* .text.*HeaderFindings?of*
       .text.*method..Inner*eq* .text.*AttemptHeaders*put* .text.*Router*WorkerService*wants*
       .text.*arc_swap*revalidate* .text.*RouterCore*finish* .text.*HeaderMap*3get* .text.*RoutedRequest?open*
       .text.*ReplayableBody?new* .text.*ringway_http*Body*size_hint* .text.*OutlierDetector?admits*

@@ -58,7 +58,9 @@ fn begin(site: &Site, query: &str, talk: &str) -> TcpStream {
     let mut stream = TcpStream::connect(addr_of(&site.proxy.url)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
-        .write_all(format!("GET /answer?{query} HTTP/1.1\r\nHost: a\r\nX-Talk: {talk}\r\n\r\n").as_bytes())
+        .write_all(
+            format!("GET /v1/answer?{query} HTTP/1.1\r\nHost: a\r\nX-Session-ID: {talk}\r\n\r\n").as_bytes(),
+        )
         .unwrap();
     stream
 }
@@ -74,7 +76,7 @@ fn open_stream(site: &Site, talk: &str) -> (TcpStream, String) {
 }
 
 fn server_of(site: &Site, talk: &str) -> String {
-    site.server_of("/answer", &[("X-Talk", talk)])
+    site.server_of("/v1/answer", &[("X-Session-ID", talk)])
 }
 
 fn servers_of(site: &Site, prefix: &str) -> Vec<String> {

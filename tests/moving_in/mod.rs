@@ -14,6 +14,7 @@ mod keys;
 mod many_rooms;
 mod pages;
 mod rooms;
+mod routes;
 mod scaling;
 mod spellings;
 

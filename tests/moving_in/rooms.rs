@@ -93,6 +93,27 @@ fn room_returns_from_the_backup_together_with_its_requests() {
 }
 
 #[test]
+fn websocket_stays_on_the_route_that_its_headers_and_its_query_have_chosen() {
+    let servers = ["a", "b", "c"].map(start);
+    let pools: String = servers.iter().map(|it| format!("{}: ['{}'], ", it.name, it.address)).collect();
+    let site = Site::start(&format!(
+        "pools: {{ {pools} }}
+routes:
+  - {{ match: {{ headers: {{ Env: a }} }}, key: {{ query: room }}, pool: a }}
+  - {{ match: {{ query: {{ b: true }} }}, key: {{ query: room }}, pool: b }}
+  - {{ match: {{ path: /moves }}, pool: a, key: {{ query: room }} }}
+  - {{ key: {{ query: room }}, pool: c }}\n"
+    ));
+    let mut members = [("/?room=1", "Env: a\r\n"), ("/?room=1&b", ""), ("/?room=1", "Env: c\r\n")]
+        .map(|(target, lines)| Member::join_with(&site, target, lines));
+    assert_eq!(members.each_ref().map(|member| &member.server), ["a", "b", "c"]);
+    let moving = Member::join(&site, "/moves?room=2");
+    site.edit("/moves }, pool: a", "/moves }, pool: b");
+    moving.wait_for_end();
+    assert!(members.iter_mut().all(Member::is_open));
+}
+
+#[test]
 fn drain_moves_only_the_rooms_of_its_server_and_names_their_former_owner() {
     let servers = ["a", "b"].map(start);
     let site = Site::in_front_of(&servers, &format!("routes: [{ROUTE}, owner_headers: true }}]"));

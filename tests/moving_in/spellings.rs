@@ -72,6 +72,18 @@ const GUARDING_ROUTES: &str = r#"
   - { pool: site }"#;
 /// The absence of other routes is the only guard.
 const ONLY_ROUTE: &str = r#" [{ match: { path: "/public/**", host: www.example }, pool: site }]"#;
+/// The guards are patterns. Those under `/t/{tenant}` know only the client's path, and those of `/api` only the backend's.
+const REWRITING_ROUTES: &str = r#"
+  - { match: { host: inner.example }, pool: site, allow: [192.0.2.1] }
+  - { match: { pattern: '^/t/[^/]*/GUARDED', ignore_case: true }, pool: twin, allow: [192.0.2.1] }
+  - { match: { pattern: '^/t/[^/]*/(?<rest>.*)' }, rewrite: "/{rest}", pool: twin }
+  - { match: { pattern: '^/GUARDED', ignore_case: true }, pool: site, allow: [192.0.2.1] }
+  - { match: { pattern: '^/api/(?<rest>.*)' }, rewrite: "/{rest}", pool: site }
+  - { match: { path: "/files/{rest...}" }, rewrite: "/public/{rest}", pool: twin }
+  - { pool: site }"#;
+const GUARDED_PATTERN: &str = "(admin(/|$)|(login|upload|status|report|v1/models:reload)/?$)";
+/// What clients put before a path for these routes.
+const PREFIXES: [&str; 10] = ["", "", "/api", "/api", "/files", "/t/a", "/t/a%2Fb", "/t/.", "/t/", "/t/a;b"];
 
 const GUARDED_PATHS: [&str; 7] =
     ["/admin/", "/admin/users", "/v1/models:reload", "/login", "/upload", "/status", "/report"];
@@ -79,6 +91,8 @@ const OPEN_PATHS: [&str; 4] = ["/public/a:b/c", "/public/logo.png", "/v1/models:
 
 struct Spelling {
     request: String,
+    /// The same with one of [`PREFIXES`].
+    prefixed: String,
     /// No guarded name occurs in it, and all of it is well-formed.
     breaks_no_guard: bool,
     /// It also begins with `/public/` as it is sent, and has no dot segment.
@@ -182,15 +196,15 @@ impl Speller {
         let name =
             self.pick(&["X-User", "x-user", "X_User", "X_USER", "X.User", "X-Role", "x_role", "X~Role"]);
         let method = self.pick(&["GET", "POST", "HEAD", "GET", "POST", "get", "Head"]);
-        let request = format!(
-            "{method} {origin}{path} HTTP/1.1\r\nHost: {header}\r\n{name}: -forged\r\nContent-Length: 2\r\n\
+        let [request, prefixed] = ["", self.pick(&PREFIXES)].map(|prefix| format!(
+            "{method} {origin}{prefix}{path} HTTP/1.1\r\nHost: {header}\r\n{name}: -forged\r\nContent-Length: 2\r\n\
              Connection: close\r\n\r\nab"
-        );
+        ));
         let is_well_formed = is_host && !path.contains('#') && !(is_absolute && host.contains('%'));
         let breaks_no_guard = has_open_path && has_open_host && is_well_formed;
         let has_dots = path.to_lowercase().replace("%2e", ".").contains("..");
         let is_public = breaks_no_guard && path.starts_with("/public/") && !has_dots && !host.contains('%');
-        Spelling { request, breaks_no_guard, is_public }
+        Spelling { request, prefixed, breaks_no_guard, is_public }
     }
 }
 
@@ -227,20 +241,21 @@ fn send_spellings(name: &str, seed: u64) {
     let dir = tempfile::tempdir().unwrap();
     let (_server, url) = start_server(dir.path(), name);
     let like_express = format!("ignore_case: {0}, ignore_final_slash: {0}", name == "Express");
-    let [guarding, closed] = [GUARDING_ROUTES, ONLY_ROUTE].map(|routes| {
+    let [guarding, closed, rewriting] = [GUARDING_ROUTES, ONLY_ROUTE, REWRITING_ROUTES].map(|routes| {
+        let list = format!("['{}']", &url["http://".len()..]);
+        let twin = if routes.contains("twin") { format!(", twin: {list}") } else { String::new() };
         Site::start(&format!(
-            "pools: {{ site: ['{}'] }}\nfront_door: {{ request: {{ remove: [X-User], set: {{ X-Role: -guest }} }} }}\nroutes:{}\n",
-            &url["http://".len()..],
-            routes.replace("LIKE_EXPRESS", &like_express)
+            "pools: {{ site: {list}{twin} }}\nfront_door: {{ request: {{ remove: [X-User], set: {{ X-Role: -guest }} }} }}\nroutes:{}\n",
+            routes.replace("LIKE_EXPRESS", &like_express).replace("GUARDED", GUARDED_PATTERN)
         ))
     });
     assert_eq!(guarding.get("/login", &[]).header("seen"), "guarded-guest", "this uses up the rate limit");
 
     let count =
         std::env::var("RINGWAY_SPELLINGS").map_or(SPELLINGS, |text| text.parse().unwrap()).div_ceil(3);
-    let (mut speller, mut dangerous, mut harmless) = (Speller(Random::new(seed)), 0, 0);
+    let (mut speller, mut dangerous, mut harmless, mut rewritten) = (Speller(Random::new(seed)), 0, 0, 0);
     for _ in 0..count {
-        let Spelling { request, breaks_no_guard, is_public } = speller.spelling();
+        let Spelling { request, prefixed, breaks_no_guard, is_public } = speller.spelling();
         let [direct, guarded, public] =
             [&url, &guarding.proxy.url, &closed.proxy.url].map(|url| raw(url, request.as_bytes()));
         let is_kept_out =
@@ -251,13 +266,17 @@ fn send_spellings(name: &str, seed: u64) {
             let is_refused = seen(response).is_empty() && !seen(&direct).is_empty();
             assert!(!(must_be_served && is_refused), "{request}\n\n{response}");
         }
+        let response = raw(&rewriting.proxy.url, prefixed.as_bytes());
+        assert!(is_kept_out(&response, &["open-guest", "public-guest"]), "{prefixed}\n\n{response}");
+        rewritten += usize::from(prefixed != request && seen(&response) == "public-guest");
         dangerous += usize::from(seen(&direct).starts_with("guarded"));
         harmless += usize::from(breaks_no_guard);
     }
     println!(
-        "{name}: of {count} requests, {dangerous} reach a guarded handler without the proxy, and {harmless} break no guard"
+        "{name}: of {count} requests, {dangerous} reach a guarded handler without the proxy, and {harmless} break no guard; \
+         {rewritten} reach the public handler by a rewrite"
     );
-    assert!(dangerous > count / 10 && harmless > count / 10);
+    assert!(dangerous > count / 10 && harmless > count / 10 && rewritten > count / 30);
 }
 
 #[test]

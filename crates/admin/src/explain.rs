@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use ringway_dispatch::SharedRamp;
-use ringway_proxy::key::{RoutingHead, routing_key_of};
-use ringway_proxy::{KeySource, Reason, RouteOptions, StickySession};
+use ringway_proxy::key::{RoutedSample, RoutingHead};
+use ringway_proxy::{KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
 use ringway_route::Access;
 use ringway_route::candidates::{Candidate, PoolOrder, Preferred, Reach};
 use ringway_route::pick::{
@@ -243,33 +244,21 @@ pub(super) async fn request(
     let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
     let options = (state.sources.routing)();
     let sender = sample.client.map(|peer| options.client(&headers, peer));
-    let client = || sender.map(|sender| sender.address);
-    let routes = &options.routes;
-    let found = routing_key_of(routes, head, &client).map_err(|(reason, route)| {
-        let key_problem = route.and_then(|at| routes[at].key_problem(reason));
-        let names: Vec<_> = routes.iter().map(|route| format!("`{}`", route.name)).collect();
-        let detail =
-            key_problem.unwrap_or_else(|| format!("no route matches; the routes are {}", names.join(", ")));
-        let next = match reason {
-            Reason::KeyMissing if route.is_some_and(|at| routes[at].key.has_certificate()) => {
-                "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
-            }
-            Reason::KeyMissing if sample.client.is_none() => {
-                "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
-            }
-            _ => "correct the request: the proxy refuses it with the same message",
-        };
-        AdminRefusal::bad_request(reason.label(), detail, next)
-    })?;
-    let route = &routes[found.route];
+    let RoutedSample { found, place, rewritten, guarded_by } = route_of(&options, &sample, head)?;
+    let route = &options.routes[found.route];
     let policy = options.policies.get(&route.name);
-    let own_door = policy.and_then(|policy| policy.front_door.as_ref());
     let of_all = options.front_door.clone().unwrap_or_default();
-    let door = own_door.map_or_else(|| of_all.clone(), |own| own.behind(&of_all));
-    let is_refused = sender.is_some_and(|sender| !door.admits_client(&sender));
-    let answer = own_door.and_then(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
+    let door_of = |at: usize| {
+        let own =
+            options.policies.get(&options.routes[at].name).and_then(|policy| policy.front_door.as_ref());
+        own.map_or_else(|| of_all.clone(), |own| own.behind(&of_all))
+    };
+    let doors: Vec<_> = std::iter::once(found.route).chain(guarded_by).map(door_of).collect();
+    let is_refused = sender.is_some_and(|sender| !doors.iter().all(|door| door.admits_client(&sender)));
+    let answer = doors.iter().find_map(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
     let of_route = RequestExplanation {
         route: route.name.clone(),
+        rewritten: rewritten.as_ref().map(ToString::to_string),
         own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
         diverted_by: policy.and_then(|policy| match policy.busy {
@@ -282,18 +271,14 @@ pub(super) async fn request(
     if of_route.own_status.is_some() {
         return Ok(of_route);
     }
-    let has_key = |source: &&KeySource| {
-        let single_route = RouteOptions { key: (*source).clone(), ..route.clone() };
-        routing_key_of(&[single_route], head, &client).is_ok_and(|found| !found.key.is_empty())
-    };
-    let key_place = || route.key.places().iter().find(has_key).map(ToString::to_string);
+    let key_from = place.as_ref().map(ToString::to_string);
     if let Some(by_key) = tables::pool_by_key(&options, route) {
         let mut explained =
             tables::explain_keys(state, &options, route, by_key, vec![found.key.to_vec()]).await?;
         let explanation = explained.pop();
         return Ok(RequestExplanation {
             pool: explanation.as_ref().and_then(|explanation| explanation.place.as_ref()?.pool.clone()),
-            key_from: key_place(),
+            key_from,
             explanation,
             ..of_route
         });
@@ -317,9 +302,57 @@ pub(super) async fn request(
     }
     Ok(RequestExplanation {
         pool,
-        key_from: key_place(),
+        key_from,
         explanation: Some(explain(map, state, Some(route), &found.key)),
         ..of_route
+    })
+}
+
+/// The route and the key of a sample, or why the proxy would refuse it.
+fn route_of<'r>(
+    options: &RoutingOptions,
+    sample: &SampleRequest,
+    head: RoutingHead<'r>,
+) -> Result<RoutedSample<'r>, AdminRefusal> {
+    let (routes, body) = (&options.routes, Bytes::from(sample.body.clone().unwrap_or_default()));
+    let client = sample.client.map(|peer| options.client(head.headers, peer).address);
+    let at_port = |port| options.route_sample((head, body.clone()), client, port);
+    let port = sample
+        .port
+        .or_else(|| head.headers.get(header::HOST)?.to_str().ok()?.rsplit_once(':')?.1.parse().ok());
+    let routed = at_port(port.unwrap_or_default());
+    let ports: BTreeSet<u16> =
+        options.policies.values().flat_map(|it| &it.conditions.ports).copied().collect();
+    if let Some(other) = ports.into_iter().find(|other| port.is_none() && at_port(*other) != routed) {
+        let next = format!("write the listener's port into the URL, like `http://HOST:{other}/…`");
+        return Err(AdminRefusal::bad_request(
+            "bad_request",
+            "the route depends on the port".to_owned(),
+            next,
+        ));
+    }
+    routed.map_err(|(reason, route)| {
+        let route = route.map(|at| &routes[at]);
+        let names: Vec<_> = routes.iter().map(|route| format!("`{}`", route.name)).collect();
+        let detail = match reason {
+            Reason::NoRoute => format!("no route matches; the routes are {}", names.join(", ")),
+            _ => {
+                route.and_then(|route| route.key_problem(reason)).unwrap_or_else(|| reason.title().to_owned())
+            }
+        };
+        let next = match route.filter(|_| reason == Reason::KeyMissing) {
+            Some(route) if route.key.has_certificate() => {
+                "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
+            }
+            Some(route) if route.key.has_body() => {
+                "give a body that has the key: `--body JSON` or `--body @FILE`"
+            }
+            Some(_) if sample.client.is_none() => {
+                "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
+            }
+            _ => "correct the request: the proxy refuses it with the same message",
+        };
+        AdminRefusal::bad_request(reason.label(), detail, next)
     })
 }
 

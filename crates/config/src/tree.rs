@@ -23,6 +23,7 @@ pub const NODES_MAX: usize = 65_536;
 pub(crate) struct Node {
     pub(crate) at: Mark,
     pub(crate) kind: Kind,
+    pub(crate) is_quoted: bool,
 }
 
 /// The kind of a value, with its content.
@@ -84,7 +85,7 @@ pub(crate) fn parse(text: &str, report: &Report) -> Option<Node> {
     if stopped {
         return None;
     }
-    let empty = Node { at: Mark::START, kind: Kind::Null };
+    let empty = Node { at: Mark::START, kind: Kind::Null, is_quoted: false };
     Some(builder.root.unwrap_or(empty))
 }
 
@@ -144,11 +145,15 @@ impl Builder<'_> {
             Event::DocumentStart(_) => self.start_document(at),
             Event::Alias(_) => {
                 self.note_indirection(at, "an alias");
-                self.add_node(Node { at, kind: Kind::Null })?;
+                self.add_node(Node { at, kind: Kind::Null, is_quoted: false })?;
             }
             Event::Scalar(text, style, anchor, tag) => {
                 self.note_properties(at, anchor, tag.as_deref());
-                self.add_node(Node { at, kind: scalar(&text, style) })?;
+                self.add_node(Node {
+                    at,
+                    kind: scalar(&text, style),
+                    is_quoted: style != ScalarStyle::Plain,
+                })?;
             }
             Event::SequenceStart(anchor, tag) => {
                 self.note_properties(at, anchor, tag.as_deref());
@@ -160,10 +165,10 @@ impl Builder<'_> {
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
                 Some(Open::Sequence { at, items }) => {
-                    self.add_node(Node { at, kind: Kind::Sequence(items) })?
+                    self.add_node(Node { at, kind: Kind::Sequence(items), is_quoted: false })?
                 }
                 Some(Open::Mapping { at, entries, .. }) => {
-                    self.add_node(Node { at, kind: Kind::Mapping(entries) })?;
+                    self.add_node(Node { at, kind: Kind::Mapping(entries), is_quoted: false })?;
                 }
                 None => debug_assert!(false, "the parser closes only what it opened"),
             },

@@ -39,6 +39,7 @@ const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 6] = [
             "pool-named-hold",
             "pools-and-routes",
             "redis-reads",
+            "rewrite-passes-a-guard",
             "settings-that-need-another",
             "tables-in-a-circle",
         ],

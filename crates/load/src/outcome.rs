@@ -12,8 +12,16 @@ const REASON_BYTES_MAX: usize = 40;
 
 /// Reasons of a 503 response for which the request certainly had no effect, because nothing was forwarded. Other
 /// reasons, such as `hold_expired`, may follow an attempt with an unknown outcome.
-const NOT_PROCESSED_REASONS: [&str; 7] =
-    ["not_ready", "no_owner", "hold_full", "overloaded", "node_overloaded", "queue_full", "queue_timeout"];
+const NOT_PROCESSED_REASONS: [&str; 8] = [
+    "not_ready",
+    "no_owner",
+    "hold_full",
+    "overloaded",
+    "node_overloaded",
+    "queue_full",
+    "queue_timeout",
+    "body_memory_full",
+];
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

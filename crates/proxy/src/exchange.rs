@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
-use http::{Method, Response, StatusCode, Version, header, request};
+use http::{Method, Request, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, ClientHandle, UnparsedHead};
@@ -26,7 +26,8 @@ use crate::headers::{
     ScreeningResult, X_REQUEST_ID,
 };
 use crate::ids::{TraceId, WriteId};
-use crate::key::{self, RoutingHead};
+use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
+use crate::key_body::{ResumedRequest, SuspendedRequest};
 use crate::limits::{RouteLimits, UNLIMITED};
 use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
@@ -67,7 +68,7 @@ pub(crate) struct Exchange<'r> {
 /// header map costs several times as much. If a route may take its key from one of these fields, they are in the map
 /// instead.
 #[derive(Debug, Clone, Copy)]
-struct AppendedFields {
+pub(crate) struct AppendedFields {
     /// `Via` is written with each attempt, and is not in the map.
     via: bool,
     /// The client sent no `X-Request-Id`; the generated one is written with each attempt, and is not in the map.
@@ -83,8 +84,8 @@ pub(crate) struct RequestFacts {
     pub(crate) route: Option<usize>,
     /// The position of the request's pool among those of the worker, once it is known.
     pub(crate) pool: Option<usize>,
-    /// Why the key has no pool.
-    pub(crate) pool_problem: Option<Box<str>>,
+    /// Why the key has no pool, or which limit its body has met.
+    pub(crate) detail: Option<Box<str>>,
     /// The key has no pool because its row was removed.
     pub(crate) has_removed_row: bool,
     /// The key, if its table must be asked again.
@@ -156,7 +157,7 @@ impl RequestFacts {
             version: parts.version,
             route: None,
             pool: None,
-            pool_problem: None,
+            detail: None,
             has_removed_row: false,
             table_key: None,
             open_request: None,
@@ -197,7 +198,7 @@ impl RequestFacts {
     #[cold]
     pub(crate) fn refuse(&mut self, problem: &NoPool, route: &RouteOptions, key: &[u8]) -> Reason {
         let reason;
-        (reason, self.pool_problem) = problem.describe(route, key);
+        (reason, self.detail) = problem.describe(route, key);
         self.has_removed_row = matches!(problem, NoPool::Removed);
         reason
     }
@@ -233,6 +234,8 @@ pub(crate) struct RejectedRequest {
     pub(crate) facts: RequestFacts,
     pub(crate) progress: RequestProgress,
     pub(crate) reason: Reason,
+    /// Set if the request only lacks its body, which has its key.
+    pub(crate) suspended: Option<Box<SuspendedRequest>>,
 }
 
 impl Drop for Exchange<'_> {
@@ -265,6 +268,7 @@ impl<'r> Exchange<'r> {
         connection: &ConnectionInfo,
         started: Instant,
         origin: RequestOrigin,
+        mut resumed: Option<Box<ResumedRequest>>,
     ) -> Result<Self, Box<RejectedRequest>> {
         let mut lines = match body.unparsed_head_mut().take() {
             Some(UnparsedHead::Request(lines)) => Some(lines),
@@ -273,20 +277,31 @@ impl<'r> Exchange<'r> {
         let mut facts = RequestFacts::new(parts);
         let is_forwarded = origin == RequestOrigin::Router;
         let given_id = if is_forwarded { parts.headers.remove(RINGWAY_REQUEST_ID) } else { None };
-        let client = core.client(&parts.headers, connection.peer.ip());
-        if let Some(worker_log) = &core.access_log {
-            let (peer, lines) = (connection.peer, lines.as_ref());
-            let client = Some(client.address).filter(|client| *client != peer.ip().to_canonical());
-            facts.log_line = Some(AccessLogLine::open(worker_log, parts, lines, peer, client, started));
-        }
-        let (key, appended_fields, limits) =
-            match Self::prepare(core, parts, lines.as_ref(), (connection, &client), &mut facts) {
-                Ok(location) => location,
-                Err(reason) => {
-                    let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
-                    return Err(Box::new(RejectedRequest { facts, progress, reason }));
-                }
-            };
+        let reject = |facts, reason, suspended| {
+            let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
+            Box::new(RejectedRequest { facts, progress, reason, suspended })
+        };
+        let client;
+        let appended_fields = if let Some(resumed) = &mut resumed {
+            std::mem::swap(&mut facts, &mut resumed.facts);
+            client = resumed.client;
+            resumed.appended_fields
+        } else {
+            client = core.client(&parts.headers, connection.peer.ip());
+            match Self::screen(core, (parts, lines.as_ref()), (connection, &client), started, &mut facts) {
+                Ok(appended_fields) => appended_fields,
+                Err(reason) => return Err(reject(facts, reason, None)),
+            }
+        };
+        let (key, limits) = match Self::locate(core, parts, (connection, &client), &mut facts) {
+            Ok(location) => location,
+            Err(BODY_NEEDED) => {
+                let parts = std::mem::replace(parts, Request::new(()).into_parts().0);
+                let suspended = SuspendedRequest { parts, lines, body, client, appended_fields };
+                return Err(reject(facts, BODY_NEEDED, Some(Box::new(suspended))));
+            }
+            Err(reason) => return Err(reject(facts, reason, None)),
+        };
         let LocatedKey { partition, hash, is_keyless } = key;
         let pool = &core.dispatcher.pools[limits.pool];
         let (mut time, mut client_idle) = (&limits.time, limits.client_idle);
@@ -328,10 +343,14 @@ impl<'r> Exchange<'r> {
         // A node that speaks the node contract serves only its own keys.
         let sticky_session = facts.sticky_session.as_ref().filter(|_| pool.is_plain);
         let preferred_server = sticky_session.and_then(|session| session.preferred_server());
+        let (request_body, writer) = match resumed.and_then(|resumed| resumed.upload) {
+            None => (ReplayableBody::new(body, core.options.upstream.replay_bytes), writer),
+            Some((body, writer)) => (body, writer.filter(|_| !safe)),
+        };
         Ok(Self {
             reads,
             limits,
-            request_body: ReplayableBody::new(body, core.options.upstream.replay_bytes),
+            request_body,
             writer,
             // Ordinary servers do not get these ids.
             write_id: (!safe && !pool.is_plain).then(|| match given_id {
@@ -362,14 +381,20 @@ impl<'r> Exchange<'r> {
         })
     }
 
+    /// Begins the log line, checks the head, and removes what must not be forwarded.
     #[inline]
-    fn prepare(
-        core: &'r RouterCore,
-        parts: &mut request::Parts,
-        lines: Option<&FieldLines>,
+    fn screen(
+        core: &RouterCore,
+        (parts, lines): (&mut request::Parts, Option<&FieldLines>),
         sender @ (connection, client): (&ConnectionInfo, &Client),
+        started: Instant,
         facts: &mut RequestFacts,
-    ) -> Result<(LocatedKey, AppendedFields, &'r RouteLimits), Reason> {
+    ) -> Result<AppendedFields, Reason> {
+        if let Some(worker_log) = &core.access_log {
+            let peer = connection.peer;
+            let client = Some(client.address).filter(|client| *client != peer.ip().to_canonical());
+            facts.log_line = Some(AccessLogLine::open(worker_log, parts, lines, peer, client, started));
+        }
         let options = &core.options;
         // The headers are checked before the key is looked up: a malformed request has no key, and the host is
         // unambiguous only after the check.
@@ -403,19 +428,31 @@ impl<'r> Exchange<'r> {
         if !appended_fields.request_id && !keeps_client_id {
             parts.headers.insert(X_REQUEST_ID, id.to_value());
         }
+        Ok(appended_fields)
+    }
+
+    /// Finds the route and the key, applies the guards, and finds the key's pool and partition.
+    #[inline]
+    fn locate(
+        core: &'r RouterCore,
+        parts: &mut request::Parts,
+        peer @ (connection, client): (&ConnectionInfo, &Client),
+        facts: &mut RequestFacts,
+    ) -> Result<(LocatedKey, &'r RouteLimits), Reason> {
         let head = RoutingHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
-        let extensions = &parts.extensions;
-        let routing_key =
-            key::routing_key_from(&options.routes, head, &(|| Some(client.address), extensions)).map_err(
-                |(reason, route)| {
-                    facts.set_route(route, core);
-                    front_door::admit(core, head, &[], sender, extensions, facts).err().unwrap_or(reason)
-                },
-            )?;
+        let (address, port) = (&|| Some(client.address), connection.local.port());
+        let sender = &Sender { address, port, extensions: &parts.extensions };
+        let routing_key = key::routing_key_from(core.routes(), head, sender).map_err(|(reason, route)| {
+            facts.set_route(route, core);
+            front_door::admit(core, head, Err(reason), peer, sender, facts).err().unwrap_or(reason)
+        })?;
         facts.set_route(Some(routing_key.route), core);
         let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
         if core.has_front_doors() || (limits.has_plain_servers && front_door::is_ambiguous(head.uri.path())) {
-            front_door::admit(core, head, routing_key.hashed(), sender, extensions, facts)?;
+            front_door::admit(core, head, Ok(routing_key.hashed()), peer, sender, facts)?;
+        }
+        if let Some(rewrite) = &limits.rewrite {
+            rewrite.apply(&parts.uri, &mut parts.extensions)?;
         }
         let mut is_keyless = routing_key.key.is_empty();
         let key = routing_key.hashed();
@@ -427,12 +464,8 @@ impl<'r> Exchange<'r> {
             match by_key.of_key(key, places, &mut facts.open_request, &mut details) {
                 Ok(in_pool) => limits = in_pool,
                 Err(problem) => {
-                    facts.handle_no_pool(&problem, &options.routes[routing_key.route], key)?;
-                    return Ok((
-                        LocatedKey { partition: Partition(0), hash: 0, is_keyless },
-                        appended_fields,
-                        limits,
-                    ));
+                    facts.handle_no_pool(&problem, &core.options.routes[routing_key.route], key)?;
+                    return Ok((LocatedKey { partition: Partition(0), hash: 0, is_keyless }, limits));
                 }
             }
             if details.is_from_directory {
@@ -464,7 +497,7 @@ impl<'r> Exchange<'r> {
             facts.session =
                 Some(ClientSession::with_cookie(facts.session.take(), &parts.headers, name, is_tls()));
         }
-        Ok((LocatedKey { partition, hash, is_keyless }, appended_fields, limits))
+        Ok((LocatedKey { partition, hash, is_keyless }, limits))
     }
 
     /// Sends the request to the pool of these limits from now on.
@@ -497,7 +530,8 @@ impl<'r> Exchange<'r> {
 
     /// The hashed part of the key, read again. The client's address is not known any more.
     pub(crate) fn key(&self, routes: &[RouteOptions]) -> Option<Box<[u8]>> {
-        let key = key::routing_key_from(routes, self.head(), &(|| None, &self.parts.extensions));
+        let sender = Sender { address: &|| None, port: 0, extensions: &self.parts.extensions };
+        let key = key::key_in_route(routes, (self.facts.route?, None), self.head(), &sender);
         Some(key.ok()?.hashed().into())
     }
 

@@ -576,6 +576,14 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
         names.extend(route.key.fields());
         names.extend(route.matching.host.as_ref().map(|_| header::HOST));
     }
+    for (name, _) in options.policies.values().flat_map(|policy| &policy.conditions.headers) {
+        names.extend([
+            name.clone(),
+            header::ORIGIN,
+            header::ACCESS_CONTROL_REQUEST_METHOD,
+            header::ACCESS_CONTROL_REQUEST_HEADERS,
+        ]);
+    }
     let HeaderOptions { forwarded, x_forwarded, .. } = options.headers;
     let adds_forwarded = forwarded || x_forwarded;
     if adds_forwarded {

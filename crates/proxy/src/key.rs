@@ -1,6 +1,8 @@
-//! Which route a request takes, and its key.
+//! The key of a request.
 
 mod derived;
+mod json;
+mod sample;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -10,11 +12,17 @@ use ringway_http::tls::{CertificateName, ClientCertificate};
 use ringway_route::Reason;
 use ringway_topology::KEY_BYTES_MAX;
 
+use crate::matching::{self, Routes};
 use crate::options::{KeyPart, KeySource, RouteOptions};
 use crate::percent::{form_decoded, percent_decoded};
-use crate::template::HostPattern;
 pub use derived::{KeyPattern, KeyPatternError};
+pub(crate) use json::JsonBody;
+pub use json::JsonPointer;
 pub use ringway_http::client::address as client_address;
+pub use sample::RoutedSample;
+
+/// The result of routing while the request lacks its [`JsonBody`].
+pub(crate) const BODY_NEEDED: Reason = Reason::RequestBody;
 
 /// The parts of a request's head that routing reads.
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +64,7 @@ pub type Unroutable = (Reason, Option<usize>);
 /// Finds the first route that matches and takes the request's key from where that route says.
 ///
 /// The connection is unknown here, so a route whose key is the client's address finds no key: use [`routing_key_of`].
+/// Only [`RoutingOptions::route_sample`](crate::RoutingOptions::route_sample) knows bodies and further conditions.
 ///
 /// # Errors
 /// No route; or the key is missing, empty, over [`KEY_BYTES_MAX`] or badly percent-encoded.
@@ -76,41 +85,45 @@ pub fn routing_key_of<'r>(
     head: RoutingHead<'r>,
     client: &dyn Fn() -> Option<IpAddr>,
 ) -> Result<RoutingKey<'r>, Unroutable> {
-    routing_key_from(routes, head, &(client, &Extensions::new()))
+    routing_key_from(
+        (routes, &[]),
+        head,
+        &Sender { address: client, port: 0, extensions: &Extensions::new() },
+    )
 }
 
-/// What the connection tells about the sender of a request.
-pub(crate) trait Sender {
-    fn address(&self) -> Option<IpAddr>;
-    fn name(&self, kind: CertificateName) -> Option<&str>;
+/// What routing knows of a request besides its head.
+pub(crate) struct Sender<'a> {
+    pub(crate) address: &'a dyn Fn() -> Option<IpAddr>,
+    /// The port of the listener.
+    pub(crate) port: u16,
+    /// These have the client's certificate and the [`JsonBody`].
+    pub(crate) extensions: &'a Extensions,
 }
 
-/// A function that returns the address, and the extensions of the request.
-impl<F: Fn() -> Option<IpAddr>> Sender for (F, &Extensions) {
-    fn address(&self) -> Option<IpAddr> {
-        self.0()
-    }
-
-    fn name(&self, kind: CertificateName) -> Option<&str> {
-        self.1.get::<ClientCertificate>()?.name(kind)
-    }
-}
-
-/// As [`routing_key_of`], also for a key from the client's certificate.
+/// As [`routing_key_of`], with all conditions and all places of a key.
 #[inline(always)]
 pub(crate) fn routing_key_from<'r>(
-    routes: &[RouteOptions],
+    (routes, conditions): Routes<'_>,
     head: RoutingHead<'r>,
-    client: &dyn Sender,
+    sender: &Sender<'_>,
 ) -> Result<RoutingKey<'r>, Unroutable> {
-    let match_route = |(at, route): (usize, &_)| Some((at, matches(route, head)?));
-    let Some((route, segment)) = routes.iter().enumerate().find_map(match_route) else {
-        return Err((Reason::NoRoute, None));
-    };
+    let found = matching::first_match((routes, conditions), head, sender.port);
+    key_in_route(routes, found.map_err(|reason| (reason, None))?, head, sender)
+}
+
+/// The key of a request with this route. `segment`: the raw key in the path, if it is known already.
+#[inline(always)]
+pub(crate) fn key_in_route<'r>(
+    routes: &[RouteOptions],
+    (route, segment): (usize, Option<&'r str>),
+    head: RoutingHead<'r>,
+    sender: &Sender<'_>,
+) -> Result<RoutingKey<'r>, Unroutable> {
     let options = &routes[route];
     let result = match (&options.key, segment) {
         (KeySource::Path(_), Some(segment)) => percent_decoded(segment.as_bytes()),
-        _ => KeyLookup { route: options, head, client }.find(&options.key),
+        _ => KeyLookup { route: options, head, sender }.find(&options.key),
     };
     let key = match result {
         Ok(key) if !key.is_empty() => key,
@@ -127,36 +140,12 @@ pub(crate) fn routing_key_from<'r>(
     Ok(RoutingKey { route, key, hashed })
 }
 
-/// `None` if the route does not match. Otherwise the raw path segment that holds the key, if a segment does.
-#[inline(never)]
-fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r str>> {
-    let matching = &route.matching;
-    if matching.method.as_ref().is_some_and(|method| method != head.method) {
-        return None;
-    }
-    let segment = match (&matching.path, &route.key) {
-        (Some(path), KeySource::Path(name)) => path.match_capture(head.uri.path(), name)?,
-        (Some(path), _) if !path.matches(head.uri.path()) => return None,
-        _ => None,
-    };
-    let host_matches = |pattern: &HostPattern| host(head).is_some_and(|host| pattern.matches(host));
-    matching.host.as_ref().is_none_or(host_matches).then_some(segment)
-}
-
-/// Whether a route matches a request with these parts. Unlike in [`matches()`], the host need not be that of `uri`.
-pub(crate) fn is_match(route: &RouteOptions, method: &Method, uri: &Uri, host: Option<&str>) -> bool {
-    let matching = &route.matching;
-    matching.method.as_ref().is_none_or(|own| own == method)
-        && matching.path.as_ref().is_none_or(|path| path.matches(uri.path()))
-        && matching.host.as_ref().is_none_or(|pattern| host.is_some_and(|host| pattern.matches(host)))
-}
-
 /// Looks a key up once the route is known.
 #[derive(Clone, Copy)]
 struct KeyLookup<'r, 'c> {
     route: &'c RouteOptions,
     head: RoutingHead<'r>,
-    client: &'c dyn Sender,
+    sender: &'c Sender<'c>,
 }
 
 impl<'r> KeyLookup<'r, '_> {
@@ -182,7 +171,7 @@ impl<'r> KeyLookup<'r, '_> {
             }
             KeySource::Target => Ok(Cow::Borrowed(target(head))),
             KeySource::Client => {
-                let address = self.client.address().ok_or(Reason::KeyMissing)?;
+                let address = (self.sender.address)().ok_or(Reason::KeyMissing)?;
                 Ok(Cow::Owned(address.to_canonical().to_string().into_bytes()))
             }
             // The exchange reads the sticky cookie, because a client without one gets a new key.
@@ -197,6 +186,8 @@ impl<'r> KeyLookup<'r, '_> {
             }
             KeySource::Certificate(_)
             | KeySource::Token(_)
+            | KeySource::Json(_)
+            | KeySource::Conversation
             | KeySource::Joined(_)
             | KeySource::Lower(_)
             | KeySource::Matched(..) => self.derive(source).map(Cow::Owned),
@@ -213,7 +204,13 @@ impl<'r> KeyLookup<'r, '_> {
     #[inline(never)]
     fn derive(self, source: &KeySource) -> Result<Vec<u8>, Reason> {
         match source {
-            KeySource::Certificate(kind) => self.client.name(*kind).map(Vec::from).ok_or(Reason::KeyMissing),
+            KeySource::Certificate(kind) => {
+                let certificate = self.sender.extensions.get::<ClientCertificate>();
+                certificate.and_then(|it| it.name(*kind)).map(Vec::from).ok_or(Reason::KeyMissing)
+            }
+            KeySource::Json(_) | KeySource::Conversation => {
+                self.sender.extensions.get::<JsonBody>().ok_or(BODY_NEEDED)?.key(source)
+            }
             KeySource::Token(claim) => {
                 let value = self.head.headers.get(header::AUTHORIZATION).ok_or(Reason::KeyMissing)?;
                 derived::token_claim(value.as_bytes().trim_ascii(), claim)
@@ -262,16 +259,19 @@ fn target<'r>(head: RoutingHead<'r>) -> &'r [u8] {
     head.uri.path_and_query().map_or("/", |target| target.as_str()).as_bytes()
 }
 
-/// The raw value of the query's first parameter with this name. The name in the query may be encoded, too.
+/// The raw value of the query's first parameter with this name.
 fn raw_parameter<'r>(head: RoutingHead<'r>, name: &str) -> Result<&'r [u8], Reason> {
-    let query = head.uri.query().unwrap_or_default();
-    let value = query.split('&').find_map(|pair| {
+    raw_parameters(head.uri, name).next().ok_or(Reason::KeyMissing)
+}
+
+/// The raw values of all parameters with this name. The name in the query may be encoded, too.
+pub(crate) fn raw_parameters<'r>(uri: &'r Uri, name: &str) -> impl Iterator<Item = &'r [u8]> {
+    uri.query().unwrap_or_default().split('&').filter_map(move |pair| {
         let (raw_name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let is_same = raw_name == name
             || form_decoded(raw_name.as_bytes()).is_ok_and(|decoded_name| *decoded_name == *name.as_bytes());
         is_same.then_some(value.as_bytes())
-    });
-    value.ok_or(Reason::KeyMissing)
+    })
 }
 
 /// The value of the first cookie with this name.

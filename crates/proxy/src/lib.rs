@@ -63,7 +63,7 @@
 //!
 //! - A worker is one thread with its own listening socket, router, connection pools and counters. A request takes no
 //!   lock and writes no memory that another worker writes, unless it is held, its node names a newer claim,
-//!   its route has `busy` or a rate limit, or its pool has long connections.
+//!   its route has `busy`, a rate limit or a key in the body, or its pool has long connections.
 //! - This crate knows no gossip. Owners, addresses and health come from the published map only.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and its whole body is
@@ -98,16 +98,20 @@ mod headers;
 pub mod hints;
 mod ids;
 pub mod key;
+mod key_body;
 mod limits;
+mod matching;
 pub mod metrics;
 pub mod options;
 mod other_server;
+mod pattern;
 mod percent;
 mod policy;
 mod protocol;
 mod proxy;
 mod reads;
 mod respond;
+mod rewrite;
 mod rooms;
 pub mod router;
 mod router_core;
@@ -131,17 +135,20 @@ pub use front_door::{
 };
 pub use headers::{ADDED_BYTES_MAX, check_head};
 pub use hints::ClaimHints;
-pub use key::{KeyPattern, KeyPatternError};
+pub use key::{JsonPointer, KeyPattern, KeyPatternError};
+pub use matching::{RouteConditions, ValueCondition};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use options::Reads;
 pub use options::{
     FailureLimits, HeaderOptions, HoldOptions, KeyPart, KeySource, ProxyOptions, RouteError, RouteMatch,
     RouteOptions, RoutingOptions, UpstreamOptions,
 };
+pub use pattern::{Pattern, PatternError};
 pub use policy::RoutePolicy;
 pub use protocol::HttpPool;
 pub use proxy::{Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
+pub use rewrite::{PassedGuard, PathRewrite};
 pub use ringway_dispatch::BusyOptions;
 pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};

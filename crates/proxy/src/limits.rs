@@ -10,6 +10,7 @@ use crate::options::{RoutingOptions, UpstreamOptions};
 use crate::other_server::OtherServerRules;
 use crate::policy::RoutePolicy;
 use crate::reads::ReadConsistency;
+use crate::rewrite::PathRewrite;
 use crate::sticky::RouteCookie;
 use crate::table::LimitsByKey;
 
@@ -42,6 +43,7 @@ pub(crate) struct RouteLimits {
     /// [`RoutePolicy::keeps_streams`].
     pub(crate) keeps_streams: bool,
     pub(crate) other_server: Option<Box<OtherServerRules>>,
+    pub(crate) rewrite: Option<Box<PathRewrite>>,
     /// The limits of gRPC calls. `None` if the backends do not speak HTTP/2.
     pub(crate) calls: Option<CallLimits>,
 }
@@ -112,6 +114,7 @@ impl RouteLimits {
                     calls_in(&pools[pool])
                 },
                 by_key,
+                rewrite: policy.rewrite.clone().map(Box::new),
                 other_server: OtherServerRules::of(&route.name, policy, backup.map(limits_in))
                     .or_else(|| loses_key.then(Box::default)),
                 ..limits_in(pool)
@@ -141,6 +144,7 @@ impl RouteLimits {
             errors_expected: policy.errors_expected,
             keeps_streams: policy.keeps_streams,
             other_server: None,
+            rewrite: None,
             calls: None,
         }
     }

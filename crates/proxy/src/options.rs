@@ -19,7 +19,7 @@ use thiserror::Error;
 
 use crate::access_log::AccessLogOptions;
 use crate::front_door::FrontDoor;
-use crate::key::KeyPattern;
+use crate::key::{JsonPointer, KeyPattern};
 use crate::policy::RoutePolicy;
 pub use crate::reads::ReadConsistency;
 use crate::sticky::StickyCookie;
@@ -204,6 +204,11 @@ pub enum KeySource {
     Matched(Box<KeySource>, KeyPattern),
     /// This name in the client's certificate, which [`EdgeOptions::client_tls`] has verified.
     Certificate(CertificateName),
+    /// This member of a JSON body: the decoded text of a string, or the digits of an integer. The whole body is read first.
+    /// Not for storage nodes or pools with `ask_former_owner`, which need the key in the head.
+    Json(JsonPointer),
+    /// As [`Self::Json`], a hash of `model`, and of `messages` or `input` up to the first user message.
+    Conversation,
 }
 
 impl KeySource {
@@ -246,6 +251,12 @@ impl KeySource {
         self.has(|source| matches!(source, Self::Certificate(_)))
     }
 
+    /// Whether the key may depend on the body.
+    #[must_use]
+    pub fn has_body(&self) -> bool {
+        self.has(|source| matches!(source, Self::Json(_) | Self::Conversation))
+    }
+
     fn has(&self, is_wanted: fn(&Self) -> bool) -> bool {
         match self {
             Self::First(sources) | Self::Joined(sources) => sources.iter().any(|it| it.has(is_wanted)),
@@ -269,6 +280,7 @@ impl KeySource {
             Self::Cookie(_) | Self::Sticky(_) => vec![header::COOKIE],
             Self::Host => vec![header::HOST],
             Self::Client => client::FIELDS.into(),
+            Self::Json(_) | Self::Conversation => vec![header::CONTENT_TYPE, header::CONTENT_ENCODING],
             Self::Token(_) => vec![header::AUTHORIZATION],
             Self::First(sources) | Self::Joined(sources) => sources.iter().flat_map(Self::fields).collect(),
             Self::AsWritten(source)
@@ -325,6 +337,8 @@ impl fmt::Display for KeySource {
             Self::Certificate(CertificateName::CommonName) => {
                 f.write_str("the client certificate's common name")
             }
+            Self::Json(pointer) => write!(f, "the member `{pointer}` of the JSON body"),
+            Self::Conversation => f.write_str("the conversation in the JSON body"),
             Self::Unkeyed => f.write_str("none"),
             Self::Sticky(cookie) => write!(f, "the sticky cookie `{}`", cookie.name),
             Self::AsWritten(source) | Self::AsSent(source) | Self::Lower(source) => write!(f, "{source}"),
@@ -388,6 +402,9 @@ pub struct UpstreamOptions {
     /// Maximum number of bytes of a request's body that are buffered for a retry. Range 0 – [`REPLAY_BYTES_MAX`];
     /// default 64 KiB.
     pub replay_bytes: usize,
+    /// Maximum number of bytes that the bodies which are read for their keys take in the whole process. Further requests
+    /// get 503. Range 64 KiB – 64 GiB; default 256 MiB.
+    pub body_memory_max: usize,
     /// Protocols that a client may change to over HTTP/1.1 (`Upgrade`) if its node agrees. The client's connection
     /// and the node's connection then become one tunnel. `websocket` is also offered over HTTP/2 (RFC 8441), where a
     /// stream becomes the tunnel. Default: `websocket`.
@@ -437,6 +454,7 @@ impl Default for UpstreamOptions {
             overload_wait: ringway_route::admission::WAIT_MAX_DEFAULT,
             retries: 1,
             replay_bytes: 64 << 10,
+            body_memory_max: 256 << 20,
             upgrades: vec!["websocket".to_owned()],
             tunnels_max: 8_192,
             tunnel_idle_timeout: Duration::from_secs(3_600),
@@ -575,6 +593,11 @@ impl RouteOptions {
             .iter()
             .any(|place| matches!(place, KeySource::Token(_) | KeySource::Matched(..) | KeySource::Lower(_)));
         let problem = match reason {
+            Reason::KeyMissing if key.has_body() => {
+                "it is missing or empty, it is no string or integer, or the body is no uncompressed JSON"
+                    .to_owned()
+            }
+            Reason::KeyAmbiguous => "a member on the way to it appears twice".to_owned(),
             Reason::KeyMissing => "it is missing or empty".to_owned(),
             Reason::KeyTooLong if is_derived => {
                 format!("it is longer than {bytes_max} bytes, or the value that it is in is too long")

@@ -7,6 +7,8 @@ use ringway_dispatch::BusyOptions;
 use ringway_route::spread::SpreadOptions;
 
 use crate::front_door::FrontDoor;
+use crate::matching::RouteConditions;
+use crate::rewrite::PathRewrite;
 use crate::table::PoolByKey;
 
 /// The settings in which one route differs from the others.
@@ -49,6 +51,10 @@ pub struct RoutePolicy {
     pub owner_headers: bool,
     /// Whether streams and WebSockets stay at their backend when their key moves (`follow_key: false`). They form no rooms.
     pub keeps_streams: bool,
+    /// What a request must have besides [`RouteOptions::matching`](crate::RouteOptions::matching).
+    pub conditions: RouteConditions,
+    /// The path that backends get. Routes, keys and logs see the client's path.
+    pub rewrite: Option<PathRewrite>,
 }
 
 impl RoutePolicy {

@@ -298,7 +298,7 @@ impl RouterCore {
     /// Makes the response to a request without a route, or one that must not be forwarded.
     #[cold]
     pub(crate) fn respond_to_rejected(&self, rejected: &mut RejectedRequest) -> Response<Body> {
-        let RejectedRequest { facts, progress, reason } = rejected;
+        let RejectedRequest { facts, progress, reason, .. } = rejected;
         let Some(mut response) = facts.visit.as_mut().and_then(|visit| visit.response.take()) else {
             // The router of a node can choose that node for a detour. A node has one route.
             let is_refusal = progress.is_forwarded && *reason == Reason::Loop;
@@ -335,7 +335,7 @@ impl RouterCore {
             reason,
             detail: progress
                 .detail()
-                .or(facts.pool_problem.as_deref())
+                .or(facts.detail.as_deref())
                 .or(key_problem.as_deref())
                 .or(response_fault.as_deref())
                 .or(connect_problem)

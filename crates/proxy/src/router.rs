@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Cache};
@@ -30,7 +30,8 @@ use crate::front_door::{self, Visit};
 use crate::headers::Identity;
 use crate::hints::ClaimHints;
 use crate::ids::RequestIds;
-use crate::key::{self, RoutingHead};
+use crate::key::RoutingHead;
+use crate::matching;
 use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
 use crate::router_core::{PublishedOptions, RouterCore, WorkerResources};
@@ -88,6 +89,7 @@ pub struct Routers {
     open_requests_max: usize,
     identity: Identity,
     incarnation: u128,
+    body_memory: Arc<AtomicUsize>,
     router_count: Arc<AtomicU64>,
     access_log: Option<AccessLog>,
 }
@@ -114,6 +116,7 @@ impl Routers {
             open_requests_max: usize::MAX,
             identity: Identity::new(pseudonym),
             incarnation,
+            body_memory: Arc::default(),
             router_count: Arc::default(),
             access_log,
         })
@@ -245,6 +248,7 @@ impl Routers {
                 access_log,
                 tunnels: TunnelCapacity::default(),
                 follower: Rc::default(),
+                body_memory: Arc::clone(&self.body_memory),
                 is_sweeping: false,
             };
             let options = published.load();
@@ -330,7 +334,7 @@ impl Router {
         let is_head_divided = request.body_mut().unparsed_head_mut().is_some();
         let core =
             if is_head_divided { Rc::clone(&self.worker.core.borrow()) } else { self.worker.current_core() };
-        serve_request(core, request, connection, RequestOrigin::Client)
+        serve_request(core, request, connection, RequestOrigin::Client, None)
     }
 
     /// Forwards a request of another router, which does not reach the owner of the key. A write keeps the id that the
@@ -343,7 +347,7 @@ impl Router {
         request: Request<Body>,
         connection: ConnectionInfo,
     ) -> impl Future<Output = Response<Body>> + use<> {
-        serve_request(self.worker.current_core(), request, connection, RequestOrigin::Router)
+        serve_request(self.worker.current_core(), request, connection, RequestOrigin::Router, None)
     }
 
     /// What this router shares with requests of other protocols on its worker: pools with their nodes and budgets, holds
@@ -424,8 +428,8 @@ impl WorkerService for Router {
         if core.has_front_doors() {
             let head =
                 RoutingHead { method: request.method(), uri: request.uri(), headers: request.headers() };
-            let is_match = |route| key::is_match(route, head.method, head.uri, key::host(head));
-            let door = core.front_door(core.options.routes.iter().position(is_match));
+            let found = matching::first_match(core.routes(), head, connection.local.port());
+            let door = core.front_door(found.ok().map(|(route, _)| route));
             let visit =
                 Visit::new(&core, head, (&connection, &core.client(head.headers, connection.peer.ip())));
             front_door::finish(door, Some(&visit), &mut response);

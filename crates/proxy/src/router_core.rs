@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, header};
@@ -20,9 +21,11 @@ use crate::front_door::FrontDoor;
 use crate::headers::{self, Identity};
 use crate::ids::RequestIds;
 use crate::limits::RouteLimits;
+use crate::matching::{Conditions, Routes};
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
+use crate::rewrite;
 use crate::rooms::{Follower, LongConnection};
 use crate::router::RouterWorker;
 use crate::table::WorkerTable;
@@ -36,6 +39,7 @@ const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct PublishedOptions {
     pub(crate) options: Arc<RoutingOptions>,
     pub(crate) dispatch: PublishedDispatch,
+    guards_behind: Arc<[Vec<usize>]>,
 }
 
 impl PublishedOptions {
@@ -65,7 +69,7 @@ impl PublishedOptions {
             connections: connection_limits(&options.upstream),
             protocol: HTTP1,
         };
-        Self { options: Arc::new(options), dispatch }
+        Self { guards_behind: rewrite::guards_behind(&options).into(), options: Arc::new(options), dispatch }
     }
 }
 
@@ -113,6 +117,12 @@ pub(crate) struct RouterCore {
     pub(crate) needs_named_client: bool,
     /// The routes in their order.
     routes: Vec<RouteInUse>,
+    /// [`Conditions::of_all`].
+    pub(crate) conditions: Vec<Conditions>,
+    /// [`rewrite::guards_behind`].
+    pub(crate) guards_behind: Arc<[Vec<usize>]>,
+    /// The bytes of [`UpstreamOptions::body_memory_max`] that all workers use.
+    pub(crate) body_memory: Arc<AtomicUsize>,
     pub(crate) inspected_headers: InspectedHeaders,
     /// The limits of each route, in the routes' order.
     pub(crate) limits: Vec<RouteLimits>,
@@ -143,6 +153,7 @@ pub(crate) struct WorkerResources {
     pub(crate) access_log: Option<Rc<HttpAccessLog>>,
     pub(crate) tunnels: TunnelCapacity,
     pub(crate) follower: Rc<Follower>,
+    pub(crate) body_memory: Arc<AtomicUsize>,
     pub(crate) is_sweeping: bool,
 }
 
@@ -176,6 +187,9 @@ impl RouterCore {
                 .any(|route| route.key.fields().iter().any(is_added)),
             needs_named_client: headers::needs_named_client(options),
             routes: options.routes.iter().zip(&limits).map(in_use).collect(),
+            conditions: Conditions::of_all(options),
+            guards_behind: Arc::clone(&published.guards_behind),
+            body_memory: resources.body_memory,
             inspected_headers: headers::inspected_headers(options),
             limits,
             front_doors: front_doors(options),
@@ -194,12 +208,19 @@ impl RouterCore {
             access_log: self.access_log.clone(),
             tunnels: self.tunnels.clone(),
             follower: Rc::clone(&self.follower),
+            body_memory: Arc::clone(&self.body_memory),
             is_sweeping: self.is_sweeping.get(),
         };
         // Connections with other settings are not reused.
         let keeps_connections = self.options.upstream == published.options.upstream;
         let dispatcher = self.dispatcher.after_reload(&published.dispatch, keeps_connections);
         Self::new(published, resources, dispatcher)
+    }
+
+    /// The routes with their conditions.
+    #[inline]
+    pub(crate) fn routes(&self) -> Routes<'_> {
+        (&self.options.routes, &self.conditions)
     }
 
     /// The pool of all routes that name none.

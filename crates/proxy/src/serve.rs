@@ -15,6 +15,7 @@ use ringway_route::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, 
 
 use crate::exchange::{Exchange, RequestOrigin};
 use crate::headers::ScreeningResult;
+use crate::key_body::{ResumedRequest, serve_with_body};
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
 use crate::{former_owner, other_server, table};
@@ -27,20 +28,26 @@ const READ_AHEAD_TIME: Duration = Duration::from_millis(500);
 // Inlined up to the gate, so that only the arguments are written to the future's slot, and not all its kilobytes.
 #[inline(always)]
 pub(crate) fn serve_request(
-    core: Rc<RouterCore>,
+    shared_core: Rc<RouterCore>,
     request: Request<Body>,
     connection: ConnectionInfo,
     origin: RequestOrigin,
+    resumed: Option<Box<ResumedRequest>>,
 ) -> impl Future<Output = Response<Body>> {
     let (mut parts, body) = request.into_parts();
     // Not an `async fn`: its future would store the arguments twice, as passed and as used.
     async move {
-        let core = &*core;
+        let core = &*shared_core;
         // Borrowed in place: the exchange is large, and a move is a copy.
-        let mut result = Exchange::open(core, &mut parts, body, &connection, clock::now(), origin);
+        let mut result = Exchange::open(core, &mut parts, body, &connection, clock::now(), origin, resumed);
         let exchange = match result {
             Ok(ref mut exchange) => exchange,
-            Err(mut rejected) => return core.respond_to_rejected(&mut rejected),
+            Err(mut rejected) => match rejected.suspended.take() {
+                None => return core.respond_to_rejected(&mut rejected),
+                Some(request) => {
+                    return serve_with_body(Rc::clone(&shared_core), rejected, request, connection).await;
+                }
+            },
         };
         exchange.routed.client_deadline = exchange.deadline().map(|deadline| deadline.at);
         if exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting)

@@ -128,7 +128,7 @@ impl RouteCookie {
         let cookie = route.key.sticky_cookie()?;
         let replaces = |other: &RouteOptions| {
             let hosts = route.matching.host.as_ref().zip(other.matching.host.as_ref());
-            let may_meet = cookie.domain.is_some() || hosts.is_none_or(|(a, b)| a.covers(b) || b.covers(a));
+            let may_meet = cookie.domain.is_some() || hosts.is_none_or(|(a, b)| a.overlaps(b));
             let is_same = |it: &StickyCookie| it.name == cookie.name;
             may_meet && pool_of(other) != pool_of(route) && other.key.sticky_cookie().is_some_and(is_same)
         };

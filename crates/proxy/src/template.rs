@@ -1,17 +1,22 @@
-//! Patterns that routes match: path templates and host patterns.
+//! The paths and hosts that routes match.
+
+mod host;
+mod segments;
 
 use std::fmt;
 use std::str::FromStr;
 
 use thiserror::Error;
 
-use crate::percent::percent_decoded;
-
-/// A suffix begins at one of the first dots of a segment. The bound keeps a segment of dots cheap.
-const SUFFIX_DOTS_MAX: usize = 8;
+pub use self::host::HostPattern;
+use self::segments::Template;
+use crate::pattern::{Pattern, PatternError};
 
 /// Maximum number of segments in a path template.
 pub const SEGMENTS_MAX: usize = 32;
+
+/// Stands for a client's text in an example of a path.
+pub(crate) const ANY_SEGMENT: &str = "ANY";
 
 /// A template of the *raw* path: `/kv/{key}`, `/blobs/{object...}`, `/tenants/{tenant}/**`.
 ///
@@ -19,32 +24,14 @@ pub const SEGMENTS_MAX: usize = 32;
 /// and `/**` matches anything, even nothing. A named part also matches if it is empty, but an empty part is no key.
 /// All other text must equal the path as the client sent it, byte by byte. Only text that clients may percent-encode
 /// (`/Körbe`) is compared after decoding.
+///
+/// [`Self::pattern`] takes a regular expression instead, and [`Self::or`] makes a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathTemplate {
-    text: String,
-    segments: Vec<Segment>,
-    end: TemplateEnd,
-    ignores_case: bool,
-    ignores_final_slash: bool,
-    ignores_suffix: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Segment {
-    Literal(String),
-    /// Text that clients may percent-encode in several ways, in decoded form.
-    Decoded(Vec<u8>),
-    Named(String),
-}
-
-/// What may follow the last segment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum TemplateEnd {
-    Nothing,
-    /// `/**`.
-    Anything,
-    /// `{name...}`.
-    Named(String),
+    templates: Vec<Template>,
+    patterns: Vec<Pattern>,
+    /// A path for each pattern.
+    pattern_examples: Vec<String>,
 }
 
 /// Why a string is not a path template or host pattern.
@@ -61,184 +48,104 @@ impl FromStr for PathTemplate {
     type Err = TemplateError;
 
     fn from_str(text: &str) -> Result<Self, TemplateError> {
-        Self::read(text).map_err(|problem| TemplateError { template: text.to_owned(), problem })
-    }
-}
-
-/// The supported placeholders, for templates in the syntax of another router.
-const PLACEHOLDER_HELP: &str = "write `{name}` for one whole segment, `{name...}` at the end for the rest of the path, or `/**` for whatever follows";
-
-/// Parses the text between `{` and `}`.
-fn parse_name(name: &str) -> Result<String, &'static str> {
-    let is_name_byte = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
-    if !name.is_empty() && name.bytes().all(is_name_byte) {
-        return Ok(name.to_owned());
-    }
-    // `{id:[0-9]+}`, `{*path}`, `{path*}`.
-    let has_foreign_syntax = name.contains([':', '*', '.', '=', '<', '?']);
-    Err(if has_foreign_syntax {
-        PLACEHOLDER_HELP
-    } else {
-        "a segment's name is made of letters, digits, `_` and `-`"
-    })
-}
-
-fn parse_segment(segment: &str) -> Result<Segment, &'static str> {
-    if let Some(name) = segment.strip_prefix('{').and_then(|s| s.strip_suffix('}')) {
-        return parse_name(name).map(Segment::Named);
-    }
-    if let Some(name) = segment.strip_prefix(':').and_then(|name| parse_name(name).ok()) {
-        return Ok(Segment::Named(name));
-    }
-    if segment.contains(['{', '}', '*', '<', '>']) {
-        return Err(PLACEHOLDER_HELP);
-    }
-    if segment.contains(['?', '#']) {
-        return Err("a path ends before `?` and `#`; a key in the query is `key: { query: NAME }`");
-    }
-    if segment.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err("a path holds no space; clients send `%20`, so write that");
-    }
-    if segment.bytes().all(is_literal_byte) {
-        return Ok(Segment::Literal(segment.to_owned()));
-    }
-    Ok(match percent_decoded(segment.as_bytes()) {
-        Ok(decoded) => Segment::Decoded(decoded.into_owned()),
-        // A `%` without two hexadecimal digits. Clients send it unchanged.
-        Err(_) => Segment::Literal(segment.to_owned()),
-    })
-}
-
-impl Segment {
-    fn name(&self) -> Option<&str> {
-        match self {
-            Self::Named(name) => Some(name),
-            Self::Literal(_) | Self::Decoded(_) => None,
-        }
-    }
-
-    /// Whether this segment matches every text that `other` matches.
-    fn covers(&self, other: &Self) -> bool {
-        matches!(self, Self::Named(_)) || self == other
+        let template =
+            Template::read(text).map_err(|problem| TemplateError { template: text.to_owned(), problem })?;
+        Ok(Self { templates: vec![template], patterns: Vec::new(), pattern_examples: Vec::new() })
     }
 }
 
 impl PathTemplate {
-    fn read(text: &str) -> Result<Self, &'static str> {
-        let rest = text.strip_prefix('/').ok_or("it does not start with `/`")?;
-        let (rest, end) = Self::read_end(rest)?;
-        let mut segments = Vec::new();
-        if let Some(rest) = rest {
-            for segment in rest.split('/') {
-                segments.push(parse_segment(segment)?);
+    /// A regular expression over the raw path. Its named groups are the named parts.
+    ///
+    /// # Errors
+    /// The expression is invalid or too large, or no path matches it.
+    pub fn pattern(text: &str, ignores_case: bool) -> Result<Self, PatternError> {
+        let problem = if text.starts_with('~') {
+            "leave nginx's `~` out, and write `ignore_case: true` for `~*`"
+        } else if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            "a pattern sees the path as sent, so write `%20` for a space and `%C3%B6` for `ö`"
+        } else {
+            let pattern = Pattern::new(text, ignores_case)?;
+            if let Some(path) = pattern.shortest_path() {
+                return Ok(Self {
+                    templates: Vec::new(),
+                    patterns: vec![pattern],
+                    pattern_examples: vec![path],
+                });
             }
-        }
-        if segments.len() > SEGMENTS_MAX {
-            return Err("it has more than 32 segments");
-        }
-        let template = Self {
-            text: text.to_owned(),
-            segments,
-            end,
-            ignores_case: false,
-            ignores_final_slash: false,
-            ignores_suffix: false,
+            "no path matches: a path begins with `/`, and has no query"
         };
-        let names: Vec<_> = template.names_in_order().collect();
-        if (1..names.len()).any(|i| names[..i].contains(&names[i])) {
-            return Err("two segments have the same name");
-        }
-        Ok(template)
+        Err(PatternError(problem.to_owned()))
     }
 
-    /// Splits `**` or `{name...}` off the end. `None`: there is no segment before it.
-    fn read_end(rest: &str) -> Result<(Option<&str>, TemplateEnd), &'static str> {
-        let (before, last) = match rest.rsplit_once('/') {
-            Some((before, last)) => (Some(before), last),
-            None => (None, rest),
-        };
-        if last == "**" {
-            return Ok((before, TemplateEnd::Anything));
-        }
-        match last.strip_prefix('{').and_then(|last| last.strip_suffix("...}")) {
-            Some(name) => Ok((before, TemplateEnd::Named(parse_name(name)?))),
-            None => Ok((Some(rest), TemplateEnd::Nothing)),
-        }
-    }
-
-    /// The same template, whose text matches ASCII letters in either case.
+    /// Matches the paths of both. The named parts come from the first template that matches, or else the first pattern.
     #[must_use]
-    pub fn ignoring_case(self) -> Self {
-        Self { ignores_case: true, ..self }
+    pub fn or(mut self, other: Self) -> Self {
+        self.templates.extend(other.templates);
+        self.patterns.extend(other.patterns);
+        self.pattern_examples.extend(other.pattern_examples);
+        self
+    }
+
+    /// The same template, whose text matches ASCII letters in either case. Patterns stay as they are.
+    #[must_use]
+    pub fn ignoring_case(mut self) -> Self {
+        self.templates.iter_mut().for_each(|template| template.ignores_case = true);
+        self
     }
 
     /// The same template, which matches a path with and without a final `/`.
     #[must_use]
     pub fn ignoring_final_slash(mut self) -> Self {
-        if self.end == TemplateEnd::Nothing && self.segments.len() > 1 {
-            self.segments.pop_if(|last| *last == Segment::Literal(String::new()));
-        }
-        Self { ignores_final_slash: true, ..self }
+        self.templates.iter_mut().for_each(Template::ignore_final_slash);
+        self
     }
 
     /// The same template, which also matches a path with a suffix like `.json`, or with a final `/`.
     #[must_use]
-    pub fn ignoring_suffix(self) -> Self {
-        Self { ignores_suffix: true, ..self.ignoring_final_slash() }
+    pub fn ignoring_suffix(mut self) -> Self {
+        self.templates.iter_mut().for_each(|template| template.ignores_suffix = true);
+        self.ignoring_final_slash()
     }
 
-    fn names_in_order(&self) -> impl Iterator<Item = &str> {
-        let rest = if let TemplateEnd::Named(name) = &self.end { Some(name.as_str()) } else { None };
-        self.segments.iter().filter_map(Segment::name).chain(rest)
+    /// Whether this is or has a regular expression.
+    #[must_use]
+    pub fn has_pattern(&self) -> bool {
+        !self.patterns.is_empty()
     }
 
-    /// Whether a segment, or the rest of the path, has this name.
+    /// Whether a part of every matching path has this name.
     #[must_use]
     pub fn names(&self, segment: &str) -> bool {
-        self.names_in_order().any(|name| name == segment)
+        self.templates.iter().all(|it| it.names(segment))
+            && self.patterns.iter().all(|it| it.has_group(segment))
     }
 
-    /// Whether this template matches every path that `other` matches.
+    /// Whether this template matches every path that `other` matches. Of a pattern, only the fixed prefix is known.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        let (segments, other_segments) = (&self.segments, &other.segments);
-        let covers_segments =
-            segments.iter().zip(other_segments).all(|(segment, other)| segment.covers(other));
-        let has_more_segments = other_segments.len() > segments.len();
-        let covers_end = match (&self.end, &other.end) {
-            (TemplateEnd::Nothing, TemplateEnd::Nothing) => segments.len() == other_segments.len(),
-            (TemplateEnd::Nothing, _) => false,
-            (TemplateEnd::Anything, _) => other_segments.len() >= segments.len(),
-            // `/kv/{name...}` matches `/kv/` but not `/kv`, while `/kv/**` matches both.
-            (TemplateEnd::Named(_), TemplateEnd::Named(_)) => other_segments.len() >= segments.len(),
-            (TemplateEnd::Named(_), _) => has_more_segments,
+        let takes_all = |pattern: &Pattern| {
+            let path = format!("/{}{ANY_SEGMENT}", pattern.prefix().trim_start_matches('/'));
+            self.templates.iter().any(|own| own.has_open_end() && own.matches(&path))
         };
-        let is_as_wide = (self.ignores_case || !other.ignores_case)
-            && (self.ignores_final_slash || !other.ignores_final_slash)
-            && (self.ignores_suffix || !other.ignores_suffix);
-        covers_segments
-            && covers_end
-            && (is_as_wide || (segments.is_empty() && self.end != TemplateEnd::Nothing))
+        other.templates.iter().all(|other| self.templates.iter().any(|own| own.covers(other)))
+            && other.patterns.iter().all(|other| takes_all(other) || self.patterns.contains(other))
     }
 
     /// Whether the template matches the raw path.
     ///
-    /// *Cost*: one pass over the path. Allocates only to compare percent-encoded text.
+    /// *Cost*: one pass over the path for each entry. Allocates only to compare percent-encoded text.
+    #[inline]
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
-        self.match_segments(path, |_, _| {})
+        self.templates.iter().any(|it| it.matches(path)) || self.matching_pattern(path).is_some()
     }
 
     /// The raw text of the named part, or `Some(None)` if no part has this name. `None` if the path does not match.
     #[inline]
     pub(crate) fn match_capture<'p>(&self, path: &'p str, name: &str) -> Option<Option<&'p str>> {
-        let mut captured = None;
-        let is_match = self.match_segments(path, |segment, text| {
-            if segment == name {
-                captured = Some(text);
-            }
-        });
-        is_match.then_some(captured)
+        let in_template = self.templates.iter().find_map(|it| it.match_capture(path, name));
+        in_template.or_else(|| Some(self.matching_pattern(path)?.group(path, name)))
     }
 
     /// The raw text of a named part, if the path matches.
@@ -247,87 +154,29 @@ impl PathTemplate {
         self.match_capture(path, name).flatten()
     }
 
-    fn match_segments<'p>(&self, path: &'p str, mut on_named: impl FnMut(&str, &'p str)) -> bool {
-        let Some(mut rest) = path.strip_prefix('/').map(Some) else { return false };
-        for segment in &self.segments {
-            let Some(remaining) = rest else { return false };
-            // Compares bytes: segments are short, and `str::find` takes longer to set up than it saves.
-            let (text, after) = match remaining.bytes().position(|byte| byte == b'/') {
-                Some(at) => (&remaining[..at], Some(&remaining[at + 1..])),
-                None => (remaining, None),
-            };
-            match segment {
-                Segment::Literal(literal) if literal == text => {}
-                // An empty segment matches, too. The route then reports that the key is missing.
-                Segment::Named(name) => on_named(name, text),
-                Segment::Literal(_) if !self.ignores_case && !self.ignores_suffix => return false,
-                _ if self.is_spelling_of(segment, text) => {}
-                _ if after.is_none_or(str::is_empty) && self.has_suffix_after(segment, text) => {}
-                _ => return false,
-            }
-            rest = after;
-        }
-        match (&self.end, rest) {
-            (TemplateEnd::Nothing, rest) => {
-                rest.is_none_or(|rest| self.ignores_final_slash && rest.is_empty())
-            }
-            (TemplateEnd::Anything, _) => true,
-            (TemplateEnd::Named(name), Some(rest)) => {
-                on_named(name, rest);
-                true
-            }
-            (TemplateEnd::Named(name), None) => {
-                on_named(name, "");
-                self.ignores_final_slash
-            }
-        }
+    #[inline]
+    fn matching_pattern(&self, path: &str) -> Option<&Pattern> {
+        self.patterns.iter().find(|it| it.matches(path.as_bytes()))
     }
 
-    /// Whether the template would match if each named segment could take several segments, as after the decoding of `a%2Fb`.
-    /// `may_vanish`: or none, as after that of `%2F`.
-    #[cold]
+    /// [`Template::spans`].
     pub(crate) fn spans(&self, path: &str, may_vanish: bool) -> bool {
-        let path = path.strip_suffix('/').filter(|_| self.ignores_final_slash).unwrap_or(path);
-        let parts: Vec<&str> = path.split('/').skip(1).collect();
-        // Whether the segments so far can take this many parts.
-        let mut can_take: Vec<bool> = (0..=parts.len()).map(|count| count == 0).collect();
-        for segment in &self.segments {
-            let fewest = can_take.iter().position(|can| *can).unwrap_or(parts.len());
-            let could_take_any = can_take[fewest];
-            let takes = |last: usize| match segment {
-                Segment::Named(_) => last >= fewest,
-                _ => {
-                    can_take[last]
-                        && (self.is_spelling_of(segment, parts[last])
-                            || self.has_suffix_after(segment, parts[last]))
-                }
-            };
-            can_take = std::iter::once(false).chain((0..parts.len()).map(takes)).collect();
-            can_take[fewest] |= may_vanish && could_take_any && matches!(segment, Segment::Named(_));
-        }
-        if self.end == TemplateEnd::Nothing { can_take[parts.len()] } else { can_take.contains(&true) }
+        self.templates.iter().any(|it| it.spans(path, may_vanish))
     }
 
-    #[cold]
-    fn has_suffix_after(&self, segment: &Segment, text: &str) -> bool {
-        self.ignores_suffix
-            && text
-                .match_indices('.')
-                .take(SUFFIX_DOTS_MAX)
-                .any(|(at, _)| self.is_spelling_of(segment, &text[..at]))
+    /// [`Template::example`] of each template, and a fixed path for each pattern.
+    pub(crate) fn examples<'v>(&self, value: &dyn Fn(&str) -> Option<&'v str>) -> Vec<String> {
+        self.templates
+            .iter()
+            .map(|it| it.example(value))
+            .chain(self.pattern_examples.iter().cloned())
+            .collect()
     }
 
-    #[cold]
-    fn is_spelling_of(&self, segment: &Segment, text: &str) -> bool {
-        let is_same =
-            |own: &[u8], text: &[u8]| own == text || (self.ignores_case && own.eq_ignore_ascii_case(text));
-        match segment {
-            Segment::Literal(literal) => is_same(literal.as_bytes(), text.as_bytes()),
-            Segment::Decoded(decoded) => {
-                percent_decoded(text.as_bytes()).is_ok_and(|text| is_same(decoded, &text))
-            }
-            Segment::Named(_) => true,
-        }
+    /// `false` if no path with this beginning matches.
+    pub(crate) fn may_begin_with(&self, beginning: &str) -> bool {
+        self.templates.iter().any(|it| it.may_begin_with(beginning))
+            || self.patterns.iter().any(|it| it.may_begin_with(beginning.as_bytes()))
     }
 }
 
@@ -336,75 +185,19 @@ pub(crate) fn is_literal_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(&byte)
 }
 
+/// The entries of a list are separated by spaces, which no entry has.
 impl fmt::Display for PathTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-/// A host name, or `*.suffix` for all names below the suffix. Case and port are ignored.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostPattern {
-    /// Begins with a dot if `is_wildcard` is set.
-    name: String,
-    is_wildcard: bool,
-}
-
-impl FromStr for HostPattern {
-    type Err = TemplateError;
-
-    fn from_str(text: &str) -> Result<Self, TemplateError> {
-        let error = |problem| Err(TemplateError { template: text.to_owned(), problem });
-        let (name, is_wildcard) = match text.strip_prefix('*') {
-            Some(suffix) if suffix.len() > 1 && suffix.starts_with('.') => (suffix, true),
-            Some(_) => return error("a pattern of hosts is `*.` and a name"),
-            None => (text, false),
-        };
-        // `shop.example.` is the same host as `shop.example`.
-        let name = name.strip_suffix('.').unwrap_or(name);
-        let is_host_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
-        let is_ip_literal = name.starts_with('[') && name.ends_with(']');
-        if !name.is_ascii() {
-            return error("clients send a host with non-ASCII letters in its `xn--` form, so write that");
-        }
-        if name.is_empty() || !(is_ip_literal || name.bytes().all(is_host_byte)) {
-            return error("a host is letters, digits, `-`, `_` and `.`, without a port");
-        }
-        Ok(Self { name: name.to_ascii_lowercase(), is_wildcard })
-    }
-}
-
-impl HostPattern {
-    /// Whether this pattern matches every host that `other` matches.
-    #[must_use]
-    pub fn covers(&self, other: &Self) -> bool {
-        match (self.is_wildcard, other.is_wildcard) {
-            (false, true) => false,
-            (true, true) => other.name.ends_with(&self.name),
-            _ => self.matches(&other.name),
-        }
-    }
-
-    /// Whether the pattern matches a host without a port. A final dot is ignored.
-    #[must_use]
-    pub fn matches(&self, host: &str) -> bool {
-        let host = host.strip_suffix('.').unwrap_or(host);
-        if !self.is_wildcard {
-            return host.eq_ignore_ascii_case(&self.name);
-        }
-        let Some(start) = host.len().checked_sub(self.name.len()) else { return false };
-        start > 0 && host.is_char_boundary(start) && host[start..].eq_ignore_ascii_case(&self.name)
-    }
-}
-
-impl fmt::Display for HostPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.is_wildcard { "*" } else { "" }, self.name)
+        let templates = self.templates.iter().map(|it| it.text.clone());
+        f.write_str(
+            &templates.chain(self.patterns.iter().map(Pattern::to_string)).collect::<Vec<_>>().join(" "),
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::segments::PLACEHOLDER_HELP;
     use super::*;
 
     fn template(text: &str) -> PathTemplate {
@@ -541,6 +334,12 @@ mod tests {
         ] {
             assert_eq!(host(wide).covers(&host(narrow)), expected, "{wide} {narrow}");
         }
+    }
+
+    #[test]
+    fn path_template_covers_a_pattern_below_its_prefix() {
+        let covers = |pattern| template("/a/**").covers(&PathTemplate::pattern(pattern, false).unwrap());
+        assert_eq!(["^/a/admin", "^/a/.*x$", "^/a", "/a/admin"].map(covers), [true, true, false, false]);
     }
 
     #[test]

@@ -102,7 +102,15 @@ impl Reason {
             Self::KeyMissing => {
                 ("they have no key", "make the clients send the key, or correct the `key` of the route")
             }
-            Self::KeyTooLong | Self::KeyMalformed => {
+            Self::ValueTooLong | Self::RewriteRefused => (
+                "their paths or values do not suit a pattern or a rewrite",
+                "the access log has their paths; `ringway explain --request URL` tries one",
+            ),
+            Self::BodyMemoryFull => (
+                "the bodies that are read for their keys take all of `upstream.body_memory_max`",
+                "raise the limit, find out why the backends are slow, or make the clients send the key in a header",
+            ),
+            Self::KeyTooLong | Self::KeyMalformed | Self::KeyAmbiguous => {
                 ("their keys are too long or malformed", "correct the client; the access log names it")
             }
             Self::MalformedRequest

@@ -122,6 +122,11 @@ reasons! {
     /// The request was the newest one of the key with the most waiting requests.
     QueueFull: 503, "queue_full", "Too many requests wait for the backend";
     QueueTimeout: 503, "queue_timeout", "The request has waited too long for the backend";
+    /// The backend could take another value for the key than the router.
+    KeyAmbiguous: 400, "key_ambiguous", "The body has the key twice";
+    ValueTooLong: 400, "value_too_long", "A path, header or query parameter has more than the 16 KiB that a pattern takes";
+    RewriteRefused: 400, "rewrite_refused", "The path has `..` or separators that could lead out of its rewritten prefix";
+    BodyMemoryFull: 503, "body_memory_full", "Too many bodies are in memory for their keys";
 }
 
 impl Reason {
@@ -155,6 +160,9 @@ impl Reason {
             Self::KeyMissing
             | Self::KeyTooLong
             | Self::KeyMalformed
+            | Self::KeyAmbiguous
+            | Self::ValueTooLong
+            | Self::RewriteRefused
             | Self::MalformedRequest
             | Self::TlsRequired
             | Self::RequestBody
@@ -183,6 +191,7 @@ impl Reason {
             Self::HoldFull
             | Self::Overloaded
             | Self::NodeOverloaded
+            | Self::BodyMemoryFull
             | Self::QueueFull
             | Self::QueueTimeout => "connection_limit_reached",
             Self::UpstreamRefused => "connection_refused",

@@ -609,6 +609,12 @@ pub(crate) struct ExplainArgs {
     /// Explain a request: a URL, a `curl` command or the lines of an HTTP request (`-`: standard input).
     #[arg(long, value_name = "REQUEST", conflicts_with_all = ["key", "file", "route"])]
     pub request: Option<String>,
+    /// A further header of the request. Repeatable.
+    #[arg(long, short = 'H', value_name = "NAME: VALUE", requires = "request")]
+    pub header: Vec<String>,
+    /// The body of the request, or `@FILE`. A URL then stands for a `POST`.
+    #[arg(long, value_name = "TEXT", requires = "request")]
+    pub body: Option<String>,
     /// The client's address, for routes that use it as the key.
     #[arg(long, value_name = "ADDRESS", requires = "request")]
     pub from: Option<IpAddr>,

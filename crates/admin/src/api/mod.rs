@@ -708,6 +708,12 @@ pub struct SampleRequest {
     /// The client's address, for routes that use it as the key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub client: Option<IpAddr>,
+    /// The port of the listener. Default: the one in `Host`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub port: Option<u16>,
+    /// The body, for routes that have their key in it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub body: Option<String>,
 }
 
 /// `/v1/explain/request`: the route of a request, and the node that it goes to.
@@ -724,6 +730,9 @@ pub struct RequestExplanation {
     /// The route's setting by which a request can leave a server that is well: `busy`, `spread` or `retry_on`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub diverted_by: Option<String>,
+    /// Path and query as the backend gets them, if the route has `rewrite`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub rewritten: Option<String>,
     /// The status with which the front door answers, so that no node gets the request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub own_status: Option<u16>,

@@ -56,7 +56,10 @@ pub(super) fn of_route(
         || !door.deny.is_empty()
         || !door.rate_limits.is_empty()
         || door.answer.is_some();
-    if has_guard && path.is_some_and(|path| path.to_string().to_ascii_uppercase().contains("%2F")) {
+    if has_guard
+        && path
+            .is_some_and(|path| !path.has_pattern() && path.to_string().to_ascii_uppercase().contains("%2F"))
+    {
         route
             .warn_in("match", "path", "has `%2F`, and does not guard the same path with `/`")
             .accepted("a route for each of the two paths")
@@ -65,13 +68,6 @@ pub(super) fn of_route(
     }
     let because = "`true` serves requests at `listen.plain` instead of redirecting them";
     route.flag("allow_plain", &mut door.allows_plain, because);
-    if door.cors.is_some() && route.has("match", "method") {
-        route
-            .warn("cors", "the route has a `method`, so it does not get the browser's `OPTIONS`")
-            .accepted("`cors` in a route for all methods, or in `front_door`")
-            .because("a browser asks with `OPTIONS` before it sends most requests")
-            .remedy("take `method` out, or move `cors`");
-    }
     let sets_location = door.response.iter().any(|change| change.name() == header::LOCATION);
     let is_redirect = |answer: &FixedAnswer| matches!(answer.status.as_u16(), 301..=303 | 307 | 308);
     if door.answer.as_ref().is_some_and(is_redirect) && !sets_location {

@@ -1,18 +1,21 @@
 //! `key:` of a route names the part of a request that is its key. `without_key:` decides what happens to requests
 //! without a key.
 
+use std::collections::BTreeMap;
+
 use ringway_proxy::tls::CertificateName::{CommonName, Dns, Uri};
-use ringway_proxy::{KeyPart, KeyPattern, KeySource, RouteMatch};
+use ringway_proxy::{KeyPart, KeyPattern, KeySource, RouteMatch, RouteOptions, RoutePolicy, RoutingOptions};
 use ringway_topology::ProxyRing;
 
-use super::{key_of_former_proxy, sticky};
+use super::{key_of_former_proxy, other_server, sticky};
 use crate::problem::echo;
 use crate::section::{Field, Section};
+use crate::settings::PoolSettings;
 
 /// Largest number of places in which one route looks for a key.
 const SOURCES_MAX: usize = 8;
 /// The names of these places in a configuration file.
-const SOURCE_NAMES: [&str; 10] = [
+const SOURCE_NAMES: [&str; 12] = [
     "path",
     "header",
     "query",
@@ -22,10 +25,11 @@ const SOURCE_NAMES: [&str; 10] = [
     "client",
     "token",
     "certificate",
+    "json",
+    "conversation",
     "sticky_cookie",
 ];
-const ACCEPTED: &str =
-    "one of path, header, query, cookie, host, target, client, token, certificate or sticky_cookie";
+const ACCEPTED: &str = "one of path, header, query, cookie, host, target, client, token, certificate, json, conversation or sticky_cookie";
 
 /// Reads the place of a route's key, and which part of the key is hashed.
 pub(super) fn read(
@@ -194,6 +198,12 @@ fn read_source(
         "host" => read_flag(key, source, KeySource::Host)?,
         "target" => read_flag(key, source, KeySource::Target)?,
         "client" => read_flag(key, source, KeySource::Client)?,
+        "conversation" => read_flag(key, source, KeySource::Conversation)?,
+        "json" => KeySource::Json(key.parsed(
+            source,
+            "a JSON pointer like `/user/id`",
+            "this member of the body is the key",
+        )?),
         "header" => key.parsed("header", "a header name", because).map(KeySource::Header)?,
         "path" => KeySource::Path(segment(key, matching)?),
         "sticky_cookie" => KeySource::Sticky(sticky::read(key)?),
@@ -291,6 +301,10 @@ fn segment(key: &Section<'_>, matching: Option<&RouteMatch>) -> Option<String> {
     }
     let name = echo(&segment);
     let (message, remedy) = match path {
+        Some(path) if path.has_pattern() => (
+            format!("a pattern of `match` has no group `{name}`"),
+            format!("write `(?<{name}>…)` into each pattern"),
+        ),
         Some(path) => (
             format!("the path `{path}` has no segment `{{{name}}}`"),
             format!("write `{{{name}}}` into `match.path`, or name a segment that is there"),
@@ -330,6 +344,30 @@ fn check_order(field: &Field<'_>, sources: &[KeySource]) -> Option<()> {
         .because("every request has one")
         .remedy("move it to the end");
     Some(())
+}
+
+/// Refuses a key in the body where others must find the key in the head.
+pub(super) fn check_body(
+    item: &Field<'_>,
+    route: &RouteOptions,
+    routing: &RoutingOptions,
+    pools: &BTreeMap<String, PoolSettings>,
+) {
+    let no_policy = RoutePolicy::default();
+    let policy = routing.policies.get(&route.name).unwrap_or(&no_policy);
+    let (conflict, because) = if !policy.has_pool() && !routing.headers.plain_backends {
+        ("the nodes of `gossip`", "a storage node reads the key from the path")
+    } else if other_server::has_misses(policy, routing, pools) {
+        ("`misses`", "former owners get a `GET` or `DELETE` without the body")
+    } else {
+        return;
+    };
+    if route.key.has_body() {
+        item.refuse(format!("a key in the body cannot be used with {conflict}"))
+            .accepted("`json` and `conversation` for `backends` or a pool, without `misses`")
+            .because(because)
+            .remedy("take the key from the path");
+    }
 }
 
 /// Reads `part:` of a route's key or of a node.

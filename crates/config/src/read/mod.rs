@@ -14,6 +14,7 @@ mod group;
 mod key;
 mod key_of_former_proxy;
 mod kubernetes;
+mod matching;
 mod network;
 mod other_proxy;
 mod other_server;
@@ -21,6 +22,7 @@ mod ownership;
 mod policy;
 mod pools;
 mod redis;
+mod rewrite;
 mod routes;
 mod routing;
 mod secrets;
@@ -189,7 +191,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
     let tables = tables::read(root);
     let has_only_redis = has_pools_only && pools::are_all_redis(root);
     if !has_only_redis || root.has("", "routes") {
-        routes::routes(root, &mut routing, &pools, &former_proxy);
+        routes::routes(root, &mut routing, &pools, &edge, &former_proxy);
     } else if !root.has("listen", "data") {
         // No client speaks HTTP, so this listener must not take a port that something else needs.
         network.listen.data.set_port(0);

@@ -57,8 +57,6 @@ pub(super) fn check_spread(
     let Some(policy) = routing.policies.get(&route.name).filter(|policy| policy.spread.is_some()) else {
         return;
     };
-    let has_misses = (!policy.has_pool() && routing.ask_former_owner.is_some())
-        || pools.iter().any(|(name, pool)| policy.reaches(name) && pool.ask_former_owner.is_some());
     let conflicts = [
         (policy.busy.is_some(), "together with `busy`", "both choose a key's backend by load"),
         (route.key.sticky_cookie().is_some(), "together with a sticky cookie", "a session is at one backend"),
@@ -67,7 +65,11 @@ pub(super) fn check_spread(
             "together with `reads: any`",
             "that already sends all keys to several backends",
         ),
-        (has_misses, "together with `misses`", "only the owner of a key has its value"),
+        (
+            has_misses(policy, routing, pools),
+            "together with `misses`",
+            "only the owner of a key has its value",
+        ),
         (
             matches!(route.key, KeySource::Unkeyed),
             "without a key",
@@ -82,6 +84,16 @@ pub(super) fn check_spread(
                 "take `spread` out; `queue` protects the neighbours of a key that must stay at its backend",
             );
     }
+}
+
+/// Whether a pool of a route has `misses`.
+pub(super) fn has_misses(
+    policy: &RoutePolicy,
+    routing: &RoutingOptions,
+    pools: &BTreeMap<String, PoolSettings>,
+) -> bool {
+    (!policy.has_pool() && routing.ask_former_owner.is_some())
+        || pools.iter().any(|(name, pool)| policy.reaches(name) && pool.ask_former_owner.is_some())
 }
 
 /// Keeps the pools awake whose routes choose by the state of the servers. A sleeping pool knows nothing of them.

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::Method;
+use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::options::ROUTES_MAX;
 use ringway_proxy::{
-    HostPattern, KeySource, PathTemplate, ReadConsistency, RouteMatch, RouteOptions, RoutePolicy,
-    RoutingOptions,
+    HostPattern, KeySource, PathTemplate, ReadConsistency, RouteConditions, RouteMatch, RouteOptions,
+    RoutePolicy, RoutingOptions,
 };
 use ringway_topology::{ClusterSettings, Ownership, ProxyRing};
 
-use super::{front_door, key, key_of_former_proxy, other_server, policy, pools, tables};
+use super::matching::MatchReader;
+use super::{front_door, key, key_of_former_proxy, other_server, policy, pools, rewrite, tables};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 use crate::settings::PoolSettings;
-use crate::short_forms::scalar;
 
 /// Longest name of a route, because it becomes a label of metrics.
 const ROUTE_NAME_BYTES_MAX: usize = 64;
@@ -31,16 +32,22 @@ pub(super) fn routes(
     root: &Section<'_>,
     options: &mut RoutingOptions,
     pools: &BTreeMap<String, PoolSettings>,
+    edge: &EdgeOptions,
     former_proxy: FormerProxy<'_>,
 ) {
     let because = "without a route every request gets 404";
     let Some(field) = root.required("routes", "a list of at least one route", because) else { return };
     let items = field.non_empty_items(ROUTES_MAX, because);
-    let routes: Vec<Option<RouteOptions>> =
-        items.iter().map(|item| route(root, item, options, former_proxy)).collect();
+    let listeners = [&edge.listen].into_iter().chain(&edge.listen_also).chain(&edge.listen_plain);
+    let mut matches = MatchReader::new(listeners.map(|address| address.port()).collect());
+    let mut routes: Vec<Option<RouteOptions>> = Vec::new();
+    for item in &items {
+        routes.push(route(root, item, options, (&mut matches, &routes), edge, former_proxy));
+    }
     for (index, item) in items.iter().enumerate() {
         if let Some(route) = &routes[index] {
-            check_against_earlier(item, route, &routes[..index]);
+            check_against_earlier(item, route, &routes[..index], options);
+            key::check_body(item, route, options, pools);
             other_server::check_spread(item, route, options, pools);
         }
     }
@@ -48,19 +55,22 @@ pub(super) fn routes(
         warn_of_single_path(item, index, &routes);
     }
     options.routes = routes.into_iter().flatten().collect();
+    if options.routes.len() == items.len() {
+        rewrite::check_guards(&items, options);
+    }
 }
 
 /// Warns if a route has a path like `/api/`, and no other route takes the paths below it. In most other proxies, such a
 /// path matches everything below it.
 fn warn_of_single_path(item: &Field<'_>, index: usize, routes: &[Option<RouteOptions>]) {
-    let path_of =
-        |route: &Option<RouteOptions>| route.as_ref()?.matching.path.as_ref().map(ToString::to_string);
-    let Some(path) = path_of(&routes[index]).filter(|path| path.ends_with('/')) else { return };
+    let paths = routes[index].as_ref().and_then(|route| route.matching.path.as_ref());
+    let paths = paths.filter(|paths| !paths.has_pattern()).map(ToString::to_string).unwrap_or_default();
+    let Some(path) = paths.split(' ').find(|path| path.ends_with('/')) else { return };
     let below = format!("{path}x");
     let takes_below =
         |route: &RouteOptions| route.matching.path.as_ref().is_none_or(|path| path.matches(&below));
     if !routes.iter().flatten().any(takes_below) {
-        let path = echo(&path);
+        let path = echo(path);
         item.warn(format!("`{path}` matches only this path, and nothing below it"))
             .accepted("a path, with `/**` at the end if it stands for everything below it")
             .because(format!("no route takes requests for paths like `{path}x`: they get 404"))
@@ -73,11 +83,14 @@ fn route(
     root: &Section<'_>,
     field: &Field<'_>,
     options: &mut RoutingOptions,
+    (matches, earlier): (&mut MatchReader, &[Option<RouteOptions>]),
+    edge: &EdgeOptions,
     former_proxy: FormerProxy<'_>,
 ) -> Option<RouteOptions> {
     let own_keys = [
         "name",
         "match",
+        "rewrite",
         "key",
         "without_key",
         "reads",
@@ -99,14 +112,15 @@ fn route(
     } else if let Some(pool) = section.field("pool") {
         policy.get_or_insert_default().pool = Some(pools::named(&pool, root)?);
     }
-    let matching = matching(&section);
+    let (matching, conditions) = matches.read(&section).unzip();
     let path = matching.as_ref().and_then(|matching| matching.path.as_ref());
     if let Some(door) = front_door::of_route(&section, path, options.front_door.as_ref()) {
         policy.get_or_insert_default().front_door = Some(door);
     }
     let has_answer = section.has("", "answer");
-    if let Some(setting) =
-        ["pool", "table", "backup"].into_iter().find(|setting| has_answer && section.has("", setting))
+    if let Some(setting) = ["pool", "table", "backup", "rewrite"]
+        .into_iter()
+        .find(|setting| has_answer && section.has("", setting))
     {
         section
             .refuse(setting, "has no effect beside `answer`")
@@ -127,8 +141,11 @@ fn route(
         false => key::read(&section, matching.as_ref(), former_proxy),
     };
     let reads = reads(&section, has_pool || options.headers.plain_backends);
-    let name = route_name(&section, matching.as_ref());
+    let name = route_name(&section, matching.as_ref().zip(conditions.as_ref()), earlier);
     let (mut whole, is_plain) = (policy.unwrap_or_default(), has_pool || options.headers.plain_backends);
+    whole.conditions = conditions.unwrap_or_default();
+    whole.rewrite = matching.as_ref().and_then(|it| rewrite::read(&section, it, edge.header_bytes_max));
+    warn_of_missing_preflight(&section, &whole);
     other_server::read(root, &section, &mut whole, is_plain);
     let policy = Some(whole).filter(|policy| *policy != RoutePolicy::default());
     let (key, part) = key?;
@@ -141,6 +158,17 @@ fn route(
     let matching = matching?;
     options.policies.extend(policy.map(|policy| (name.clone(), policy)));
     Some(RouteOptions { name, matching, key, part, reads })
+}
+
+fn warn_of_missing_preflight(route: &Section<'_>, policy: &RoutePolicy) {
+    let has_cors = policy.front_door.as_ref().is_some_and(|door| door.cors.is_some());
+    if has_cors && route.has("match", "method") && !policy.conditions.methods.contains(&Method::OPTIONS) {
+        route
+            .warn("cors", "the route has a `method`, so it does not get the browser's `OPTIONS`")
+            .accepted("`cors` in a route for all methods, or in `front_door`")
+            .because("a browser asks with `OPTIONS` before it sends most requests")
+            .remedy("add `OPTIONS` to `method`, or move `cors`");
+    }
 }
 
 /// Reads `reads` and `max_lag`: the required freshness of reads. Ordinary servers (`has_backends`) have no copies.
@@ -205,127 +233,12 @@ pub(super) fn check_reads(root: &Section<'_>, cluster: Option<&ClusterSettings>,
         .remedy("take the line out of the route");
 }
 
-/// Reads `match`. `None` if a condition is invalid, because without that condition the route would match too many
-/// requests.
-fn matching(route: &Section<'_>) -> Option<RouteMatch> {
-    let Some(field) = route.field("match") else { return Some(RouteMatch::default()) };
-    let section =
-        field.section(&["path", "host", "method", "ignore_case", "ignore_final_slash", "ignore_suffix"])?;
-    let because = "it says which requests take the route";
-    section.has_pattern("path", "^/");
-    section.has_pattern("host", "^[^:/ ]+$");
-    let accepted = "a path like `/kv/{key}`, `/blobs/{object...}` or `/tenants/{tenant}/**`";
-    if ["path", "host", "method"].into_iter().filter(|key| refuse_list(&section, key)).count() > 0 {
-        return None;
-    }
-    let (mut ignores_case, mut ignores_final_slash, mut ignores_suffix) = (false, false, false);
-    section.flag("ignore_case", &mut ignores_case, "Express and other servers read `/Admin` as `/admin`");
-    section.flag(
-        "ignore_final_slash",
-        &mut ignores_final_slash,
-        "Express and other servers read `/login/` as `/login`",
-    );
-    section.flag("ignore_suffix", &mut ignores_suffix, "Rails reads `/login.json` as `/login`");
-    let path = section.parsed::<PathTemplate>("path", accepted, because).map(|path| {
-        let path = if ignores_case { path.ignoring_case() } else { path };
-        let path = if ignores_suffix { path.ignoring_suffix() } else { path };
-        if ignores_final_slash { path.ignoring_final_slash() } else { path }
-    });
-    let host = section.parsed("host", "a host like `shop.example` or `*.example`, without a port", because);
-    let is_like =
-        |key, is_foreign: fn(&str) -> bool| section.text(key).is_some_and(|(text, _)| is_foreign(text));
-    for (key, is_foreign, remedy) in [
-        (
-            "host",
-            host.is_some() && is_like("host", |text| text.starts_with('.')),
-            "write `*.example` for `.example`, and a second route for `example`",
-        ),
-        (
-            "path",
-            path.is_some()
-                && is_like("path", |text| text.split('/').any(|it| it.starts_with(':') && it.contains('('))),
-            "write `{id}` for `:id(…)`",
-        ),
-    ] {
-        if is_foreign {
-            section
-                .warn(key, "is a pattern of another program, and is taken as plain text")
-                .accepted("`*.` before a host, and `{name}` or `/**` in a path")
-                .because("no usual request takes the route, or meets its guards")
-                .remedy(remedy);
-        }
-    }
-    let method =
-        section.parsed("method", "a method like `GET`", because).and_then(|value| method(&section, value));
-    let is_valid = |key: &str, is_read: bool| is_read || section.field(key).is_none();
-    (is_valid("path", path.is_some())
-        && is_valid("host", host.is_some())
-        && is_valid("method", method.is_some()))
-    .then_some(RouteMatch { path, host, method })
-}
-
-/// Refuses `host: [a, b]`. Returns whether the value is a list.
-fn refuse_list(matching: &Section<'_>, key: &str) -> bool {
-    let Some(field) = matching.field(key).filter(Field::is_list) else { return false };
-    let items = field.items(ROUTES_MAX);
-    let texts = items.iter().filter(|item| !item.is_list() && !item.is_mapping()).filter_map(Field::text);
-    let matches: Vec<_> =
-        texts.take(2).map(|text| format!("`match: {{ {key}: {} }}`", scalar(text))).collect();
-    field
-        .refuse("a list stands here")
-        .accepted(format!("one {key}"))
-        .because(format!("a route matches one {key}, or all if it names none"))
-        .remedy(format!("write a route for each: {}", matches.join(" and ")));
-    true
-}
-
-/// Checks a method. Methods are case-sensitive (RFC 9110 §9.1). Standard methods in lower case are accepted and
-/// converted.
-fn method(matching: &Section<'_>, method: Method) -> Option<Method> {
-    if method == Method::CONNECT {
-        matching
-            .refuse("method", "the proxy responds to every `CONNECT` with 501")
-            .accepted("any other method")
-            .because("no request would take the route")
-            .remedy("take the route out");
-        return None;
-    }
-    let upper_case = method.as_str().to_ascii_uppercase();
-    if upper_case.contains(['|', '*']) || ["ANY", "ALL"].contains(&upper_case.as_str()) {
-        matching
-            .warn("method", format!("`{}` is taken as the name of one method", echo(method.as_str())))
-            .accepted("one method, like `POST`")
-            .because("no usual request takes the route, or meets its guards")
-            .remedy("write a route for each method, or take `method` out for all");
-        return Some(method);
-    }
-    if method.as_str() == upper_case {
-        return Some(method);
-    }
-    let known = upper_case.parse().unwrap_or_else(|_| method.clone());
-    let standard = [
-        Method::GET,
-        Method::HEAD,
-        Method::POST,
-        Method::PUT,
-        Method::DELETE,
-        Method::PATCH,
-        Method::OPTIONS,
-        Method::TRACE,
-    ];
-    if standard.contains(&known) {
-        return Some(known);
-    }
-    matching
-        .warn("method", format!("`{}` is not in capitals", echo(method.as_str())))
-        .accepted(format!("`{}`, if clients send that", echo(&upper_case)))
-        .because("methods are told apart by their case, and usual ones are in capitals")
-        .remedy(format!("write `{}`", echo(&upper_case)));
-    Some(method)
-}
-
 /// The route's name. The default name is derived from `match`.
-fn route_name(section: &Section<'_>, matching: Option<&RouteMatch>) -> String {
+fn route_name(
+    section: &Section<'_>,
+    matching: Option<(&RouteMatch, &RouteConditions)>,
+    earlier: &[Option<RouteOptions>],
+) -> String {
     if let Some((name, _)) = section.text("name") {
         if name.is_empty() || name.len() > ROUTE_NAME_BYTES_MAX {
             section
@@ -336,15 +249,39 @@ fn route_name(section: &Section<'_>, matching: Option<&RouteMatch>) -> String {
         }
         return name.to_owned();
     }
-    let Some(matching) = matching else { return String::new() };
-    let host = matching.host.as_ref().map(ToString::to_string);
-    let path = matching.path.as_ref().map(ToString::to_string);
-    let method = matching.method.as_ref().map(|method| format!("{method} "));
-    let name = [method, host, path].into_iter().flatten().collect::<String>();
-    if name.is_empty() { "default".to_owned() } else { name }
+    let Some((matching, conditions)) = matching else { return String::new() };
+    let first =
+        |list: String| list.split_once(' ').map_or_else(|| list.clone(), |(first, _)| format!("{first},..."));
+    let methods: Vec<&str> = matching.method.iter().chain(&conditions.methods).map(Method::as_str).collect();
+    let mut name = if methods.is_empty() { String::new() } else { methods.join(",") + " " };
+    name.extend(matching.host.iter().map(|host| first(host.to_string())));
+    name.extend(conditions.ports.iter().map(|port| format!(":{port}")));
+    name.extend(matching.path.iter().map(|path| first(path.to_string())));
+    // Values are left out, because they may be secrets.
+    name.extend(conditions.query.iter().map(|(parameter, _)| format!("?{parameter}")));
+    name.extend(conditions.headers.iter().map(|(header, _)| format!("[{header}]")));
+    let is_abridged = name.contains(",...")
+        || matching.path.as_ref().is_some_and(PathTemplate::has_pattern)
+        || !conditions.query.is_empty()
+        || !conditions.headers.is_empty();
+    match earlier.iter().flatten().filter(|it| it.name.split(" #").next() == Some(&name)).count() {
+        _ if name.is_empty() => "default".to_owned(),
+        count @ 1.. if is_abridged => format!("{name} #{}", count + 1),
+        _ => name,
+    }
 }
 
-fn check_against_earlier(item: &Field<'_>, route: &RouteOptions, earlier: &[Option<RouteOptions>]) {
+fn check_against_earlier(
+    item: &Field<'_>,
+    route: &RouteOptions,
+    earlier: &[Option<RouteOptions>],
+    options: &RoutingOptions,
+) {
+    let conditions = |route: &RouteOptions| {
+        let mut all = options.policies.get(&route.name).map(|it| it.conditions.clone()).unwrap_or_default();
+        all.methods.extend(route.matching.method.clone());
+        all
+    };
     for (index, other) in earlier.iter().enumerate().filter_map(|(i, r)| r.as_ref().map(|r| (i, r))) {
         let other_name = echo(&other.name);
         if other.name == route.name {
@@ -354,7 +291,7 @@ fn check_against_earlier(item: &Field<'_>, route: &RouteOptions, earlier: &[Opti
                 .remedy("add a `name:`, or take one of the routes out");
             return;
         }
-        if covers(&other.matching, &route.matching) {
+        if covers(&other.matching, &route.matching) && conditions(other).cover(&conditions(route)) {
             item.warn(format!("no request gets here: routes[{index}], `{other_name}`, takes them all"))
                 .accepted("narrower routes before wider ones")
                 .because("the first route that matches wins")
@@ -364,12 +301,11 @@ fn check_against_earlier(item: &Field<'_>, route: &RouteOptions, earlier: &[Opti
     }
 }
 
-/// Whether `wide` matches every request that `narrow` matches.
+/// Whether `wide` matches every path and host that `narrow` matches.
 fn covers(wide: &RouteMatch, narrow: &RouteMatch) -> bool {
     fn no_wider<T>(wide: Option<&T>, narrow: Option<&T>, covers: fn(&T, &T) -> bool) -> bool {
         wide.is_none_or(|wide| narrow.is_some_and(|narrow| covers(wide, narrow)))
     }
     no_wider(wide.path.as_ref(), narrow.path.as_ref(), PathTemplate::covers)
         && no_wider(wide.host.as_ref(), narrow.host.as_ref(), HostPattern::covers)
-        && no_wider(wide.method.as_ref(), narrow.method.as_ref(), Method::eq)
 }

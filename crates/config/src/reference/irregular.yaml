@@ -27,21 +27,33 @@
 routes:
     # Name of the route in metrics and logs, 1 to 64 bytes, different for every route. Default: made from `match`.
   - name: kv
-    # All conditions given must hold. Default: every request.
+    # All conditions given must hold. `path`, `host`, `method` and `port` can be lists of up to 16 entries, of which one
+    # must fit. Default: every request.
     match:
       # The path. `{name}` matches one segment; `:name` means the same. At the end, `{name...}` matches the rest of the
       # path, and `/**` matches anything, also nothing.
       path: "/kv/{key}"
+      # In place of `path`: a regular expression, or a list. It sees the path as sent, without the query. `(?<name>…)` is a
+      # `{name}`. A file has at most 256 patterns.
+      # pattern: '^/kv/(?<key>[0-9]+)$'
       # A host without port, or `*.` and a suffix.
       # host: shop.example
       # A method.
       # method: GET
+      # The port of the listener, and never the one in `Host`.
+      # port: 8080
+      # Up to 8 headers, each with a text, `true` (present), `false` (absent) or a `pattern`. Clients choose their headers.
+      # headers: { X-Canary: "yes" }
+      # The same for query parameters, which are decoded.
+      # query: { since: false }
       # `true`: upper and lower case of ASCII letters in the path are the same, as for Express. Default false.
       # ignore_case: false
       # `true`: the path matches with and without a final `/`. Default false.
       # ignore_final_slash: false
       # `true`: the path matches also with a suffix like `.json`, as for Rails. Default false.
       # ignore_suffix: false
+    # The path that backends get. `{name}` copies that part of the client's path. The query stays. Default: the same path.
+    # rewrite: "/kv/{key}"
     # Where the key is, one of:
     #   path: NAME     a part of match.path, decoded
     #   query: NAME    a parameter; `a+b` and `a%20b` are one key
@@ -52,6 +64,8 @@ routes:
     #   client: true   the client's address; behind a proxy in `trusted`, the one that it names
     #   token: CLAIM   a claim of the bearer token, which is not verified
     #   certificate: uri, dns or common_name   this name in the client's certificate; see `edge.client_tls`
+    #   json: POINTER  a string or an integer in the JSON body, like `/user/id`
+    #   conversation: true   a hash of the model and of the messages up to the first one of the user
     #   sticky_cookie: NAME   a cookie that the proxy makes, for backends that keep sessions in memory
     # Or a list of up to 8 of them: the first one that the request has is its key. docs/guide/routing-keys.md has `any`, `join`,
     # `pattern` and `lower`. Required, unless the route has `answer` or names its `pool`.

@@ -68,8 +68,15 @@ fn example(row: &Described) -> String {
     format!("{}: {{ {} }}", row.name, settings.map(example).collect::<Vec<_>>().join(", "))
 }
 
-/// A list with every place of a key but the sticky cookie. A list has at most 8.
-macro_rules! every_place {
+/// The places of a key that `usual_places` has no room for.
+macro_rules! more_places {
+    () => {
+        "{ certificate: uri }, { json: /a }, { conversation: true }"
+    };
+}
+
+/// A list with the usual places of a key. A list has at most 8.
+macro_rules! usual_places {
     () => {
         "[{ path: a }, { header: a, pattern: a }, { query: a, as: sent }, { cookie: a, as_written: true }, { host: true },
           { target: true }, { client: true }, { token: a }]"
@@ -106,9 +113,12 @@ routes:
   - { key: { target: true } }
   - { key: { client: true } }
   - { key: { certificate: uri } }
-  - { key: { join: [{ certificate: uri }] } }
-  - { key: [{ certificate: uri }, { join: [{ certificate: uri }] }] }
-  - { key: { any: [{ certificate: uri }, { join: [{ certificate: uri }] }] } }
+  - { key: { json: /a }, match: { pattern: a, host: a, method: A, port: 1, headers: { any-name: a }, query: { any-name: a } } }
+  - { key: { conversation: true }, match: { pattern: [a], host: [a], method: [A], port: [1] }, rewrite: / }
+  - { match: { path: [/], headers: { any-name: { pattern: a } }, query: { any-name: { pattern: a } } } }
+  - { key: { join: [", more_places!(), "] } }
+  - { key: [", more_places!(), ", { join: [", more_places!(), "] }] }
+  - { key: { any: [", more_places!(), ", { join: [", more_places!(), "] }] } }
   - { key: { sticky_cookie: a } }
   - { key: { sticky_cookie: { name: a, domain: a, path: / } } }
   - { match: { path: '/{a}' }, key: [{ path: a }, { header: a }, { query: a, as: sent }] }
@@ -123,16 +133,16 @@ routes:
   - { key: { target: true }, spread: true }
   - { key: { target: true }, spread: { above: a } }
   - { match: { path: '/{a}' }, key: [{ token: a, pattern: a }, { join: ",
-    every_place!(),
+    usual_places!(),
     " }] }
   - { match: { path: '/{a}' }, key: { join: ",
-    every_place!(),
+    usual_places!(),
     " } }
   - { match: { path: '/{a}' }, key: { any: ",
-    every_place!(),
+    usual_places!(),
     " } }
   - { match: { path: '/{a}' }, key: { any: [{ join: ",
-    every_place!(),
+    usual_places!(),
     " }] } }
   - { answer: { body: a, type: a }, ",
     front_door!(),

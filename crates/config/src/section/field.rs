@@ -91,6 +91,11 @@ impl<'t> Field<'t> {
         matches!(self.node.kind, Kind::Null)
     }
 
+    /// Whether the value is a text in any case, like `"true"`.
+    pub(crate) fn is_quoted(&self) -> bool {
+        self.node.is_quoted
+    }
+
     /// Whether the value is a list.
     pub(crate) fn is_list(&self) -> bool {
         matches!(self.node.kind, Kind::Sequence(_))

@@ -65,7 +65,11 @@ fn of_source(source: &KeySource, key: &str, is_part: bool) -> Option<&'static st
         KeySource::Certificate(ringway_proxy::tls::CertificateName::Dns) => {
             rule(has_upper_case(key), "a certificate's DNS name is read in lower case")
         }
-        KeySource::Token(_) | KeySource::Certificate(_) | KeySource::Sticky(_) => None,
+        KeySource::Token(_)
+        | KeySource::Json(_)
+        | KeySource::Conversation
+        | KeySource::Certificate(_)
+        | KeySource::Sticky(_) => None,
     }
 }
 

@@ -94,6 +94,9 @@ const METRICS: &[Metric<Scrape>] = &[
     Metric::gauge("held_bytes", "Buffered body bytes of held requests.", |scrape| {
         scrape.gauge(|cells| &cells.held_bytes)
     }),
+    Metric::gauge("body_memory_bytes", "Memory of the bodies that are read for their keys.", |scrape| {
+        scrape.gauge(|cells| &cells.body_memory)
+    }),
     Metric::histogram("hold_duration_seconds", "How long requests were held.", Scrape::hold_duration),
     Metric::gauge(
         "queue_waiting_requests",

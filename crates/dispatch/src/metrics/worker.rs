@@ -157,6 +157,7 @@ pub(crate) struct WorkerCells {
     pub(crate) epochs_ahead: Counter,
     pub(crate) held_requests: Gauge,
     pub(crate) held_bytes: Gauge,
+    pub(crate) body_memory: Gauge,
     pub(crate) hold_duration: Histogram,
     pub(crate) former_owner: PerLabel<{ FormerOwner::COUNT }>,
     pub(crate) access_log: AccessLogCells,
@@ -245,6 +246,7 @@ impl WorkerCells {
             epochs_ahead: Counter::default(),
             held_requests: Gauge::default(),
             held_bytes: Gauge::default(),
+            body_memory: Gauge::default(),
             hold_duration: Histogram::default(),
             former_owner: Default::default(),
             access_log: AccessLogCells::default(),
@@ -376,6 +378,11 @@ impl WorkerMetrics {
     /// Counts the ejection of a node as an outlier.
     pub fn ejection(&self, reason: &'static str) {
         self.cells.ejections.cells(reason).increment();
+    }
+
+    /// Counts memory that a body with a key takes, or frees.
+    pub fn add_body_memory(&self, bytes: i64) {
+        self.cells.body_memory.add(bytes);
     }
 
     /// Counts a request as held until the guard is dropped. `bytes`: size of its buffered body.

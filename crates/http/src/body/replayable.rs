@@ -50,6 +50,8 @@ struct ReplayableBodyState {
     is_start_dropped: bool,
     /// Number of the attempt that may read from the client.
     attempt: u32,
+    /// That attempt has taken the last buffered frame.
+    is_buffer_sent: bool,
     /// When the client last sent data. Each time, the request's deadline is extended.
     progress: Option<Instant>,
     /// The last read from the client found no data, and the body is not complete.
@@ -98,6 +100,7 @@ impl ReplayableBody {
             stage: ClientBodyStage::Flowing,
             is_start_dropped: false,
             attempt: 0,
+            is_buffer_sent: false,
             progress: None,
             awaits_client: false,
         };
@@ -110,7 +113,7 @@ impl ReplayableBody {
         let attempt = self.shared.as_ref().map_or(0, |shared| {
             let mut shared = shared.borrow_mut();
             shared.attempt += 1;
-            shared.awaits_client = false;
+            (shared.awaits_client, shared.is_buffer_sent) = (false, false);
             shared.attempt
         });
         AttemptBody { shared: self.shared.clone(), attempt, next: 0, done: false }
@@ -176,6 +179,32 @@ impl ReplayableBody {
         self.stop_waiting();
     }
 
+    /// Takes the next data from the client, before the first attempt. [`Self::restore`] must follow after the end.
+    ///
+    /// # Errors
+    /// [`Self::failure`].
+    pub async fn take_data(&self) -> Result<Option<Bytes>, Reason> {
+        let Some(shared) = &self.shared else { return Ok(None) };
+        let frame = poll_fn(|cx| shared.borrow_mut().poll_source(cx, FrameBuffering::Never)).await;
+        self.failure().map_or_else(|| Ok(frame.and_then(|frame| frame.ok()?.into_data().ok())), Err)
+    }
+
+    /// Buffers all data that [`Self::take_data`] has returned, whatever its size.
+    pub fn restore(&self, data: Bytes) {
+        if let Some(shared) = self.shared.as_ref().filter(|_| !data.is_empty()) {
+            shared.borrow_mut().buffer(&data, FrameBuffering::Always);
+        }
+    }
+
+    /// Frees the buffer if the last attempt has taken all of it. No further attempt may follow.
+    pub fn free_sent_frames(&self) {
+        if let Some(mut shared) =
+            self.shared.as_ref().map(|it| it.borrow_mut()).filter(|it| it.is_buffer_sent)
+        {
+            shared.buffered.fill(Bytes::new());
+        }
+    }
+
     /// Why the client's body failed, if it did.
     #[must_use]
     pub fn failure(&self) -> Option<Reason> {
@@ -231,6 +260,8 @@ enum FrameBuffering {
     Always,
     /// The frame is buffered only for a possible retry, and only while the whole body is within the limits.
     WithinBound,
+    /// The caller keeps the frame.
+    Never,
 }
 
 impl ReplayableBodyState {
@@ -261,7 +292,7 @@ impl ReplayableBodyState {
         }
         match &polled {
             Some(Ok(frame)) => {
-                if let Some(data) = frame.data_ref() {
+                if let Some(data) = frame.data_ref().filter(|_| buffering != FrameBuffering::Never) {
                     self.buffer(data, buffering);
                 } else if let Some(trailers) = frame.trailers_ref() {
                     // Always copied: trailers are rare, and no larger than a header section.
@@ -323,9 +354,10 @@ impl http_body::Body for AttemptBody {
         if shared.attempt != this.attempt {
             return Poll::Ready(Some(Err(BodyUnavailable.into())));
         }
-        if let Some(data) = shared.buffered.get(this.next) {
+        if let Some(data) = shared.buffered.get(this.next).cloned() {
             this.next += 1;
-            return Poll::Ready(Some(Ok(Frame::data(data.clone()))));
+            shared.is_buffer_sent = this.next == shared.buffered.len();
+            return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         if shared.stage == ClientBodyStage::Ended
             && let Some(trailers) = shared.trailers.clone()

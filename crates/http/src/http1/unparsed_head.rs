@@ -21,9 +21,13 @@ use crate::http1::output_buffer::OutputBuffer;
 use crate::upstream::UpstreamBody;
 
 /// A request's path and query as the client wrote them. An extension of requests whose [`http::Uri`] holds a
-/// percent-encoded form.
+/// percent-encoded form. A backend of HTTP/1.1 gets these bytes.
 #[derive(Debug, Clone)]
-pub(crate) struct RawTarget(pub(crate) Bytes);
+pub struct RawTarget(pub Bytes);
+
+/// A request's extension: the target that a backend of HTTP/2 gets in place of the request's own.
+#[derive(Debug, Clone)]
+pub struct RewrittenTarget(pub http::Uri);
 
 /// A request's extension: what would become a tunnel if the node agrees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

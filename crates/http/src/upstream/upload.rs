@@ -192,7 +192,8 @@ impl UpstreamUpload {
                         ready!(self.poll_continue_timeout(cx));
                         self.stage = UploadStage::Flowing;
                     }
-                    _ => self.stage = UploadStage::Done,
+                    // An empty frame still owns its memory.
+                    _ => (self.stage, self.frame) = (UploadStage::Done, Bytes::new()),
                 },
                 Err(_) => {
                     if self.has_sent_bytes {

@@ -34,6 +34,11 @@ pub(super) struct CorsRequest {
     headers: Option<HeaderValue>,
 }
 
+/// Whether a browser asks with this request before it sends another one.
+pub(crate) fn is_preflight(head: RoutingHead<'_>) -> bool {
+    head.method == Method::OPTIONS && CorsRequest::of(head).is_preflight()
+}
+
 impl CorsRequest {
     pub(super) fn of(head: RoutingHead<'_>) -> Self {
         let origin = head.headers.get(header::ORIGIN).cloned();

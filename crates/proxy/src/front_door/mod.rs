@@ -19,10 +19,11 @@ use ipnet::IpNet;
 use ringway_http::client::Client;
 
 pub use cors::Cors;
+pub(crate) use cors::is_preflight;
 pub(crate) use headers::remove_from_response;
 pub use headers::{HeaderChange, is_protected_header};
 pub use rate_limit::{RateLimit, RateLimitSubject};
-pub(crate) use readings::is_ambiguous;
+pub(crate) use readings::{behind_rewrite, has_parent_segment, has_several_readings, is_ambiguous};
 pub use variables::{HeaderTemplate, HeaderTemplateError};
 pub(crate) use visit::{Visit, admit, finish};
 
@@ -87,6 +88,24 @@ impl FrontDoor {
     #[must_use]
     pub fn admits_client(&self, client: &Client) -> bool {
         self.admits(client.address) && (client.is_known || self.allow.is_empty())
+    }
+
+    /// Whether the door has `allow` or `deny`.
+    pub(crate) fn has_lists(&self) -> bool {
+        !self.allow.is_empty() || !self.deny.is_empty()
+    }
+
+    /// Whether some clients get to no backend.
+    pub(crate) fn refuses_clients(&self) -> bool {
+        self.has_lists() || self.answer.is_some()
+    }
+
+    /// Whether the door limits requests, or keeps headers of clients from the backends.
+    pub(crate) fn has_guard(&self) -> bool {
+        self.has_lists()
+            || !self.rate_limits.is_empty()
+            || self.body_bytes_max.is_some()
+            || self.request.iter().any(HeaderChange::is_guard)
     }
 
     /// Whether the door keeps a server's fields with this name out of its responses.

@@ -7,10 +7,13 @@ use std::fmt::Write as _;
 use http::{Method, StatusCode, Uri};
 use ringway_route::Reason;
 
-use crate::key::{self, RoutingHead, Sender};
+use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
+use crate::matching::{self, Conditions, Routes};
+use crate::options::RouteOptions;
 use crate::percent::leniently_decoded;
+use crate::rewrite::PathRewrite;
 use crate::router_core::RouterCore;
-use crate::template::is_literal_byte;
+use crate::template::{PathTemplate, is_literal_byte};
 
 /// What a server does to a path besides decoding it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,14 +79,18 @@ const LETTERS_LIKE_ASCII: [(&str, &str); 4] =
 
 /// A route that some server's reading of a request reaches.
 #[derive(Debug)]
-pub(super) struct Reading {
-    pub(super) route: usize,
+pub(crate) struct Reading {
+    pub(crate) route: usize,
     /// The target as that server reads it.
     pub(super) uri: Uri,
     /// The hashed part of the key in that target. Empty if there is none.
     pub(super) key: Vec<u8>,
+    /// The key is in the body, which has not been read.
+    pub(super) awaits_body: bool,
     /// The path stays within the request's own route, so the headers of that route prevail.
     pub(super) is_within: bool,
+    /// This is a reading of the rewritten path.
+    pub(super) is_rewritten: bool,
 }
 
 /// Whether some server may read a path differently.
@@ -97,6 +104,19 @@ pub(crate) fn is_ambiguous(path: &str) -> bool {
     })
 }
 
+/// Whether servers disagree about the segments of a path.
+pub(crate) fn has_several_readings(path: &str) -> bool {
+    !is_plain(path) && paths(path).into_iter().map(|read| read.path).collect::<BTreeSet<_>>().len() > 1
+}
+
+/// Whether some server finds a segment `..` in a path, or in a part of one.
+pub(crate) fn has_parent_segment(part: &str) -> bool {
+    let is_parent =
+        |segment: &[u8]| segment.split(|byte| *byte == b';').next().map(<[u8]>::trim_ascii) == Some(b"..");
+    part.contains(['.', '%'])
+        && leniently_decoded(narrowed(part).as_bytes()).split(is_separator).any(is_parent)
+}
+
 /// The readings of a request that has this route, except those with the same route and key and without dot segments.
 ///
 /// *Errors*: [`Reason::NoRoute`] if a reading leads to a path of the servers that no route opens.
@@ -104,28 +124,19 @@ pub(super) fn others(
     core: &RouterCore,
     head: RoutingHead<'_>,
     (own, own_key): (usize, &[u8]),
-    client: &dyn Sender,
+    sender: &Sender<'_>,
 ) -> Result<Vec<Reading>, Reason> {
-    let (routes, host) = (&core.options.routes, key::host(head));
-    let decoded_host = host
-        .filter(|host| host.contains('%') || host.ends_with(".."))
-        .map(|host| leniently_decoded(host.as_bytes()));
-    let mut readings: Vec<Reading> = Vec::new();
-    let (sent, method) = (head.uri.path(), head.method.as_str());
-    let has_one_path = !is_ambiguous(sent) && !sent.ends_with('.') && !sent.contains("./");
-    let has_one_method = method != "HEAD" && !method.contains(char::is_lowercase);
-    if has_one_path && has_one_method && decoded_host.is_none() {
+    let (routes, host, sent) = (&core.options.routes, key::host(head), head.uri.path());
+    let rewrite_of = |route: usize| core.limits[route].rewrite.as_deref();
+    let mut readings =
+        behind_rewrite(core.routes(), rewrite_of, (own, &core.guards_behind[own]), head, sender)?;
+    // A pattern with `%C3%B6` must also guard a raw `ö`.
+    let is_encoded =
+        || core.conditions.is_empty() || sent.bytes().all(|it| it == b'/' || is_literal_byte(it));
+    let has_one_method = head.method != Method::HEAD && !head.method.as_str().contains(char::is_lowercase);
+    if is_plain(sent) && is_encoded() && has_one_method && !host.is_some_and(is_ambiguous_host) {
         return Ok(readings);
     }
-    let origins =
-        decoded_host.map(|host| format!("http://{}", String::from_utf8_lossy(&host).trim_end_matches('.')));
-    let origins = [origins, Some(head.uri.authority().map(|at| format!("http://{at}")).unwrap_or_default())];
-    // Flask reads `post` as `POST`. Servers run the handler of `GET` for `HEAD`.
-    let upper = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok();
-    let is_opened_for_head = routes[own].matching.method == Some(Method::HEAD);
-    let get = (upper == Some(Method::HEAD) && !is_opened_for_head).then_some(&Method::GET);
-    let methods = [Some(head.method), upper.as_ref().filter(|upper| *upper != head.method), get];
-    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let lower = sent.to_ascii_lowercase().replace("%u00", "%");
     let (has_encoded_slash, may_have_parent) =
         (lower.contains("%2f"), lower.replace("%2e", ".").contains(".."));
@@ -133,23 +144,11 @@ pub(super) fn others(
     for ReadPath { path, has_dots, is_loose } in &paths(sent) {
         let (template, has_parent) = (routes[own].matching.path.as_ref(), *has_dots && may_have_parent);
         // A key like `a%2Fb` stays within its route, although nginx reads two segments.
-        let is_within = template
-            .is_none_or(|own| own.matches(path) || (!has_parent && own.spans(path, has_encoded_slash)));
-        let uris = origins.iter().flatten().filter_map(|origin| {
-            Uri::try_from(format!("{origin}{path}{query}"))
-                .or_else(|_| Uri::try_from(format!("{origin}{path}")))
-                .ok()
-        });
-        let uris: Vec<Uri> = uris.collect();
-        if uris.is_empty() {
-            return Err(Reason::MalformedRequest);
-        }
-        for (uri, method) in uris.iter().flat_map(|uri| methods.iter().flatten().map(move |it| (uri, *it))) {
-            let (route, key) =
-                match key::routing_key_from(routes, RoutingHead { method, uri, ..head }, client) {
-                    Ok(found) => (Some(found.route), found.hashed().to_vec()),
-                    Err((_, route)) => (route, Vec::new()),
-                };
+        let spans = |own: &PathTemplate| own.spans(path, has_encoded_slash) || pattern_spans(own, sent, path);
+        let is_within = template.is_none_or(|own| own.matches(path) || (!has_parent && spans(own)));
+        for (method, uri) in &request_lines(head, path, &routes[own])? {
+            let (route, key, awaits_body) =
+                route_of(core.routes(), RoutingHead { method, uri, ..head }, sender)?;
             let is_open =
                 route.is_some_and(|route| core.has_answer(route) || core.have_same_pool(own, route));
             // An earlier route takes its paths away from the own one.
@@ -160,20 +159,138 @@ pub(super) fn others(
             }
             let is_other = |route: &usize| *has_dots || (*route, &key[..]) != (own, own_key);
             let Some(route) = route.filter(is_other) else { continue };
+            let has_method =
+                |it: &Conditions| it.of_policy.fit_request_line(head.method, head.uri) == Ok(true);
             let is_fallback = (is_within || *is_loose)
                 && route != own
-                && key::is_match(&routes[route], head.method, head.uri, host);
+                && matching::is_match(&routes[route], head.method, head.uri, host)
+                && core.conditions.get(route).is_none_or(has_method);
             // A route that responds to all other paths with 404 is the same as no route. Storage nodes split no key.
             let answer = core.front_door(Some(route)).and_then(|door| door.answer.as_ref());
             let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
             let is_skipped = is_fallback && (is_missing || !has_plain_servers);
             if !is_skipped && !readings.iter().any(|known| (known.route, &known.uri) == (route, uri)) {
                 let is_within = is_fallback || (route == own && !has_dots);
-                readings.push(Reading { route, uri: uri.clone(), key, is_within });
+                readings.push(Reading {
+                    route,
+                    uri: uri.clone(),
+                    key,
+                    awaits_body,
+                    is_within,
+                    is_rewritten: false,
+                });
             }
         }
     }
     Ok(readings)
+}
+
+/// The readings of the rewritten path that reach one of the [guards behind](crate::rewrite::guards_behind) the rewrite.
+pub(crate) fn behind_rewrite<'o>(
+    routes: Routes<'_>,
+    rewrite_of: impl Fn(usize) -> Option<&'o PathRewrite>,
+    (own, guards): (usize, &[usize]),
+    head: RoutingHead<'_>,
+    sender: &Sender<'_>,
+) -> Result<Vec<Reading>, Reason> {
+    let mut readings = Vec::new();
+    let target = rewrite_of(own).map(|rewrite| rewrite.target(head.uri)).transpose()?;
+    let Some(target) = target.filter(|_| !guards.is_empty()) else { return Ok(readings) };
+    let sent = target.path();
+    let read_paths = if is_plain(sent) { [read_path(sent, &[])].into() } else { paths(sent) };
+    let mut paths: BTreeSet<String> =
+        read_paths.into_iter().map(|read| read.path).chain([sent.to_owned()]).collect();
+    let rewrites = guards.iter().filter_map(|guard| rewrite_of(*guard));
+    let of_clients: BTreeSet<_> =
+        rewrites.flat_map(|it| paths.iter().flat_map(|path| it.client_paths(path))).collect();
+    paths.extend(of_clients.iter().cloned());
+    for path in &paths {
+        let is_guard = |route: &usize| {
+            guards.contains(route) && (rewrite_of(*route).is_none() || of_clients.contains(path))
+        };
+        for (method, uri) in request_lines(head, path, &routes.0[own])? {
+            let (route, key, awaits_body) =
+                route_of(routes, RoutingHead { method: &method, uri: &uri, ..head }, sender)?;
+            let reading =
+                |route| Reading { route, uri, key, awaits_body, is_within: true, is_rewritten: true };
+            readings.extend(route.filter(is_guard).map(reading));
+        }
+    }
+    Ok(readings)
+}
+
+/// The route of a reading, [`Reading::key`] and [`Reading::awaits_body`].
+fn route_of(
+    routes: Routes<'_>,
+    head: RoutingHead<'_>,
+    sender: &Sender<'_>,
+) -> Result<(Option<usize>, Vec<u8>, bool), Reason> {
+    match key::routing_key_from(routes, head, sender) {
+        Ok(found) => Ok((Some(found.route), found.hashed().to_vec(), false)),
+        Err((reason @ Reason::ValueTooLong, _)) => Err(reason),
+        Err((reason, route)) => Ok((route, Vec::new(), reason == BODY_NEEDED)),
+    }
+}
+
+/// The request with another path, in each reading of its method and its host.
+fn request_lines(
+    head: RoutingHead<'_>,
+    path: &str,
+    own: &RouteOptions,
+) -> Result<Vec<(Method, Uri)>, Reason> {
+    let decoded_host =
+        key::host(head).filter(|host| is_ambiguous_host(host)).map(|it| leniently_decoded(it.as_bytes()));
+    let origins =
+        decoded_host.map(|host| format!("http://{}", String::from_utf8_lossy(&host).trim_end_matches('.')));
+    let origins = [origins, Some(head.uri.authority().map(|at| format!("http://{at}")).unwrap_or_default())];
+    // Flask reads `post` as `POST`. Servers run the handler of `GET` for `HEAD`.
+    let upper = Method::from_bytes(head.method.as_str().to_ascii_uppercase().as_bytes()).ok();
+    let is_opened_for_head = own.matching.method == Some(Method::HEAD);
+    let get = (upper == Some(Method::HEAD) && !is_opened_for_head).then_some(Method::GET);
+    let methods = [Some(head.method.clone()), upper.filter(|upper| upper != head.method), get];
+    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut lines = Vec::new();
+    for origin in origins.iter().flatten() {
+        // The query is never left out, because a route may depend on it.
+        let uri = Uri::try_from(format!("{origin}{path}{query}"));
+        lines.extend(
+            methods.iter().flatten().filter_map(|method| Some((method.clone(), uri.as_ref().ok()?.clone()))),
+        );
+        if uri.is_err() && Uri::try_from(format!("{origin}/")).is_ok() {
+            return Err(Reason::MalformedRequest);
+        }
+    }
+    Ok(lines)
+}
+
+/// [`PathTemplate::spans`] for a pattern, whose parts are unknown. The reading may differ from the sent path only in its
+/// separators. The pattern must not depend on an empty segment or on an encoding, as `^/[^_]` does for `//_a` and `/%5Fa`.
+fn pattern_spans(own: &PathTemplate, sent: &str, reading: &str) -> bool {
+    let letters = |path: &str| leniently_decoded(path.as_bytes()).into_iter().filter(|it| !is_separator(it));
+    own.has_pattern() && letters(sent).eq(letters(reading)) && {
+        let path = read_path(sent, &[]).path.replace("%5C", "%2F");
+        let segments: Vec<_> =
+            path.split('/').map(|it| it.trim_start_matches("%2F").trim_end_matches("%2F")).collect();
+        own.matches(&read_path(&segments.join("/"), &[Step::EmptySegments]).path)
+    }
+}
+
+/// Whether all readings of a path have its segments.
+fn is_plain(path: &str) -> bool {
+    !is_ambiguous(path) && !path.ends_with('.') && !path.contains("./")
+}
+
+fn is_ambiguous_host(host: &str) -> bool {
+    host.contains('%') || host.ends_with("..")
+}
+
+fn is_separator(byte: &u8) -> bool {
+    b"/\\".contains(byte)
+}
+
+/// Jetty 9 and IIS read `%u0061` as `%61`.
+fn narrowed(path: &str) -> String {
+    path.replace("%u00", "%").replace("%U00", "%")
 }
 
 /// A path as a server reads it, with only those bytes encoded that must be.
@@ -187,8 +304,7 @@ struct ReadPath {
 }
 
 fn paths(sent: &str) -> BTreeSet<ReadPath> {
-    // Jetty 9 and IIS read `%u0061` as `%61`.
-    let narrowed = Some(sent.replace("%u00", "%").replace("%U00", "%")).filter(|path| path != sent);
+    let narrowed = Some(narrowed(sent)).filter(|path| path != sent);
     let spellings = std::iter::once(sent).chain(narrowed.as_deref());
     let mut paths: BTreeSet<_> =
         spellings.flat_map(|path| READINGS.iter().map(|steps| read_path(path, steps))).collect();

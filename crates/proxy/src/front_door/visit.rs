@@ -1,6 +1,8 @@
 //! One request at the front door: the checks before it is forwarded, and the changes of its response.
 
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
 use ringway_http::body::Body;
@@ -13,11 +15,11 @@ use ringway_route::Reason;
 use super::FrontDoor;
 use super::cors::CorsRequest;
 use super::headers::{self, HeaderChange};
-use super::rate_limit::{self, Quota};
+use super::rate_limit::{self, Quota, RateLimit, RateLimitSubject};
 use super::readings::{self, Reading};
 use super::variables::Variables;
 use crate::exchange::RequestFacts;
-use crate::key::{self, RoutingHead};
+use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
 use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 
@@ -34,7 +36,9 @@ pub(crate) struct Visit {
     quotas: Vec<Quota>,
     /// The request headers that the routes of other readings guard, with the values that these give them.
     guarded_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
-    body_bytes_max: Option<u64>,
+    pub(crate) body_bytes_max: Option<u64>,
+    /// A key is in the body, which has not been read. The request returns with it.
+    awaits_body: bool,
     /// The proxy's own response, which is no error.
     pub(crate) response: Option<Response<Body>>,
 }
@@ -47,20 +51,21 @@ struct Guards<'a> {
     reading: Option<&'a Reading>,
 }
 
-/// Decides whether a request goes on. `facts` has its route, if it has one. `key` is empty if it has none.
+/// Decides whether a request goes on. `facts` has its route, if it has one.
 ///
 /// *Errors*: why it does not. If [`Visit::response`] is set, the client gets that instead of an error.
 #[cold]
 pub(crate) fn admit(
     core: &RouterCore,
     head: RoutingHead<'_>,
-    key: &[u8],
+    key: Result<&[u8], Reason>,
     (connection, client): (&ConnectionInfo, &Client),
-    extensions: &Extensions,
+    sender: &Sender<'_>,
     facts: &mut RequestFacts,
 ) -> Result<(), Reason> {
+    let (awaits_body, key) = (key == Err(BODY_NEEDED), key.unwrap_or_default());
     let readings = match facts.route.filter(|route| !core.has_answer(*route)) {
-        Some(route) => readings::others(core, head, (route, key), &(|| Some(client.address), extensions)),
+        Some(route) => readings::others(core, head, (route, key), sender),
         None => Ok(Vec::new()),
     };
     let own = core.front_door(facts.route).map(|door| Guards { door, key, reading: None });
@@ -73,11 +78,17 @@ pub(crate) fn admit(
     });
     let guards: Vec<Guards<'_>> = own.into_iter().chain(others).collect();
     let has_route = readings.as_ref().map(drop).map_err(|reason| *reason);
+    if has_route == Err(Reason::NoRoute) {
+        facts.detail = Some("some servers read this path as one that no route opens at the same pool".into());
+    }
     if guards.is_empty() {
         return has_route;
     }
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
-    visit.variables.certificate = extensions.get().cloned();
+    let counts_by_body =
+        |it: &Guards<'_>| !it.door.rate_limits.is_empty() && it.reading.is_some_and(|it| it.awaits_body);
+    visit.awaits_body = awaits_body || guards.iter().any(counts_by_body);
+    visit.variables.certificate = sender.extensions.get().cloned();
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
     let result = has_route.and_then(|()| visit.check(core, head, client, &guards, facts));
@@ -137,13 +148,17 @@ impl Visit {
             doors().filter_map(|door| door.body_bytes_max).min().filter(|_| answer.is_none());
         let length = head.headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|text| text.to_str().ok()?.trim().parse::<u64>().ok());
-        if length.zip(self.body_bytes_max).is_some_and(|(length, max)| length > max) {
+        if let Some(max) = self.body_bytes_max.filter(|max| length > Some(*max)) {
+            facts.detail = Some(format!("`body_max` allows {max} bytes").into());
             return Err(Reason::BodyTooLarge);
         }
         if let Some(route) = facts.route.filter(|_| answer.is_none()) {
             self.guard_headers(core, route, guards)?;
         }
-        self.count(core, head, client, guards, facts.route)?;
+        self.count(core, head, client, guards, facts)?;
+        if self.awaits_body {
+            return Err(BODY_NEEDED);
+        }
         let Some((answer, reading)) = answer else { return Ok(()) };
         // A client of HTTP/2 would take a success for an open WebSocket.
         if answer.status.is_success()
@@ -175,10 +190,10 @@ impl Visit {
         };
         for (door, reading) in guards.iter().filter_map(|guards| Some((guards.door, guards.reading?))) {
             let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
-            // A value that is meant for other servers may be a secret.
-            let is_same_pool = core.have_same_pool(own, reading.route);
+            // A value that is meant for other servers, or for the clients of another path, may be a secret.
+            let gets_values = core.have_same_pool(own, reading.route) && !reading.is_rewritten;
             for name in changes.map(HeaderChange::name) {
-                let values = self.values(&door.request, name, Some(reading)).filter(|_| is_same_pool);
+                let values = self.values(&door.request, name, Some(reading)).filter(|_| gets_values);
                 let known = self
                     .guarded_headers
                     .iter()
@@ -215,15 +230,20 @@ impl Visit {
         Some(headers.get_all(name).iter().cloned().collect())
     }
 
-    /// Counts the request in all rate limits, or in none.
+    /// Counts the request in all rate limits, or in none. A body is read between the other limits and those by key.
     fn count(
         &mut self,
         core: &RouterCore,
         head: RoutingHead<'_>,
         client: &Client,
         guards: &[Guards<'_>],
-        own_route: Option<usize>,
+        facts: &mut RequestFacts,
     ) -> Result<(), Reason> {
+        let (own_route, before_body) = (facts.route, facts.visit.take());
+        let is_due = |limit: &&Arc<RateLimit>| match limit.subject() {
+            RateLimitSubject::Key => !self.awaits_body,
+            _ => before_body.is_none(),
+        };
         let mut counters = Vec::new();
         for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
             let route = reading.map(|reading| reading.route).or(own_route).filter(|_| key.is_empty());
@@ -231,11 +251,14 @@ impl Visit {
                 route.and_then(|route| core.limits[route].sticky_cookie.as_ref()?.session(head.headers));
             let session_key = session.map(|session| session.key());
             let key = session_key.as_ref().map_or(*key, String::as_bytes);
-            for counter in door.rate_limits.iter().filter_map(|limit| limit.counter(client, key)) {
+            for counter in
+                door.rate_limits.iter().filter(is_due).filter_map(|limit| limit.counter(client, key))
+            {
                 counters.extend((!counters.contains(&counter)).then_some(counter));
             }
         }
         self.quotas = rate_limit::count(&counters, clock::now());
+        self.quotas.splice(..0, before_body.into_iter().flat_map(|visit| visit.quotas));
         if self.quotas.iter().any(Quota::is_spent) { Err(Reason::RateLimited) } else { Ok(()) }
     }
 

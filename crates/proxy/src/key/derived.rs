@@ -9,8 +9,8 @@ use regex_lite::{Regex, RegexBuilder};
 use ringway_route::Reason;
 use serde_json::Value;
 
-/// Longest value in which a pattern is searched.
-const SEARCHED_BYTES_MAX: usize = 16 << 10;
+use crate::pattern::SEARCHED_BYTES_MAX;
+
 /// Largest size of a compiled pattern.
 const PATTERN_BYTES_MAX: usize = 16 << 10;
 

@@ -28,6 +28,7 @@ use crate::exchange::{EVENT_STREAM, Exchange};
 use crate::follow_body::follow_body;
 use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
+use crate::matching::{self, Conditions, RouteConditions};
 use crate::other_server::follows_rooms;
 use crate::respond::DEAD_NODE_SILENCE_MAX;
 use crate::router_core::RouterCore;
@@ -39,6 +40,8 @@ pub(crate) struct LongConnection {
     method: Method,
     target: Uri,
     host: Option<String>,
+    /// The conditions that the request has met. Nothing else is known of its headers and its port.
+    conditions: Option<Box<RouteConditions>>,
     is_keyless: bool,
     /// Empty if the request had none, or if the front door has changed it.
     key: Box<[u8]>,
@@ -108,6 +111,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
             .and_then(|it| it.as_str().parse().ok())
             .unwrap_or_default(),
         host: exchange.host(),
+        conditions: core.conditions.get(facts.route?).map(|it| Box::new(it.of_policy.clone())),
         is_keyless: request.progress.is_keyless,
         key: key.filter(|key| limits.by_key.is_some() || pool.locate(key).1 == hash).unwrap_or_default(),
         key_rule: Cell::new(limits.key_rule),
@@ -178,11 +182,10 @@ impl LongConnection {
         if self.room.as_ref().is_some_and(|room| room.has_ended()) {
             return RoomVerdict::Move;
         }
-        let is_match = |route| key::is_match(route, &self.method, &self.target, self.host.as_deref());
         // A connection outlives its route and its pool.
-        let route = core.options.routes.iter().position(is_match).filter(|route| !core.has_answer(*route));
+        let route = self.route(core).filter(|route| !core.has_answer(*route));
         let limits = route.map(|route| &core.limits[route]);
-        if limits.is_some_and(|limits| self.has_other_key(core, limits) || self.has_other_pool(core, limits))
+        if route.is_some_and(|at| self.has_other_key(core, at) || self.has_other_pool(core, &core.limits[at]))
         {
             return RoomVerdict::Move;
         }
@@ -198,19 +201,32 @@ impl LongConnection {
         verdict
     }
 
+    /// The first route that is known to match the connection's request.
+    fn route(&self, core: &RouterCore) -> Option<usize> {
+        let are_met = |Conditions { of_policy, .. }: &Conditions| {
+            of_policy.fit_request_line(&self.method, &self.target) == Ok(true)
+                && of_policy
+                    .cover_port_and_headers(self.conditions.as_deref().unwrap_or(&RouteConditions::default()))
+        };
+        core.options.routes.iter().enumerate().position(|(at, route)| {
+            matching::is_match(route, &self.method, &self.target, self.host.as_deref())
+                && core.conditions.get(at).is_none_or(are_met)
+        })
+    }
+
     /// Whether a reload may have put the connection's request into another room. Its headers are not known any more.
-    fn has_other_key(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
-        if self.key_rule.replace(limits.key_rule) == limits.key_rule || limits.key_rule.is_none() {
+    fn has_other_key(&self, core: &RouterCore, route: usize) -> bool {
+        let key_rule = core.limits[route].key_rule;
+        if self.key_rule.replace(key_rule) == key_rule || key_rule.is_none() {
             return false;
         }
         let host = self.host.iter().filter_map(|host| Some((header::HOST, host.parse().ok()?)));
         let head = RoutingHead { method: &self.method, uri: &self.target, headers: &host.collect() };
-        let key = key::routing_key(&core.options.routes, head);
-        let needs_headers = |route: usize| {
-            let source = &core.options.routes[route].key;
-            source.has_certificate() || source.fields().iter().any(|name| name != header::HOST)
-        };
-        !(self.has_room() && key.is_ok_and(|key| *key.hashed() == *self.key && !needs_headers(key.route)))
+        let key = key::routing_key(&core.options.routes[route..=route], head);
+        let source = &core.options.routes[route].key;
+        let needs_headers =
+            source.has_certificate() || source.fields().iter().any(|name| name != header::HOST);
+        !(self.has_room() && !needs_headers && key.is_ok_and(|key| *key.hashed() == *self.key))
     }
 
     /// Whether the route or its table sends the key to another pool or to none, or the pool has another hash.

@@ -3,6 +3,7 @@
 mod access;
 mod backends;
 mod bodies;
+mod body_keys;
 mod claimed;
 mod following;
 mod former_owner;

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use ringway_admin::api::{
     Explanation, MembersView, PartitionView, PlaceView, PoolExplanationView, RequestExplanation, RowView,
+    SampleRequest,
 };
 use ringway_admin::client::{AdminClient, member_url, names_pool};
 use ringway_admin::percent_encode;
@@ -48,8 +49,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
         "-" => std::io::read_to_string(std::io::stdin()).context("standard input")?,
         text => text.to_owned(),
     };
-    let mut request = pasted::parse(&text).map_err(|error| Failure::from(error).of_input())?;
-    request.client = args.from;
+    let request = sample(args, &text).map_err(|error| Failure::from(error).of_input())?;
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
     let path = "/v1/explain/request";
     let result: RequestExplanation = admin.post(path, serde_json::to_string(&request)?).await?;
@@ -58,6 +58,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
         return Ok(ExitCode::SUCCESS);
     }
     let mut out = format!("route      {}\n", result.route);
+    out.extend(result.rewritten.iter().map(|to| format!("path       {}\nrewritten  {to}\n", request.target)));
     out.extend(result.pool.iter().map(|pool| format!("pool       {pool}\n")));
     out.extend(
         result
@@ -74,6 +75,36 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
     }
     print(&out)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The pasted request, with what the flags add.
+fn sample(args: &ExplainArgs, text: &str) -> anyhow::Result<SampleRequest> {
+    let mut request = SampleRequest { client: args.from, ..pasted::parse(text)? };
+    for header in &args.header {
+        let (name, value) = header.split_once(':').context("`--header` takes `Name: value`")?;
+        request.headers.retain(|(own, _)| !(own == "host" && name.eq_ignore_ascii_case(own)));
+        request.headers.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
+    if args.body.is_some() && !text.trim().contains(char::is_whitespace) {
+        "POST".clone_into(&mut request.method);
+    }
+    request.body = match args.body.as_deref().or(request.body.as_deref()).map(body_text).transpose() {
+        // Most routes need no body, and a pasted command may name a file of another machine.
+        Err(error) if args.body.is_none() => {
+            tracing::warn!("the body is left out: {error:#}");
+            None
+        }
+        body => body?,
+    };
+    Ok(request)
+}
+
+/// A text, or the content of `@FILE`.
+fn body_text(argument: &str) -> anyhow::Result<String> {
+    let bytes =
+        argument.strip_prefix('@').map_or_else(|| Ok(argument.into()), |file| read(Path::new(file)))?;
+    anyhow::ensure!(bytes.len() <= BATCH_BYTES, "the body has more than 4 MiB; shorten its other members");
+    String::from_utf8(bytes).context("the body is not UTF-8")
 }
 
 /// A hint for a key that looks like a path, if a request for this path has another key.

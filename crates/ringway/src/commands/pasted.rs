@@ -9,7 +9,7 @@ const NOT_IN_TARGETS: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'
 /// Short options of `curl` that are followed by a value.
 const CURL_SHORT_VALUES: &str = "AFHTXbdemou";
 /// Long options of `curl` whose value must be skipped, because it says nothing about the route or the key.
-const CURL_LONG_VALUES: [&str; 15] = [
+const CURL_LONG_VALUES: [&str; 13] = [
     "--cacert",
     "--cert",
     "--connect-timeout",
@@ -18,12 +18,10 @@ const CURL_LONG_VALUES: [&str; 15] = [
     "--max-time",
     "--output",
     "--proxy",
-    "--referer",
     "--resolve",
     "--retry",
     "--unix-socket",
     "--user",
-    "--user-agent",
     "--write-out",
 ];
 
@@ -63,6 +61,7 @@ fn set_url(request: &mut SampleRequest, url: &str) -> anyhow::Result<()> {
     let slash = if target.starts_with('/') { "" } else { "/" };
     request.target = format!("{slash}{}", utf8_percent_encode(target, NOT_IN_TARGETS));
     let host = authority.rsplit('@').next().unwrap_or_default();
+    request.port = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let has_host = request.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host"));
     if !host.is_empty() && !has_host {
         request.headers.push(("host".to_owned(), host.to_owned()));
@@ -92,8 +91,8 @@ fn parse_http_lines(text: &str) -> anyhow::Result<SampleRequest> {
         (request.method, url) = (method.to_owned(), Some(target.to_owned()));
         lines.next();
     }
-    // An empty line separates the header from the body, which is ignored.
-    for line in lines.take_while(|line| !line.is_empty()) {
+    // An empty line separates the header from the body.
+    for line in lines.by_ref().take_while(|line| !line.is_empty()) {
         // For HTTP/2, browsers show pseudo-headers such as `:method: GET`. So skip a colon at the start of the line.
         let colon = line.char_indices().skip(1).find(|(_, c)| *c == ':');
         let (at, _) = colon.with_context(|| format!("`{line}` is no header: write `Name: value`"))?;
@@ -106,6 +105,7 @@ fn parse_http_lines(text: &str) -> anyhow::Result<SampleRequest> {
             name => request.headers.push((name.to_owned(), value.to_owned())),
         }
     }
+    request.body = Some(lines.collect::<Vec<_>>().join("\n")).filter(|body| !body.is_empty());
     let url = url.context("the first line names no target: it looks like `GET /cart/7 HTTP/1.1`")?;
     if request.method.is_empty() {
         "GET".clone_into(&mut request.method);
@@ -138,19 +138,22 @@ fn parse_curl(text: &str) -> anyhow::Result<SampleRequest> {
             "-b" | "--cookie" => request.headers.push(("cookie".to_owned(), value()?)),
             "-I" | "--head" => method = method.or(Some("HEAD".to_owned())),
             "-T" | "--upload-file" => {
-                value()?;
+                request.body =
+                    Some(value()?).filter(|file| file.ends_with(".json")).map(|file| format!("@{file}"));
                 method = method.or(Some("PUT".to_owned()));
             }
-            "-d" | "-F" | "--form" | "--json" => {
+            "-F" | "--form" => {
                 value()?;
                 method = method.or(Some("POST".to_owned()));
             }
-            data if data.starts_with("--data") => {
-                value()?;
+            data if ["-d", "--json"].contains(&data) || data.starts_with("--data") => {
+                request.body = Some(value()?);
                 method = method.or(Some("POST".to_owned()));
             }
             "--url" => url = Some(value()?),
-            "-A" | "-e" | "-m" | "-o" | "-u" => drop(value()?),
+            "-A" | "--user-agent" => request.headers.push(("user-agent".to_owned(), value()?)),
+            "-e" | "--referer" => request.headers.push(("referer".to_owned(), value()?)),
+            "-m" | "-o" | "-u" => drop(value()?),
             known if CURL_LONG_VALUES.contains(&known) => drop(value()?),
             flag if flag.starts_with('-') => {}
             _ if url.is_some() => bail!("the curl command names two URLs: explain one after the other"),

@@ -5,6 +5,7 @@ use memchr::{memchr, memchr_iter};
 
 use crate::http1::chunked::announced_trailers;
 use crate::http1::output_buffer::OutputBuffer;
+use crate::http1::unparsed_head::RewrittenTarget;
 use crate::http2::hpack;
 use crate::upstream::codec::count_control_characters;
 use crate::upstream::{AddedFields, NodePool, UpstreamRequest};
@@ -40,7 +41,8 @@ impl<F: AddedFields> UpstreamRequest<'_, F> {
             return None;
         }
         let (mut block, mut fields) = (OutputBuffer::take(), OutputBuffer::take());
-        hpack::put_request_line(&mut block, &parts.method, node.is_encrypted(), &parts.uri);
+        let target = parts.extensions.get().map_or(&parts.uri, |RewrittenTarget(target)| target);
+        hpack::put_request_line(&mut block, &parts.method, node.is_encrypted(), target);
         let mut add = |name: &[u8], value: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             let is_omitted = OMITTED_FIELDS.into_iter().any(is)

@@ -238,7 +238,8 @@ fn routing_decision_is_outdated_only_by_a_newer_epoch_or_a_changed_address() {
         let core = router.core();
         let core = &*core;
         let (mut parts, body) = get().into_parts();
-        let opened = Exchange::open(core, &mut parts, body, &info(), clock::now(), RequestOrigin::Client);
+        let opened =
+            Exchange::open(core, &mut parts, body, &info(), clock::now(), RequestOrigin::Client, None);
         let Ok(mut exchange) = opened else { panic!("refused") };
         let routed = &mut exchange.routed;
         let Ok(mut target) = choose(&core.dispatcher, routed) else { panic!("nobody") };

@@ -1,0 +1,269 @@
+//! `match:` of a route: which requests take it.
+
+use std::fmt::Display;
+use std::num::NonZeroU16;
+use std::str::FromStr;
+
+use http::Method;
+use ringway_proxy::{HostPattern, PathTemplate, RouteConditions, RouteMatch, ValueCondition};
+
+use crate::problem::echo;
+use crate::section::{Field, NamedEntry, Section};
+
+/// Largest numbers of patterns in a file, of entries in another list, and of headers or parameters in a route.
+const PATTERNS_MAX: usize = 256;
+const ENTRIES_MAX: usize = 16;
+const CONDITIONS_MAX: usize = 8;
+
+const KEYS: [&str; 10] = [
+    "path",
+    "pattern",
+    "host",
+    "method",
+    "port",
+    "headers",
+    "query",
+    "ignore_case",
+    "ignore_final_slash",
+    "ignore_suffix",
+];
+const BECAUSE: &str = "it says which requests take the route";
+
+/// Reads `match` in the routes of one file.
+pub(super) struct MatchReader {
+    /// The ports of the listeners. 0 stands for any.
+    ports: Vec<u16>,
+    pattern_count: usize,
+}
+
+impl MatchReader {
+    pub(super) fn new(ports: Vec<u16>) -> Self {
+        Self { ports, pattern_count: 0 }
+    }
+
+    /// `None` if a condition is invalid, because without that condition the route would match too many requests.
+    pub(super) fn read(&mut self, route: &Section<'_>) -> Option<(RouteMatch, RouteConditions)> {
+        let Some(field) = route.field("match") else { return Some(Default::default()) };
+        let section = field.section(&KEYS)?;
+        let paths = self.paths(&section);
+        let hosts = one_or_list(&section, "host", ENTRIES_MAX, host);
+        let methods = one_or_list(&section, "method", ENTRIES_MAX, method);
+        let ports = one_or_list(&section, "port", ENTRIES_MAX, |field| self.port(field));
+        let (headers, query) = (self.conditions(&section, "headers"), self.conditions(&section, "query"));
+        let mut methods = methods?;
+        let matching = RouteMatch {
+            path: paths?.into_iter().reduce(PathTemplate::or),
+            host: hosts?.into_iter().reduce(HostPattern::or),
+            method: if methods.len() == 1 { methods.pop() } else { None },
+        };
+        Some((matching, RouteConditions { methods, ports: ports?, headers: headers?, query: query? }))
+    }
+
+    /// Reads `path` or `pattern`.
+    fn paths(&mut self, section: &Section<'_>) -> Option<Vec<PathTemplate>> {
+        let (mut ignores_case, mut ignores_final_slash, mut ignores_suffix) = (false, false, false);
+        section.flag("ignore_case", &mut ignores_case, "Express and other servers read `/Admin` as `/admin`");
+        section.flag(
+            "ignore_final_slash",
+            &mut ignores_final_slash,
+            "Express and other servers read `/login/` as `/login`",
+        );
+        section.flag("ignore_suffix", &mut ignores_suffix, "Rails reads `/login.json` as `/login`");
+        if !section.has("", "pattern") {
+            return one_or_list(section, "path", ENTRIES_MAX, |field| {
+                let path = template(field)?;
+                let path = if ignores_case { path.ignoring_case() } else { path };
+                let path = if ignores_suffix { path.ignoring_suffix() } else { path };
+                Some(if ignores_final_slash { path.ignoring_final_slash() } else { path })
+            });
+        }
+        let conflicts = [
+            ("path", section.has("", "path"), "take one of the two out"),
+            ("ignore_final_slash", ignores_final_slash, "end the pattern with `/?$` instead"),
+            ("ignore_suffix", ignores_suffix, r"end the pattern with `(\.[^/]*)?/?$` instead"),
+        ];
+        for (key, _, remedy) in conflicts.into_iter().filter(|(_, is_set, _)| *is_set) {
+            section
+                .refuse(key, "cannot stand beside `pattern`")
+                .accepted("`ignore_case` beside `pattern`")
+                .because("the pattern alone says which paths match")
+                .remedy(remedy);
+        }
+        one_or_list(section, "pattern", PATTERNS_MAX, |field| {
+            let path = self.pattern(field, |text| PathTemplate::pattern(text, ignores_case))?;
+            warn_of_spelling(field, &path.to_string());
+            Some(path)
+        })
+    }
+
+    fn pattern<T, E: Display>(
+        &mut self,
+        field: &Field<'_>,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Option<T> {
+        self.pattern_count += 1;
+        if self.pattern_count == PATTERNS_MAX + 1 {
+            field
+                .refuse("the routes have too many patterns")
+                .accepted(format!("at most {PATTERNS_MAX} in a file"))
+                .because("a request may try all of them")
+                .remedy("join some with `|`, or write them as `path`");
+        }
+        let accepted = "a regular expression in single quotes, without look-around and backreferences";
+        (self.pattern_count <= PATTERNS_MAX).then(|| field.parsed_by(parse, accepted, BECAUSE))?
+    }
+
+    fn port(&self, field: &Field<'_>) -> Option<u16> {
+        let port = field.parsed::<NonZeroU16>("a port from 1 to 65535", BECAUSE)?.get();
+        if !self.ports.contains(&port) && !self.ports.contains(&0) {
+            field
+                .warn(format!("no listener has the port {port}"))
+                .accepted("a port of `listen.data` or `listen.plain`; the port in `Host` does not count")
+                .because("no request takes the route, or meets its guards")
+                .remedy("correct the port, or add it to `listen.data`");
+        }
+        Some(port)
+    }
+
+    /// Reads `headers` or `query`.
+    fn conditions<N: FromStr<Err: Display>>(
+        &mut self,
+        section: &Section<'_>,
+        key: &str,
+    ) -> Option<Vec<(N, ValueCondition)>> {
+        let Some(field) = section.field(key) else { return Some(Vec::new()) };
+        let accepted = "for each name a text, `true` (present), `false` (absent) or `{ pattern: … }`";
+        let read = |NamedEntry { name, value }: &NamedEntry<'_>| {
+            let condition = if value.is_mapping() {
+                let pattern = value.section(&["pattern"])?.required("pattern", accepted, BECAUSE)?;
+                ValueCondition::Matching(self.pattern(&pattern, str::parse)?)
+            } else if value.is_list() {
+                value
+                    .refuse("a list stands here")
+                    .accepted(accepted)
+                    .because(BECAUSE)
+                    .remedy("for one of several values, write `{ pattern: '^(a|b)$' }`");
+                return None;
+            } else {
+                match (value.text()?, value.is_quoted()) {
+                    ("true" | "True" | "TRUE", false) => ValueCondition::Present,
+                    ("false" | "False" | "FALSE", false) => ValueCondition::Absent,
+                    (text, _) => ValueCondition::Equal(text.to_owned()),
+                }
+            };
+            Some((name.parsed("a name", BECAUSE)?, condition))
+        };
+        let conditions: Vec<_> = field.entries(CONDITIONS_MAX, accepted).iter().map(read).collect();
+        conditions.into_iter().collect()
+    }
+}
+
+/// Reads a setting with one value or a list. A missing setting has no values. `None` if a value is invalid.
+fn one_or_list<T>(
+    section: &Section<'_>,
+    key: &str,
+    max: usize,
+    read: impl FnMut(&Field<'_>) -> Option<T>,
+) -> Option<Vec<T>> {
+    let Some(field) = section.field(key) else { return Some(Vec::new()) };
+    let items = if field.is_list() { field.non_empty_items(max, BECAUSE) } else { vec![field] };
+    let values: Vec<T> = items.iter().filter_map(read).collect();
+    (!values.is_empty() && values.len() == items.len()).then_some(values)
+}
+
+fn template(field: &Field<'_>) -> Option<PathTemplate> {
+    field.has_pattern("^/");
+    let is_pattern = field.text()?.contains(['(', '|', '^', '$']);
+    let accepted = match is_pattern {
+        true => "a regular expression under `pattern`, or a path like `/kv/{key}`",
+        false => "a path like `/kv/{key}`, `/blobs/{object...}` or `/tenants/{tenant}/**`",
+    };
+    let path = field.parsed(accepted, BECAUSE)?;
+    if is_pattern {
+        warn_of_foreign_pattern(field, "write a regular expression under `pattern`, and `{id}` for `:id(…)`");
+    }
+    Some(path)
+}
+
+fn host(field: &Field<'_>) -> Option<HostPattern> {
+    field.has_pattern("^[^:/ ]+$");
+    let host = field.parsed("a host like `shop.example` or `*.example`, without a port", BECAUSE)?;
+    if field.text()?.starts_with('.') {
+        warn_of_foreign_pattern(field, "write `[example, \"*.example\"]` for `.example`");
+    }
+    Some(host)
+}
+
+fn warn_of_foreign_pattern(field: &Field<'_>, remedy: &str) {
+    field
+        .warn("is a pattern of another program, and is taken as plain text")
+        .accepted("`*.` before a host, and `{name}` or `/**` in a path")
+        .because("no usual request takes the route, or meets its guards")
+        .remedy(remedy);
+}
+
+/// Warns of a character that a pattern has only in another spelling than the readings of a path.
+fn warn_of_spelling(field: &Field<'_>, pattern: &str) {
+    let encoded = pattern.split('%').skip(1).filter_map(|it| u8::from_str_radix(it.get(..2)?, 16).ok());
+    let escaped =
+        pattern.split('\\').skip(1).filter_map(|it| it.bytes().next().filter(|it| b"|[]{}^".contains(it)));
+    let usual = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    if let Some(missing) = encoded.chain(escaped).map(usual).find(|it| !pattern.contains(it)) {
+        field
+            .warn(format!("lacks the spelling `{missing}`"))
+            .accepted("a pattern that also has the usual spelling of each character")
+            .because(
+                "other spellings of a path are compared in that form; they would miss the guards, or get 404",
+            )
+            .remedy(format!("write `(…|{missing})` for that character"));
+    }
+}
+
+/// Checks a method. Methods are case-sensitive (RFC 9110 §9.1). Standard methods in lower case are accepted and
+/// converted.
+fn method(field: &Field<'_>) -> Option<Method> {
+    let method: Method = field.parsed("a method like `GET`", BECAUSE)?;
+    if method == Method::CONNECT {
+        field
+            .refuse("the proxy responds to every `CONNECT` with 501")
+            .accepted("any other method")
+            .because("no request would take the route")
+            .remedy("take the route out");
+        return None;
+    }
+    let upper_case = method.as_str().to_ascii_uppercase();
+    if upper_case.contains(['|', '*']) || ["ANY", "ALL"].contains(&upper_case.as_str()) {
+        field
+            .warn(format!("`{}` is taken as the name of one method", echo(method.as_str())))
+            .accepted("one method, like `POST`")
+            .because("no usual request takes the route, or meets its guards")
+            .remedy("write a list like `[GET, HEAD]`, or take `method` out for all");
+        return Some(method);
+    }
+    if method.as_str() == upper_case {
+        return Some(method);
+    }
+    let known = upper_case.parse().unwrap_or_else(|_| method.clone());
+    let standard = [
+        Method::GET,
+        Method::HEAD,
+        Method::POST,
+        Method::PUT,
+        Method::DELETE,
+        Method::PATCH,
+        Method::OPTIONS,
+        Method::TRACE,
+    ];
+    if standard.contains(&known) {
+        return Some(known);
+    }
+    field
+        .warn(format!("`{}` is not in capitals", echo(method.as_str())))
+        .accepted(format!("`{}`, if clients send that", echo(&upper_case)))
+        .because("methods are told apart by their case, and usual ones are in capitals")
+        .remedy(format!("write `{}`", echo(&upper_case)));
+    Some(method)
+}

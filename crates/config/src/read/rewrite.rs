@@ -1,0 +1,49 @@
+//! `rewrite:` of a route: the path that its backends get.
+
+use ringway_proxy::{PassedGuard, PathRewrite, RouteMatch, RoutingOptions};
+
+use crate::problem::echo;
+use crate::section::{Field, Section};
+
+pub(super) fn read(
+    route: &Section<'_>,
+    matching: &RouteMatch,
+    target_bytes_max: usize,
+) -> Option<PathRewrite> {
+    route.has_pattern("rewrite", "^[/{]");
+    let drops_rest = matching.path.as_ref().is_none_or(|path| path.to_string().ends_with("/**"));
+    // One file for all paths is usual.
+    if drops_rest && !route.text("rewrite")?.0.contains('.') {
+        route
+            .warn("rewrite", "replaces the whole path, and not only its prefix")
+            .accepted("a rewrite with all parts that the backend needs")
+            .because("the rest of the client's path is dropped")
+            .remedy("end `match.path` with `/{rest...}`, and write `{rest}` here to keep it");
+    }
+    route.field("rewrite")?.parsed_by(
+        |text| PathRewrite::new(text, matching.path.as_ref(), target_bytes_max),
+        "a path with the names of `match`, like `/v2/{id}/{rest}`",
+        "backends get this path in place of the client's",
+    )
+}
+
+/// Refuses a rewrite that leads to a guarded path. `items` are the routes in the file.
+pub(super) fn check_guards(items: &[Field<'_>], options: &RoutingOptions) {
+    for PassedGuard { route, guard, example } in options.passed_guards() {
+        let guard = format!("routes[{guard}], `{}`,", echo(&options.routes[guard].name));
+        let (problem, because) = match example.map(|(sent, result)| (echo(&sent), echo(&result))) {
+            Some((sent, result)) => (
+                items[route]
+                    .refuse(format!("`rewrite` turns `{sent}` into `{result}`, which {guard} guards")),
+                "a guarded path would have a second name",
+            ),
+            None => (
+                items[route].warn(format!("`rewrite` may lead to a path that {guard} guards")),
+                "with a pattern, that cannot be decided in advance",
+            ),
+        };
+        problem.accepted("a rewrite that leads only to open paths").because(because).remedy(
+            "put a route for that client's path before this one: with an error as `answer`, or with `allow` and a `rewrite`",
+        );
+    }
+}

@@ -1,0 +1,204 @@
+//! Which route a request takes.
+
+use http::{HeaderName, HeaderValue, Method, Uri, header};
+use ringway_route::Reason;
+
+use crate::front_door::{FrontDoor, is_preflight};
+use crate::key::{self, RoutingHead};
+use crate::options::{KeySource, RouteOptions, RoutingOptions};
+use crate::pattern::{Pattern, SEARCHED_BYTES_MAX};
+use crate::percent::{form_decoded, leniently_decoded};
+use crate::template::{HostPattern, PathTemplate};
+
+/// What a request must have besides the route's [`RouteMatch`](crate::RouteMatch). An empty list sets no condition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RouteConditions {
+    /// One of these methods.
+    pub methods: Vec<Method>,
+    /// One of these ports of the listener.
+    pub ports: Vec<u16>,
+    /// All of these headers.
+    pub headers: Vec<(HeaderName, ValueCondition)>,
+    /// All of these query parameters. Names and values are decoded like a form.
+    pub query: Vec<(String, ValueCondition)>,
+}
+
+/// A condition for a header or a query parameter. Of a repeated name, any one value may meet it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ValueCondition {
+    /// The name is there, even with an empty value.
+    Present,
+    /// The name is not there.
+    Absent,
+    /// The value is this text.
+    Equal(String),
+    /// The pattern matches the value.
+    Matching(Pattern),
+}
+
+/// The conditions of a route, with what follows from its other settings.
+#[derive(Debug, Default)]
+pub(crate) struct Conditions {
+    pub(crate) of_policy: RouteConditions,
+    /// The route responds to CORS preflights itself.
+    has_cors: bool,
+    /// The route could refuse a preflight whose request belongs to another route.
+    refuses_preflights: bool,
+}
+
+/// The routes in their order, with [`Conditions::of_all`].
+pub(crate) type Routes<'a> = (&'a [RouteOptions], &'a [Conditions]);
+
+/// The position of a route, and the raw part of the path that is its key, if a part is.
+type Match<'r> = (usize, Option<&'r str>);
+
+/// The first route that matches.
+#[inline(always)]
+pub(crate) fn first_match<'r>(
+    (routes, conditions): Routes<'_>,
+    head: RoutingHead<'r>,
+    port: u16,
+) -> Result<Match<'r>, Reason> {
+    if !conditions.is_empty() {
+        return first_with_conditions((routes, conditions), head, port);
+    }
+    routes.iter().enumerate().find_map(|(at, route)| Some((at, matches(route, head)?))).ok_or(Reason::NoRoute)
+}
+
+#[inline(never)]
+fn first_with_conditions<'r>(
+    (routes, conditions): Routes<'_>,
+    head: RoutingHead<'r>,
+    port: u16,
+) -> Result<Match<'r>, Reason> {
+    let is_long = head.uri.path().len() > SEARCHED_BYTES_MAX;
+    for (at, (route, conditions @ Conditions { of_policy, .. })) in routes.iter().zip(conditions).enumerate()
+    {
+        if is_long && has_pattern(route) {
+            return Err(Reason::ValueTooLong);
+        }
+        if let Some(segment) = matches(route, head)
+            && allows(&of_policy.ports, &port)
+            && of_policy.fit_request_line(head.method, head.uri)?
+            && conditions.fit_headers(head)?
+        {
+            return Ok((at, segment));
+        }
+    }
+    Err(Reason::NoRoute)
+}
+
+/// `None` if the route does not match. Otherwise the raw path segment that holds the key, if a segment does.
+#[inline(never)]
+fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r str>> {
+    let matching = &route.matching;
+    if matching.method.as_ref().is_some_and(|method| method != head.method) {
+        return None;
+    }
+    let segment = match (&matching.path, &route.key) {
+        (Some(path), KeySource::Path(name)) => path.match_capture(head.uri.path(), name)?,
+        (Some(path), _) if !path.matches(head.uri.path()) => return None,
+        _ => None,
+    };
+    let host_matches = |pattern: &HostPattern| key::host(head).is_some_and(|host| pattern.matches(host));
+    matching.host.as_ref().is_none_or(host_matches).then_some(segment)
+}
+
+/// Whether the [`RouteMatch`](crate::RouteMatch) of a route holds. Unlike in [`matches()`], the host need not be that of
+/// `uri`.
+pub(crate) fn is_match(route: &RouteOptions, method: &Method, uri: &Uri, host: Option<&str>) -> bool {
+    let matching = &route.matching;
+    matching.method.as_ref().is_none_or(|own| own == method)
+        && matching.path.as_ref().is_none_or(|path| path.matches(uri.path()))
+        && matching.host.as_ref().is_none_or(|pattern| host.is_some_and(|host| pattern.matches(host)))
+}
+
+fn has_pattern(route: &RouteOptions) -> bool {
+    route.matching.path.as_ref().is_some_and(PathTemplate::has_pattern)
+}
+
+fn allows<T: PartialEq>(list: &[T], value: &T) -> bool {
+    list.is_empty() || list.contains(value)
+}
+
+impl Conditions {
+    /// The conditions in the routes' order. Empty if no route has a condition or a pattern.
+    pub(crate) fn of_all(options: &RoutingOptions) -> Vec<Self> {
+        let of_route = |route: &RouteOptions| {
+            let policy = options.policies.get(&route.name)?;
+            let door = policy.front_door.as_ref();
+            let has_cors = door.is_some_and(|door| door.cors.is_some());
+            let refuses_preflights = !has_cors && door.is_some_and(FrontDoor::refuses_clients);
+            Some(Self { of_policy: policy.conditions.clone(), has_cors, refuses_preflights })
+        };
+        let all: Vec<Self> = options.routes.iter().map(|route| of_route(route).unwrap_or_default()).collect();
+        let is_needed = all.iter().any(|it| it.of_policy != RouteConditions::default());
+        if is_needed || options.routes.iter().any(has_pattern) { all } else { Vec::new() }
+    }
+
+    fn fit_headers(&self, head: RoutingHead<'_>) -> Result<bool, Reason> {
+        self.of_policy.headers.iter().try_fold(true, |is_met, (name, condition)| {
+            let authority = head.uri.authority().filter(|_| name == header::HOST);
+            let values = head.headers.get_all(name).iter().map(HeaderValue::as_bytes).map(<[u8]>::trim_ascii);
+            let mut values = values.chain(authority.map(|it| it.as_str().as_bytes())).peekable();
+            if values.peek().is_none() && is_preflight(head) {
+                return Ok(is_met && self.may_fit_after_preflight(head, name, condition));
+            }
+            Ok(is_met && condition.is_met(values)?)
+        })
+    }
+
+    /// A CORS preflight only names the headers of the later request, and does not name `Cookie`.
+    fn may_fit_after_preflight(
+        &self,
+        head: RoutingHead<'_>,
+        name: &HeaderName,
+        condition: &ValueCondition,
+    ) -> bool {
+        let lists = head.headers.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS).iter();
+        let mut names = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+        let is_named = names.any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_ref()));
+        !self.refuses_preflights
+            && if *condition == ValueCondition::Absent { !is_named } else { is_named || self.has_cors }
+    }
+}
+
+impl RouteConditions {
+    /// Whether these conditions hold for every request that meets `other`, as far as their texts show.
+    #[must_use]
+    pub fn cover(&self, other: &Self) -> bool {
+        self.cover_port_and_headers(other)
+            && covers(&self.methods, &other.methods)
+            && self.query.iter().all(|it| other.query.contains(it))
+    }
+
+    pub(crate) fn cover_port_and_headers(&self, other: &Self) -> bool {
+        covers(&self.ports, &other.ports) && self.headers.iter().all(|it| other.headers.contains(it))
+    }
+
+    pub(crate) fn fit_request_line(&self, method: &Method, uri: &Uri) -> Result<bool, Reason> {
+        self.query.iter().try_fold(allows(&self.methods, method), |is_met, (name, condition)| {
+            let values = key::raw_parameters(uri, name)
+                .map(|raw| form_decoded(raw).unwrap_or_else(|_| leniently_decoded(raw).into()));
+            Ok(is_met && condition.is_met(values)?)
+        })
+    }
+}
+
+fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
+    wide.is_empty() || (!narrow.is_empty() && narrow.iter().all(|it| wide.contains(it)))
+}
+
+impl ValueCondition {
+    fn is_met(&self, mut values: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<bool, Reason> {
+        match self {
+            Self::Present => Ok(values.next().is_some()),
+            Self::Absent => Ok(values.next().is_none()),
+            Self::Equal(text) => Ok(values.any(|value| value.as_ref() == text.as_bytes())),
+            Self::Matching(pattern) => values.try_fold(false, |is_met, value| match value.as_ref() {
+                long if long.len() > SEARCHED_BYTES_MAX => Err(Reason::ValueTooLong),
+                value => Ok(is_met || pattern.matches(value)),
+            }),
+        }
+    }
+}
