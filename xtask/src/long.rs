@@ -10,6 +10,7 @@ use crate::overload;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
 use crate::redis;
+use crate::routes;
 use crate::run::{self, check, root};
 use crate::scale;
 use crate::sim::{self, LINK_SETS, MIXED_LINKS_SEEDS, SCENARIO_SEEDS};
@@ -84,6 +85,9 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "busy-servers" => busy_servers(),
         "hot-keys" => uneven_load("caches.py", &[]),
         "queues" => uneven_load("queues.py", &[tools::GUNICORN]),
+        "synapse" => routes::synapse(),
+        "route-costs" => routes::costs(),
+        "json-store" => routes::json_store(),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
@@ -143,9 +147,12 @@ fn unknown(problem: &str) -> Result<()> {
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
-         busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy\n  \
+         busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy; keys from the bodies of `openai`\n  \
          hot-keys     the load and the hit rate of nginx caches with `spread`, beside HAProxy and Envoy\n  \
          queues       a flood of one key at gunicorn with `queue`, beside HAProxy; a crash of a full backend\n  \
+         synapse      Synapse's worker patterns beside nginx, a chat through a proxy, and then `route-costs`\n  \
+         route-costs  the CPU time of 150 patterns beside nginx, and of a key at the end of a large body\n  \
+         json-store   three separate etcd servers behind a key from the JSON body\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
@@ -349,9 +356,11 @@ fn companions() -> Result<()> {
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.
+/// Then measures it with keys from bodies.
 fn busy_servers() -> Result<()> {
     tools::test_tools()?;
-    run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], &[])
+    run_tests("test", &ALL_PROCESSES, &["moving_in::busy_compared", "--ignored", "--nocapture"], &[])?;
+    routes::conversations()
 }
 
 /// Measures `spread` or `queue` beside other proxies, with a script of tests/clients/uneven_load.

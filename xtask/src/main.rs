@@ -22,6 +22,7 @@ mod processes;
 mod profiles;
 mod proxies;
 mod redis;
+mod routes;
 mod run;
 mod scale;
 mod shipped;

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use crate::run::{self, root, target_dir};
-use crate::tools::{Program, bin_dir, conda_program, install_missing};
+use crate::tools::{PIP, Program, bin_dir, conda_program, install_missing};
 
 /// The packages of conda-forge with the oldest and the newest servers. The ordinary tests use Debian's Redis.
 pub(crate) const OTHER_SERVERS: [&str; 3] = ["redis-server=6.2", NEWEST_REDIS, "valkey-server=9"];
@@ -16,7 +16,7 @@ const LIBRARIES: [Program; 5] = [
     ("php", &["--ri", "redis"], &["php-cli", "php-redis"]),
     ("test", &["-d", "/usr/share/php/Illuminate/Queue"], &["php-laravel-framework"]),
     ("sidekiq", &["--version"], &["ruby-sidekiq"]),
-    ("python3", &["-m", "pip", "--version"], &["python3-pip"]),
+    PIP,
     ("npm", &["--version"], &["npm"]),
 ];
 

@@ -69,6 +69,8 @@ pub(crate) const FAULTS: [Program; 4] = [NETWORK[0], NETWORK[1], C_COMPILER, FAK
 pub(crate) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 /// A client and a server of gRPC.
 pub(crate) const GRPCIO: Program = (SYSTEM_PYTHON, &["-c", "import grpc"], &["python3-grpcio"]);
+/// Installs packages of Python.
+pub(crate) const PIP: Program = ("python3", &["-m", "pip", "--version"], &["python3-pip"]);
 /// An application server with a fixed number of workers.
 pub(crate) const GUNICORN: Program = (SYSTEM_PYTHON, &["-c", "import gunicorn"], &["python3-gunicorn"]);
 /// The linter and the type checker for the Python in examples/.
@@ -208,7 +210,7 @@ fn python() -> Result<()> {
 
 /// Puts a program of a Debian package on the tools' path. The package is unpacked rather than installed: installing it
 /// would start a server.
-fn unpacked(program: &str, package: &str) -> Result<()> {
+pub(crate) fn unpacked(program: &str, package: &str) -> Result<()> {
     if run::succeeds(program, &["--version"]) {
         return Ok(());
     }
