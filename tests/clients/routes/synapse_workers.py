@@ -88,7 +88,7 @@ def routes(groups: Groups) -> list[dict[str, Any]]:
     matches: dict[str, Any] = {"initial": {"pattern": [sync_pattern(groups)], "query": {"since": False}}}
     matches |= {pool: {"pattern": patterns} for pool, patterns in groups.items()}
     matches["main"] = {"path": "/**"}
-    return [{"match": match, "pool": pool, "key": KEY, "without_key": "any"} for pool, match in matches.items()]
+    return [{"name": it, "match": match, "pool": it, "key": KEY, "without_key": "any"} for it, match in matches.items()]
 
 
 def nginx_directives(groups: Groups, pools: Pools) -> tuple[str, str]:
