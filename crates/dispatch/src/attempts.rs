@@ -9,7 +9,7 @@ use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, TriedO
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, choose, queue, record, release};
+use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, choose, queue, record, release};
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -34,6 +34,9 @@ pub trait Exchange<'r> {
     /// Fills in the facts that only the protocol knows.
     fn complete_facts(&self, _: &mut RetryFacts) {}
 
+    /// Reports a wait. It lasts until the next wait or attempt, or until the request ends.
+    fn begin_wait(&mut self, _: Wait<'_>) {}
+
     /// Puts the last response aside, because a further attempt follows.
     fn withhold_response(&mut self) {}
 
@@ -55,6 +58,25 @@ pub trait Exchange<'r> {
     fn change_pool(&mut self, _: PoolChange, cause: Reason) -> impl Future<Output = Result<bool, Reason>> {
         std::future::ready(Err(cause))
     }
+}
+
+/// Why a request is not being sent.
+#[derive(Debug, Clone, Copy)]
+pub enum Wait<'n> {
+    /// No node serves the partition.
+    Hold(Reason),
+    /// The key is moving to another pool.
+    Move,
+    /// A directory is asked for the key's pool.
+    Lookup,
+    /// A hold has ended, and its requests go to this node one after another.
+    Release(&'n Node),
+    /// This node has as many open requests as its queue allows.
+    Queue(&'n Node),
+    /// The pause before a retry.
+    Backoff,
+    /// The client is still sending the request.
+    Upload,
 }
 
 /// A request that may still be arriving while it is sent to a node.
@@ -83,6 +105,7 @@ pub fn dispatch<'r>(
         for _ in 0..ATTEMPTS_MAX {
             let outcome = match &choice {
                 Ok(target) if release::needs_turn(exchange.request()) => {
+                    exchange.begin_wait(Wait::Release(&target.node));
                     out_of_line(release::wait_for_turn(exchange.request(), target.node.addr)).await;
                     choice = choose_again(dispatcher, exchange.request());
                     continue;
@@ -191,7 +214,8 @@ async fn carry_out<'r>(
             pause = follow_pause(request.misdirected_count, random);
         }
         Step::Hold(cause) => {
-            let end = hold_request(dispatcher, request, bytes, target, cause).await;
+            exchange.begin_wait(Wait::Hold(cause));
+            let end = hold_request(dispatcher, exchange.request(), bytes, target, cause).await;
             facts.verdict = end.err().map(Verdict::Fail);
             return Ok(end.is_ok());
         }
@@ -203,6 +227,7 @@ async fn carry_out<'r>(
         Step::ChangePool(..) => exchange.request().open(dispatcher)?,
     }
     if !pause.is_zero() {
+        exchange.begin_wait(Wait::Backoff);
         sleep(pause.min(facts.time_left)).await;
     }
     Ok(true)

@@ -65,7 +65,7 @@ mod timer_pool;
 mod withdrawal;
 
 pub use admission::{AdmittedAttempt, RequestKind, admit};
-pub use attempts::{Exchange, Upload, dispatch};
+pub use attempts::{Exchange, Upload, Wait, dispatch};
 pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};
 pub use dispatcher::{Dispatcher, PublishedDispatch};

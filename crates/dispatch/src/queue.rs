@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempts::choose_again;
-use crate::{AttemptTarget, Dispatcher, Exchange, Node, Pool, RoutedRequest, Upload as _};
+use crate::{AttemptTarget, Dispatcher, Exchange, Node, Pool, RoutedRequest, Upload as _, Wait};
 
 /// A waiting request chooses its backend again after each such pause, and when it gets a place. No single event
 /// announces all causes: maps, tables, rooms, ejections, slow starts and clients that have closed.
@@ -85,6 +85,7 @@ pub(crate) async fn wait<'r, E: Exchange<'r>>(
     exchange: &mut E,
     target: &AttemptTarget,
 ) -> Result<Result<AttemptTarget, Verdict>, Reason> {
+    exchange.begin_wait(Wait::Queue(&target.node));
     let end = wait_in_line(dispatcher, exchange, target).await;
     let progress = &mut exchange.request().progress;
     progress.attempt_started = Instant::now();
