@@ -56,6 +56,8 @@ pub struct AdminSources {
     pub certificates: ReadCertificates,
     /// Warnings about certificate files that cannot be used.
     pub certificate_findings: Arc<dyn Fn() -> Vec<Finding> + Send + Sync>,
+    /// The warning about spans that do not reach their collector.
+    pub tracing_finding: Arc<dyn Fn() -> Option<Finding> + Send + Sync>,
     /// Host names that browsers may use for this listener, besides IP addresses and `localhost`.
     pub hosts: Vec<HostPattern>,
     /// The tokens of operators. `None`: requests need no token.
@@ -105,6 +107,7 @@ impl AdminSources {
             awaits_checks: Arc::new(|| false),
             certificates: Arc::new(Vec::new),
             certificate_findings: Arc::new(Vec::new),
+            tracing_finding: Arc::new(|| None),
             hosts: Vec::new(),
             tokens: None,
             has_tls: false,

@@ -62,7 +62,7 @@ pub(crate) fn one_family(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 
 /// Connects to the first address of `HOST:PORT` that accepts a connection. If an address does not answer soon, the next
 /// one is tried at the same time. `connect_timeout` limits the time after the lookup of the name.
-pub(crate) async fn connect(authority: &str, connect_timeout: Duration) -> io::Result<TcpStream> {
+pub async fn connect(authority: &str, connect_timeout: Duration) -> io::Result<TcpStream> {
     let addresses = lookup(authority.to_owned()).await?;
     let seconds = connect_timeout.as_secs();
     let no_answer =

@@ -48,7 +48,7 @@ pub use schema::json_schema;
 pub use settings::{
     AdminSettings, AdminTls, BackendSettings, Config, GossipSettings, GroupSettings, ImportSettings,
     KvConfig, ListenAddresses, LoadedConfig, NodeSettings, PoolSettings, ProxyConfig, RouterSettings,
-    RowSource, TableSettings,
+    RowSource, TableSettings, TracingSettings,
 };
 pub use table_file::{TABLE_BYTES_MAX, TableFile};
 pub use tree::{DEPTH_MAX, FILE_BYTES_MAX, NODES_MAX};

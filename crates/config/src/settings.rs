@@ -74,6 +74,23 @@ pub struct ProxyConfig {
     pub tables: BTreeMap<String, TableSettings>,
     /// Whether all servers are in `pools`: every route names one of them.
     pub has_pools_only: bool,
+    /// The export of spans. `None`: off.
+    pub tracing: Option<TracingSettings>,
+}
+
+/// Which traces a proxy records, and where it sends their spans.
+#[derive(Debug, Clone)]
+pub struct TracingSettings {
+    /// The whole URL of an export. Its path and query may be secret.
+    pub url: http::Uri,
+    /// Set exactly for an `https` URL.
+    pub tls: Option<UpstreamTls>,
+    /// Further headers of an export, such as credentials.
+    pub headers: http::HeaderMap,
+    /// The attributes of the process, such as `service.name`.
+    pub resource: BTreeMap<String, String>,
+    /// The share of new traces that are sampled, from 0 to 1.
+    pub sample: f64,
 }
 
 /// How a proxy joins a group of companions.

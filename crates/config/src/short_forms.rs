@@ -41,6 +41,7 @@ pub(crate) fn as_block(name: &str, value: &Node) -> Option<String> {
         "consul" | "kubernetes" => format!("service: {value}"),
         "dns" if text.starts_with('_') => format!("srv: {value}"),
         "access_log" => format!("to: {value}"),
+        "tracing" => "endpoint: \"http://collector:4318\"".to_owned(),
         "hold" => format!("time: {value}"),
         "queue" if text.parse::<u32>().is_ok() => format!("open_max: {value}"),
         "timeouts" => format!("total: {value}"),

@@ -5,7 +5,7 @@ const NAME_CHARS_MAX: usize = 64;
 
 /// Settings that other proxies call differently: the section, the names there, and the path of the setting here. An
 /// empty section is the top of a file.
-pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 29] = [
+pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 30] = [
     ("", &["servers", "server", "nodes", "targets", "clusters", "upstream_servers"], "backends"),
     ("", &["locations", "location", "rules", "paths", "frontend", "frontends"], "routes"),
     ("", &["port", "bind", "address", "listeners", "entrypoints"], "listen.data"),
@@ -16,6 +16,7 @@ pub(crate) const NAMES_ELSEWHERE: [(&str, &[&str], &str); 29] = [
     ("", &["max_connections", "maxconn", "worker_connections"], "edge.connections_max"),
     ("", &["ssl", "cert", "certs", "certificate", "certificates"], "tls"),
     ("", &["accesslog", "access_logs"], "access_log"),
+    ("", &["otel", "otlp", "opentelemetry", "otel_exporter"], "tracing"),
     ("edge", &["maxconn", "worker_connections"], "edge.connections_max"),
     ("edge", &["keepalive_timeout", "keepalive", "keep_alive"], "edge.idle_timeout"),
     ("edge", &["threads", "nbthread", "worker_processes"], "edge.workers"),

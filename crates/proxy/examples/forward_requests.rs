@@ -26,6 +26,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ringway_proxy::edge::{CertificateFiles, EdgeOptions, TlsOptions};
 use ringway_proxy::metrics::Metrics;
+use ringway_proxy::trace::{SpanQueue, TracingOptions};
 use ringway_proxy::{
     ClaimHints, ClusterFeed, PoolByKey, PoolOptions, PoolSource, Proxy, ProxyOptions, QueueOptions,
     RouteOptions, RoutePolicy, RoutingOptions, SpreadOptions, TableOptions, TableSource, Unlisted,
@@ -61,6 +62,8 @@ struct Case {
 #[derive(Clone, Copy)]
 enum CaseServers {
     Cluster,
+    /// The proxy also has `tracing` with `sample: 0.01`.
+    Traced,
     /// The route names a pool.
     Pool,
     /// The route also has `spread`. No key is hot.
@@ -81,7 +84,7 @@ enum CaseProtocol {
     Http2,
 }
 
-const CASES: [Case; 12] = [
+const CASES: [Case; 13] = [
     Case {
         name: "get-128",
         method: "GET",
@@ -178,6 +181,14 @@ const CASES: [Case; 12] = [
         front: CaseProtocol::Http1,
         servers: CaseServers::Queue,
     },
+    Case {
+        name: "traced-get-128",
+        method: "GET",
+        upload: 0,
+        download: 128,
+        front: CaseProtocol::Http1,
+        servers: CaseServers::Traced,
+    },
 ];
 
 struct ForwardArguments {
@@ -240,9 +251,12 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     let routes = vec![RouteOptions::path(ROUTE, "key")?];
     let mut routing = RoutingOptions { routes, ..RoutingOptions::default() };
     routing.queue = matches!(case.servers, CaseServers::Queue).then(|| QueueOptions::new(1_000));
+    let (queue, _spans) = SpanQueue::new();
+    routing.tracing =
+        matches!(case.servers, CaseServers::Traced).then_some(TracingOptions { sample: 0.01, queue });
     let in_pool = RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() };
     let policy = match case.servers {
-        CaseServers::Cluster => None,
+        CaseServers::Cluster | CaseServers::Traced => None,
         CaseServers::Pool | CaseServers::Queue => Some(in_pool),
         CaseServers::Spread => Some(RoutePolicy { spread: Some(SpreadOptions::default()), ..in_pool }),
         CaseServers::Table(source) => Some(add_table(&mut routing, &source(Lookup::Key))?),

@@ -37,6 +37,7 @@ use crate::router_core::RouterCore;
 use crate::session::ClientSession;
 use crate::sticky::StickySession;
 use crate::table::{KeyDetails, NoPool, OpenRequest, TableKey};
+use crate::trace::{self, Trace};
 
 pub(crate) const EVENT_STREAM: &[u8] = b"text/event-stream";
 
@@ -110,6 +111,8 @@ pub(crate) struct RequestFacts {
     pub(crate) other_server: Option<Box<OtherServerState>>,
     /// The line for the access log, if there is one.
     pub(crate) log_line: Option<Box<AccessLogLine>>,
+    /// Set if the router writes `traceparent`.
+    pub(crate) trace: Option<Trace>,
 }
 
 /// A client's request to turn its connection into a tunnel.
@@ -125,7 +128,7 @@ pub(crate) struct TunnelRequest {
 /// A request without a body that the router makes from a client's request, for the same value.
 #[derive(Debug)]
 pub(crate) struct DerivedRequest {
-    parts: request::Parts,
+    pub(crate) parts: request::Parts,
     lines: Option<FieldLines>,
 }
 
@@ -171,6 +174,7 @@ impl RequestFacts {
             visit: None,
             other_server: None,
             log_line: None,
+            trace: None,
         }
     }
 
@@ -244,6 +248,7 @@ impl Drop for Exchange<'_> {
     fn drop(&mut self) {
         if let Some(core) = self.unanswered {
             core.count_abandoned(self);
+            trace::abandon(core, self);
         }
         if let Some(mut line) = self.facts.log_line.take() {
             line.record_progress(&self.routed.progress, self.facts.request_id.as_ref());
@@ -277,30 +282,31 @@ impl<'r> Exchange<'r> {
         let mut facts = RequestFacts::new(parts);
         let is_forwarded = origin == RequestOrigin::Router;
         let given_id = if is_forwarded { parts.headers.remove(RINGWAY_REQUEST_ID) } else { None };
-        let reject = |facts, reason, suspended| {
-            let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
-            Box::new(RejectedRequest { facts, progress, reason, suspended })
-        };
-        let client;
-        let appended_fields = if let Some(resumed) = &mut resumed {
+        let (client, screened);
+        if let Some(resumed) = &mut resumed {
             std::mem::swap(&mut facts, &mut resumed.facts);
-            client = resumed.client;
-            resumed.appended_fields
+            (client, screened) = (resumed.client, Ok(resumed.appended_fields));
         } else {
             client = core.client(&parts.headers, connection.peer.ip());
-            match Self::screen(core, (parts, lines.as_ref()), (connection, &client), started, &mut facts) {
-                Ok(appended_fields) => appended_fields,
-                Err(reason) => return Err(reject(facts, reason, None)),
+            screened =
+                Self::screen(core, (parts, lines.as_ref()), (connection, &client), started, &mut facts);
+        }
+        let upload_time = || resumed.as_ref().map_or(started, |resumed| resumed.arrived)..started;
+        let located = screened.and_then(|_| Self::locate(core, parts, (connection, &client), &mut facts));
+        let (appended_fields, (key, limits)) = match (screened, located) {
+            (Ok(appended_fields), Ok(location)) => (appended_fields, location),
+            (Err(reason), _) | (_, Err(reason)) => {
+                let mut suspended = None;
+                if let (Ok(appended_fields), BODY_NEEDED) = (screened, reason) {
+                    let parts = std::mem::replace(parts, Request::new(()).into_parts().0);
+                    suspended =
+                        Some(Box::new(SuspendedRequest { parts, lines, body, client, appended_fields }));
+                } else {
+                    trace::begin(core, (parts, &mut lines), &mut facts, connection, upload_time());
+                }
+                let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
+                return Err(Box::new(RejectedRequest { facts, progress, reason, suspended }));
             }
-        };
-        let (key, limits) = match Self::locate(core, parts, (connection, &client), &mut facts) {
-            Ok(location) => location,
-            Err(BODY_NEEDED) => {
-                let parts = std::mem::replace(parts, Request::new(()).into_parts().0);
-                let suspended = SuspendedRequest { parts, lines, body, client, appended_fields };
-                return Err(reject(facts, BODY_NEEDED, Some(Box::new(suspended))));
-            }
-            Err(reason) => return Err(reject(facts, reason, None)),
         };
         let LocatedKey { partition, hash, is_keyless } = key;
         let pool = &core.dispatcher.pools[limits.pool];
@@ -321,6 +327,9 @@ impl<'r> Exchange<'r> {
         {
             let fields = (&mut parts.headers, &mut lines);
             facts.screened.host_in_target &= !visit.change_request((core, route), fields, &mut body);
+        }
+        if core.options.tracing.is_some() {
+            trace::begin(core, (parts, &mut lines), &mut facts, connection, upload_time());
         }
         if !facts.screened.length {
             headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
@@ -657,7 +666,7 @@ impl<'r> Exchange<'r> {
             is_detour: target.is_detour,
         });
         let owner = self.facts.other_server.as_ref().and_then(|state| state.owner_headers.as_ref());
-        AttemptHeaders { host, via, generated_id, contract, owner }
+        AttemptHeaders { host, via, generated_id, contract, owner, trace: self.facts.trace.as_ref() }
     }
 
     /// Returns the header map's memory to the thread's pool. Nothing may be sent afterwards.

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use crate::exchange::Exchange;
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
+use crate::trace;
 
 type NodeResponse = Response<UpstreamBody>;
 
@@ -304,7 +305,10 @@ async fn ask(
     (request.progress.attempt_started, request.attempt_limit) = (now, until - now);
     (request.retries, request.resends) = (0, 0);
     let (outcome, is_connection_fault) = loop {
+        let method = if let Purpose::Derived(request) = purpose { Some(&request.parts.method) } else { None };
+        trace::begin_attempt(exchange, &target.node, method);
         let outcome = send(core, exchange, target, purpose, &mut response).await;
+        trace::end_attempt(&mut exchange.facts, outcome, &response);
         let facts =
             exchange.routed.retry_facts(&core.dispatcher, Some(target), exchange.request_body.replayable());
         let Step::Resend(pause) = next_step(outcome, &RetryFacts { is_idempotent: true, ..facts }) else {

@@ -25,6 +25,7 @@ use crate::options::{HeaderOptions, RouteOptions, RoutingOptions};
 use crate::other_server::OwnerHeaders;
 use crate::policy::RoutePolicy;
 use crate::reads::ReadConsistency;
+use crate::trace::Trace;
 
 /// Maximum number of bytes that a router adds to a request whose host, client address and pseudonym are of usual
 /// length.
@@ -433,6 +434,8 @@ pub(crate) struct AttemptHeaders<'r> {
     pub(crate) contract: Option<ContractHeaders<'r>>,
     /// What an ordinary backend is told on request.
     pub(crate) owner: Option<&'r OwnerHeaders>,
+    /// The source of `traceparent`, unless the client's header passes.
+    pub(crate) trace: Option<&'r Trace>,
 }
 
 /// A request as one attempt sends it.
@@ -467,6 +470,10 @@ impl AddedFields for AttemptHeaders<'_> {
         }
         if let Some(id) = self.generated_id {
             put_field(b"X-Request-Id", id.as_bytes());
+        }
+        if let Some(trace) = self.trace {
+            trace.put_header(out);
+            count += 1;
         }
         match (&self.contract, self.owner) {
             (Some(contract), _) => count + contract.put(out),

@@ -199,9 +199,18 @@ impl Drop for WriteId {
 }
 
 /// Sixteen hex digits, in lower case.
-fn hex(word: u64) -> [u8; 16] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    std::array::from_fn(|at| DIGITS[(word >> (60 - at * 4) & 15) as usize])
+#[inline]
+pub(crate) fn hex(word: u64) -> [u8; 16] {
+    const EACH_BYTE: u64 = 0x0101_0101_0101_0101;
+    // Moves each four bits into a byte of their own, and converts eight bytes at once.
+    let digits = |half: u64| {
+        let spread = (half | half << 16) & 0x0000_ffff_0000_ffff;
+        let spread = (spread | spread << 8) & 0x00ff_00ff_00ff_00ff;
+        let values = (spread | spread << 4) & (15 * EACH_BYTE);
+        let letters = (values + 6 * EACH_BYTE) >> 4 & EACH_BYTE;
+        u128::from(values + u64::from(b'0') * EACH_BYTE + u64::from(b'a' - b'9' - 1) * letters)
+    };
+    (digits(word >> 32) << 64 | digits(word & 0xffff_ffff)).to_be_bytes()
 }
 
 #[cfg(test)]

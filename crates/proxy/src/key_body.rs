@@ -16,13 +16,13 @@ use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_route::Reason;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::exchange::{AppendedFields, RejectedRequest, RequestFacts, RequestOrigin};
-use crate::headers;
 use crate::key::JsonBody;
 use crate::router_core::RouterCore;
 use crate::serve::serve_request;
+use crate::{headers, trace};
 
 /// Longest body that is read for its key, unless the route has a `body_max`.
 const BODY_BYTES_DEFAULT: u64 = 8 << 20;
@@ -38,6 +38,8 @@ pub(crate) struct SuspendedRequest {
 
 /// What a request keeps from before its body was read.
 pub(crate) struct ResumedRequest {
+    /// When the head arrived.
+    pub(crate) arrived: Instant,
     pub(crate) facts: RequestFacts,
     pub(crate) client: Client,
     pub(crate) appended_fields: AppendedFields,
@@ -54,9 +56,9 @@ pub(crate) fn serve_with_body(
     connection: ConnectionInfo,
 ) -> Pin<Box<dyn Future<Output = Response<Body>>>> {
     Box::pin(async move {
-        let SuspendedRequest { mut parts, lines, mut body, client, appended_fields } = *request;
+        let SuspendedRequest { mut parts, mut lines, mut body, client, appended_fields } = *request;
         let (mut memory, facts) = (BodyMemory { core: &core, bytes: 0 }, &mut rejected.facts);
-        let (mut content, mut upload) = (Bytes::new(), None);
+        let (mut content, mut upload, arrived) = (Bytes::new(), None, rejected.progress.started);
         if may_be_json(&parts.headers) && !facts.screened.grpc && facts.tunnel.is_none() {
             if !std::mem::replace(&mut facts.screened.length, true) {
                 headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
@@ -65,6 +67,13 @@ pub(crate) fn serve_with_body(
             match read(std::mem::take(&mut body), facts, &mut memory).await {
                 Ok((whole, replayable)) => (content, upload) = (whole, Some((replayable, writer))),
                 Err((reason, detail)) => {
+                    trace::begin(
+                        &core,
+                        (&mut parts, &mut lines),
+                        facts,
+                        &connection,
+                        arrived..Instant::now(),
+                    );
                     (rejected.facts.detail, rejected.reason) = (detail.map(Into::into), reason);
                     return core.respond_to_rejected(&mut rejected);
                 }
@@ -73,7 +82,8 @@ pub(crate) fn serve_with_body(
         parts.extensions.insert(JsonBody::new(content));
         let request = Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
         let kept = upload.as_ref().map(|(body, _)| body.clone());
-        let resumed = Box::new(ResumedRequest { facts: rejected.facts, client, appended_fields, upload });
+        let resumed =
+            Box::new(ResumedRequest { arrived, facts: rejected.facts, client, appended_fields, upload });
         let response =
             serve_request(Rc::clone(&core), request, connection, RequestOrigin::Client, Some(resumed)).await;
         // A response may stream for minutes.

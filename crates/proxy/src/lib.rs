@@ -62,7 +62,7 @@
 //! # Invariants
 //!
 //! - A worker is one thread with its own listening socket, router, connection pools and counters. A request takes no
-//!   lock and writes no memory that another worker writes, unless it is held, its node names a newer claim,
+//!   lock and writes no memory that another worker writes, unless it is held or traced, its node names a newer claim,
 //!   its route has `busy`, a rate limit or a key in the body, or its pool has long connections.
 //! - This crate knows no gossip. Owners, addresses and health come from the published map only.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
@@ -124,6 +124,7 @@ pub mod template;
 #[cfg(test)]
 mod test_tls;
 mod tls_renewer;
+pub mod trace;
 
 pub use access_log::{AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions, AccessLogOutput};
 pub use claim::Claim;

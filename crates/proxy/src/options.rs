@@ -88,6 +88,8 @@ pub struct RoutingOptions {
     /// The access log, which has one line per request. Default: none. Without a log, each request still costs three
     /// branches.
     pub access_log: Option<AccessLogOptions>,
+    /// Distributed tracing. Default: none, and the headers of a trace pass unchanged.
+    pub tracing: Option<crate::trace::TracingOptions>,
 }
 
 impl GeneralOptions for RoutingOptions {

@@ -27,6 +27,7 @@ use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, RouteMetrics, Statu
 use crate::rooms::{self, LongConnection, MOVE_SPREAD};
 use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
+use crate::trace;
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
 pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -207,6 +208,7 @@ impl RouterCore {
         if facts.sticky_session.is_some() {
             put_sticky_cookie(&mut response, exchange, keeps_session);
         }
+        trace::follow(self, &mut exchange.facts, &exchange.routed.progress, &mut response, None);
         exchange.facts.attach_log_line(&exchange.routed.progress, &mut response, None);
         response
     }
@@ -310,6 +312,7 @@ impl RouterCore {
         put_request_id(&mut response, facts.request_id.as_ref());
         let class = response.status().into();
         self.finish(&mut response, Some(class), facts, progress);
+        trace::follow(self, facts, progress, &mut response, None);
         facts.attach_log_line(progress, &mut response, None);
         response
     }
@@ -374,6 +377,7 @@ impl RouterCore {
         };
         self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
         self.finish(&mut response, Some(class), facts, progress);
+        trace::follow(self, facts, progress, &mut response, Some(reason));
         facts.attach_log_line(progress, &mut response, Some(reason));
         response
     }

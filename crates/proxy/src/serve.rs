@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::{Request, Response, StatusCode};
-use ringway_dispatch::{AttemptTarget, Upload, dispatch};
+use ringway_dispatch::{AttemptTarget, Upload, Wait, dispatch};
 use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::upstream::UpstreamBody;
@@ -18,7 +18,7 @@ use crate::headers::ScreeningResult;
 use crate::key_body::{ResumedRequest, serve_with_body};
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
-use crate::{former_owner, other_server, table};
+use crate::{former_owner, other_server, table, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.
@@ -74,6 +74,7 @@ pub(crate) fn serve_request(
             && exchange.limits.calls.is_none()
             && !exchange.request_body.awaits_continue()
         {
+            trace::begin_wait(exchange, Wait::Upload);
             out_of_line(exchange.request_body.read_ahead(READ_AHEAD_TIME)).await;
         }
         // The callee fills this slot, which avoids a copy.
@@ -143,7 +144,9 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                     state.begin_attempt(exchange.limits, &mut exchange.routed, target);
                 }
             }
+            trace::begin_attempt(exchange, &target.node, None);
             let outcome = send(core, exchange, target, Purpose::Attempt, response).await;
+            trace::end_attempt(&mut exchange.facts, outcome, response);
             if outcome == AttemptOutcome::Answered {
                 if former_owner::has_follow_up(exchange, target)
                     && let Err(reason) =
@@ -165,6 +168,10 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         facts.is_idempotent = self.exchange.is_idempotent();
         facts.has_directory = self.exchange.facts.table_key.is_some();
         facts.has_writer_closed = self.exchange.writer.as_ref().is_some_and(|it| it.has_closed());
+    }
+
+    fn begin_wait(&mut self, wait: Wait<'_>) {
+        trace::begin_wait(self.exchange, wait);
     }
 
     fn withhold_response(&mut self) {

@@ -154,6 +154,12 @@ impl PathTemplate {
         self.match_capture(path, name).flatten()
     }
 
+    /// The text of the template or pattern that matches a path.
+    pub(crate) fn entry_for(&self, path: &str) -> Option<String> {
+        let template = self.templates.iter().find(|it| it.matches(path)).map(|it| it.text.clone());
+        template.or_else(|| self.matching_pattern(path).map(Pattern::to_string))
+    }
+
     #[inline]
     fn matching_pattern(&self, path: &str) -> Option<&Pattern> {
         self.patterns.iter().find(|it| it.matches(path.as_bytes()))

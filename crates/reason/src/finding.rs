@@ -267,6 +267,8 @@ codes! {
     MovesPaused: "moves_paused", "Moves are paused";
     /// Requests are refused because storage nodes cannot serve them soon.
     Overloaded: "overloaded", "The cluster is overloaded";
+    /// Spans do not reach the collector of traces.
+    SpansDropped: "spans_dropped", "Spans do not reach the collector";
     /// A finding of another version of ringway.
     Other: "other", "Something needs attention";
 }

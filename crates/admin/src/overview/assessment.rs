@@ -52,6 +52,7 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
     reported.extend(sources.reloader.iter().flat_map(|reloader| reloader.findings()));
     reported.extend(sources.restart.as_ref().and_then(crate::RestartHandle::finding));
     reported.extend((sources.certificate_findings)());
+    reported.extend((sources.tracing_finding)());
     let (hot, tables) = (hot::view(&(sources.key_rates)(), &map), sources.tables.views());
     let weight = |node| f64::from(desired::weight_of(&view, node).get());
     let weights: BTreeMap<&str, f64> =

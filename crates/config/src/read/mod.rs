@@ -30,6 +30,7 @@ mod sources;
 mod sticky;
 mod store;
 mod tables;
+mod tracing;
 mod upstream_tls;
 
 pub use admin::parse_admin_tokens;
@@ -59,8 +60,8 @@ const COMMON_KEYS: [&str; 11] = [
     "edge",
     "access_log",
 ];
-const PROXY_KEYS: [&str; 8] =
-    ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables"];
+const PROXY_KEYS: [&str; 9] =
+    ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables", "tracing"];
 const KV_KEYS: [&str; 4] = ["node", "store", "ownership", "tls"];
 
 /// The sections that rows declare, in the order of the reference.
@@ -83,6 +84,7 @@ pub(crate) fn describe(role: Role) -> Vec<Described> {
         with_defaults(&routing::trusted_row(), role),
         with_defaults(&edge::rows(), role),
         with_defaults(&access_log::rows(), role),
+        with_defaults(&tracing::rows(), role),
         with_defaults(&edge::tls_row(), role),
         with_defaults(&store::rows(), role),
         with_defaults(&ownership::rows(), role),
@@ -122,7 +124,10 @@ fn settings(text: &str, environment: Environment<'_>, report: &Report) -> Option
     if is_kv {
         kv(&Section::root(report, &tree, &[&COMMON_KEYS[..], &KV_KEYS].concat(), foreign_to_kv)?)
     } else {
-        proxy(&Section::root(report, &tree, &[&COMMON_KEYS[..], &PROXY_KEYS].concat(), foreign_to_proxy)?)
+        proxy(
+            &Section::root(report, &tree, &[&COMMON_KEYS[..], &PROXY_KEYS].concat(), foreign_to_proxy)?,
+            environment,
+        )
     }
 }
 
@@ -140,6 +145,7 @@ fn foreign_to_kv(key: &str) -> Option<&'static str> {
         }
         "pools" => "a storage node has no other backends behind it; `pools:` goes into a proxy's file",
         "tables" => "a storage node has no pools behind it; `tables:` goes into a proxy's file",
+        "tracing" => "a storage node exports no spans; `tracing:` goes into a proxy's file",
         _ => return None,
     })
 }
@@ -157,7 +163,7 @@ fn foreign_to_proxy(key: &str) -> Option<&'static str> {
     })
 }
 
-fn proxy(root: &Section<'_>) -> Option<Config> {
+fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     let has_pools_only = pools::are_all(root);
     let has_backends = root.has("", "backends") || root.is_misspelt("backends") || has_pools_only;
     let cluster = cluster::settings(root, has_backends);
@@ -189,6 +195,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
         None => cluster.as_ref()?.algorithm.ring(),
     };
     let tables = tables::read(root);
+    let tracing = tracing::read(root, environment);
     let has_only_redis = has_pools_only && pools::are_all_redis(root);
     if !has_only_redis || root.has("", "routes") {
         routes::routes(root, &mut routing, &pools, &edge, &former_proxy);
@@ -227,6 +234,7 @@ fn proxy(root: &Section<'_>) -> Option<Config> {
         pools,
         tables,
         has_pools_only,
+        tracing,
     })))
 }
 

@@ -28,6 +28,7 @@ pub(super) struct RecordTexts<'a> {
     /// Empty if there was no attempt.
     pub(super) node: &'a [u8],
     pub(super) request_id: &'a [u8],
+    pub(super) trace_id: &'a [u8],
 }
 
 impl<'a> RecordTexts<'a> {
@@ -48,6 +49,7 @@ impl<'a> RecordTexts<'a> {
             route: next(lengths.route),
             node: next(lengths.node),
             request_id: next(lengths.request_id),
+            trace_id: next(lengths.trace_id),
         }
     }
 }
@@ -88,6 +90,9 @@ pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'
     }
     push_member(out, "reason", record.reason.map(|reason| reason.label().as_bytes()));
     push_member(out, "request_id", non_empty(texts.request_id));
+    if !texts.trace_id.is_empty() {
+        push_member(out, "trace_id", Some(texts.trace_id));
+    }
     push_member(out, "referrer", non_empty(texts.referrer));
     push_member(out, "user_agent", non_empty(texts.user_agent));
     let end = match record.end {
@@ -185,6 +190,7 @@ mod tests {
                 route: 0,
                 node: 0,
                 request_id: 0,
+                trace_id: 0,
             },
         }
     }
@@ -210,6 +216,7 @@ mod tests {
     #[test]
     fn access_log_line_has_the_fields_of_its_format() {
         let texts = RecordTexts {
+            trace_id: b"",
             method: b"GET",
             target: b"/kv/a?b=c",
             referrer: b"http://a.example/",
@@ -283,6 +290,7 @@ mod tests {
         let forged = "\"} {\"time\":\"x\"}\r\n127.0.0.1 - - [x] \"GET / HTTP/1.1\" 200 1\n\\\u{85}\u{2028}\u{2029}\u{7f}é";
         for hostile in [&all[..], forged.as_bytes(), b"\\", b"\"", b"\\\"", b"\n", b"\xff\xfe", b"a\xc3"] {
             let texts = RecordTexts {
+                trace_id: b"",
                 method: hostile,
                 target: hostile,
                 referrer: hostile,

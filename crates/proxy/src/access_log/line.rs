@@ -23,6 +23,7 @@ use super::client_texts::{ClientTextLengths, ClientTexts};
 use super::format::{self, RecordTexts};
 use crate::grpc::{Code, ENDED_BY_PROXY};
 use crate::ids::TraceId;
+use crate::trace::TraceHeaders;
 
 /// Longer names of routes are cut.
 const ROUTE_BYTES_MAX: usize = 1_024;
@@ -71,6 +72,7 @@ pub(super) struct TextLengths {
     pub(super) route: u16,
     pub(super) node: u16,
     pub(super) request_id: u16,
+    pub(super) trace_id: u16,
 }
 
 impl LogRecord for LineRecord {
@@ -110,6 +112,8 @@ pub(crate) struct AccessLogLine {
     node: Option<Rc<NodePool>>,
     reason: Option<Reason>,
     request_id: Option<TraceId>,
+    /// The id of the distributed trace, in hex.
+    trace_id: Option<[u8; 32]>,
     /// The response body. `None` until there is a response.
     body: Option<Body>,
     end: ResponseEnd,
@@ -126,7 +130,7 @@ impl AccessLogLine {
     ///
     /// `client`: the client's address, if `peer` is a trusted proxy that named it.
     ///
-    /// *Cost*: one allocation, copies of the target and of two fields, and a search for these fields in `lines`.
+    /// *Cost*: one allocation, copies of the target and of three fields, and a search for these fields in `lines`.
     pub(crate) fn open(
         worker_log: &Rc<HttpAccessLog>,
         parts: &request::Parts,
@@ -139,6 +143,7 @@ impl AccessLogLine {
         line.method = Some(parts.method.clone());
         line.version = parts.version;
         line.client_texts.read(parts, lines, client);
+        line.trace_id = TraceHeaders::find(&parts.headers, lines).parent().map(|parent| *parent.trace_id);
         line
     }
 
@@ -168,6 +173,7 @@ impl AccessLogLine {
             node: None,
             reason: None,
             request_id: None,
+            trace_id: None,
             body: None,
             end: ResponseEnd::ClientGone,
         })
@@ -176,6 +182,11 @@ impl AccessLogLine {
     /// Records the name of the request's route.
     pub(crate) fn set_route(&mut self, name: Option<Rc<str>>) {
         self.route = name;
+    }
+
+    /// Records the trace that the router has begun or continued.
+    pub(crate) fn set_trace_id(&mut self, digits: [u8; 32]) {
+        self.trace_id = Some(digits);
     }
 
     /// Records the status of a gRPC call that has ended with its head.
@@ -230,6 +241,7 @@ impl AccessLogLine {
             route: put(self.route.as_deref().unwrap_or_default().as_bytes(), ROUTE_BYTES_MAX),
             node: put(self.node.as_ref().map_or(b"", |node| node.name().as_bytes()), name_bytes_max),
             request_id: put(self.request_id.as_ref().map_or(b"", TraceId::as_bytes), name_bytes_max),
+            trace_id: put(self.trace_id.as_slice().as_flattened(), name_bytes_max),
         };
         LineRecord {
             times,

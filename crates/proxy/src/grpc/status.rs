@@ -33,7 +33,7 @@ const NAMES: [&str; 17] = [
 pub(crate) struct Code(u8);
 
 impl Code {
-    const OK: Self = Self(0);
+    pub(crate) const OK: Self = Self(0);
     pub(crate) const CANCELLED: Self = Self(1);
     pub(super) const UNKNOWN: Self = Self(2);
     pub(crate) const DEADLINE_EXCEEDED: Self = Self(4);
@@ -79,6 +79,18 @@ impl Code {
             INADEQUATE_SECURITY => Self::PERMISSION_DENIED,
             _ => Self::INTERNAL,
         }
+    }
+
+    pub(crate) fn is_server_error(self) -> bool {
+        matches!(
+            self,
+            Self::UNKNOWN
+                | Self::UNIMPLEMENTED
+                | Self::INTERNAL
+                | Self::DATA_LOSS
+                | Self::UNAVAILABLE
+                | Self::DEADLINE_EXCEEDED
+        )
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -127,15 +139,7 @@ impl CallEnd {
             (Self::Moved, _) | (_, Code::CANCELLED) => None,
             (Self::RequestFailed(reason), _) => Some(reason.status().into()),
             (_, Code::OK) => Some(StatusClass::Success),
-            (
-                _,
-                Code::UNKNOWN
-                | Code::UNIMPLEMENTED
-                | Code::INTERNAL
-                | Code::DATA_LOSS
-                | Code::UNAVAILABLE
-                | Code::DEADLINE_EXCEEDED,
-            ) => Some(StatusClass::ServerError),
+            (_, code) if code.is_server_error() => Some(StatusClass::ServerError),
             _ => Some(StatusClass::ClientError),
         }
     }

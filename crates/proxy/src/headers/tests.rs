@@ -51,7 +51,8 @@ fn contract_headers(
 ) -> HeaderMap {
     let mut text = OutputBuffer::none();
     let contract = Some(ContractHeaders { partition, epoch, request_id, reads, is_detour: false });
-    AttemptHeaders { host: None, via: None, generated_id: None, owner: None, contract }.put(&mut text);
+    AttemptHeaders { host: None, via: None, generated_id: None, owner: None, trace: None, contract }
+        .put(&mut text);
     text.put(b"\r\n");
     let mut field_buffer = [httparse::EMPTY_HEADER; 8];
     let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(&text, &mut field_buffer)

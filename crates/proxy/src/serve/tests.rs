@@ -15,6 +15,7 @@ mod policies;
 mod pools;
 mod reload;
 mod sessions;
+mod spans;
 mod sticky;
 mod tls;
 mod wire;

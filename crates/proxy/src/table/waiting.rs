@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::StatusCode;
+use ringway_dispatch::Wait;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_http::random::ordered;
 use ringway_http::upstream::LOSS_DELAY;
@@ -17,6 +18,7 @@ use super::worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, pool_of_answer
 use crate::exchange::{Exchange, is_node_failure};
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
+use crate::trace;
 
 /// In the room for held requests, rows count under numbers from here on, and questions to directories under the number
 /// before. Partitions have lower numbers, and pools higher ones.
@@ -68,6 +70,8 @@ pub(crate) async fn wait_for_pool<'r>(
             exchange.routed.progress.held_since = Some(held.since);
             // A lookup is no wait unless it is slow, like a dial.
             exchange.routed.progress.has_waited |= matches!(pending, PendingPool::Row(..));
+            let wait = if matches!(pending, PendingPool::Row(..)) { Wait::Move } else { Wait::Lookup };
+            trace::begin_wait(exchange, wait);
             // A close behind an unread body wakes no task.
             let writer = exchange.writer.as_ref().filter(|_| matches!(pending, PendingPool::Row(..)));
             let look_at = Instant::now() + writer.map_or(UNLIMITED, |_| LOSS_DELAY);
@@ -177,6 +181,7 @@ pub(crate) async fn find_new_pool<'r>(
     else {
         return false;
     };
+    trace::begin_wait(exchange, Wait::Lookup);
     let answer = if cause == Reason::Misdirected {
         directory.answer_again(&table_key.key, old).await
     } else {

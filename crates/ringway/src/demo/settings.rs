@@ -129,6 +129,7 @@ pub(super) fn proxy(
         pools: BTreeMap::new(),
         tables: BTreeMap::new(),
         has_pools_only: false,
+        tracing: None,
     })
 }
 

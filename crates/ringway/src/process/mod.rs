@@ -19,6 +19,7 @@ pub(crate) mod reload;
 mod reload_counts;
 pub(crate) mod restart;
 pub(crate) mod service_manager;
+mod span_exporter;
 mod store;
 pub(crate) mod tables;
 

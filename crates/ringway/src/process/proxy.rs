@@ -28,6 +28,7 @@ use super::reload::{ConfigFile, ReloadableParts, Reloader};
 use super::restart::RestartStatus;
 use super::restart::baseline::Baseline;
 use super::restart::channel::Inheritance;
+use super::span_exporter::SpanExporter;
 use super::tables::Tables;
 use super::{
     Addresses, RunningProcess, VERSION, host_name, limits, process_metrics, random_router_id, scheme,
@@ -53,6 +54,7 @@ pub(crate) struct RunningProxy {
     redis: RedisPools,
     admin: Admin,
     pools: Arc<Pools>,
+    spans: Arc<SpanExporter>,
     pub(super) restarts: RestartStatus,
 }
 
@@ -82,6 +84,7 @@ pub(crate) async fn start(
         pools,
         tables,
         has_pools_only,
+        tracing,
     } = config;
     let id = router.id.or_else(|| inheritance.as_ref()?.id.parse().ok()).map_or_else(random_router_id, Ok)?;
     let admin = Admin::bind(listen.admin, &admin).await?;
@@ -152,6 +155,9 @@ pub(crate) async fn start(
     }
     let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools, Arc::clone(&data_plane))?;
+    let spans = SpanExporter::new(id.to_string(), &metrics)?;
+    proxy.routing.tracing = spans.prepare(tracing.as_ref()).context("the exporter of spans")?;
+    spans.set(tracing);
     proxy.routing.zone = router.zone;
     let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
     let scheme = scheme(&proxy.edge);
@@ -195,6 +201,7 @@ pub(crate) async fn start(
         has_pools_only,
         certificates: certificates.clone(),
         placement,
+        spans: Arc::clone(&spans),
         group: group_settings,
     };
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
@@ -202,6 +209,8 @@ pub(crate) async fn start(
     sources.restart = demo.is_none().then(|| restarts.handle.clone());
     (sources.demo, sources.unserved) = (demo, unserved);
     certificates.show_in(&mut sources);
+    let exporter = Arc::clone(&spans);
+    sources.tracing_finding = Arc::new(move || exporter.finding());
     sources.hosts = admin_hosts;
     (sources.pools, sources.has_pools_only) = (Some(followed_pools.clone() as _), has_pools_only);
     sources.tables = followed_tables.clone();
@@ -220,6 +229,7 @@ pub(crate) async fn start(
         redis,
         admin,
         pools: followed_pools,
+        spans,
         restarts,
     })
 }
@@ -368,5 +378,6 @@ impl RunningProcess for RunningProxy {
         if let Some(group) = self.group {
             group.shutdown(Goodbye::Leave).await;
         }
+        self.spans.stop().await;
     }
 }

@@ -20,10 +20,11 @@ use tokio::runtime::Handle;
 use super::certificates::Certificates;
 use super::pools::{PoolReply, Pools, names_for_http};
 use super::reload_counts::ReloadCounts;
+use super::span_exporter::SpanExporter;
 use super::tables::Tables;
 
 /// The sections whose changes a reload applies (*live* sections). Changes in all other sections need a restart.
-const RELOADABLE_SECTIONS: [&str; 12] = [
+const RELOADABLE_SECTIONS: [&str; 13] = [
     "routes",
     "front_door",
     "upstream",
@@ -36,6 +37,7 @@ const RELOADABLE_SECTIONS: [&str; 12] = [
     "backends",
     "pools",
     "tables",
+    "tracing",
 ];
 /// Settings in [`RELOADABLE_SECTIONS`] sections whose changes need a restart nevertheless.
 const RESTART_SETTINGS: [&str; 1] = ["headers.pseudonym"];
@@ -58,6 +60,7 @@ pub(super) struct ReloadableParts {
     pub(super) backends: Option<BackendsReloader>,
     pub(super) pools: Arc<Pools>,
     pub(super) tables: Arc<Tables>,
+    pub(super) spans: Arc<SpanExporter>,
     /// Whether all servers are in pools, which cannot change before a restart.
     pub(super) has_pools_only: bool,
     pub(super) certificates: Arc<Certificates>,
@@ -143,7 +146,9 @@ impl Reloader {
             )
             .into());
         };
-        let ProxyConfig { cluster, mut proxy, backends, group, pools, tables, has_pools_only, .. } = *config;
+        let ProxyConfig {
+            cluster, mut proxy, backends, group, pools, tables, has_pools_only, tracing, ..
+        } = *config;
         let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         let differing = current.changed(&settings);
         let is_of_clients = |name: &String| name.starts_with("edge.client_tls");
@@ -188,7 +193,10 @@ impl Reloader {
         if !is_deferred("routes") {
             let before = self.parts.proxy.routing();
             proxy.routing.pools = self.parts.pools.options(&pools);
-            for section in upstream_tls_changed(&before, &proxy.routing) {
+            let prepared = self.parts.spans.prepare(tracing.as_ref());
+            proxy.routing.tracing = prepared.map_err(|error| format!("the exporter of spans: {error}"))?;
+            let switched = (before.tracing.is_some() != tracing.is_some()).then(|| "tracing".to_owned());
+            for section in upstream_tls_changed(&before, &proxy.routing).into_iter().chain(switched) {
                 // If no setting in the section differs, either the certificate files have new content, or an empty section
                 // (`{}`) was added or removed.
                 if !changed.iter().any(|name| name.starts_with(&section)) {
@@ -211,6 +219,7 @@ impl Reloader {
                 .reload(proxy.routing, proxy.edge.tls.as_ref())
                 .map_err(|error| error.to_string())?;
             self.parts.tables.set(tables);
+            self.parts.spans.set(tracing);
             self.parts.pools.redis().describe_reload(&pools, &mut changed, &mut warnings);
             let mut at_once = pools.clone();
             for (_, pool) in at_once.iter_mut().filter(|(name, _)| holds.contains_key(&Some((*name).clone())))

@@ -25,8 +25,14 @@ use crate::options::{RoutingOptions, UpstreamOptions};
 
 /// A request without fields of the router.
 fn plain_request(parts: &http::request::Parts, body: AttemptBody) -> AttemptRequest<'_> {
-    let added_fields =
-        AttemptHeaders { host: None, via: None, generated_id: None, owner: None, contract: None };
+    let added_fields = AttemptHeaders {
+        host: None,
+        via: None,
+        generated_id: None,
+        owner: None,
+        trace: None,
+        contract: None,
+    };
     AttemptRequest { parts, lines: None, added_fields, body, upgrade: None }
 }
 

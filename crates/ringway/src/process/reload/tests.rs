@@ -189,6 +189,7 @@ impl ReloadFixture {
             data_plane: Arc::default(),
         }));
         let parts = ReloadableParts {
+            spans: SpanExporter::new(String::new(), &metrics).unwrap(),
             group: None,
             proxy: proxy.reloader(),
             backends: Some(cluster.reloader()),

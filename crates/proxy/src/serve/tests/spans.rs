@@ -1,0 +1,144 @@
+//! The spans of requests, and the trace headers that backends get.
+
+use tokio::sync::mpsc::Receiver;
+
+use super::*;
+use crate::trace::otlp::{Span, fields, take_varint};
+use crate::trace::{SpanQueue, TracingOptions};
+
+const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const CALLER: &str = "00f067aa0ba902b7";
+
+fn traced(cluster: &Cluster, sample: f64, options: RoutingOptions) -> (Router, Receiver<Span>) {
+    let (queue, spans) = SpanQueue::new();
+    (cluster.router(RoutingOptions { tracing: Some(TracingOptions { sample, queue }), ..options }), spans)
+}
+
+fn with_parents(parents: &[&str]) -> Request<Body> {
+    let request = Request::get("/kv/secret?secret").header("host", "secret").header("tracestate", "a=secret");
+    parents.iter().fold(request, |it, value| it.header("traceparent", *value)).body(Body::empty()).unwrap()
+}
+
+fn ended(spans: &mut Receiver<Span>) -> Vec<Span> {
+    std::iter::from_fn(|| spans.try_recv().ok()).collect()
+}
+
+fn field(message: &[u8], number: u64) -> &[u8] {
+    fields(message, number).next().unwrap_or_default()
+}
+
+fn id(span: &Span, number: u64) -> String {
+    field(&span.0, number).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Each span as its name and the values of these attributes.
+fn shown(spans: &[Span], keys: &[&str]) -> Vec<String> {
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let show = |span: &Span| {
+        let pairs =
+            keys.iter().filter_map(|key| fields(&span.0, 9).find(|it| field(it, 1) == key.as_bytes()));
+        pairs.map(|pair| field(pair, 2)).fold(text(field(&span.0, 5)), |line, value| {
+            let number = take_varint(&mut field(value, 3));
+            format!("{line}, {}", number.map_or_else(|| text(field(value, 1)), |it| it.to_string()))
+        })
+    };
+    spans.iter().map(show).collect()
+}
+
+#[test]
+fn each_attempt_is_the_parent_span_of_its_backend_and_no_span_has_a_key() {
+    run(async {
+        let nodes = [FakeNode::start([reset()]).await, FakeNode::start([]).await];
+        let mut options = options();
+        options.headers.plain_backends = true;
+        let (router, mut spans) =
+            traced(&Cluster::derived(&nodes.each_ref().map(|it| (it.addr, Alive))), 0.0, options);
+        assert_eq!(call(&router, with_parents(&[&format!("cc-{TRACE}-{CALLER}-09-more")])).await.0, 200);
+        let spans = ended(&mut spans);
+        assert_eq!(
+            shown(
+                &spans,
+                &["ringway.backend", "ringway.retry.reason", "http.response.status_code", "error.type"]
+            ),
+            ["GET, n0, upstream_reset", "GET, n1, upstream_reset, 200", "GET /kv/{key}, n1, 200"]
+        );
+        assert_eq!([id(&spans[2], 1), id(&spans[2], 4)], [TRACE, CALLER]);
+        for (node, attempt) in nodes.iter().zip(&spans) {
+            let head = &node.heads()[0];
+            assert_eq!(sent_header(head, "traceparent"), Some(format!("00-{TRACE}-{}-01", id(attempt, 2))));
+            assert_eq!(sent_header(head, "tracestate").unwrap(), "a=secret");
+            assert_eq!(id(attempt, 4), id(&spans[2], 2));
+        }
+        assert!(spans.iter().all(|span| !String::from_utf8_lossy(&span.0).contains("secret")));
+    });
+}
+
+#[test]
+fn unsampled_caller_keeps_its_headers_and_has_no_span() {
+    run(async {
+        let (node, parent) = (FakeNode::start([]).await, format!("00-{TRACE}-{CALLER}-00"));
+        let (router, spans) = traced(&Cluster::derived(&[(node.addr, Alive)]), 1.0, options());
+        call(&router, with_parents(&[&parent])).await;
+        assert_eq!((sent_header(&node.heads()[0], "traceparent"), spans.len()), (Some(parent), 0));
+    });
+}
+
+#[test]
+fn invalid_traceparent_begins_a_new_trace_without_tracestate() {
+    run(async {
+        let (node, valid) = (FakeNode::start([]).await, format!("00-{TRACE}-{CALLER}-01"));
+        for (sample, flags, count) in [(0.0, "-00", 0), (1.0, "-01", 2)] {
+            let (router, mut spans) = traced(&Cluster::derived(&[(node.addr, Alive)]), sample, options());
+            for parents in [&[][..], &[""], &[&valid, &valid], &[&valid.to_uppercase()]] {
+                call(&router, with_parents(parents)).await;
+                let head = node.heads().pop().unwrap();
+                assert!(sent_header(&head, "traceparent").unwrap().ends_with(flags), "{head}");
+                assert!(!head.contains(TRACE) && !head.contains("tracestate"), "{head}");
+                assert_eq!(ended(&mut spans).len(), count);
+            }
+        }
+    });
+}
+
+#[test]
+fn sample_is_the_share_of_new_traces_with_spans() {
+    run(async {
+        let (router, spans) = traced(&Cluster::derived(&[]), 0.25, options());
+        for _ in 0..2_000 {
+            call(&router, Request::get("/nowhere").header("host", "h").body(Body::empty()).unwrap()).await;
+        }
+        // Ten standard deviations.
+        assert!((300..700).contains(&spans.len()), "{}", spans.len());
+    });
+}
+
+#[test]
+fn expired_hold_is_one_failed_span() {
+    run(async {
+        let (router, mut spans) = traced(&Cluster::derived(&[]), 1.0, brief_hold());
+        let (_, reason) = error(&router, get()).await;
+        let expected = [format!("hold, {reason}"), format!("GET /kv/{{key}}, {reason}")];
+        assert_eq!(shown(&ended(&mut spans), &["error.type"]), expected);
+    });
+}
+
+#[test]
+fn spans_end_with_a_departed_client_and_with_a_broken_body() {
+    run(async {
+        let half = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";
+        let node = FakeNode::start([Act::Hang, reply(half), Act::ReplyAndClose(half.into())]).await;
+        let (router, mut spans) = traced(&Cluster::derived(&[(node.addr, Alive)]), 1.0, options());
+        let mut ends = || shown(&ended(&mut spans), &["ringway.end", "error.type"]);
+        tokio::select! {
+            _ = router.serve(get(), info()) => panic!("the node hangs"),
+            () = eventually(|| node.heads().len() == 1) => {}
+        }
+        assert_eq!(ends(), ["GET, client_gone", "GET /kv/{key}, client_gone, client_gone"]);
+        let stream = router.serve(get(), info()).await;
+        assert_eq!(ends(), [""; 0]);
+        drop(stream);
+        assert_eq!(ends(), ["GET", "GET /kv/{key}, client_gone"]);
+        assert!(router.serve(get(), info()).await.into_body().collect().await.is_err());
+        assert_eq!(ends(), ["GET, broken", "GET /kv/{key}, broken, broken"]);
+    });
+}

@@ -1,0 +1,133 @@
+//! Distributed tracing: the spans of sampled requests, for an OpenTelemetry collector.
+//!
+//! `context` reads and writes the headers, `spans` follows a request, and [`otlp`] encodes. A finished span goes to a
+//! bounded [`SpanQueue`]. The program that owns the other end of the queue sends the spans to a collector.
+
+mod context;
+pub mod otlp;
+mod spans;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use http::request;
+use ringway_http::edge::ConnectionInfo;
+use ringway_http::http1::output_buffer::OutputBuffer;
+use ringway_http::http1::unparsed_head::FieldLines;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+pub(crate) use self::context::TraceHeaders;
+use self::context::{SpanContext, TraceParent};
+use self::otlp::Span;
+use self::spans::RequestSpans;
+pub(crate) use self::spans::{abandon, begin_attempt, begin_wait, end_attempt, follow};
+use crate::exchange::RequestFacts;
+use crate::router_core::RouterCore;
+
+/// Maximum number of spans in a [`SpanQueue`]. A usual span takes 640 bytes.
+pub const QUEUED_SPANS_MAX: usize = 32_768;
+
+/// Which requests are traced, and where their spans go.
+#[derive(Debug, Clone)]
+pub struct TracingOptions {
+    /// The share of new traces that are sampled, from 0 to 1. The decision of a caller holds.
+    pub sample: f64,
+    /// Gets the spans.
+    pub queue: SpanQueue,
+}
+
+/// The workers' end of the queue of finished spans. Adding a span never waits.
+#[derive(Debug, Clone)]
+pub struct SpanQueue {
+    sender: mpsc::Sender<Span>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl SpanQueue {
+    /// An empty queue, and the exporter's end of it.
+    #[must_use]
+    pub fn new() -> (Self, mpsc::Receiver<Span>) {
+        let (sender, receiver) = mpsc::channel(QUEUED_SPANS_MAX);
+        (Self { sender, dropped: Arc::default() }, receiver)
+    }
+
+    /// Number of spans that found the queue full or closed.
+    #[must_use]
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+
+    fn push(&self, span: Span) {
+        if self.sender.try_send(span).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The trace of a request whose `traceparent` the router writes.
+#[derive(Debug)]
+pub(crate) enum Trace {
+    /// A new trace, as the seed of its ids. Without its header, each backend would sample the request again.
+    Unsampled(u64),
+    Sampled(Box<RequestSpans>),
+}
+
+impl Trace {
+    /// Writes `traceparent` for the current attempt.
+    #[inline(never)]
+    pub(crate) fn put_header(&self, out: &mut OutputBuffer) {
+        // Not `self.context()`: in its own branch, the compiler converts the equal ids of an unsampled trace once.
+        match self {
+            Self::Unsampled(seed) => out.put(&SpanContext::unsampled(*seed).header_line()),
+            Self::Sampled(spans) => out.put(&spans.step_context().header_line()),
+        }
+    }
+
+    #[inline]
+    fn context(&self) -> SpanContext {
+        match self {
+            Self::Unsampled(seed) => SpanContext::unsampled(*seed),
+            Self::Sampled(spans) => spans.step_context(),
+        }
+    }
+}
+
+/// Continues the caller's trace or begins one, if tracing is on. An unsampled caller's headers pass unchanged.
+/// `upload_time` begins with the arrival of the head, and is empty unless the body has been read for its key.
+///
+/// *Cost*: an unsampled request allocates nothing, and its headers stay unparsed.
+#[inline(never)]
+pub(crate) fn begin(
+    core: &RouterCore,
+    (parts, lines): (&mut request::Parts, &mut Option<FieldLines>),
+    facts: &mut RequestFacts,
+    connection: &ConnectionInfo,
+    upload_time: Range<Instant>,
+) {
+    let Some(options) = &core.options.tracing else { return };
+    let found = TraceHeaders::find(&parts.headers, lines.as_ref());
+    let caller = match found.parent() {
+        Some(parent) if !parent.is_sampled() => return,
+        parent => parent.and_then(TraceParent::decode),
+    };
+    if !found.is_empty() {
+        context::remove_headers(&mut parts.headers, lines, caller.is_some());
+    }
+    let seed = core.dispatcher.random_word();
+    let is_drawn = f64::from(seed as u32) < options.sample * (f64::from(u32::MAX) + 1.0);
+    let trace = if caller.is_some() || is_drawn {
+        let request = (&*parts, &*facts, connection);
+        Trace::Sampled(RequestSpans::begin(core, options.queue.clone(), caller, request, upload_time))
+    } else {
+        Trace::Unsampled(seed)
+    };
+    if let Some(line) = &mut facts.log_line {
+        line.set_trace_id(trace.context().trace_id_digits());
+    }
+    facts.trace = Some(trace);
+}
+
+#[cfg(test)]
+mod tests;
