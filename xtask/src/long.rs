@@ -88,6 +88,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "synapse" => routes::synapse(),
         "route-costs" => routes::costs(),
         "json-store" => routes::json_store(),
+        "tracing" => tracing(),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
@@ -153,6 +154,7 @@ fn unknown(problem: &str) -> Result<()> {
          synapse      Synapse's worker patterns beside nginx, a chat through a proxy, and then `route-costs`\n  \
          route-costs  the CPU time of 150 patterns beside nginx, and of a key at the end of a large body\n  \
          json-store   three separate etcd servers behind a key from the JSON body\n  \
+         tracing      spans between OpenTelemetry's SDK and its decoder: a killed node, gRPC, queues, broken collectors\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
@@ -373,6 +375,23 @@ fn uneven_load(script: &str, programs: &[tools::Program]) -> Result<()> {
     command
         .env("RINGWAY", run::target_dir().join(RELEASE).join("ringway"))
         .env("PYTHONPATH", "examples:examples/hot-keys");
+    run::check_command(command)
+}
+
+/// Checks the spans of real proxies with OpenTelemetry's libraries for Python.
+fn tracing() -> Result<()> {
+    tools::install_missing(&[
+        ("python3", &["-m", "pip", "--version"], &["python3-pip"]),
+        ("openssl", &["version"], &["openssl"]),
+    ])?;
+    let libraries = run::target_dir().join("tools/tracing-libraries").display().to_string();
+    let list = "tests/clients/tracing/requirements.txt";
+    check("python3", &["-m", "pip", "install", "--quiet", "--upgrade", "--target", &libraries, "-r", list])?;
+    check("cargo", &["test", "--locked", "--workspace", "--test", "end_to_end", "--no-run"])?;
+    let mut command = run::command("python3", &["-B", "tests/clients/tracing/traces.py", "--once"]);
+    command
+        .env("RINGWAY", run::target_dir().join("debug/ringway"))
+        .env("PYTHONPATH", format!("examples:{libraries}"));
     run::check_command(command)
 }
 
