@@ -180,7 +180,7 @@ fn template(field: &Field<'_>) -> Option<PathTemplate> {
     };
     let path = field.parsed(accepted, BECAUSE)?;
     if is_pattern {
-        warn_of_foreign_pattern(field, "write a regular expression under `pattern`, and `{id}` for `:id(…)`");
+        warn_of_foreign_pattern(field, "write `{id}` for `:id(…)`, and a regular expression under `pattern`");
     }
     Some(path)
 }
@@ -189,7 +189,7 @@ fn host(field: &Field<'_>) -> Option<HostPattern> {
     field.has_pattern("^[^:/ ]+$");
     let host = field.parsed("a host like `shop.example` or `*.example`, without a port", BECAUSE)?;
     if field.text()?.starts_with('.') {
-        warn_of_foreign_pattern(field, "write `[example, \"*.example\"]` for `.example`");
+        warn_of_foreign_pattern(field, "write `*.example` for `.example`, in a list with `example`");
     }
     Some(host)
 }

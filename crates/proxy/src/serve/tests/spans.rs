@@ -46,6 +46,23 @@ fn shown(spans: &[Span], keys: &[&str]) -> Vec<String> {
 }
 
 #[test]
+fn wait_for_a_body_with_the_key_is_a_span() {
+    run(async {
+        let (node, mut options) = (FakeNode::start([]).await, options());
+        let pattern = crate::PathTemplate::pattern("^/kv/", false).unwrap();
+        options.routes[0].matching.path = Some(pattern.or("/other".parse().unwrap()));
+        options.routes[0].key = crate::KeySource::Conversation;
+        let (router, mut spans) = traced(&Cluster::derived(&[(node.addr, Alive)]), 1.0, options);
+        let late = futures_util::stream::once(async {
+            skip(Duration::from_secs(1)).await;
+            Ok::<_, crate::BoxError>(http_body::Frame::data(r#"{"input":"a"}"#.into()))
+        });
+        assert_eq!(call(&router, put(Body::boxed(http_body_util::StreamBody::new(late)))).await.0, 200);
+        assert_eq!(shown(&ended(&mut spans), &[]), ["upload", "PUT", "PUT ^/kv/"]);
+    });
+}
+
+#[test]
 fn each_attempt_is_the_parent_span_of_its_backend_and_no_span_has_a_key() {
     run(async {
         let nodes = [FakeNode::start([reset()]).await, FakeNode::start([]).await];
