@@ -292,7 +292,13 @@ impl<'r> Exchange<'r> {
                 Self::screen(core, (parts, lines.as_ref()), (connection, &client), started, &mut facts);
         }
         let upload_time = || resumed.as_ref().map_or(started, |resumed| resumed.arrived)..started;
-        let located = screened.and_then(|_| Self::locate(core, parts, (connection, &client), &mut facts));
+        let located = screened.and_then(|_| {
+            let (key, limits) = Self::locate(core, parts, (connection, &client), &mut facts)?;
+            if let Some(resumed) = &resumed {
+                resumed.memory.admit(&mut facts, (!key.is_keyless).then_some(key.hash))?;
+            }
+            Ok((key, limits))
+        });
         let (appended_fields, (key, limits)) = match (screened, located) {
             (Ok(appended_fields), Ok(location)) => (appended_fields, location),
             (Err(reason), _) | (_, Err(reason)) => {

@@ -4,9 +4,10 @@
 //! screened, and has passed the guards that need no key. [`serve_with_body`] reads the body and serves the request
 //! again from there, so other requests pay nothing.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header, request};
@@ -16,7 +17,9 @@ use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_route::Reason;
+use ringway_route::body_budget::{BodyBudget, Destination};
 use tokio::time::{Instant, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::exchange::{AppendedFields, RejectedRequest, RequestFacts, RequestOrigin};
 use crate::key::JsonBody;
@@ -43,6 +46,7 @@ pub(crate) struct ResumedRequest {
     pub(crate) facts: RequestFacts,
     pub(crate) client: Client,
     pub(crate) appended_fields: AppendedFields,
+    pub(crate) memory: Rc<BodyMemory>,
     /// The whole body and its sender. `None`: the body can have no key, and is streamed.
     pub(crate) upload: Option<(ReplayableBody, Option<ClientHandle>)>,
 }
@@ -57,7 +61,8 @@ pub(crate) fn serve_with_body(
 ) -> Pin<Box<dyn Future<Output = Response<Body>>>> {
     Box::pin(async move {
         let SuspendedRequest { mut parts, mut lines, mut body, client, appended_fields } = *request;
-        let (mut memory, facts) = (BodyMemory { core: &core, bytes: 0 }, &mut rejected.facts);
+        let mut memory = BodyMemory { core: Rc::clone(&core), bytes: 0, admitted: Cell::new(None) };
+        let facts = &mut rejected.facts;
         let (mut content, mut upload, arrived) = (Bytes::new(), None, rejected.progress.started);
         if may_be_json(&parts.headers) && !facts.screened.grpc && facts.tunnel.is_none() {
             if !std::mem::replace(&mut facts.screened.length, true) {
@@ -81,9 +86,16 @@ pub(crate) fn serve_with_body(
         }
         parts.extensions.insert(JsonBody::new(content));
         let request = Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
+        let memory = Rc::new(memory);
         let kept = upload.as_ref().map(|(body, _)| body.clone());
-        let resumed =
-            Box::new(ResumedRequest { arrived, facts: rejected.facts, client, appended_fields, upload });
+        let resumed = Box::new(ResumedRequest {
+            arrived,
+            facts: rejected.facts,
+            client,
+            appended_fields,
+            memory: Rc::clone(&memory),
+            upload,
+        });
         let response =
             serve_request(Rc::clone(&core), request, connection, RequestOrigin::Client, Some(resumed)).await;
         // A response may stream for minutes.
@@ -107,12 +119,12 @@ type Refusal = (Reason, Option<String>);
 async fn read(
     mut body: Body,
     facts: &RequestFacts,
-    memory: &mut BodyMemory<'_>,
+    memory: &mut BodyMemory,
 ) -> Result<(Bytes, ReplayableBody), Refusal> {
     let limits = &memory.core.limits[facts.route.ok_or((Reason::Internal, None))?];
     limits.client_idle.inspect(|pause_max| body.set_client_pause_max(*pause_max));
     let of_route = facts.visit.as_ref().and_then(|visit| visit.body_bytes_max).unwrap_or(BODY_BYTES_DEFAULT);
-    let of_all = memory.core.options.upstream.body_memory_max as u64;
+    let of_all = memory.max() as u64;
     let limit = (of_route, "`body_max` of the route").min((of_all, "`upstream.body_memory_max`"));
     let body = ReplayableBody::new(body, 0);
     let content = timeout(limits.time.total, collect(&body, limit, memory)).await.map_err(|_| {
@@ -126,7 +138,7 @@ async fn read(
 async fn collect(
     body: &ReplayableBody,
     (bytes_max, setting): (u64, &str),
-    memory: &mut BodyMemory<'_>,
+    memory: &mut BodyMemory,
 ) -> Result<Bytes, Refusal> {
     let check = |length: u64| {
         let detail = || format!("the key is in the body, which may have {bytes_max} bytes by {setting}");
@@ -147,27 +159,51 @@ async fn collect(
 }
 
 /// One body's share of `upstream.body_memory_max`.
-struct BodyMemory<'c> {
-    core: &'c RouterCore,
+pub(crate) struct BodyMemory {
+    core: Rc<RouterCore>,
     bytes: usize,
+    admitted: Cell<Option<Destination>>,
 }
 
-impl BodyMemory<'_> {
+impl BodyMemory {
+    /// Lets the complete body wait for the response of its pool. `key` is the hash of its key.
+    #[cold]
+    pub(crate) fn admit(&self, facts: &mut RequestFacts, key: Option<u64>) -> Result<(), Reason> {
+        let pool = facts.pool.map(|at| &self.core.dispatcher.pools[at]);
+        let name = pool.and_then(|pool| pool.name.as_deref()).unwrap_or_default();
+        let destination =
+            Destination { pool: pool.is_none_or(|it| !it.is_only).then(|| xxh3_64(name.as_bytes())), key };
+        if self.bytes > 0 && !self.budget().admit(self.bytes, destination, self.max()) {
+            facts.detail =
+                Some("the bodies of this pool or key have their share of `upstream.body_memory_max`".into());
+            return Err(Reason::BodyMemoryFull);
+        }
+        self.admitted.set(Some(destination));
+        Ok(())
+    }
+
     fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let (more, max) = (bytes - self.bytes, self.core.options.upstream.body_memory_max);
-        let add = |used| Some(used + more).filter(|used| *used <= max);
-        self.core.body_memory.fetch_update(Relaxed, Relaxed, add).map_err(|_| {
-            (Reason::BodyMemoryFull, Some(format!("`upstream.body_memory_max` allows {max} bytes")))
-        })?;
-        self.core.dispatcher.metrics.add_body_memory(more as i64);
+        if !self.budget().grow(bytes - self.bytes, self.max()) {
+            let detail = format!("`upstream.body_memory_max` allows {} bytes", self.max());
+            return Err((Reason::BodyMemoryFull, Some(detail)));
+        }
+        self.core.dispatcher.metrics.add_body_memory((bytes - self.bytes) as i64);
         self.bytes = bytes;
         Ok(())
     }
+
+    fn max(&self) -> usize {
+        self.core.options.upstream.body_memory_max
+    }
+
+    fn budget(&self) -> MutexGuard<'_, BodyBudget> {
+        self.core.body_memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-impl Drop for BodyMemory<'_> {
+impl Drop for BodyMemory {
     fn drop(&mut self) {
-        self.core.body_memory.fetch_sub(self.bytes, Relaxed);
+        self.budget().free(self.bytes, self.admitted.get());
         self.core.dispatcher.metrics.add_body_memory(-(self.bytes as i64));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Cache};
@@ -18,6 +18,7 @@ use ringway_http::tls::{TlsError, UpstreamTls};
 use ringway_http::upstream::TunnelCapacity;
 use ringway_http::websocket::WEBSOCKET;
 use ringway_http::{clock, random};
+use ringway_route::body_budget::BodyBudget;
 use ringway_route::{HoldCapacity, Reason};
 use ringway_topology::{Health, Map, SnapshotCell};
 use thiserror::Error;
@@ -89,7 +90,7 @@ pub struct Routers {
     open_requests_max: usize,
     identity: Identity,
     incarnation: u128,
-    body_memory: Arc<AtomicUsize>,
+    body_memory: Arc<Mutex<BodyBudget>>,
     router_count: Arc<AtomicU64>,
     access_log: Option<AccessLog>,
 }

@@ -43,6 +43,7 @@
 //! Start reading at [`verdict()`]: its `match` is the table of all outcomes.
 
 pub mod admission;
+pub mod body_budget;
 pub mod budget;
 pub mod bypass;
 pub mod candidates;

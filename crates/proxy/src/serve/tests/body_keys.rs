@@ -96,6 +96,18 @@ fn bodies_share_their_memory_until_they_time_out_leave_or_get_a_response() {
 }
 
 #[test]
+fn waiting_bodies_of_one_key_leave_memory_for_other_keys() {
+    run(async {
+        let node = FakeNode::start([Act::Hang]).await;
+        let router = Cluster::derived(&[(node.addr, Alive)]).router(by_body());
+        tokio::task::spawn_local(router.serve(put(document(MEMORY / 2)), info()));
+        eventually(|| node.requests().len() == 1).await;
+        assert_eq!(error(&router, put(document(1))).await, fails(503, Reason::BodyMemoryFull));
+        assert_eq!(call(&router, put(r#"{"k":2}"#)).await.0, 200);
+    });
+}
+
+#[test]
 fn denied_client_is_refused_before_its_body_is_read() {
     run(async {
         let door = FrontDoor { deny: vec!["127.0.0.1/32".parse().unwrap()], ..FrontDoor::default() };
