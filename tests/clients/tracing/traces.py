@@ -138,9 +138,9 @@ def grpc_calls(example: Example) -> None:
     def watch(request: bytes, context: Any) -> Iterator[bytes]:
         server.start_span("handle", extract(dict(context.invocation_metadata()))).end()
         yield b""
-        while request == b"hang" and context.is_active():
+        while b"hang" in request and context.is_active():
             time.sleep(0.01)
-        context.set_code(grpc.StatusCode.OK if request == b"hang" else grpc.StatusCode[request.decode()])
+        context.set_code(grpc.StatusCode.OK if b"hang" in request else grpc.StatusCode[request.decode()])
 
     methods = {"Watch": grpc.unary_stream_rpc_method_handler(watch)}
     service = grpc.server(threads, [grpc.method_handlers_generic_handler("a.B", methods)])
@@ -153,7 +153,7 @@ def grpc_calls(example: Example) -> None:
     channel = grpc.insecure_channel(proxy.url.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
 
     def call(method: str, request: str, headers: dict[str, str]) -> None:
-        stream = channel.unary_stream(method)(request.encode(), metadata=list(headers.items()))
+        stream = channel.unary_stream(method)(request.encode(), 3, metadata=list(headers.items()))
         try:
             for _ in stream:
                 if request == "hang":
@@ -165,7 +165,8 @@ def grpc_calls(example: Example) -> None:
         ("OK", " OK", " OK"),
         ("NOT_FOUND", " NOT_FOUND", " NOT_FOUND" * 2),
         ("INTERNAL", " INTERNAL" * 2, " INTERNAL" * 2),
-        ("hang", " CANCELLED", ""),
+        ("hang", " CANCELLED", " CANCELLED" * 2),
+        ("hang until the deadline", " DEADLINE_EXCEEDED" * 2, " DEADLINE_EXCEEDED" * 2),
     ]:
         trace_id = traced(lambda headers: call("/a.B/Watch", request, headers))
         expect_tree(example, trace_id, f"a.B/Watch{of_request}", f".a.B/Watch{of_attempt}", "..handle")

@@ -108,6 +108,11 @@ impl FrontDoor {
             || self.request.iter().any(HeaderChange::is_guard)
     }
 
+    /// Whether the door removes a client's fields with this name.
+    pub(crate) fn removes(&self, name: &str) -> bool {
+        self.request.iter().any(|change| matches!(change, HeaderChange::Remove(own) if own == name))
+    }
+
     /// Whether the door keeps a server's fields with this name out of its responses.
     pub(crate) fn hides(&self, name: &str) -> bool {
         self.response.iter().any(|change| change.is_guard() && change.name() == name)

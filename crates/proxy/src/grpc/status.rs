@@ -45,6 +45,10 @@ impl Code {
     const DATA_LOSS: Self = Self(15);
     const UNAUTHENTICATED: Self = Self(16);
 
+    pub(crate) fn of_reason(reason: Reason) -> Self {
+        Self(reason.grpc_status())
+    }
+
     /// The code in a head or in trailers. Clients read an invalid one as `UNKNOWN`.
     pub(crate) fn in_fields(fields: &HeaderMap) -> Option<Self> {
         let number = fields.get(STATUS)?.to_str().ok().and_then(|text| text.parse().ok());

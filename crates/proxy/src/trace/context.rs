@@ -6,7 +6,7 @@ use ringway_http::random;
 
 use crate::ids::hex;
 
-const TRACEPARENT: &str = "traceparent";
+pub(super) const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 const SAMPLED: u8 = 1;
 /// The flag of Level 2 for a random trace id. All further flags must be sent as 0.

@@ -108,7 +108,9 @@ pub(crate) fn begin(
 ) {
     let Some(options) = &core.options.tracing else { return };
     let found = TraceHeaders::find(&parts.headers, lines.as_ref());
-    let caller = match found.parent() {
+    // The headers of a refused request have not been changed.
+    let is_trusted = || core.front_door(facts.route).is_none_or(|door| !door.removes(context::TRACEPARENT));
+    let caller = match found.parent().filter(|_| is_trusted()) {
         Some(parent) if !parent.is_sampled() => return,
         parent => parent.and_then(TraceParent::decode),
     };

@@ -21,7 +21,7 @@ use super::otlp::{Span, SpanKind};
 use super::{SpanQueue, Trace};
 use crate::exchange::{Exchange, RequestFacts};
 use crate::follow_body::follow_body;
-use crate::grpc::{Call, Code, ENDED_BY_PROXY};
+use crate::grpc::{Call, Code, Deadline, ENDED_BY_PROXY};
 use crate::router_core::RouterCore;
 
 const KNOWN_METHODS: [&str; 10] =
@@ -42,6 +42,7 @@ pub(crate) struct RequestSpans {
     context: SpanContext,
     /// `None` unless the request is a gRPC call.
     rpc_method: Option<String>,
+    deadline: Option<Deadline>,
     is_head: bool,
     span: Span,
     outcome: Outcome,
@@ -132,10 +133,7 @@ pub(crate) fn follow(
 #[cold]
 pub(crate) fn abandon(core: &RouterCore, exchange: &mut Exchange<'_>) {
     let Some(mut spans) = take_spans(core, &mut exchange.facts, &exchange.routed.progress) else { return };
-    if exchange.deadline().is_some_and(|deadline| deadline.is_due(Instant::now())) {
-        spans.outcome.code = Some(Code::DEADLINE_EXCEEDED);
-        spans.fail(Reason::Deadline.label());
-    } else {
+    if spans.rpc_method.is_none() {
         spans.fail(CLIENT_GONE);
     }
 }
@@ -197,6 +195,7 @@ impl RequestSpans {
             arrival: (started, start),
             context,
             rpc_method: rpc_method.map(str::to_owned),
+            deadline: facts.call.as_ref().and_then(|call| call.deadline),
             is_head: parts.method == Method::HEAD,
             span,
             outcome: Outcome::default(),
@@ -244,6 +243,7 @@ impl RequestSpans {
         };
         if let Some(reason) = self.last_failure {
             step.outcome.error = Some(reason.label());
+            step.outcome.code = self.rpc_method.as_ref().map(|_| Code::of_reason(reason));
             self.end_step(self.now());
         } else if let Some(response) = response {
             step.outcome = Outcome::of_head(response, self.rpc_method.is_some());
@@ -280,12 +280,18 @@ impl RequestSpans {
         self.end = COMPLETE;
         if has_error || trailers.is_some_and(|trailers| trailers.contains_key(ENDED_BY_PROXY)) {
             self.end = BROKEN;
+        }
+        if has_error {
             self.fail(BROKEN);
         }
         if let Some(code) = trailers.filter(|_| self.rpc_method.is_some()).and_then(Code::in_fields) {
-            self.outcome.code = Some(code);
-            self.step.iter_mut().for_each(|step| step.outcome.code = Some(code));
+            self.set_code(code);
         }
+    }
+
+    fn set_code(&mut self, code: Code) {
+        self.outcome.code = Some(code);
+        self.step.iter_mut().for_each(|step| step.outcome.code = Some(code));
     }
 
     /// Marks the request and its open step as failed.
@@ -322,10 +328,11 @@ impl RequestSpans {
 impl Drop for RequestSpans {
     fn drop(&mut self) {
         let now = self.now();
-        self.end_step(now);
-        if self.end == CLIENT_GONE && self.rpc_method.is_some() {
-            self.outcome.code.get_or_insert(Code::CANCELLED);
+        if self.end == CLIENT_GONE && self.rpc_method.is_some() && self.outcome.code.is_none() {
+            let has_expired = self.deadline.is_some_and(|deadline| deadline.is_due(Instant::now()));
+            self.set_code(if has_expired { Code::DEADLINE_EXCEEDED } else { Code::CANCELLED });
         }
+        self.end_step(now);
         self.span.text("ringway.end", self.end);
         self.queue.push(self.outcome.end(std::mem::take(&mut self.span), SpanKind::Server, now));
     }

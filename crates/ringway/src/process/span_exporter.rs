@@ -196,7 +196,7 @@ impl SpanExporter {
             if retry == RETRIES_MAX {
                 self.health().give_up(count, finding);
                 pause = pause_min;
-            } else if retry > 0 {
+            } else if retry > 0 || !pause_min.is_zero() {
                 // A single failure may be that of an idle connection.
                 self.health().report(Some(finding));
             }

@@ -63,6 +63,27 @@ fn wait_for_a_body_with_the_key_is_a_span() {
 }
 
 #[test]
+fn removed_traceparent_samples_neither_a_forwarded_nor_a_refused_request() {
+    run(async {
+        let cluster = Cluster::derived(&[(FakeNode::start([]).await.addr, Alive)]);
+        for (path, deny, status) in [
+            ("/kv/a", "::1/128", 200),
+            ("/kv/", "::1/128", 400),
+            ("/", "::1/128", 404),
+            ("/kv/a", "0.0.0.0/0", 403),
+        ] {
+            let request = vec![crate::HeaderChange::Remove("traceparent".parse().unwrap())];
+            let front_door =
+                Some(crate::FrontDoor { request, deny: vec![deny.parse().unwrap()], ..Default::default() });
+            let (router, spans) = traced(&cluster, 0.0, RoutingOptions { front_door, ..options() });
+            let mut request = with_parents(&[&format!("00-{TRACE}-{CALLER}-01")]);
+            *request.uri_mut() = path.parse().unwrap();
+            assert_eq!((call(&router, request).await.0, spans.len()), (status, 0));
+        }
+    });
+}
+
+#[test]
 fn each_attempt_is_the_parent_span_of_its_backend_and_no_span_has_a_key() {
     run(async {
         let nodes = [FakeNode::start([reset()]).await, FakeNode::start([]).await];

@@ -13,6 +13,8 @@ async fn export(responses: &[(u16, &str, &'static [u8])]) -> (Arc<SpanExporter>,
     let (start, mut times) = (Instant::now(), Vec::new());
     let post = async |_, _| {
         let (status, pause, body) = responses[times.len().min(responses.len() - 1)];
+        let was_throttled = times.len() == 1 && !responses[0].1.is_empty();
+        assert!(!was_throttled || exporter.finding().is_some(), "a pause needs a warning");
         times.push(start.elapsed().as_secs());
         let response = Response::builder()
             .status(status)
