@@ -155,11 +155,11 @@ pub(super) fn put_head<F: AddedFields>(
     Ok(framing)
 }
 
-/// Counts in pieces whose result fits a byte, so that the compiler can count many bytes at a time.
+/// Counts in pieces whose result fits a byte, so that the compiler can count 32 bytes at a time.
 #[inline]
 pub(super) fn count_control_characters(text: &[u8]) -> usize {
     let count = |piece: &[u8]| piece.iter().fold(0u8, |count, byte| count + u8::from(is_control(*byte)));
-    text.chunks(u8::MAX.into()).map(|piece| usize::from(count(piece))).sum()
+    text.chunks(7 * 32).map(|piece| usize::from(count(piece))).sum()
 }
 
 /// Chooses exactly one framing for the body:

@@ -154,11 +154,10 @@ impl SpanContext {
         Self { trace_id, span_id: random::word().max(1), flags: SAMPLED }
     }
 
-    /// The first span of a trace that is not sampled.
+    /// The first span of a trace that is not sampled. Trace Context pads an id of 64 bits with zeros.
     pub(super) fn unsampled(seed: u64) -> Self {
-        const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
         let span_id = seed.max(1);
-        Self { trace_id: u128::from(span_id) << 64 | u128::from(seed.wrapping_mul(MIXER)), span_id, flags: 0 }
+        Self { trace_id: span_id.into(), span_id, flags: 0 }
     }
 
     /// A further span of this trace.
