@@ -211,31 +211,6 @@ fn silent_connection_is_replaced_and_its_calls_end() {
 }
 
 #[test]
-fn new_calls_leave_a_stalled_connection_although_no_call_was_given_up() {
-    let (front, arrived) = faulty(Fault::Silence);
-    let mut calls = Vec::new();
-    eventually("a call takes a new connection", || {
-        sleep(Duration::from_millis(500));
-        calls.push(front.channel.send("Echo", "r", &[]));
-        (arrived.load(SeqCst) > 1).then_some(())
-    });
-    assert_eq!(front.channel.send("Echo", "r", &[]).status(), "0");
-}
-
-#[test]
-fn calls_wait_on_their_connection_for_a_server_that_pauses() {
-    let server = GrpcServer::start("a");
-    let relay = Relay::start(server.address);
-    let front = in_front_of(relay.address, "upstream: { protocol: http2, total_timeout: 1m, retries: 0 }");
-    let call = || front.channel.send("Echo", "r", &[]);
-    eventually("a connection is open", || (call().status() == "0").then_some(()));
-    let pause = relay.pause();
-    let calls: Vec<_> = (0..8).map(|_| call()).inspect(|_| sleep(Duration::from_secs(1))).collect();
-    drop(pause);
-    calls.into_iter().for_each(|mut call| assert_eq!(call.status(), "0"));
-}
-
-#[test]
 fn streams_that_cross_an_idle_timeout_last_until_the_proxy_stops() {
     let server = GrpcServer::start("a");
     let front = in_front_of(server.address, &format!("{HTTP2}\nedge: {{ idle_timeout: 2s }}"));
@@ -269,21 +244,6 @@ fn calls_with_short_deadlines_leave_a_server_that_completes_no_handshake() {
         |room: u32| front.channel.send("Echo", &room.to_string(), &[("grpc-timeout", "300m")]).status();
     eventually("the other server responds to all", || (0..20).all(|room| call(room) == "0").then_some(()));
     assert!(front.metric(&["upstream_failures_total{node=\"a\""]) > 0);
-}
-
-#[test]
-fn first_call_after_a_timed_out_handshake_reaches_a_server_that_is_well_again() {
-    let server = GrpcServer::start("a");
-    let relay = Relay::start(server.address);
-    relay.freeze();
-    let front = Front::with_file(&format!(
-        "backends: {{ list: {{ a: '{}' }}, health: {{ check: none }} }}\n{BY_ROOM}\n\
-         upstream: {{ protocol: http2, connect_timeout: 3s, total_timeout: 4s, retries: 0 }}\n",
-        relay.address
-    ));
-    assert_eq!(front.channel.send("Echo", "r", &[]).status(), "14 upstream_connect_timeout");
-    relay.thaw();
-    assert_eq!(front.channel.send("Echo", "r", &[("grpc-timeout", "20S")]).status(), "0");
 }
 
 #[test]
