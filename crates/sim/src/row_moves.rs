@@ -360,9 +360,13 @@ pub(crate) fn first_lost_write(mutant: Option<Mutant>) -> Option<(u64, bool)> {
 #[test]
 fn row_moves_with_all_rules_lose_no_write() {
     assert_eq!(first_lost_write(None), None);
+}
+
+#[test]
+fn first_seeds_move_rows_and_lose_no_write() {
     let switches = |seed| {
         let mut world = World::new(seed);
-        world.play();
+        assert_eq!(world.play(), None, "seed {seed}");
         world.switches
     };
     assert!((0..100).map(switches).sum::<usize>() > 100, "schedules without moves prove nothing");

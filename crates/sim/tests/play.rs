@@ -116,3 +116,13 @@ fn every_scenario_runs_without_violation_at_its_smallest_cluster_size() {
         assert!(scenario.size(Some(range.start() - 1)).is_err(), "{}", scenario.name);
     }
 }
+
+/// `seeds.rs` plays further seeds.
+#[test]
+fn first_seeds_of_random_scenarios_have_no_violation() {
+    for scenario in ["schedule", "announce", "autoscaler"].map(scenario) {
+        for seed in 0..5 {
+            assert_clean(&play(&scenario, seed, scenario.nodes, false));
+        }
+    }
+}

@@ -10,6 +10,15 @@ use ringway_sim::trace::Trace;
 const SEEDS: u64 = 400;
 const SEEDS_WITH_MOVES: u64 = 200;
 const SEEDS_WITH_READERS: u64 = 80;
+/// Too few to meet every kind of event, and quick enough for `cargo xtask test`.
+const FIRST_SEEDS: u64 = 10;
+
+#[test]
+fn first_seeds_of_each_redis_scenario_keep_every_invariant() {
+    assert_all_hold(("redis", run), FIRST_SEEDS, &[]);
+    assert_all_hold(("redis-moves", run_with_moves), FIRST_SEEDS, &[]);
+    assert_all_hold(("redis-reads", run_with_readers), FIRST_SEEDS, &[]);
+}
 
 #[test]
 fn redis_schedules_keep_every_invariant_and_cause_every_kind_of_result() {
