@@ -1,5 +1,5 @@
 //! The page for operators, in a real browser. `tests/clients/page.js` does the clicks, the keys and the checks;
-//! `cargo xtask test` installs Chromium and the two libraries that it needs.
+//! `cargo xtask test --all` installs Chromium and the two libraries that it needs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::support::plain::{Server, in_front_of, with_file};
 use crate::support::{Client, Cluster, TIMEOUT, finish_with};
 
-/// Node.js with the browser's libraries, as `cargo xtask test` installs it.
+/// Node.js with the browser's libraries, as `cargo xtask test --all` installs it.
 const BROWSER_NODE: &str = "ringway-browser-node";
 
 /// Runs a scene, and returns what it printed.

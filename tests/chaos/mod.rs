@@ -2,7 +2,7 @@
 //! their network under an audited load. No acknowledged write is lost, and no read returns an older value. Clients
 //! may see errors only in `cuts`, where the network is cut, and in `phases`, where their proxy is killed.
 //!
-//! The tests run at two scales. `cargo xtask test` uses the small one. `cargo xtask long chaos` uses the full one:
+//! The tests run at two scales. CI uses the small one. `cargo xtask long chaos` uses the full one:
 //! five nodes with 100 MB each, 2,000 requests/s, three runs. The tests in `cuts` need root, for network namespaces.
 //! Only `cargo xtask long cuts` runs them, at full scale. The two tests that need minutes at either scale are long runs, too.
 

@@ -9,7 +9,7 @@ use anyhow::Result;
 use crate::instructions;
 use crate::run::{self, check};
 use crate::sim;
-use crate::test::{self, Tally};
+use crate::test::{self, Tally, Tier};
 use crate::tidy;
 use crate::tools;
 
@@ -22,7 +22,8 @@ pub(crate) fn run() -> Result<ExitCode> {
     // Formatting takes seconds, and is wrong most often.
     report.step("tidy", tidy::run);
     report.step("python", python);
-    report.step("test", || test::all(&mut tally));
+    report.step("test", || test::run_tier(Tier::Quick, &mut tally));
+    report.step("slow tests", || test::run_tier(Tier::Slow, &mut tally));
     report.step("sweep", || sim::sweep(&[]));
     report.step("instructions", || instructions::run(&[]));
     report.step("clippy", clippy);

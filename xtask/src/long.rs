@@ -190,12 +190,12 @@ fn placement() -> Result<()> {
 }
 
 /// Removes each rule of the ownership protocol in turn, and prints which schedule of the simulator detects that.
-/// `cargo xtask test` runs the same test in its own build, and does not print this.
+/// CI runs the same test in its own build, and does not print this.
 fn mutants() -> Result<()> {
     run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--nocapture"], &[])
 }
 
-/// Runs the end-to-end test of the word list with every word. `cargo xtask test` takes every 50th.
+/// Runs the end-to-end test of the word list with every word. CI takes every 50th.
 fn words() -> Result<()> {
     tools::test_tools()?;
     run_tests(SHIPPED, &ALL_PROCESSES, &["words::", "--nocapture"], &[("RINGWAY_WORDS_EVERY", "1")])
@@ -265,7 +265,7 @@ fn cuts() -> Result<()> {
     chaos(&["--ignored", "chaos::cuts::"])
 }
 
-/// Runs the end-to-end tests in which the sources of lists fail, with more outages than `cargo xtask test`.
+/// Runs the end-to-end tests in which the sources of lists fail, with more outages than CI.
 fn lists() -> Result<()> {
     tools::test_tools()?;
     let (options, outages) =

@@ -27,6 +27,7 @@ mod run;
 mod scale;
 mod shipped;
 mod sim;
+mod slow_tests;
 mod soak;
 mod table_changes;
 mod test;
@@ -38,8 +39,8 @@ use std::process::ExitCode;
 
 const USAGE: &str = "\
 cargo xtask COMMAND
-  test              install the tests' tools, and run all tests
-  ci                run every check of CI: tidy, python, test, sweep, instructions, clippy, rustdoc
+  test              install the tests' tools, and run the quick tests; --all adds the slow ones
+  ci                run every check of CI: tidy, python, all tests, sweep, instructions, clippy, rustdoc
   docs              write config/reference-*.yaml and the generated pages of docs/reference/
   dist              build the program that ships: target/dist/ringway
   deb               build the Debian package
@@ -55,7 +56,8 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let outcome = match args.as_slice() {
-        ["test"] => test::run(),
+        ["test"] => test::run(&[test::Tier::Quick]),
+        ["test", "--all"] => test::run(&[test::Tier::Quick, test::Tier::Slow]),
         ["ci"] => ci::run(),
         ["docs"] => test::write_configuration_reference()
             .and_then(|()| test::write_metrics_page())

@@ -1,11 +1,13 @@
 //! Running the tests and counting them.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::process::ExitCode;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 
 use crate::run;
+use crate::slow_tests::{self, SlowTests};
 use crate::tools;
 
 /// The test binary that holds all end-to-end tests.
@@ -26,37 +28,79 @@ const CPU_BOUND: &str = "(package(/^ringway-(codec|config|control|gossip|lineari
 /// Number of other tests that run at a time for each core. They mostly wait.
 const WAITING_TESTS_PER_CORE: usize = 2;
 
+/// Each test belongs to one tier.
+#[derive(Clone, Copy)]
+pub(crate) enum Tier {
+    /// All tests but the slow ones, and the examples in the API's documentation.
+    Quick,
+    /// The tests that [`slow_tests::FILE`] lists.
+    Slow,
+}
+
 /// `cargo xtask test`.
 ///
 /// Always prints the result lines of the tests and their total last, also after a failure.
-pub(crate) fn run() -> Result<ExitCode> {
+pub(crate) fn run(tiers: &[Tier]) -> Result<ExitCode> {
     let mut tally = Tally::default();
-    let outcome = all(&mut tally);
-    if let Err(error) = &outcome {
+    let errors = Vec::from_iter(tiers.iter().filter_map(|tier| run_tier(*tier, &mut tally).err()));
+    for error in &errors {
         println!("\ntest failed: {error:#}");
     }
     tally.print();
-    Ok(if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs every test.
-pub(crate) fn all(tally: &mut Tally) -> Result<()> {
-    // The tests' tools are installed while the tests compile.
+/// Builds and runs the tests of a tier.
+pub(crate) fn run_tier(tier: Tier, tally: &mut Tally) -> Result<()> {
+    build(match tier {
+        Tier::Quick => tools::quick_test_tools,
+        Tier::Slow => tools::test_tools,
+    })?;
+    let slow = SlowTests::read()?;
+    let list = [&["nextest", "list", "--message-format=oneline", "--color=never"][..], &WORKSPACE, &TARGETS];
+    let slow_count = slow.count(&run::capture("cargo", &list.concat())?)?;
+    match tier {
+        Tier::Quick => {
+            tally.left_out = slow_count;
+            let outcome = run_nextest(&format!("not ({})", slow.filter()), tally);
+            let doc_tests = [&["test", "--doc", "--no-fail-fast"][..], &WORKSPACE].concat();
+            outcome.and(run::watch("cargo", &doc_tests, |line| tally.add_line(line)))
+        }
+        Tier::Slow => {
+            tally.left_out = 0;
+            run_nextest(&slow.filter(), tally)
+        }
+    }
+}
+
+/// Compiles the tests, and installs their tools meanwhile.
+fn build(install_tools: fn() -> Result<()>) -> Result<()> {
     std::thread::scope(|scope| {
         let built =
             scope.spawn(|| run::check("cargo", &[&["test", "--no-run"][..], &WORKSPACE, &TARGETS].concat()));
-        let installed = tools::test_tools().and_then(|()| tools::nextest());
+        let installed = install_tools().and_then(|()| tools::nextest());
         installed.and(built.join().unwrap_or_else(|_| Err(anyhow!("xtask panicked"))))
-    })?;
+    })
+}
+
+/// Runs the tests that a filter selects.
+fn run_nextest(selection: &str, tally: &mut Tally) -> Result<()> {
+    // On the command line, the filter would fill the screen. nextest ignores it in the default profile of such a file.
+    let file = run::target_dir().join("selected-tests.toml");
+    fs::write(&file, format!("[profile.selected]\ndefault-filter = '{selection}'\n"))
+        .with_context(|| format!("writing {}", file.display()))?;
+    let command =
+        ["nextest", "run", "--profile=selected", &format!("--tool-config-file=xtask:{}", file.display())];
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut run =
-        |arguments: &[&[&str]]| run::watch("cargo", &arguments.concat(), |line| tally.add_line(line));
     let groups =
         [(CPU_BOUND.to_owned(), cores), (format!("not ({CPU_BOUND})"), cores * WAITING_TESTS_PER_CORE)];
     let [cpu_bound, others] = groups.map(|(filter, threads)| {
-        run(&[&["nextest", "run"], &WORKSPACE, &TARGETS, &["-E", &filter, "-j", &threads.to_string()]])
+        let options = ["-E", &filter, "-j", &threads.to_string()];
+        run::watch("cargo", &[&command[..], &WORKSPACE, &TARGETS, &options].concat(), |line| {
+            tally.add_line(line)
+        })
     });
-    cpu_bound.and(others).and(run(&[&["test", "--doc", "--no-fail-fast"], &WORKSPACE]))
+    cpu_bound.and(others)
 }
 
 /// Lets the test that compares docs/reference/metrics.md with running processes write the page.
@@ -86,6 +130,8 @@ pub(crate) struct Tally {
     failures: BTreeSet<String>,
     passed: u64,
     failed: u64,
+    /// Number of slow tests that have not run.
+    left_out: usize,
 }
 
 impl Tally {
@@ -122,6 +168,10 @@ impl Tally {
         println!();
         for line in self.failures.iter().chain(&self.lines) {
             println!("{line}");
+        }
+        if self.left_out > 0 {
+            let (count, file) = (self.left_out, slow_tests::FILE);
+            println!("{count} slow tests ({file}) are left to CI; `cargo xtask test --all` runs them, too");
         }
         println!("{} passed, {} failed", self.passed, self.failed);
     }

@@ -172,9 +172,15 @@ pub(crate) fn conda_program(package: &str, program: &str) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Installs everything that the tests call: [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, Redis, a browser,
-/// the proxies whose hash rings ringway can follow, and the programs that check `packaging/`.
+/// Installs everything that the tests call. Only slow tests need the browser.
 pub(crate) fn test_tools() -> Result<()> {
+    quick_test_tools()?;
+    browser::install()
+}
+
+/// Installs [`TESTS`], Python with [`PYTHON_MODULES`], promtool, etcd, Redis, the proxies whose hash rings ringway
+/// can follow, and the programs that check `packaging/`.
+pub(crate) fn quick_test_tools() -> Result<()> {
     install_missing(&TESTS)?;
     if working_python().is_none() {
         apt_install(&["python3", "python3-jsonschema", "python3-requests", "python3-yaml"])?;
@@ -185,7 +191,6 @@ pub(crate) fn test_tools() -> Result<()> {
     unpacked("etcd", "etcd-server")?;
     redis::install_server()?;
     package::install_checkers()?;
-    browser::install()?;
     proxies::install_ring_proxies()
 }
 
