@@ -135,10 +135,6 @@ pub(super) fn read(root: &Section<'_>) -> Network {
     let mut network = Network::default();
     gossip::read(root, &mut network.gossip);
     let Some(section) = rows().read(root, &mut network) else { return network };
-    let listen = &mut network.listen;
-    for address in [&mut listen.admin, &mut listen.gossip].into_iter().chain(&mut listen.peer) {
-        *address = for_kernel(*address, has_ipv6);
-    }
     let advertised_ip = network.advertise.as_deref().and_then(|text| text.parse::<IpAddr>().ok());
     if let Some(ip @ IpAddr::V6(_)) = advertised_ip {
         warn_of_ipv4_listeners(&section, &network, ip);
@@ -175,12 +171,17 @@ fn admin_hosts(field: &Field<'_>, network: &mut Network) {
     network.admin_hosts = hosts.collect();
 }
 
+/// Reads the address of a listener ([`for_kernel`]).
+pub(super) fn address(field: &Field<'_>) -> Option<SocketAddr> {
+    written_address(field).map(|address| for_kernel(address, has_ipv6))
+}
+
 /// Reads `listen.data`: an address, or a list of addresses.
 pub(super) fn data_addresses(field: &Field<'_>) -> Vec<SocketAddr> {
     let because = "without an address, no client can connect";
     let written: Vec<SocketAddr> = match field.is_list() {
-        true => field.non_empty_items(ADDRESSES_MAX, because).iter().filter_map(address).collect(),
-        false => address(field).into_iter().collect(),
+        true => field.non_empty_items(ADDRESSES_MAX, because).iter().filter_map(written_address).collect(),
+        false => written_address(field).into_iter().collect(),
     };
     for_kernel_without_twins(&written, has_ipv6)
 }
@@ -264,7 +265,7 @@ fn is_host_name(text: &str) -> bool {
 }
 
 /// Reads `IP:PORT`. Host names are refused, because their address may change.
-pub(super) fn address(field: &Field<'_>) -> Option<SocketAddr> {
+fn written_address(field: &Field<'_>) -> Option<SocketAddr> {
     field.has_pattern(ADDRESS_PATTERN);
     let text = field.text()?;
     if let Ok(address) = text.parse() {
