@@ -1,6 +1,7 @@
 //! The Helm chart without a cluster.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,9 @@ use super::fake_api::{FakeApi, PodState};
 use super::{PodProxy, ROUTES, packaging};
 use crate::redis::client::assert_has;
 use crate::support::plain::{Gate, Server, ok};
-use crate::support::{Client, Finally, TIMEOUT, eventually, finish_with, free_port, ringway, wait_for};
+use crate::support::{
+    Client, Finally, TIMEOUT, eventually, finish_with, free_port, ringway, succeed, wait_for,
+};
 
 /// The time for which kube-proxy and ingress controllers still send new connections to a deleted pod.
 const ENDPOINTS_DELAY: Duration = Duration::from_secs(2);
@@ -96,10 +99,36 @@ fn grace_period_of_the_chart_outlasts_the_stop_sequence() {
     assert!(grace > accept_grace + ringway_proxy::edge::EdgeOptions::default().drain_time.as_secs());
 }
 
+#[test]
+fn listeners_of_a_pod_start_on_a_kernel_without_ipv6() {
+    let dir = tempfile::tempdir().unwrap();
+    let (library, mut cc) = (dir.path().join("no_ipv6.so"), Command::new("cc"));
+    cc.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(packaging("../tests/kubernetes/no_ipv6.c"));
+    succeed(cc);
+    let [data, admin, probes, redis, cluster, backend] = [(); 6].map(|()| free_port());
+    let file = format!(
+        "listen: {{ data: '[::]:{data}', admin: '[::]:{admin}' }}\n\
+         admin: {{ probes: '[::]:{probes}' }}\n\
+         routes: [{{ pool: web, key: {{ target: true }} }}]\n\
+         pools:\n  web: ['127.0.0.1:{backend}']\n  cache:\n    list: {{ a: '127.0.0.1:{backend}' }}\n    \
+         redis: {{ listen: '[::]:{redis}', cluster_listen: ['[::]:{cluster}'], users: {{ default: secret }} }}\n"
+    );
+    let mut command = ringway();
+    command.env("LD_PRELOAD", library);
+    let mut pod = PodProxy::start_as(command, &file, [data, admin]);
+    for port in [probes, redis, cluster] {
+        pod.process.wait_until("it listens", |_| std::net::TcpStream::connect(("127.0.0.1", port)).ok());
+    }
+}
+
 /// The objects for these values, or Helm's error.
 fn render(values: &str) -> Result<String, String> {
+    render_chart(&packaging("helm/ringway"), values)
+}
+
+pub(super) fn render_chart(chart: &Path, values: &str) -> Result<String, String> {
     let mut helm = Command::new("helm");
-    helm.args(["template", "web", "--namespace=shop", "--values=-"]).arg(packaging("helm/ringway"));
+    helm.args(["template", "web", "--namespace=shop", "--values=-"]).arg(chart);
     let output = finish_with(helm, TIMEOUT, values.as_bytes());
     let [objects, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     if output.status.success() { Ok(objects) } else { Err(error) }
@@ -134,6 +163,28 @@ fn chart_derives_roles_and_ports_from_the_configuration() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn tls_secret_is_the_certificate_unless_the_configuration_has_one() {
+    for (config, is_added) in [
+        ("null", true),
+        (r#""\ufeffroutes: [1] \r\n""#, true),
+        ("{ routes: [1], tls: [{ key: own }] }", false),
+        (r#""routes: [1]\ntls: [{ key: own }]""#, false),
+    ] {
+        let objects = render(&format!("tls: {{ secretName: shop }}\nconfig: {config}")).unwrap();
+        assert_eq!(objects.contains("/etc/ringway-tls/tls.key"), is_added, "{config}");
+        assert_has(&objects, "mountPath: /etc/ringway-tls");
+        assert_has(&objects, "targetPort: https");
+    }
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn autoscaler_alone_sets_the_replicas() {
+    assert!(!render("autoscaling: { enabled: true }").unwrap().contains(" replicas:"));
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn chart_refuses_values_that_cannot_work() {
     for (values, cause) in [
         ("replicas: 3", "replicas"),
@@ -147,6 +198,10 @@ fn chart_refuses_values_that_cannot_work() {
         ("config: { routes: [1], listen: { data: ['[::]:80', '[::]:81'] } }", "remove `[::]:81`"),
         ("config: { routes: [1], pools: { a: { redis: { listen: '[::]:8080' } } } }", "has the port 8080"),
         ("config: { routes: [1], admin: { probes: '[::]:8081' } }", "has the port 8081"),
+        ("service: { portName: gRPC }", "portName"),
+        ("autoscaling: { enabled: true, minReplicas: 11 }", "at least 11"),
+        ("{ autoscaling: { enabled: true }, resources: null }", "in the container `ringway`"),
+        ("{ autoscaling: { enabled: true }, sidecars: [{ name: logs }] }", "in the container `logs`"),
         ("fullnameOverride: 1st", "begin with a letter"),
         ("config: 'a: ['", "no valid YAML"),
     ] {

@@ -5,6 +5,7 @@
 
 mod api_faults;
 mod chart;
+mod chart_upgrade;
 mod control_plane;
 mod fake_api;
 mod manifests;

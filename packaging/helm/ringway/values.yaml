@@ -4,10 +4,24 @@
 #   routes: [{ key: { target: true } }]
 config:
 
+tls:
+  # tls.secretName names a Secret with tls.crt and tls.key, which appear in /etc/ringway-tls. They become `tls` of
+  # `config`, unless it has that section. For HTTPS at its usual port, also set service.port to 443.
+  secretName: ""
+
 replicaCount: 2
+# autoscaling makes a HorizontalPodAutoscaler, which takes the place of replicaCount.
+autoscaling:
+  enabled: false
+  minReplicas: 2
+  maxReplicas: 10
+  # autoscaling.targetCPUUtilizationPercentage is a share of the pod's CPU requests. With 0, only `metrics` count.
+  targetCPUUtilizationPercentage: 70
+  metrics: []
+  behavior: {}
 
 image:
-  # image.repository names an image that is built from packaging/container/Containerfile.
+  # image.repository names the image without its tag.
   repository: localhost/ringway
   # image.tag defaults to the chart's appVersion.
   tag: ""
@@ -15,6 +29,8 @@ image:
 imagePullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
+# commonLabels go on every object and pod, and into no selector. They replace no other label.
+commonLabels: {}
 
 serviceAccount:
   create: true
@@ -32,7 +48,22 @@ service:
   externalTrafficPolicy: Cluster
   # service.port leads to `listen.data`. Each Redis pool gets the port of its `redis.listen`.
   port: 80
+  # service.portName and service.appProtocol tell gateways and meshes the protocol of that port. For gRPC without TLS,
+  # write `grpc` and `kubernetes.io/h2c`. The name defaults to `http`, or to `https` with TLS.
+  portName: ""
+  appProtocol: ""
   annotations: {}
+
+# networkPolicy admits connections only to the ports of the Service, and to the port of probes and metrics.
+networkPolicy:
+  enabled: false
+  # networkPolicy.clientsFrom and metricsFrom are the `from` lists of these ports. An empty list admits every source.
+  clientsFrom: []
+  metricsFrom: []
+  # networkPolicy.extraIngress has rules for further ports, such as those of sidecars or gossip.
+  extraIngress: []
+  # networkPolicy.egress, unless empty, must allow the backends, DNS and the API server.
+  egress: []
 
 # terminationGracePeriodSeconds must exceed edge.accept_grace (10 s) plus edge.drain_time (60 s).
 terminationGracePeriodSeconds: 80
@@ -75,6 +106,14 @@ envFrom: []
 # The proxy uses renewed certificates by itself. Do not mount them with subPath, which the kubelet never updates.
 volumes: []
 volumeMounts: []
+
+# sidecars and initContainers are further containers. An init container with `restartPolicy: Always` is a sidecar that
+# runs until the proxy has finished its requests.
+sidecars: []
+initContainers: []
+# lifecycle has the hooks of the proxy's container. The image has no shell. The proxy needs no `preStop` pause; if you
+# add one, also add its time to terminationGracePeriodSeconds.
+lifecycle: {}
 
 podAnnotations: {}
 podLabels: {}

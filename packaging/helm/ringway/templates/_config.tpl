@@ -10,6 +10,10 @@
 {{- end }}
 {{- $ofPod := .Files.Get "files/pod-settings.yaml" | fromYaml }}
 {{- if not $config.routes }}{{ $ofPod = omit $ofPod "listen" }}{{ end }}
+{{- if and (.Values.tls).secretName (not (hasKey $config "tls")) }}
+  {{- $pair := dict "certificate" "/etc/ringway-tls/tls.crt" "key" "/etc/ringway-tls/tls.key" }}
+  {{- $ofPod = set $ofPod "tls" (list $pair) }}
+{{- end }}
 {{- if $isText }}
   {{- $text := $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
   {{- range $section, $settings := $ofPod }}

@@ -23,10 +23,11 @@ helm.sh/chart: {{ print .Chart.Name "-" .Chart.Version | replace "+" "_" }}
 
 {{/* The metadata of an object. Takes `root`, and optionally `name`, `namespace`, `labels` and `annotations`. */}}
 {{- define "ringway.metadata" -}}
+{{- $labels := merge dict (.labels | default dict) (include "ringway.labels" .root | fromYaml) -}}
 metadata:
   name: {{ .name | default (include "ringway.fullname" .root) | quote }}
   namespace: {{ .namespace | default .root.Release.Namespace | quote }}
-  labels: {{- merge dict (.labels | default dict) (include "ringway.labels" .root | fromYaml) | toYaml | nindent 4 }}
+  labels: {{- merge $labels (.root.Values.commonLabels | default dict) | toYaml | nindent 4 }}
   {{- with .annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}

@@ -1,11 +1,13 @@
 {{- $config := include "ringway.config" . }}
-{{- $labels := .Values.podLabels | default dict }}
+{{- $labels := merge dict (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
 {{- $annotations := .Values.podAnnotations | default dict }}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "ringway.metadata" (dict "root" .) }}
 spec:
+  {{- if not (.Values.autoscaling).enabled }}
   replicas: {{ .Values.replicaCount }}
+  {{- end }}
   minReadySeconds: {{ .Values.minReadySeconds }}
   {{- with .Values.strategy }}
   strategy: {{- eq (.type | default "") "Recreate" | ternary (pick . "type") . | toYaml | nindent 4 }}
@@ -39,6 +41,9 @@ spec:
             matchLabels: {{- include "ringway.selectorLabels" $ | nindent 14 }}
         {{- end }}
         {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: ringway
           image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
@@ -56,16 +61,31 @@ spec:
           {{ $key }}: {{- toYaml . | nindent 12 }}
           {{- end }}
           {{- end }}
+          {{- with .Values.lifecycle }}
+          lifecycle: {{- toYaml . | nindent 12 }}
+          {{- end }}
           volumeMounts:
             - name: config
               mountPath: /etc/ringway
+            {{- if (.Values.tls).secretName }}
+            - name: ringway-tls
+              mountPath: /etc/ringway-tls
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- with .Values.sidecars }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: config
           configMap:
             name: {{ include "ringway.fullname" . | quote }}
+        {{- with (.Values.tls).secretName }}
+        - name: ringway-tls
+          secret:
+            secretName: {{ quote . }}
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

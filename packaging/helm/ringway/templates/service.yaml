@@ -22,9 +22,13 @@ spec:
   selector: {{- include "ringway.selectorLabels" . | nindent 4 }}
   ports:
     {{- range $name, $port := include "ringway.clientPorts" . | fromYaml }}
-    - name: {{ $name }}
-      port: {{ hasPrefix "http" $name | ternary $.Values.service.port $port }}
+    {{- $given := hasPrefix "http" $name | ternary $.Values.service dict }}
+    - name: {{ with $given.portName }}{{ quote . }}{{ else }}{{ $name }}{{ end }}
+      port: {{ $given.port | default $port }}
       targetPort: {{ $name }}
+      {{- with $given.appProtocol }}
+      appProtocol: {{ quote . }}
+      {{- end }}
     {{- else }}
       {{- fail "config has neither `routes` nor a Redis pool; add for example `routes: [{ key: { target: true } }]`" }}
     {{- end }}
