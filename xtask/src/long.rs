@@ -10,6 +10,7 @@ use crate::overload;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
 use crate::redis;
+use crate::release;
 use crate::routes;
 use crate::run::{self, check, root};
 use crate::scale;
@@ -111,6 +112,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "overload-seeds" => sim::seeds("overload", CLUSTERS),
         "tables" => table_changes::run(),
         "deb" => package::test(),
+        "release" => release::test(),
+        "workflows" => workflows(),
         "advisories" => advisories(),
         _ => match name.strip_prefix("fuzz-") {
             Some(target) if fuzz_targets()?.iter().any(|known| known == target) => fuzz(target, seconds),
@@ -175,6 +178,8 @@ fn unknown(problem: &str) -> Result<()> {
          soak         what grows in half an hour of load, reloads, restarts and clients that leave; takes --seconds N\n  \
          tables       a table of a million rows and its changes, beside HAProxy's map\n  \
          deb          installs, upgrades and removes the Debian package in a container with systemd; needs root\n  \
+         release      runs each file that `cargo xtask release` has written; needs root, and Helm or micromamba\n  \
+         workflows    checks the GitHub Actions workflows with actionlint; needs micromamba\n  \
          advisories   cargo deny check advisories (downloads the advisory database){fuzz}"
     );
 }
@@ -281,7 +286,7 @@ fn kubernetes() -> Result<()> {
         ("kubernetes-server=1.34", "kube-apiserver"),
         ("kubernetes-server=1.34", "kube-controller-manager"),
         ("kubernetes-client=1.34", "kubectl"),
-        ("kubernetes-helm=4", "helm"),
+        (tools::HELM, "helm"),
     ] {
         let (installed, link) = (tools::conda_program(package, program)?, tools::bin_dir()?.join(program));
         if !link.exists() {
@@ -422,6 +427,10 @@ fn run_tests(profile: &str, selection: &[&str], options: &[&str], variables: &[(
         bail!("no test ran: has the test been renamed?");
     }
     Ok(())
+}
+
+fn workflows() -> Result<()> {
+    check(&tools::conda_program("actionlint=1.7", "actionlint")?.to_string_lossy(), &[])
 }
 
 fn advisories() -> Result<()> {

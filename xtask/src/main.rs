@@ -2,13 +2,14 @@
 //!
 //! [`ci`] runs every check. [`mod@test`] runs and counts the tests, and [`tidy`] checks what compilers do not. [`sim`]
 //! runs the simulator, [`instructions`] counts what a request costs, and [`peers`] compares ringway with other proxies.
-//! [`shipped`] builds the program for packages, [`long`] has the runs that take too long for CI, and [`tools`] installs
-//! missing programs.
+//! [`shipped`] builds the program for packages, and [`release`] packs it. [`long`] has the runs that take too long for
+//! CI, and [`tools`] installs missing programs.
 #![expect(clippy::print_stdout, reason = "a command line tool talks on stdout")]
 
 mod browser;
 mod ci;
 mod claim_burst;
+mod dependencies;
 mod first_release;
 mod half_broken;
 mod instructions;
@@ -22,6 +23,7 @@ mod processes;
 mod profiles;
 mod proxies;
 mod redis;
+mod release;
 mod routes;
 mod run;
 mod scale;
@@ -44,6 +46,7 @@ cargo xtask COMMAND
   docs              write config/reference-*.yaml and the generated pages of docs/reference/
   dist              build the program that ships: target/dist/ringway
   deb               build the Debian package
+  release           write all files of a release into target/artifacts: [--repository OWNER/NAME]
   tidy              check formatting, dependency direction, file sizes, links and leftovers
   sweep             simulate clusters with every kind of fault: [--seeds N]
   instructions      count a request's instructions and compare them with benches/instructions.txt;
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
             .map(|()| ExitCode::SUCCESS),
         ["dist"] => shipped::run().map(|()| ExitCode::SUCCESS),
         ["deb"] => package::deb().map(|()| ExitCode::SUCCESS),
+        ["release", rest @ ..] => release::run(rest).map(|()| ExitCode::SUCCESS),
         ["tidy"] => tidy::run().map(|()| ExitCode::SUCCESS),
         ["sweep", rest @ ..] => sim::sweep(rest).map(|()| ExitCode::SUCCESS),
         ["instructions", rest @ ..] => instructions::run(rest).map(|()| ExitCode::SUCCESS),

@@ -3,8 +3,6 @@
 //! cargo-deb builds the package from the list of files in `crates/ringway/Cargo.toml`. This module generates some of
 //! these files: man pages, shell completions, and the licences of all packages in the program.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,8 +10,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::profiles::SHIPPED;
 use crate::run::{self, check, target_dir};
-use crate::shipped;
 use crate::tools::{self, CargoTool};
+use crate::{dependencies, shipped};
 
 const CARGO_DEB: CargoTool = CargoTool { name: "cargo-deb", version: "3.8.0" };
 /// Programs on PyPI that check container files and Kubernetes manifests. Both work without a network.
@@ -36,7 +34,7 @@ const NEXT_VERSION: &str = "999-1";
 /// The program cannot be built, or the package cannot be written.
 pub(crate) fn deb() -> Result<()> {
     shipped::build()?;
-    let package = build(&[])?;
+    let package = build(SHIPPED, &dependencies::licences()?, &[])?;
     println!("{}", package.display());
     Ok(())
 }
@@ -49,13 +47,14 @@ pub(crate) fn deb() -> Result<()> {
 pub(crate) fn test() -> Result<()> {
     tools::apt_install(&["adduser", "curl", "iproute2", "lintian", "systemd", "util-linux"])?;
     shipped::build()?;
-    let built = build(&[])?;
+    let licences = dependencies::licences()?;
+    let built = build(SHIPPED, &licences, &[])?;
     // cargo-deb deletes earlier packages, so the next one would replace this one.
     let package = target_dir().join("package-to-test.deb");
     fs::copy(&built, &package).with_context(|| built.display().to_string())?;
     let package_text = package.to_string_lossy();
     check("lintian", &["--fail-on", "error", "--suppress-tags", NOT_FOR_US, "--allow-root", &package_text])?;
-    let next = build(&["--deb-version", NEXT_VERSION])?;
+    let next = build(SHIPPED, &licences, &["--deb-version", NEXT_VERSION])?;
     check("sh", &["packaging/debian/test/container.sh", &package_text, &next.to_string_lossy()])
 }
 
@@ -97,22 +96,22 @@ pub(crate) fn install_checkers() -> Result<()> {
     Ok(())
 }
 
-/// Builds a package from the program that [`shipped::build`] has left. Returns the path of the package.
-fn build(more: &[&str]) -> Result<PathBuf> {
+/// Builds a package from the program `target/FOLDER/ringway`. Returns the path of the package.
+pub(crate) fn build(folder: &str, licences: &str, more: &[&str]) -> Result<PathBuf> {
     tools::cargo_tool(&CARGO_DEB)?;
-    let products = target_dir().join(SHIPPED);
-    generate(&products.join("ringway"), &products.join("package"))?;
+    let products = target_dir().join(folder);
+    generate(&products.join("ringway"), licences, &products.join("package"))?;
     let output = target_dir().join("debian");
     fs::create_dir_all(&output)?;
     let output_text = output.to_string_lossy();
-    let fixed = ["--package", "ringway", "--profile", SHIPPED, "--no-build", "--output", &output_text];
+    let fixed = ["--package", "ringway", "--profile", folder, "--no-build", "--output", &output_text];
     let cargo_deb = target_dir().join("tools/bin/cargo-deb");
     let printed = run::capture(&cargo_deb.to_string_lossy(), &[&fixed[..], more].concat())?;
     printed.lines().last().map(PathBuf::from).context("cargo-deb did not print the path of the package")
 }
 
 /// Writes the generated files of the package into `dir`, which becomes `/usr/share`.
-fn generate(program: &Path, dir: &Path) -> Result<()> {
+fn generate(program: &Path, licences: &str, dir: &Path) -> Result<()> {
     if dir.exists() {
         fs::remove_dir_all(dir).with_context(|| dir.display().to_string())?;
     }
@@ -125,91 +124,28 @@ fn generate(program: &Path, dir: &Path) -> Result<()> {
     for (shell, file) in COMPLETIONS {
         write(&dir.join(file), &run::capture(&program, &["completion", shell])?)?;
     }
-    let licences = dir.join("doc/ringway/third-party-licences");
-    write(&licences, &third_party_licences()?)?;
-    compress(&licences)
+    let file = dir.join("doc/ringway/third-party-licences");
+    write(&file, licences)?;
+    compress(&file)
 }
 
 /// Debian wants man pages and long texts compressed. The compressed file has no timestamp, so that equal content
 /// gives an equal file.
-fn compress(file: &Path) -> Result<()> {
+pub(crate) fn compress(file: &Path) -> Result<()> {
     run::capture("gzip", &["-9", "--no-name", &file.to_string_lossy()]).map(drop)
 }
 
-fn write(file: &Path, text: &str) -> Result<()> {
+/// Writes a file, and creates its directory.
+pub(crate) fn write(file: &Path, text: &str) -> Result<()> {
     let parent = file.parent().context("the file is in a directory")?;
     fs::create_dir_all(parent)?;
     fs::write(file, text).with_context(|| file.display().to_string())
-}
-
-/// The licences of all packages that the program contains. Most of these licences demand that their text comes with the
-/// program.
-fn third_party_licences() -> Result<String> {
-    let format = ["--prefix", "none", "--format", "{p}|{l}"];
-    let tree = ["tree", "--locked", "--package", "ringway", "--edges", "normal"];
-    let tree = run::capture("cargo", &[&tree[..], &format].concat())?;
-    let sources = source_directories()?;
-    let mut text = String::new();
-    for (package, licence) in packages(&tree) {
-        write!(text, "==== {package}: {licence}\n\n")?;
-        let source = sources.iter().map(|registry| registry.join(&package)).find(|source| source.exists());
-        let source = source.with_context(|| format!("cargo has no source of {package}"))?;
-        for file in licence_files(&source)? {
-            let content = fs::read(&file).with_context(|| file.display().to_string())?;
-            write!(text, "{}\n\n", String::from_utf8_lossy(&content).trim_end())?;
-        }
-    }
-    Ok(text)
-}
-
-/// The packages from crates.io in the output of `cargo tree`, as `NAME-VERSION`, with their licences.
-fn packages(tree: &str) -> BTreeMap<String, &str> {
-    let packages = tree.lines().filter_map(|line| {
-        let (package, licence) = line.split_once('|')?;
-        // Packages of the workspace have a path after the version.
-        let (name, version) = package.split_once(" v").filter(|(_, version)| !version.contains("(/"))?;
-        let version = version.split(' ').next()?;
-        Some((format!("{name}-{version}"), licence.trim_end_matches(" (*)")))
-    });
-    packages.collect()
-}
-
-/// The directories in which cargo has unpacked the packages of each registry.
-fn source_directories() -> Result<Vec<PathBuf>> {
-    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
-    let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
-    let sources = home.context("neither CARGO_HOME nor HOME is set")?.join("registry/src");
-    let entries = fs::read_dir(&sources).with_context(|| sources.display().to_string())?;
-    Ok(entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?)
-}
-
-/// The files of a package that hold its licences. Some packages have none, and only name the licence.
-fn licence_files(source: &Path) -> Result<Vec<PathBuf>> {
-    const NAMES: [&str; 5] = ["licen", "copying", "copyright", "notice", "unlicense"];
-    let mut files = Vec::new();
-    for entry in fs::read_dir(source).with_context(|| source.display().to_string())? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().to_lowercase();
-        if entry.file_type()?.is_file() && NAMES.iter().any(|known| name.starts_with(known)) {
-            files.push(entry.path());
-        }
-    }
-    files.sort();
-    Ok(files)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::run::root;
-
-    #[test]
-    fn licences_are_collected_for_dependencies_and_not_for_workspace_packages() {
-        let tree = "ringway v0.2.0 (/src/ringway)|MIT\nserde v1.0.2|MIT OR Apache-2.0\nserde v1.0.2|MIT OR Apache-2.0 (*)\n\
-                    clap_derive v4.6.0 (proc-macro)|MIT\n";
-        let expected = [("clap_derive-4.6.0", "MIT"), ("serde-1.0.2", "MIT OR Apache-2.0")];
-        assert_eq!(packages(tree), expected.map(|(name, licence)| (name.to_owned(), licence)).into());
-    }
 
     #[test]
     fn the_newest_entry_of_the_debian_changelog_is_this_version() {

@@ -25,6 +25,8 @@ const PLAIN_BUILD: [&str; 8] =
 const NO_LATE_INLINING: [&str; 1] = ["-Cllvm-args=-inline-threshold=0 -inlinehint-threshold=0"];
 /// The crates that serve or send requests. Only they and their dependencies need counts.
 const COUNTED: [&str; 4] = ["ringway-kv", "ringway-load", "ringway-proxy", "ringway-redis"];
+/// C code that the static program needs for name lookups. The linker is `cc`, which compiles it.
+const RESOLVER: &str = "packaging/static/resolver.c";
 
 /// `cargo xtask dist`: builds the program, and prints its path.
 ///
@@ -35,12 +37,12 @@ pub(crate) fn run() -> Result<()> {
 }
 
 /// Builds the program with a new profile, and returns its path, which is also that of `cargo build --profile dist`.
-/// Without rustup there is no profile, and a note says so.
+/// Without `llvm-profdata` there is no profile, and a note says so.
 ///
 /// # Errors
 /// A build fails, or the first one does not serve the load.
 pub(crate) fn build() -> Result<PathBuf> {
-    let merger = match tools::llvm_profdata(&host()?) {
+    let merger = match merger() {
         Ok(merger) => merger,
         Err(error) => {
             println!(
@@ -50,6 +52,26 @@ pub(crate) fn build() -> Result<PathBuf> {
             return Ok(program());
         }
     };
+    write_profile(&merger)?;
+    use_profile()
+}
+
+/// [`build`] for a release. The program contains the C library, so it needs only a Linux kernel.
+///
+/// # Errors
+/// As [`build`], and if there can be no profile.
+pub(crate) fn build_static() -> Result<PathBuf> {
+    // Rejects an old glibc before the long builds.
+    run::check("cc", &["-fsyntax-only", RESOLVER])?;
+    write_profile(&merger()?)?;
+    compile(Stage::Static, &profile())
+}
+
+fn merger() -> Result<PathBuf> {
+    tools::llvm_profdata(&host()?, &compiler_fact("LLVM version")?)
+}
+
+fn write_profile(merger: &Path) -> Result<()> {
     let counts = dir().join("counts");
     remove(&counts)?;
     fs::create_dir_all(&counts).with_context(|| counts.display().to_string())?;
@@ -57,8 +79,7 @@ pub(crate) fn build() -> Result<PathBuf> {
     remove(&dir().join(host()?))?;
     let counting = compile(Stage::Counting, &counts)?;
     peers::train(&counting).context("putting load on the build that counts")?;
-    merge(&merger, &counts, &profile())?;
-    use_profile()
+    merge(merger, &counts, &profile())
 }
 
 fn remove(dir: &Path) -> Result<()> {
@@ -96,19 +117,25 @@ fn use_profile() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// One of the two builds.
+/// The first build, or a form of the second.
 #[derive(Clone, Copy)]
 enum Stage {
     Counting,
     Final,
+    /// Differs from `Final` only in the last crate, so both share all others.
+    Static,
 }
 
 /// Compiles the program. `path` is the directory for the counts, or the profile.
 fn compile(stage: Stage, path: &Path) -> Result<PathBuf> {
+    let resolver = format!("-Clink-arg={RESOLVER}");
     let (option, for_all, for_link): (_, &[&str], &[&str]) = match stage {
         // The counts fit only if both builds are equal until the compiler adds the counters. Later steps can be skipped.
         Stage::Counting => ("profile-generate", &NO_LATE_INLINING, &["--", "-Copt-level=0"]),
         Stage::Final => ("profile-use", &[], &["--", "-Copt-level=3"]),
+        Stage::Static => {
+            ("profile-use", &[], &["--", "-Copt-level=3", "-Ctarget-feature=+crt-static", &resolver])
+        }
     };
     let (dir, host) = (dir(), host()?);
     // With a target, the option does not apply to build scripts and macros, which both builds share.
@@ -168,7 +195,12 @@ fn merge(merger: &Path, counts: &Path, profile: &Path) -> Result<()> {
 
 /// The platform for which the compiler compiles unless told otherwise, such as `x86_64-unknown-linux-gnu`.
 fn host() -> Result<String> {
-    let version = run::capture("rustc", &["-vV"])?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).context("rustc -vV names no host")
+    compiler_fact("host")
+}
+
+/// The value of a line of `rustc -vV`.
+pub(crate) fn compiler_fact(name: &str) -> Result<String> {
+    let facts = run::capture("rustc", &["-vV"])?;
+    let value = facts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    value.map(str::to_owned).with_context(|| format!("rustc -vV names no {name}"))
 }

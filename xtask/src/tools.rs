@@ -21,6 +21,9 @@ pub(crate) const CARGO_FUZZ: CargoTool = CargoTool { name: "cargo-fuzz", version
 /// The newest version that the workspace's oldest Rust can build.
 const CARGO_NEXTEST: CargoTool = CargoTool { name: "cargo-nextest", version: "0.9.128" };
 
+/// A package of conda-forge.
+pub(crate) const HELM: &str = "kubernetes-helm=4";
+
 /// The machine's word list, which the end-to-end tests store and read back.
 const WORDS: &str = "/usr/share/dict/words";
 
@@ -39,14 +42,18 @@ pub(crate) fn rust_component(name: &str) -> Result<()> {
     run::check("rustup", &["component", "add", name])
 }
 
-/// The program that merges the counts of profiles. It belongs to the compiler, because its format does.
-pub(crate) fn llvm_profdata(host: &str) -> Result<PathBuf> {
+/// The program that merges the counts of profiles: rustup's, or else Debian's. The format of the counts belongs to the
+/// compiler's version of LLVM.
+pub(crate) fn llvm_profdata(host: &str, llvm_version: &str) -> Result<PathBuf> {
     let toolchain = run::capture("rustc", &["--print", "sysroot"])?;
-    let program = Path::new(toolchain.trim()).join("lib/rustlib").join(host).join("bin/llvm-profdata");
-    if !program.exists() {
-        run::check("rustup", &["component", "add", "llvm-tools"])?;
+    let of_rustup = Path::new(toolchain.trim()).join("lib/rustlib").join(host).join("bin/llvm-profdata");
+    let major = llvm_version.split('.').next().unwrap_or_default();
+    let of_debian = PathBuf::from(format!("/usr/bin/llvm-profdata-{major}"));
+    if !of_rustup.exists() && !of_debian.exists() {
+        run::check("rustup", &["component", "add", "llvm-tools"])
+            .or_else(|error| apt_install(&[&format!("llvm-{major}")]).context(error))?;
     }
-    Ok(program)
+    Ok(if of_rustup.exists() { of_rustup } else { of_debian })
 }
 
 /// A program, arguments with which it succeeds, and its Debian packages.
@@ -265,7 +272,7 @@ pub(crate) fn apt_install(packages: &[&str]) -> Result<()> {
 }
 
 /// Runs a command as root, for other users through sudo.
-fn privileged(words: &[&str]) -> Result<()> {
+pub(crate) fn privileged(words: &[&str]) -> Result<()> {
     let is_root = run::capture("id", &["-u"])?.trim() == "0";
     let words: Vec<&str> = if is_root { words.to_vec() } else { [&["sudo", "-n"], words].concat() };
     let (program, args) = words.split_first().context("an empty command")?;
