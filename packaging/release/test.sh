@@ -38,7 +38,7 @@ start() {
 
 # The process at the admin port.
 ringway_pid() {
-    ss --listening --tcp --processes 'sport = 8081' | grep --only-matching --perl-regexp --max-count=1 'pid=\K\d+'
+    ss --listening --tcp --processes 'sport = 8081' | sed --quiet --regexp-extended '2s/.*pid=([0-9]+).*/\1/p'
 }
 
 stop() {

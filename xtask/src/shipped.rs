@@ -37,12 +37,12 @@ pub(crate) fn run() -> Result<()> {
 }
 
 /// Builds the program with a new profile, and returns its path, which is also that of `cargo build --profile dist`.
-/// Without `llvm-profdata` there is no profile, and a note says so.
+/// Without rustup there is no profile, and a note says so.
 ///
 /// # Errors
 /// A build fails, or the first one does not serve the load.
 pub(crate) fn build() -> Result<PathBuf> {
-    let merger = match merger() {
+    let merger = match tools::llvm_profdata(&host()?) {
         Ok(merger) => merger,
         Err(error) => {
             println!(
@@ -63,12 +63,8 @@ pub(crate) fn build() -> Result<PathBuf> {
 pub(crate) fn build_static() -> Result<PathBuf> {
     // Rejects an old glibc before the long builds.
     run::check("cc", &["-fsyntax-only", RESOLVER])?;
-    write_profile(&merger()?)?;
+    write_profile(&tools::llvm_profdata(&host()?)?)?;
     compile(Stage::Static, &profile())
-}
-
-fn merger() -> Result<PathBuf> {
-    tools::llvm_profdata(&host()?, &compiler_fact("LLVM version")?)
 }
 
 fn write_profile(merger: &Path) -> Result<()> {

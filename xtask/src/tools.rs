@@ -42,18 +42,14 @@ pub(crate) fn rust_component(name: &str) -> Result<()> {
     run::check("rustup", &["component", "add", name])
 }
 
-/// The program that merges the counts of profiles: rustup's, or else Debian's. The format of the counts belongs to the
-/// compiler's version of LLVM.
-pub(crate) fn llvm_profdata(host: &str, llvm_version: &str) -> Result<PathBuf> {
+/// The program that merges the counts of profiles. It belongs to the compiler, because its format does.
+pub(crate) fn llvm_profdata(host: &str) -> Result<PathBuf> {
     let toolchain = run::capture("rustc", &["--print", "sysroot"])?;
-    let of_rustup = Path::new(toolchain.trim()).join("lib/rustlib").join(host).join("bin/llvm-profdata");
-    let major = llvm_version.split('.').next().unwrap_or_default();
-    let of_debian = PathBuf::from(format!("/usr/bin/llvm-profdata-{major}"));
-    if !of_rustup.exists() && !of_debian.exists() {
-        run::check("rustup", &["component", "add", "llvm-tools"])
-            .or_else(|error| apt_install(&[&format!("llvm-{major}")]).context(error))?;
+    let program = Path::new(toolchain.trim()).join("lib/rustlib").join(host).join("bin/llvm-profdata");
+    if !program.exists() {
+        run::check("rustup", &["component", "add", "llvm-tools"])?;
     }
-    Ok(if of_rustup.exists() { of_rustup } else { of_debian })
+    Ok(program)
 }
 
 /// A program, arguments with which it succeeds, and its Debian packages.
