@@ -11,6 +11,7 @@ use http::{HeaderMap, Method, Response, StatusCode, Version, request};
 use http_body::Body as _;
 use ringway_dispatch::{Node, RequestProgress, RoutedRequest, Wait};
 use ringway_http::body::{Body, UnparsedHead};
+use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::{AttemptOutcome, Reason};
@@ -43,6 +44,8 @@ pub(crate) struct RequestSpans {
     /// `None` unless the request is a gRPC call.
     rpc_method: Option<String>,
     deadline: Option<Deadline>,
+    /// When the edge cuts the response, if its backend stays silent. The edge then only drops the body.
+    stalls_at: Option<Instant>,
     is_head: bool,
     span: Span,
     outcome: Outcome,
@@ -196,6 +199,7 @@ impl RequestSpans {
             context,
             rpc_method: rpc_method.map(str::to_owned),
             deadline: facts.call.as_ref().and_then(|call| call.deadline),
+            stalls_at: None,
             is_head: parts.method == Method::HEAD,
             span,
             outcome: Outcome::default(),
@@ -266,7 +270,12 @@ impl RequestSpans {
         }
         let mut open = Some(self);
         follow_body(response, move |mut body, cx| {
-            let frame = ready!(body.as_mut().poll_frame(cx));
+            let frame = body.as_mut().poll_frame(cx);
+            if let Some(spans) = &mut open {
+                let from_now = || Some(clock::now() + body.idle_max()?);
+                spans.stalls_at = spans.stalls_at.or_else(from_now).filter(|_| frame.is_pending());
+            }
+            let frame = ready!(frame);
             let goes_on = matches!(&frame, Some(Ok(frame)) if frame.is_data()) && !body.is_end_stream();
             if let Some(mut spans) = open.take_if(|_| !goes_on) {
                 let trailers = frame.iter().flatten().find_map(|frame| frame.trailers_ref());
@@ -328,6 +337,9 @@ impl RequestSpans {
 impl Drop for RequestSpans {
     fn drop(&mut self) {
         let now = self.now();
+        if self.stalls_at.is_some_and(|at| at <= Instant::now()) {
+            self.end_body(None, true);
+        }
         if self.end == CLIENT_GONE && self.rpc_method.is_some() && self.outcome.code.is_none() {
             let has_expired = self.deadline.is_some_and(|deadline| deadline.is_due(Instant::now()));
             self.set_code(if has_expired { Code::DEADLINE_EXCEEDED } else { Code::CANCELLED });

@@ -1,5 +1,6 @@
 //! The spans of requests, and the trace headers that backends get.
 
+use futures_util::FutureExt as _;
 use tokio::sync::mpsc::Receiver;
 
 use super::*;
@@ -79,6 +80,23 @@ fn removed_traceparent_samples_neither_a_forwarded_nor_a_refused_request() {
             let mut request = with_parents(&[&format!("00-{TRACE}-{CALLER}-01")]);
             *request.uri_mut() = path.parse().unwrap();
             assert_eq!((call(&router, request).await.0, spans.len()), (status, 0));
+        }
+    });
+}
+
+#[test]
+fn response_that_is_cut_after_the_silence_of_its_backend_is_an_error() {
+    run(async {
+        for (seconds, expected) in [(1, "GET"), (600, "GET, broken")] {
+            let (node, mut options) =
+                (FakeNode::start([reply("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n")]).await, options());
+            options.upstream.body_idle_timeout = Some(Duration::from_secs(600));
+            let (router, mut spans) = traced(&Cluster::derived(&[(node.addr, Alive)]), 1.0, options);
+            let mut body = router.serve(get(), info()).await.into_body();
+            assert!(body.frame().now_or_never().is_none());
+            skip(Duration::from_secs(seconds)).await;
+            drop(body);
+            assert_eq!(shown(&ended(&mut spans), &["error.type"])[0], expected);
         }
     });
 }
