@@ -151,6 +151,7 @@ fn guards_hold_through_patterns_and_rewrites() {
         r"
   - { match: { path: '/users/{id}/secrets' }, pool: a, allow: [192.0.2.1] }
   - { match: { pattern: '^/K%C3%B6rbe' }, pool: a, allow: [192.0.2.1] }
+  - { match: { path: /ops/health }, rewrite: /internal/health, pool: a }
   - { match: { path: '/ops/{rest...}' }, rewrite: '/internal/{rest}', pool: a, deny: [127.0.0.1] }
   - { match: { path: /login }, pool: a, rate_limit: { requests: 1, per: 24h } }
   - { match: { path: '/own/{id}' }, rewrite: '/users/{id}/secrets', pool: a, allow: [127.0.0.1] }
@@ -169,6 +170,7 @@ fn guards_hold_through_patterns_and_rewrites() {
         ("/api/Internal/a%2Fb/..a", 403),
         ("/api/./%69nternal%2Fa", 403),
         ("/api/ops/a", 200),
+        ("/ops/health", 200),
         ("/api/Körbe", 403),
         ("/own/7", 200),
         ("/b/7", 200),
@@ -192,21 +194,80 @@ fn guards_hold_through_patterns_and_rewrites() {
 }
 
 #[test]
-fn rewrite_to_a_path_with_guarded_headers_removes_them_and_gets_no_secret() {
+fn rewrite_to_a_path_with_guarded_headers_removes_and_sets_them() {
     let server = echoing("a");
     let site = site_with(
         server.address,
         "
-  - { match: { path: /pay }, pool: a, request: { remove: [X-User], set: { X-Token: secret } } }
-  - { match: { path: '/api/{rest...}' }, rewrite: '/{rest}', pool: a, backup: b }",
+  - { match: { path: '/{page}' }, pool: a, request: { remove: [X-User], set: { X-Token: secret } } }
+  - { match: { path: '/api/{rest...}' }, rewrite: '/{rest}', pool: a, backup: b, request: { add: { X-User: a } } }",
     );
     let seen = |path| site.get(path, &[("X-User", "forged"), ("X-Token", "forged")]).text();
     assert!(
         seen("/api/pay").contains("get /pay ")
             && !seen("/api/pay").contains("forged")
-            && !seen("/api/pay").contains("secret")
+            && seen("/api/pay").contains("x-token: secret")
     );
-    assert!(seen("/api/other").contains("forged"));
+    assert!(seen("/api/other/page").contains("forged"));
+}
+
+#[test]
+fn alias_replaces_only_the_guards_that_it_has_itself() {
+    // The guard of the backend's path, the same kind on the alias, and the status if the first one holds.
+    let kinds = [
+        ("rate_limit: { requests: 1, per: 24h }", "rate_limit: { requests: 9, per: 24h }", 429),
+        ("body_max: 1B", "body_max: 9B", 413),
+        ("allow: [192.0.2.1]", "allow: [127.0.0.1]", 403),
+        ("deny: [127.0.0.1]", "allow: [127.0.0.1]", 403),
+        ("request: { remove: [A] }", "request: { set: { X-Forwarded-Prefix: /a } }", 200),
+    ];
+    let pairs =
+        || kinds.iter().flat_map(|target| kinds.iter().map(move |alias| (target, alias.1))).enumerate();
+    let routes = pairs().map(|(n, ((guard, ..), own))| {
+        format!(
+            "
+  - {{ match: {{ path: '/new{n}/a/**' }}, pool: a, backup: b, {guard} }}
+  - {{ match: {{ path: '/old{n}/a/ANY', method: GET }}, answer: {{}} }}
+  - {{ match: {{ pattern: '^/old{n}/a/(?<rest>ANY)' }}, rewrite: '/new{n}/a/{{rest}}', pool: a, {own} }}"
+        )
+    });
+    // The route in the middle hides the rewrite from `check`, so that the requests decide.
+    let server = target_server();
+    let site = site_with(server.address, &routes.collect::<String>());
+    for (n, ((guard, same, refusal), own)) in pairs() {
+        let [_, second] = [(); 2].map(|()| status(&site, &format!("PUT /old{n}/a/ANY"), "ab"));
+        assert_eq!(second, if own == *same { 200 } else { *refusal }, "{guard} behind {own}");
+    }
+}
+
+#[test]
+fn rewrite_for_a_whole_host_meets_later_guards() {
+    let server = target_server();
+    let site = site_with(
+        server.address,
+        "
+  - { match: { host: a, pattern: '^/(?<rest>.*)' }, rewrite: '/app/{rest}', pool: a, backup: b }
+  - { match: { path: /app/admin/help }, pool: a }
+  - { match: { path: '/app/admin/**' }, pool: a, allow: [192.0.2.1] }
+  - { match: { pattern: '^/app/[^/]+$', method: DELETE }, answer: { status: 405 } }",
+    );
+    let lines = ["GET /admin/a", "GET /%61dmin", "DELETE /logs", "GET /logs", "GET /admin/help"];
+    assert_eq!(lines.map(|line| status(&site, line, "")), [403, 403, 405, 200, 200]);
+}
+
+#[test]
+fn guards_of_one_tenant_do_not_hold_for_the_others() {
+    let server = target_server();
+    let site = site_with(
+        server.address,
+        "
+  - { match: { path: '/{id}/admin/**' }, answer: { status: 403 } }
+  - { match: { path: '/acme/{rest...}' }, rewrite: '/{rest}', pool: a, allow: [192.0.2.1] }
+  - { match: { path: /zeta/search }, rewrite: /search, pool: a, body_max: 1B }
+  - { match: { path: '/{id}/{rest...}' }, rewrite: '/{rest}', pool: a, backup: b }",
+    );
+    let paths = ["/acme/a", "/b/admin", "/zeta/search", "/b/a", "/b/search", "/b/users/admin"];
+    assert_eq!(paths.map(|path| status(&site, &format!("PUT {path}"), "ab")), [403, 403, 413, 200, 200, 200]);
 }
 
 #[test]
@@ -223,15 +284,20 @@ routes:
   - {{ match: {{ headers: {{ Env: beta }} }}, pool: beta }}
   - {{ pool: web }}\n"
     ));
-    let server_for = |names| {
+    let preflight = |names| {
         let headers = [
             ("Origin", "https://a"),
             ("Access-Control-Request-Method", "PUT"),
             ("Access-Control-Request-Headers", names),
         ];
-        name_in(&site.client.send("OPTIONS", &site.proxy.url, &headers, b""))
+        site.client.send("OPTIONS", &site.proxy.url, &headers, b"")
     };
-    assert_eq!(["content-type, ENV", "x-env"].map(server_for), ["beta", "web"]);
+    assert_eq!(["content-type, ENV", "x-env"].map(|names| name_in(&preflight(names))), ["beta", "web"]);
+    let cors = "cors: { origins: ['https://a'] }";
+    let inner =
+        format!("{{ match: {{ headers: {{ Inner: true }} }}, pool: beta, allow: [192.0.2.1], {cors} }}");
+    site.edit("{ pool: web }", &format!("{inner}\n  - {{ pool: web, {cors} }}"));
+    assert_eq!(["env", "other", "inner"].map(|names| preflight(names).status), [204, 204, 403]);
 }
 
 #[test]
@@ -267,7 +333,7 @@ fn key_in_the_body_chooses_a_pool_and_counts_once_in_every_spelling_of_the_path(
         "pools: {{ p-1: ['{}'], p-2: ['{}'] }}
 routes:
   - {{ match: {{ path: /pool }}, key: {{ json: /k }}, pool: 'p-{{key}}', rate_limit: {{ requests: 2, per: 24h }} }}
-  - {{ match: {{ path: /put }}, key: {{ json: /k }}, pool: p-1, rate_limit: {{ requests: 1, per: 24h, by: key }} }}
+  - {{ match: {{ path: /put }}, key: {{ json: /k }}, pool: p-1, rate_limit: [{{ requests: 2, per: 24h }}, {{ requests: 1, per: 24h, by: key }}] }}
   - {{ pool: p-1 }}\n",
         servers[0].address, servers[1].address
     ));

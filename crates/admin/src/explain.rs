@@ -248,12 +248,9 @@ pub(super) async fn request(
     let route = &options.routes[found.route];
     let policy = options.policies.get(&route.name);
     let of_all = options.front_door.clone().unwrap_or_default();
-    let door_of = |at: usize| {
-        let own =
-            options.policies.get(&options.routes[at].name).and_then(|policy| policy.front_door.as_ref());
-        own.map_or_else(|| of_all.clone(), |own| own.behind(&of_all))
-    };
-    let doors: Vec<_> = std::iter::once(found.route).chain(guarded_by).map(door_of).collect();
+    let own_door = policy.and_then(|policy| policy.front_door.as_ref());
+    let door = own_door.map_or_else(|| of_all.clone(), |own| own.behind(&of_all));
+    let doors = [vec![Arc::new(door)], guarded_by].concat();
     let is_refused = sender.is_some_and(|sender| !doors.iter().all(|door| door.admits_client(&sender)));
     let answer = doors.iter().find_map(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
     let of_route = RequestExplanation {

@@ -37,12 +37,13 @@ pub enum ValueCondition {
 }
 
 /// The conditions of a route, with what follows from its other settings.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Conditions {
     pub(crate) of_policy: RouteConditions,
-    /// The route responds to CORS preflights itself.
-    has_cors: bool,
-    /// The route could refuse a preflight whose request belongs to another route.
+    /// Whether a CORS preflight meets a condition for a header that it lacks: if it names that header, and if it does not.
+    takes_named: bool,
+    takes_unnamed: bool,
+    /// The route would refuse a preflight.
     refuses_preflights: bool,
 }
 
@@ -124,14 +125,26 @@ fn allows<T: PartialEq>(list: &[T], value: &T) -> bool {
 impl Conditions {
     /// The conditions in the routes' order. Empty if no route has a condition or a pattern.
     pub(crate) fn of_all(options: &RoutingOptions) -> Vec<Self> {
-        let of_route = |route: &RouteOptions| {
-            let policy = options.policies.get(&route.name)?;
-            let door = policy.front_door.as_ref();
-            let has_cors = door.is_some_and(|door| door.cors.is_some());
-            let refuses_preflights = !has_cors && door.is_some_and(FrontDoor::refuses_clients);
-            Some(Self { of_policy: policy.conditions.clone(), has_cors, refuses_preflights })
+        let door_of = |route: &RouteOptions| options.policies.get(&route.name)?.front_door.as_ref();
+        let has_cors = |route: &RouteOptions| door_of(route).is_some_and(|door| door.cors.is_some());
+        let last_with_cors = options.routes.iter().rposition(has_cors);
+        let of_route = |(at, route): (usize, &RouteOptions)| {
+            let (has_cors, refuses) =
+                (has_cors(route), door_of(route).is_some_and(FrontDoor::refuses_clients));
+            // The later request may belong to a later route, so a route in doubt must not spoil that route's preflight.
+            let is_harmless = !refuses && last_with_cors <= Some(at);
+            Self {
+                of_policy: options
+                    .policies
+                    .get(&route.name)
+                    .map(|it| it.conditions.clone())
+                    .unwrap_or_default(),
+                takes_named: has_cors || is_harmless,
+                takes_unnamed: has_cors && is_harmless,
+                refuses_preflights: refuses && !has_cors,
+            }
         };
-        let all: Vec<Self> = options.routes.iter().map(|route| of_route(route).unwrap_or_default()).collect();
+        let all: Vec<Self> = options.routes.iter().enumerate().map(of_route).collect();
         let is_needed = all.iter().any(|it| it.of_policy != RouteConditions::default());
         if is_needed || options.routes.iter().any(has_pattern) { all } else { Vec::new() }
     }
@@ -158,8 +171,11 @@ impl Conditions {
         let lists = head.headers.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS).iter();
         let mut names = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
         let is_named = names.any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_ref()));
-        !self.refuses_preflights
-            && if *condition == ValueCondition::Absent { !is_named } else { is_named || self.has_cors }
+        match (condition, is_named) {
+            (ValueCondition::Absent, _) => !is_named && !self.refuses_preflights,
+            (_, true) => self.takes_named,
+            (_, false) => self.takes_unnamed,
+        }
     }
 }
 

@@ -124,8 +124,8 @@ impl Pattern {
         None
     }
 
-    pub(crate) fn has_group(&self, name: &str) -> bool {
-        self.0.groups.get_nfa().group_info().all_names().any(|(.., own)| own == Some(name))
+    pub(crate) fn group_names(&self) -> impl Iterator<Item = &str> {
+        self.0.groups.get_nfa().group_info().all_names().filter_map(|(.., name)| name)
     }
 
     /// The text of a named group in a value that matches. A group that takes no part in the match is empty. `None` if the

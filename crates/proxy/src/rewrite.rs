@@ -7,7 +7,7 @@ use ringway_http::http1::unparsed_head::{RawTarget, RewrittenTarget};
 use ringway_route::Reason;
 
 pub use self::guards::PassedGuard;
-pub(crate) use self::guards::guards_behind;
+pub(crate) use self::guards::{GuardBehind, guards_behind};
 use crate::front_door::{has_parent_segment, has_several_readings};
 use crate::percent::percent_decoded;
 use crate::template::{ANY_SEGMENT, PathTemplate, TemplateError, is_literal_byte};

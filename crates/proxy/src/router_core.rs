@@ -25,7 +25,7 @@ use crate::matching::{Conditions, Routes};
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
-use crate::rewrite;
+use crate::rewrite::{self, GuardBehind};
 use crate::rooms::{Follower, LongConnection};
 use crate::router::RouterWorker;
 use crate::table::WorkerTable;
@@ -39,7 +39,7 @@ const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct PublishedOptions {
     pub(crate) options: Arc<RoutingOptions>,
     pub(crate) dispatch: PublishedDispatch,
-    guards_behind: Arc<[Vec<usize>]>,
+    guards_behind: Arc<[Vec<GuardBehind>]>,
 }
 
 impl PublishedOptions {
@@ -120,7 +120,7 @@ pub(crate) struct RouterCore {
     /// [`Conditions::of_all`].
     pub(crate) conditions: Vec<Conditions>,
     /// [`rewrite::guards_behind`].
-    pub(crate) guards_behind: Arc<[Vec<usize>]>,
+    pub(crate) guards_behind: Arc<[Vec<GuardBehind>]>,
     /// The bytes of [`UpstreamOptions::body_memory_max`] that all workers use.
     pub(crate) body_memory: Arc<Mutex<BodyBudget>>,
     pub(crate) inspected_headers: InspectedHeaders,

@@ -118,7 +118,15 @@ impl PathTemplate {
     #[must_use]
     pub fn names(&self, segment: &str) -> bool {
         self.templates.iter().all(|it| it.names(segment))
-            && self.patterns.iter().all(|it| it.has_group(segment))
+            && self.patterns.iter().all(|it| it.group_names().any(|name| name == segment))
+    }
+
+    /// The names in all entries.
+    pub(crate) fn part_names(&self) -> impl Iterator<Item = &str> {
+        self.templates
+            .iter()
+            .flat_map(Template::names_in_order)
+            .chain(self.patterns.iter().flat_map(Pattern::group_names))
     }
 
     /// Whether this template matches every path that `other` matches. Of a pattern, only the fixed prefix is known.

@@ -43,7 +43,8 @@ pub(super) fn check_guards(items: &[Field<'_>], options: &RoutingOptions) {
             ),
         };
         problem.accepted("a rewrite that leads only to open paths").because(because).remedy(
-            "put a route for that client's path before this one: with an error as `answer`, or with `allow` and a `rewrite`",
+            "put a route for that client's path first, with an error as `answer`; or open it in a route of its own \
+             with `rewrite` and `allow`, which may be `[0.0.0.0/0, \"::/0\"]`",
         );
     }
 }

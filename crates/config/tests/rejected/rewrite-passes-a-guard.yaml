@@ -9,8 +9,14 @@ routes:
   - { match: { path: "/all/{rest...}" }, rewrite: "/{rest}", pool: other }
   - { match: { path: "/third/{rest...}" }, rewrite: "/{rest}", pool: third }
   - { match: { pattern: '^/v\d/(?<rest>.*)' }, rewrite: "/{rest}", pool: web }
+  - { match: { path: "/second/{rest...}" }, rewrite: "/app/{rest}", pool: third }
+  - { match: { path: "/items/{id}", method: DELETE }, pool: third, allow: [10.0.0.1] }
+  - { match: { path: "/i/{id}" }, rewrite: "/items/{id}", pool: third, allow: [10.0.0.0/8] }
+  - { match: { path: "/j/{id...}", method: DELETE }, rewrite: "/items/{id}", pool: third, allow: [10.0.0.0/8] }
   # These do not.
-  - { match: { path: "/old/admin/**" }, pool: web, allow: [10.0.0.1] }
+  - { match: { path: "/first/private/**" }, answer: { status: 404 } }
+  - { match: { path: "/first/{rest...}" }, rewrite: "/app/{rest}", pool: third }
+  - { match: { path: ["/old/admin/**", "/admin/**"] }, pool: web, allow: [10.0.0.1] }
   - { match: { path: "/old/{rest...}" }, rewrite: "/{rest}", pool: web }
   - { match: { path: "/new/{rest...}" }, rewrite: "/admin/{rest}", pool: web, allow: [10.0.0.1] }
   - { match: { pattern: '^/img/(?<rest>.*)' }, rewrite: "/static/img/{rest}", pool: other }

@@ -55,7 +55,7 @@ impl HeaderChange {
     }
 
     /// Whether the change keeps the other side's fields with this name out.
-    pub(super) fn is_guard(&self) -> bool {
+    pub(crate) fn is_guard(&self) -> bool {
         matches!(self, Self::Set(..) | Self::Remove(_))
     }
 

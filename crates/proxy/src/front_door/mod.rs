@@ -102,7 +102,7 @@ impl FrontDoor {
 
     /// Whether the door limits requests, or keeps headers of clients from the backends.
     pub(crate) fn has_guard(&self) -> bool {
-        self.has_lists()
+        self.refuses_clients()
             || !self.rate_limits.is_empty()
             || self.body_bytes_max.is_some()
             || self.request.iter().any(HeaderChange::is_guard)

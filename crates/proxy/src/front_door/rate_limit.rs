@@ -121,8 +121,12 @@ pub(super) fn count(counters: &[Counter<'_>], now: Instant) -> Vec<Quota> {
 }
 
 impl Counter<'_> {
+    pub(super) fn is_of_client(self) -> bool {
+        self.0.subject == RateLimitSubject::Client
+    }
+
     /// Changes the count, unless that would exceed the limit.
-    fn add(self, change: i32, now: Instant) -> Quota {
+    pub(super) fn add(self, change: i32, now: Instant) -> Quota {
         let Self(limit @ &RateLimit { subject, requests, window, .. }, hash) = self;
         let mut counters =
             limit.counters[hash as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,17 +1,20 @@
 //! How common servers read a request. Routes compare the path as it is sent, while nginx reads `//a`, `/%61` and
 //! `/b/../a` as `/a`. The request is forwarded unchanged, so the guards of every route that a reading reaches must hold.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use http::{Method, StatusCode, Uri};
 use ringway_route::Reason;
 
+use super::FrontDoor;
 use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
 use crate::matching::{self, Conditions, Routes};
 use crate::options::RouteOptions;
 use crate::percent::leniently_decoded;
-use crate::rewrite::PathRewrite;
+use crate::rewrite::{GuardBehind, PathRewrite};
 use crate::router_core::RouterCore;
 use crate::template::{PathTemplate, is_literal_byte};
 
@@ -80,7 +83,7 @@ const LETTERS_LIKE_ASCII: [(&str, &str); 4] =
 /// A route that some server's reading of a request reaches.
 #[derive(Debug)]
 pub(crate) struct Reading {
-    pub(crate) route: usize,
+    pub(super) route: usize,
     /// The target as that server reads it.
     pub(super) uri: Uri,
     /// The hashed part of the key in that target. Empty if there is none.
@@ -89,8 +92,8 @@ pub(crate) struct Reading {
     pub(super) awaits_body: bool,
     /// The path stays within the request's own route, so the headers of that route prevail.
     pub(super) is_within: bool,
-    /// This is a reading of the rewritten path.
-    pub(super) is_rewritten: bool,
+    /// For a reading of the rewritten path: those guards of the route that apply.
+    pub(crate) door: Option<Arc<FrontDoor>>,
 }
 
 /// Whether some server may read a path differently.
@@ -127,9 +130,12 @@ pub(super) fn others(
     sender: &Sender<'_>,
 ) -> Result<Vec<Reading>, Reason> {
     let (routes, host, sent) = (&core.options.routes, key::host(head), head.uri.path());
-    let rewrite_of = |route: usize| core.limits[route].rewrite.as_deref();
-    let mut readings =
-        behind_rewrite(core.routes(), rewrite_of, (own, &core.guards_behind[own]), head, sender)?;
+    let mut readings = match &core.limits[own].rewrite {
+        Some(rewrite) => {
+            behind_rewrite((core.routes(), own), (rewrite, &core.guards_behind[own]), head, sender)?
+        }
+        None => Vec::new(),
+    };
     // A pattern with `%C3%B6` must also guard a raw `ö`.
     let is_encoded =
         || core.conditions.is_empty() || sent.bytes().all(|it| it == b'/' || is_literal_byte(it));
@@ -169,16 +175,11 @@ pub(super) fn others(
             let answer = core.front_door(Some(route)).and_then(|door| door.answer.as_ref());
             let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
             let is_skipped = is_fallback && (is_missing || !has_plain_servers);
-            if !is_skipped && !readings.iter().any(|known| (known.route, &known.uri) == (route, uri)) {
+            if !is_skipped
+                && !readings.iter().any(|it| it.door.is_none() && (it.route, &it.uri) == (route, uri))
+            {
                 let is_within = is_fallback || (route == own && !has_dots);
-                readings.push(Reading {
-                    route,
-                    uri: uri.clone(),
-                    key,
-                    awaits_body,
-                    is_within,
-                    is_rewritten: false,
-                });
+                readings.push(Reading { route, uri: uri.clone(), key, awaits_body, is_within, door: None });
             }
         }
     }
@@ -186,34 +187,32 @@ pub(super) fn others(
 }
 
 /// The readings of the rewritten path that reach one of the [guards behind](crate::rewrite::guards_behind) the rewrite.
-pub(crate) fn behind_rewrite<'o>(
-    routes: Routes<'_>,
-    rewrite_of: impl Fn(usize) -> Option<&'o PathRewrite>,
-    (own, guards): (usize, &[usize]),
+pub(crate) fn behind_rewrite(
+    (routes, own): (Routes<'_>, usize),
+    (rewrite, guards): (&PathRewrite, &[GuardBehind]),
     head: RoutingHead<'_>,
     sender: &Sender<'_>,
 ) -> Result<Vec<Reading>, Reason> {
-    let mut readings = Vec::new();
-    let target = rewrite_of(own).map(|rewrite| rewrite.target(head.uri)).transpose()?;
-    let Some(target) = target.filter(|_| !guards.is_empty()) else { return Ok(readings) };
-    let sent = target.path();
-    let read_paths = if is_plain(sent) { [read_path(sent, &[])].into() } else { paths(sent) };
-    let mut paths: BTreeSet<String> =
-        read_paths.into_iter().map(|read| read.path).chain([sent.to_owned()]).collect();
-    let rewrites = guards.iter().filter_map(|guard| rewrite_of(*guard));
-    let of_clients: BTreeSet<_> =
-        rewrites.flat_map(|it| paths.iter().flat_map(|path| it.client_paths(path))).collect();
-    paths.extend(of_clients.iter().cloned());
-    for path in &paths {
-        let is_guard = |route: &usize| {
-            guards.contains(route) && (rewrite_of(*route).is_none() || of_clients.contains(path))
-        };
-        for (method, uri) in request_lines(head, path, &routes.0[own])? {
-            let (route, key, awaits_body) =
-                route_of(routes, RoutingHead { method: &method, uri: &uri, ..head }, sender)?;
-            let reading =
-                |route| Reading { route, uri, key, awaits_body, is_within: true, is_rewritten: true };
-            readings.extend(route.filter(is_guard).map(reading));
+    let (target, mut readings) = (rewrite.target(head.uri)?, Vec::new());
+    let at_backend = LazyCell::new(|| {
+        let sent = target.path();
+        let read = if is_plain(sent) { [read_path(sent, &[])].into() } else { paths(sent) };
+        read.into_iter().map(|read| read.path).chain([sent.to_owned()]).collect::<BTreeSet<_>>()
+    });
+    for guard in guards {
+        for path in at_backend.iter().flat_map(|path| guard.client_paths(path)) {
+            for (method, uri) in request_lines(head, &path, &routes.0[own])? {
+                let head = RoutingHead { method: &method, uri: &uri, ..head };
+                let (mut route, mut key, mut awaits_body) = route_of(routes, head, sender)?;
+                if route == Some(own) && guard.has_backend_paths() {
+                    let later = (&routes.0[own + 1..], routes.1.get(own + 1..).unwrap_or_default());
+                    (route, key, awaits_body) = route_of(later, head, sender)?;
+                    route = route.map(|at| own + 1 + at);
+                }
+                let door = Some(Arc::clone(&guard.door));
+                let reading = |route| Reading { route, uri, key, awaits_body, is_within: true, door };
+                readings.extend(route.filter(|route| *route == guard.route).map(reading));
+            }
         }
     }
     Ok(readings)

@@ -1,7 +1,5 @@
 //! One request at the front door: the checks before it is forwarded, and the changes of its response.
 
-use std::sync::Arc;
-
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
@@ -15,7 +13,7 @@ use ringway_route::Reason;
 use super::FrontDoor;
 use super::cors::CorsRequest;
 use super::headers::{self, HeaderChange};
-use super::rate_limit::{self, Quota, RateLimit, RateLimitSubject};
+use super::rate_limit::{self, Quota};
 use super::readings::{self, Reading};
 use super::variables::Variables;
 use crate::exchange::RequestFacts;
@@ -71,7 +69,7 @@ pub(crate) fn admit(
     let own = core.front_door(facts.route).map(|door| Guards { door, key, reading: None });
     let others = readings.iter().flatten().filter_map(|reading| {
         Some(Guards {
-            door: core.front_door(Some(reading.route))?,
+            door: reading.door.as_deref().or(core.front_door(Some(reading.route)))?,
             key: &reading.key,
             reading: Some(reading),
         })
@@ -190,10 +188,10 @@ impl Visit {
         };
         for (door, reading) in guards.iter().filter_map(|guards| Some((guards.door, guards.reading?))) {
             let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
-            // A value that is meant for other servers, or for the clients of another path, may be a secret.
-            let gets_values = core.have_same_pool(own, reading.route) && !reading.is_rewritten;
+            // A value that is meant for other servers may be a secret.
+            let is_same_pool = core.have_same_pool(own, reading.route);
             for name in changes.map(HeaderChange::name) {
-                let values = self.values(&door.request, name, Some(reading)).filter(|_| gets_values);
+                let values = self.values(&door.request, name, Some(reading)).filter(|_| is_same_pool);
                 let known = self
                     .guarded_headers
                     .iter()
@@ -230,35 +228,31 @@ impl Visit {
         Some(headers.get_all(name).iter().cloned().collect())
     }
 
-    /// Counts the request in all rate limits, or in none. A body is read between the other limits and those by key.
+    /// Counts the request in all rate limits, or in none.
     fn count(
         &mut self,
         core: &RouterCore,
         head: RoutingHead<'_>,
         client: &Client,
         guards: &[Guards<'_>],
-        facts: &mut RequestFacts,
+        facts: &RequestFacts,
     ) -> Result<(), Reason> {
-        let (own_route, before_body) = (facts.route, facts.visit.take());
-        let is_due = |limit: &&Arc<RateLimit>| match limit.subject() {
-            RateLimitSubject::Key => !self.awaits_body,
-            _ => before_body.is_none(),
-        };
         let mut counters = Vec::new();
         for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
-            let route = reading.map(|reading| reading.route).or(own_route).filter(|_| key.is_empty());
+            let route = reading.map(|reading| reading.route).or(facts.route).filter(|_| key.is_empty());
             let session =
                 route.and_then(|route| core.limits[route].sticky_cookie.as_ref()?.session(head.headers));
             let session_key = session.map(|session| session.key());
             let key = session_key.as_ref().map_or(*key, String::as_bytes);
-            for counter in
-                door.rate_limits.iter().filter(is_due).filter_map(|limit| limit.counter(client, key))
-            {
+            for counter in door.rate_limits.iter().filter_map(|limit| limit.counter(client, key)) {
                 counters.extend((!counters.contains(&counter)).then_some(counter));
             }
         }
+        // While its body is read, a request counts only for its client. Then it is counted anew, with its key.
+        counters.retain(|counter| !self.awaits_body || counter.is_of_client());
+        let were_counted = counters.iter().filter(|counter| facts.visit.is_some() && counter.is_of_client());
+        were_counted.for_each(|counter| _ = counter.add(-1, clock::now()));
         self.quotas = rate_limit::count(&counters, clock::now());
-        self.quotas.splice(..0, before_body.into_iter().flat_map(|visit| visit.quotas));
         if self.quotas.iter().any(Quota::is_spent) { Err(Reason::RateLimited) } else { Ok(()) }
     }
 

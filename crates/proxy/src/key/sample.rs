@@ -1,12 +1,13 @@
 //! Routes a request that is only described, for `ringway explain`.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Extensions, Uri};
 
 use super::{JsonBody, KeyLookup, RoutingHead, RoutingKey, Sender, Unroutable, routing_key_from};
-use crate::front_door::behind_rewrite;
+use crate::front_door::{FrontDoor, behind_rewrite};
 use crate::key_body::may_be_json;
 use crate::matching::Conditions;
 use crate::options::{KeySource, RoutingOptions};
@@ -21,8 +22,8 @@ pub struct RoutedSample<'r> {
     pub place: Option<KeySource>,
     /// The target that the backend gets, if the route has a rewrite.
     pub rewritten: Option<Uri>,
-    /// The positions of the routes whose guards apply to that target.
-    pub guarded_by: Vec<usize>,
+    /// The guards of other routes that apply to that target.
+    pub guarded_by: Vec<Arc<FrontDoor>>,
 }
 
 impl RoutingOptions {
@@ -44,17 +45,14 @@ impl RoutingOptions {
         let route = &self.routes[found.route];
         let has_key =
             |place: &&KeySource| KeyLookup { route, head, sender }.find(place).is_ok_and(|it| !it.is_empty());
-        let rewrite_of = |at: usize| self.policies.get(&self.routes[at].name)?.rewrite.as_ref();
-        let own = (found.route, &guards_behind(self)[found.route][..]);
-        let readings = behind_rewrite((&self.routes, conditions), rewrite_of, own, head, sender);
+        let rewrite = self.policies.get(&route.name).and_then(|policy| policy.rewrite.as_ref());
+        let (own, guards) = (((&self.routes[..], &conditions[..]), found.route), guards_behind(self));
+        let readings = rewrite.map(|it| behind_rewrite(own, (it, &guards[found.route]), head, sender));
+        let readings = readings.transpose().map_err(|reason| (reason, Some(found.route)))?;
         Ok(RoutedSample {
             place: route.key.places().iter().find(has_key).cloned(),
-            rewritten: rewrite_of(found.route).and_then(|rewrite| rewrite.target(head.uri).ok()),
-            guarded_by: readings
-                .map_err(|reason| (reason, Some(found.route)))?
-                .iter()
-                .map(|it| it.route)
-                .collect(),
+            rewritten: rewrite.and_then(|rewrite| rewrite.target(head.uri).ok()),
+            guarded_by: readings.into_iter().flatten().filter_map(|reading| reading.door).collect(),
             found,
         })
     }

@@ -4,12 +4,16 @@
 //! operator in advance, by an example, so it need not find every case.
 
 use std::cell::LazyCell;
+use std::sync::Arc;
 
 use super::PathRewrite;
 use crate::front_door::FrontDoor;
 use crate::options::{RouteOptions, RoutingOptions};
 use crate::policy::RoutePolicy;
 use crate::template::{ANY_SEGMENT, PathTemplate};
+
+/// Stands for the rest of a path.
+const ANY_SEGMENTS: &str = "ANY/ANY";
 
 /// A rewrite that can lead to the path of a guarded route.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,17 +26,32 @@ pub struct PassedGuard {
     pub example: Option<(String, String)>,
 }
 
+/// The guards of a route, as they apply to the results of another route's rewrite.
+#[derive(Debug, Clone)]
+pub(crate) struct GuardBehind {
+    pub(crate) route: usize,
+    pub(crate) door: Arc<FrontDoor>,
+    path: Option<PathTemplate>,
+    /// Turns the guarded paths of clients into those of the backend.
+    rewrite: Option<PathRewrite>,
+}
+
 type Route<'o> = (&'o RouteOptions, &'o RoutePolicy);
 
-/// For each route with a rewrite, the routes whose guards also apply if it leads to one of their backends' paths.
-pub(crate) fn guards_behind(options: &RoutingOptions) -> Vec<Vec<usize>> {
+/// For each route, the guards that its rewrite can lead to.
+pub(crate) fn guards_behind(options: &RoutingOptions) -> Vec<Vec<GuardBehind>> {
     let no_policy = RoutePolicy::default();
     let routes = with_policies(options, &no_policy);
     let guards =
-        LazyCell::new(|| (0..routes.len()).filter_map(|at| Guard::of(&routes, at)).collect::<Vec<_>>());
-    let behind = |(at, (_, own)): (usize, &Route<'_>)| {
+        LazyCell::new(|| (0..routes.len()).filter_map(|at| GuardBehind::of(&routes, at)).collect::<Vec<_>>());
+    let behind = |(at, route @ (_, own)): (usize, &Route<'_>)| {
         let rewrite = own.rewrite.as_ref()?;
-        Some(guards.iter().filter(|it| it.at != at && it.is_behind(own, rewrite)).map(|it| it.at).collect())
+        let others = guards
+            .iter()
+            .filter(|(it, pool)| it.route != at && pool.is_none_or(|it| may_share_pool(own, it)));
+        Some(
+            others.filter_map(|(guard, _)| guard.for_rewrite(rewrite, *route, routes[guard.route])).collect(),
+        )
     };
     routes.iter().enumerate().map(|own| behind(own).unwrap_or_default()).collect()
 }
@@ -43,8 +62,8 @@ impl RoutingOptions {
     pub fn passed_guards(&self) -> Vec<PassedGuard> {
         let no_policy = RoutePolicy::default();
         let routes = with_policies(self, &no_policy);
-        let of_route = |(route, guards): (usize, Vec<usize>)| {
-            let passed = guards.into_iter().filter_map(|guard| passed_guard(&routes, route, guard));
+        let of_route = |(route, guards): (usize, Vec<GuardBehind>)| {
+            let passed = guards.iter().filter_map(|guard| guard.passed_by(&routes, route));
             passed.min_by_key(|passed| passed.example.is_none())
         };
         guards_behind(self).into_iter().enumerate().filter_map(of_route).collect()
@@ -55,111 +74,148 @@ fn with_policies<'o>(options: &'o RoutingOptions, default: &'o RoutePolicy) -> V
     options.routes.iter().map(|route| (route, options.policies.get(&route.name).unwrap_or(default))).collect()
 }
 
-/// A route with guards.
-struct Guard<'o> {
-    at: usize,
-    route: Route<'o>,
-    door: &'o FrontDoor,
-    /// The route whose pool is guarded. For an `answer`, that is the next route for its path. `None`: any pool.
-    protects: Option<&'o RoutePolicy>,
-    takes_all_paths: bool,
-}
+impl GuardBehind {
+    /// The paths by which the route leads to this path of its backends.
+    pub(crate) fn client_paths(&self, at_backend: &str) -> Vec<String> {
+        let mut paths = self
+            .rewrite
+            .as_ref()
+            .map_or_else(|| vec![at_backend.to_owned()], |it| it.client_paths(at_backend));
+        paths.retain(|path| self.path.as_ref().is_none_or(|own| own.matches(path)));
+        paths
+    }
 
-impl<'o> Guard<'o> {
-    fn of(routes: &[Route<'o>], at: usize) -> Option<Self> {
-        let route @ (options, policy) = routes[at];
-        let door = policy.front_door.as_ref()?;
-        let takes_all_paths = leads_to(route, &format!("/{ANY_SEGMENT}"));
-        let protects = match &door.answer {
-            None if door.has_guard() => Some(policy),
+    /// Whether the route's paths are those of its backends. A rewriting route that fits them too, like one for all paths of
+    /// a host, is then no exception from the guards.
+    pub(crate) fn has_backend_paths(&self) -> bool {
+        self.rewrite.is_none()
+    }
+
+    /// All guards of a route, and the route whose pool they protect. `None` for that route means any pool.
+    fn of<'o>(routes: &[Route<'o>], route: usize) -> Option<(Self, Option<&'o RoutePolicy>)> {
+        let own @ (options, policy) = routes[route];
+        let (door, path) = (Arc::new(policy.front_door.clone()?), options.matching.path.clone());
+        let mut guard = Self { route, door, path, rewrite: policy.rewrite.clone() };
+        match &guard.door.answer {
+            None => return Some((guard, Some(policy))),
             // An error for all other paths is the same as no route.
-            Some(answer) if answer.status.as_u16() >= 400 && !takes_all_paths => {
-                let paths = options.matching.path.as_ref()?.examples(&|_| None);
-                let is_next = |it: &&Route<'_>| {
-                    !it.1.has_answer() && may_meet(route, **it) && paths.iter().any(|path| takes(it.0, path))
-                };
-                // A route for some hosts, methods or paths leaves the rest to further pools.
-                let takes_all = |it: &&Route<'_>| {
-                    (&it.0.matching.host, &it.0.matching.method) == (&None, &None)
-                        && it.1.conditions.cover(&policy.conditions)
-                        && paths.iter().all(|path| takes(it.0, path))
-                };
-                routes[at..].iter().find(is_next).filter(takes_all).map(|(_, policy)| *policy)
+            Some(answer) if answer.status.as_u16() < 400 || guard.takes_all_paths() => return None,
+            Some(_) => {}
+        }
+        // An error protects the next route for its paths, unless that leaves some requests to further routes.
+        let paths = guard.examples();
+        let is_next = |it: &&Route<'_>| {
+            !it.1.has_answer() && may_meet(own, **it) && paths.iter().any(|path| takes(it.0, path))
+        };
+        let takes_all =
+            |next: &&Route<'_>| covers(**next, own) && paths.iter().all(|path| takes(next.0, path));
+        let next = routes[route..].iter().find(is_next).filter(takes_all).map(|(_, policy)| *policy);
+        guard.rewrite = next.and_then(|next| next.rewrite.clone()).filter(|it| guard.is_inside(it, &paths));
+        (!guard.takes_all_paths()).then_some((guard, next))
+    }
+
+    /// The guards that hold for a route with this rewrite. docs/reference/routes.md has the rules.
+    fn for_rewrite(&self, rewrite: &PathRewrite, route: Route<'_>, guarded: Route<'_>) -> Option<Self> {
+        let is_for_one_tenant = self.rewrite.is_some()
+            && rewrite.drops_a_part()
+            && self.examples().iter().all(|it| rewrite.from.matches(it));
+        if is_for_one_tenant || (self.takes_all_paths() && rewrite.has_fixed_prefix()) {
+            return None;
+        }
+        let no_door = FrontDoor::default();
+        let own = route.1.front_door.as_ref().unwrap_or(&no_door);
+        let deep =
+            rewrite.from.examples(&|_| Some(ANY_SEGMENTS)).into_iter().flat_map(|it| rewrite.of_text(&it));
+        let is_alias =
+            covers(guarded, route) && deep.chain([rewrite.usual_path()]).all(|it| self.leads_to(&it));
+        let mut door = FrontDoor { allows_plain: true, ..FrontDoor::clone(&self.door) };
+        door.answer.take_if(|_| is_alias && !own.allow.is_empty());
+        door.allow.retain(|list| !own.allow.contains(list) && (!is_alias || own.allow.is_empty()));
+        door.deny.retain(|network| !own.deny.contains(network) && (!is_alias || !own.has_lists()));
+        // Of two rewrites to the same paths, neither has the backend's own name for them.
+        let is_replaced = |has_own: bool| is_alias && (has_own || self.rewrite.is_some());
+        door.rate_limits.retain(|_| !is_replaced(!own.rate_limits.is_empty()));
+        door.body_bytes_max.take_if(|_| is_replaced(own.body_bytes_max.is_some()));
+        door.request.retain(|change| {
+            !is_replaced(own.request.iter().any(|it| it.is_guard() && it.name() == change.name()))
+        });
+        door.has_guard().then(|| Self { door: door.into(), ..self.clone() })
+    }
+
+    fn passed_by(&self, routes: &[Route<'_>], route: usize) -> Option<PassedGuard> {
+        let (own, guard) = (routes[route], self.route);
+        let rewrite =
+            own.1.rewrite.as_ref().filter(|_| self.door.refuses_clients() && may_meet(own, routes[guard]))?;
+        if guard < route && self.is_inside(rewrite, &self.examples()) {
+            return None;
+        }
+        let is_taken_before = |end: usize, path: &str| {
+            (0..end)
+                .filter(|at| *at != route || !self.has_backend_paths())
+                .any(|at| takes(routes[at].0, path) && may_meet(own, routes[at]))
+        };
+        let passes = |sent: String| {
+            let result = rewrite.of_text(&sent).ok()?;
+            let is_guarded = self.client_paths(&result).iter().any(|path| !is_taken_before(guard, path));
+            (is_guarded && !is_taken_before(route, &sent)).then_some((sent, result))
+        };
+        let later_rewrites = || routes[guard..].iter().flat_map(|(_, policy)| &policy.rewrite);
+        let at_backend = |path: String| match &self.rewrite {
+            Some(rewrite) => rewrite.of_text(&path).ok(),
+            None => {
+                (!later_rewrites().any(|it| self.is_inside(it, std::slice::from_ref(&path)))).then_some(path)
             }
-            _ => return None,
         };
-        Some(Self { at, route, door, protects, takes_all_paths })
-    }
-
-    fn is_behind(&self, own: &RoutePolicy, rewrite: &PathRewrite) -> bool {
-        // A rewrite that leads nowhere else is meant for these paths, and may have other guards.
-        let replaces_guards = match self.door.refuses_clients() {
-            true if self.takes_all_paths && rewrite.has_fixed_prefix() => true,
-            true => own.front_door.as_ref().is_some_and(FrontDoor::has_lists),
-            false if self.takes_all_paths || self.route.1.rewrite.is_some() => true,
-            false => own.front_door.as_ref().is_some_and(FrontDoor::has_guard),
+        let aims = self.examples().into_iter().filter_map(at_backend).chain([String::new()]);
+        let example = aims.flat_map(|aim| rewrite.paths_towards(&aim)).find_map(passes);
+        let may_overlap = match &self.rewrite {
+            Some(other) => {
+                other.prefix.starts_with(&rewrite.prefix) || rewrite.prefix.starts_with(&other.prefix)
+            }
+            None => self.path.as_ref().map_or(guard > route, |path| path.may_begin_with(&rewrite.prefix)),
         };
-        self.protects.is_none_or(|other| may_share_pool(own, other))
-            && !(replaces_guards && leads_to(self.route, &rewrite.usual_path()))
+        let paths = self.rewrite.iter().chain([rewrite]).map(|it| &it.from);
+        let has_pattern = paths.chain(&self.path).any(PathTemplate::has_pattern);
+        (example.is_some() || (has_pattern && may_overlap)).then_some(PassedGuard { route, guard, example })
     }
-}
 
-fn passed_guard(routes: &[Route<'_>], route: usize, guard: usize) -> Option<PassedGuard> {
-    let (own, guarded @ (options, policy)) = (routes[route], routes[guard]);
-    let rewrite = own.1.rewrite.as_ref().filter(|_| may_meet(own, guarded))?;
-    let door = policy.front_door.as_ref().filter(|door| door.refuses_clients())?;
-    if door.answer.is_none()
-        && own.1.front_door.iter().any(|it| (&it.allow, &it.deny) == (&door.allow, &door.deny))
-    {
-        return None;
+    /// Whether the guard names paths of a rewrite's clients, like `/api/admin` for `/api/{rest...}`, or `/{id}/admin` for
+    /// `/{id}/{rest...}`. For the latter, `/admin/users` would be a path of the backend.
+    fn is_inside(&self, rewrite: &PathRewrite, examples: &[String]) -> bool {
+        let is_inside = |path: &String| {
+            let other = path.replacen('/', "/x", 1);
+            rewrite.from.matches(path)
+                && (!rewrite.from.matches(&other) || self.path.iter().any(|it| it.matches(&other)))
+        };
+        !examples.is_empty() && examples.iter().all(is_inside)
     }
-    let path = options.matching.path.as_ref();
-    let examples = path.map(|path| path.examples(&|_| None)).unwrap_or_default();
-    // `/api/admin/**` before `/api/{rest...}` guards a path of the clients.
-    let is_inside = |path: &String| takes(own.0, path) && !takes(own.0, &path.replacen('/', "/x", 1));
-    if guard < route && !examples.is_empty() && examples.iter().all(is_inside) {
-        return None;
-    }
-    let is_taken_before =
-        |end: usize, path: &str| routes[..end].iter().any(|it| takes(it.0, path) && may_meet(own, *it));
-    let passes = |sent: String| {
-        let result = rewrite.of_text(&sent).ok()?;
-        let is_guarded = client_paths(guarded, &result).iter().any(|path| !is_taken_before(guard, path));
-        (is_guarded && !is_taken_before(route, &sent)).then_some((sent, result))
-    };
-    let at_backend =
-        |path: String| policy.rewrite.as_ref().and_then(|it| it.of_text(&path).ok()).unwrap_or(path);
-    let aims = examples.into_iter().map(at_backend).chain([String::new()]);
-    let example = aims.flat_map(|aim| rewrite.paths_towards(&aim)).find_map(passes);
-    let may_overlap = match &policy.rewrite {
-        Some(other) => other.prefix.starts_with(&rewrite.prefix) || rewrite.prefix.starts_with(&other.prefix),
-        None => path.map_or(guard > route, |path| path.may_begin_with(&rewrite.prefix)),
-    };
-    let has_pattern = rewrite.from.has_pattern() || path.is_some_and(PathTemplate::has_pattern);
-    (example.is_some() || (has_pattern && may_overlap)).then_some(PassedGuard { route, guard, example })
-}
 
-/// The paths by which a route leads to this path of its backends.
-fn client_paths((options, policy): Route<'_>, at_backend: &str) -> Vec<String> {
-    match &policy.rewrite {
-        Some(rewrite) => rewrite.client_paths(at_backend),
-        None => takes(options, at_backend).then(|| at_backend.to_owned()).into_iter().collect(),
+    fn examples(&self) -> Vec<String> {
+        self.path.iter().flat_map(|path| path.examples(&|_| None)).collect()
     }
-}
 
-fn leads_to(route: Route<'_>, at_backend: &str) -> bool {
-    !client_paths(route, at_backend).is_empty()
+    fn takes_all_paths(&self) -> bool {
+        [ANY_SEGMENT, ANY_SEGMENTS].iter().all(|rest| self.leads_to(&format!("/{rest}")))
+    }
+
+    fn leads_to(&self, at_backend: &str) -> bool {
+        !self.client_paths(at_backend).is_empty()
+    }
 }
 
 impl PathRewrite {
     /// The paths that become this one. Those of a pattern are unknown.
-    pub(crate) fn client_paths(&self, at_backend: &str) -> Vec<String> {
+    fn client_paths(&self, at_backend: &str) -> Vec<String> {
         let is_same = |result: String| {
             result.trim_end_matches('/').eq_ignore_ascii_case(at_backend.trim_end_matches('/'))
         };
         let mut paths = self.paths_towards(at_backend);
         paths.retain(|path| self.copies(path).is_some_and(|copies| is_same(self.fill(|at| copies[at]))));
         paths
+    }
+
+    fn drops_a_part(&self) -> bool {
+        self.from.part_names().any(|name| self.parts.iter().all(|(copied, _)| copied != name))
     }
 
     fn has_fixed_prefix(&self) -> bool {
@@ -193,6 +249,13 @@ fn may_share_pool(one: &RoutePolicy, other: &RoutePolicy) -> bool {
     (&one.pool, one.pool_by_key.is_some()) == (&other.pool, other.pool_by_key.is_some())
         || reaches(one, other)
         || reaches(other, one)
+}
+
+/// Whether `wide` takes every request of `narrow`, apart from its path.
+fn covers((wide, wide_policy): Route<'_>, (narrow, policy): Route<'_>) -> bool {
+    [&None, &narrow.matching.host].contains(&&wide.matching.host)
+        && [&None, &narrow.matching.method].contains(&&wide.matching.method)
+        && wide_policy.conditions.cover(&policy.conditions)
 }
 
 /// Whether `other` can take a request of `own`, apart from its path. A header is no guard.

@@ -147,7 +147,7 @@ impl Template {
         self.end != TemplateEnd::Nothing
     }
 
-    fn names_in_order(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn names_in_order(&self) -> impl Iterator<Item = &str> {
         let rest = if let TemplateEnd::Named(name) = &self.end { Some(name.as_str()) } else { None };
         self.segments.iter().filter_map(Segment::name).chain(rest)
     }
