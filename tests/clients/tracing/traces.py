@@ -146,18 +146,28 @@ def grpc_calls(example: Example) -> None:
     service = grpc.server(threads, [grpc.method_handlers_generic_handler("a.B", methods)])
     port = service.add_insecure_port(ANY_PORT)
     service.start()
+    rows = example.directory / "streams.csv"
+    rows.write_text("secret,a\n")
     proxy = Proxy(
-        example, "grpc", tracing={}, pools={"a": [f"127.0.0.1:{port}"]}, upstream={"protocol": "http2"},
-        routes=[{"match": {"path": "/keys/{k}"}, "key": {"path": "k"}, "pool": "a"}, {"pool": "a"}],
+        example, "grpc", tracing={}, upstream={"protocol": "http2"},
+        pools={name: [f"127.0.0.1:{port}"] for name in "ab"}, tables={"rows": {"file": str(rows)}},
+        routes=[
+            {"match": {"path": "/keys/{k}"}, "key": {"path": "k"}, "pool": "a"},
+            {"match": {"headers": {"k": True}}, "key": {"header": "k"}, "table": "rows", "access": "read"},
+            {"pool": "a"},
+        ],
     )
     channel = grpc.insecure_channel(proxy.url.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
 
     def call(method: str, request: str, headers: dict[str, str]) -> None:
-        stream = channel.unary_stream(method)(request.encode(), 3, metadata=list(headers.items()))
+        seconds = 3 if request.endswith("deadline") else None
+        stream = channel.unary_stream(method)(request.encode(), seconds, metadata=list(headers.items()))
         try:
             for _ in stream:
                 if request == "hang":
                     stream.cancel()
+                elif request.endswith("moves"):
+                    rows.write_text("secret,b\n")
         except grpc.RpcError:
             pass
 
@@ -170,6 +180,8 @@ def grpc_calls(example: Example) -> None:
     ]:
         trace_id = traced(lambda headers: call("/a.B/Watch", request, headers))
         expect_tree(example, trace_id, f"a.B/Watch{of_request}", f".a.B/Watch{of_attempt}", "..handle")
+    trace_id = traced(lambda headers: call("/a.B/Watch", "hang until the key moves", {**headers, "k": "secret"}))
+    expect_tree(example, trace_id, "a.B/Watch UNAVAILABLE", ".a.B/Watch UNAVAILABLE", "..handle")
     unknown = "grpc UNIMPLEMENTED UNIMPLEMENTED"
     expect_tree(example, traced(lambda headers: call("/keys/secret", "", headers)), unknown, f".{unknown}")
     service.stop(None)

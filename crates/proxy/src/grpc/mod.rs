@@ -22,7 +22,9 @@ pub(crate) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Marks the trailers of a call that the proxy has ended. Backends cannot send this field.
 pub(crate) const ENDED_BY_PROXY: HeaderName = HeaderName::from_static("ringway-ended");
-const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+/// The message of a stream that the proxy ends because its key has another backend.
+pub(crate) const MOVED: &str = "moved";
+pub(crate) const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// A request that is a gRPC call.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, Response};
 use ringway_http::upstream::StreamError;
 use ringway_route::Reason;
 
-use super::{ENDED_BY_PROXY, MESSAGE, STATUS};
+use super::{ENDED_BY_PROXY, MESSAGE, MOVED, STATUS};
 use crate::metrics::StatusClass;
 
 /// The names of the codes, by their numbers.
@@ -168,7 +168,7 @@ impl CallEnd {
             Self::RequestFailed(reason) => reason.label(),
             Self::Expired => Reason::Deadline.label(),
             Self::Cancelled => "cancelled",
-            Self::Moved => "moved",
+            Self::Moved => MOVED,
         };
         let mut trailers = HeaderMap::new();
         self.code().put(&mut trailers);

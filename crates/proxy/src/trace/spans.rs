@@ -22,7 +22,7 @@ use super::otlp::{Span, SpanKind};
 use super::{SpanQueue, Trace};
 use crate::exchange::{Exchange, RequestFacts};
 use crate::follow_body::follow_body;
-use crate::grpc::{Call, Code, Deadline, ENDED_BY_PROXY};
+use crate::grpc::{Call, Code, Deadline, ENDED_BY_PROXY, MESSAGE, MOVED};
 use crate::router_core::RouterCore;
 
 const KNOWN_METHODS: [&str; 10] =
@@ -70,6 +70,8 @@ struct Step {
 struct Outcome {
     status: Option<StatusCode>,
     code: Option<Code>,
+    /// The code only asks the client to connect again.
+    is_planned: bool,
     error: Option<&'static str>,
 }
 
@@ -286,10 +288,14 @@ impl RequestSpans {
     }
 
     fn end_body(&mut self, trailers: Option<&HeaderMap>, has_error: bool) {
-        self.end = COMPLETE;
-        if has_error || trailers.is_some_and(|trailers| trailers.contains_key(ENDED_BY_PROXY)) {
-            self.end = BROKEN;
-        }
+        let own = trailers.filter(|trailers| trailers.contains_key(ENDED_BY_PROXY));
+        let reason = own.and_then(|trailers| trailers.get(MESSAGE)?.to_str().ok());
+        self.span.text("ringway.reason", reason);
+        self.end = match reason {
+            Some(MOVED) => MOVED,
+            None if !has_error => COMPLETE,
+            _ => BROKEN,
+        };
         if has_error {
             self.fail(BROKEN);
         }
@@ -299,8 +305,9 @@ impl RequestSpans {
     }
 
     fn set_code(&mut self, code: Code) {
-        self.outcome.code = Some(code);
-        self.step.iter_mut().for_each(|step| step.outcome.code = Some(code));
+        for outcome in self.step.iter_mut().map(|step| &mut step.outcome).chain([&mut self.outcome]) {
+            (outcome.code, outcome.is_planned) = (Some(code), self.end == MOVED);
+        }
     }
 
     /// Marks the request and its open step as failed.
@@ -364,7 +371,10 @@ impl Outcome {
         span.text("rpc.status_code", self.code.map(Code::name));
         let is_client = kind == SpanKind::Client;
         let status = self.status.filter(|it| it.as_u16() >= if is_client { 400 } else { 500 });
-        let code = self.code.filter(|it| if is_client { *it != Code::OK } else { it.is_server_error() });
+        let code = self
+            .code
+            .filter(|_| !self.is_planned)
+            .filter(|it| if is_client { *it != Code::OK } else { it.is_server_error() });
         span.end(now, self.error.or(code.map(Code::name)).or(status.as_ref().map(StatusCode::as_str)))
     }
 }
