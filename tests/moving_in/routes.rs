@@ -241,12 +241,13 @@ fn alias_replaces_only_the_guards_that_it_has_itself() {
 }
 
 #[test]
-fn rewrite_for_a_whole_host_meets_later_guards() {
+fn rewrite_for_a_whole_host_meets_later_guards_whatever_other_pools_get() {
     let server = target_server();
     let site = site_with(
         server.address,
         "
-  - { match: { host: a, pattern: '^/(?<rest>.*)' }, rewrite: '/app/{rest}', pool: a, backup: b }
+  - { match: { host: a, pattern: '^/(?<rest>.*)' }, rewrite: '/app/{rest}', pool: a }
+  - { match: { path: '/app/admin/**', method: GET }, pool: b }
   - { match: { path: /app/admin/help }, pool: a }
   - { match: { path: '/app/admin/**' }, pool: a, allow: [192.0.2.1] }
   - { match: { pattern: '^/app/[^/]+$', method: DELETE }, answer: { status: 405 } }",

@@ -203,15 +203,20 @@ pub(crate) fn behind_rewrite(
         for path in at_backend.iter().flat_map(|path| guard.client_paths(path)) {
             for (method, uri) in request_lines(head, &path, &routes.0[own])? {
                 let head = RoutingHead { method: &method, uri: &uri, ..head };
-                let (mut route, mut key, mut awaits_body) = route_of(routes, head, sender)?;
-                if route == Some(own) && guard.has_backend_paths() {
-                    let later = (&routes.0[own + 1..], routes.1.get(own + 1..).unwrap_or_default());
-                    (route, key, awaits_body) = route_of(later, head, sender)?;
-                    route = route.map(|at| own + 1 + at);
+                let alone = |at: usize| (&routes.0[at..=at], routes.1.get(at..=at).unwrap_or_default());
+                if !guard.exceptions().any(|at| matching::first_match(alone(at), head, sender.port).is_ok())
+                    && let (Some(_), key, awaits_body) = route_of(alone(guard.route), head, sender)?
+                {
+                    let door = Some(Arc::clone(&guard.door));
+                    readings.push(Reading {
+                        route: guard.route,
+                        uri,
+                        key,
+                        awaits_body,
+                        is_within: true,
+                        door,
+                    });
                 }
-                let door = Some(Arc::clone(&guard.door));
-                let reading = |route| Reading { route, uri, key, awaits_body, is_within: true, door };
-                readings.extend(route.filter(|route| *route == guard.route).map(reading));
             }
         }
     }

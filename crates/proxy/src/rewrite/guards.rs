@@ -12,8 +12,8 @@ use crate::options::{RouteOptions, RoutingOptions};
 use crate::policy::RoutePolicy;
 use crate::template::{ANY_SEGMENT, PathTemplate};
 
-/// Stands for the rest of a path.
-const ANY_SEGMENTS: &str = "ANY/ANY";
+/// A route that takes all of these as the rest of a path counts as taking any.
+const ANY_RESTS: [&str; 4] = [ANY_SEGMENT, "z", "0.-_", "a/b/c/"];
 
 /// A rewrite that can lead to the path of a guarded route.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub(crate) struct GuardBehind {
     path: Option<PathTemplate>,
     /// Turns the guarded paths of clients into those of the backend.
     rewrite: Option<PathRewrite>,
+    /// The routes to the pool of the rewriting route, and whether each has a rewrite.
+    same_pool: Arc<[(usize, bool)]>,
 }
 
 type Route<'o> = (&'o RouteOptions, &'o RoutePolicy);
@@ -49,9 +51,11 @@ pub(crate) fn guards_behind(options: &RoutingOptions) -> Vec<Vec<GuardBehind>> {
         let others = guards
             .iter()
             .filter(|(it, pool)| it.route != at && pool.is_none_or(|it| may_share_pool(own, it)));
-        Some(
-            others.filter_map(|(guard, _)| guard.for_rewrite(rewrite, *route, routes[guard.route])).collect(),
-        )
+        let same_pool =
+            routes.iter().enumerate().filter(|(_, (_, it))| !it.has_answer() && may_share_pool(own, it));
+        let same_pool: Arc<[_]> = same_pool.map(|(at, (_, it))| (at, it.rewrite.is_some())).collect();
+        let guards = others.filter_map(|(guard, _)| guard.for_rewrite(rewrite, *route, routes[guard.route]));
+        Some(guards.map(|guard| GuardBehind { same_pool: Arc::clone(&same_pool), ..guard }).collect())
     };
     routes.iter().enumerate().map(|own| behind(own).unwrap_or_default()).collect()
 }
@@ -85,17 +89,19 @@ impl GuardBehind {
         paths
     }
 
-    /// Whether the route's paths are those of its backends. A rewriting route that fits them too, like one for all paths of
-    /// a host, is then no exception from the guards.
-    pub(crate) fn has_backend_paths(&self) -> bool {
-        self.rewrite.is_none()
+    /// The earlier routes that open some of the guarded paths at the same backends.
+    pub(crate) fn exceptions(&self) -> impl Iterator<Item = usize> {
+        let earlier = self.same_pool.iter().take_while(|(at, _)| *at < self.route);
+        // The paths of a route with a rewrite are no paths of a backend.
+        earlier.filter(|(_, rewrites)| !rewrites || self.rewrite.is_some()).map(|(at, _)| *at)
     }
 
     /// All guards of a route, and the route whose pool they protect. `None` for that route means any pool.
     fn of<'o>(routes: &[Route<'o>], route: usize) -> Option<(Self, Option<&'o RoutePolicy>)> {
         let own @ (options, policy) = routes[route];
         let (door, path) = (Arc::new(policy.front_door.clone()?), options.matching.path.clone());
-        let mut guard = Self { route, door, path, rewrite: policy.rewrite.clone() };
+        let mut guard =
+            Self { route, door, path, rewrite: policy.rewrite.clone(), same_pool: Arc::default() };
         match &guard.door.answer {
             None => return Some((guard, Some(policy))),
             // An error for all other paths is the same as no route.
@@ -124,10 +130,10 @@ impl GuardBehind {
         }
         let no_door = FrontDoor::default();
         let own = route.1.front_door.as_ref().unwrap_or(&no_door);
-        let deep =
-            rewrite.from.examples(&|_| Some(ANY_SEGMENTS)).into_iter().flat_map(|it| rewrite.of_text(&it));
+        let sent = ANY_RESTS.into_iter().flat_map(|rest| rewrite.from.examples(&|_| Some(rest)));
+        let results = sent.flat_map(|path| rewrite.of_text(&path));
         let is_alias =
-            covers(guarded, route) && deep.chain([rewrite.usual_path()]).all(|it| self.leads_to(&it));
+            covers(guarded, route) && results.chain([rewrite.usual_path()]).all(|it| self.leads_to(&it));
         let mut door = FrontDoor { allows_plain: true, ..FrontDoor::clone(&self.door) };
         door.answer.take_if(|_| is_alias && !own.allow.is_empty());
         door.allow.retain(|list| !own.allow.contains(list) && (!is_alias || own.allow.is_empty()));
@@ -146,18 +152,12 @@ impl GuardBehind {
         let (own, guard) = (routes[route], self.route);
         let rewrite =
             own.1.rewrite.as_ref().filter(|_| self.door.refuses_clients() && may_meet(own, routes[guard]))?;
-        if guard < route && self.is_inside(rewrite, &self.examples()) {
-            return None;
-        }
-        let is_taken_before = |end: usize, path: &str| {
-            (0..end)
-                .filter(|at| *at != route || !self.has_backend_paths())
-                .any(|at| takes(routes[at].0, path) && may_meet(own, routes[at]))
-        };
+        let is_taken = |at: usize, path: &str| takes(routes[at].0, path) && may_meet(own, routes[at]);
         let passes = |sent: String| {
             let result = rewrite.of_text(&sent).ok()?;
-            let is_guarded = self.client_paths(&result).iter().any(|path| !is_taken_before(guard, path));
-            (is_guarded && !is_taken_before(route, &sent)).then_some((sent, result))
+            let is_guarded =
+                self.client_paths(&result).iter().any(|path| !self.exceptions().any(|at| is_taken(at, path)));
+            (is_guarded && !(0..route).any(|at| is_taken(at, &sent))).then_some((sent, result))
         };
         let later_rewrites = || routes[guard..].iter().flat_map(|(_, policy)| &policy.rewrite);
         let at_backend = |path: String| match &self.rewrite {
@@ -176,7 +176,12 @@ impl GuardBehind {
         };
         let paths = self.rewrite.iter().chain([rewrite]).map(|it| &it.from);
         let has_pattern = paths.chain(&self.path).any(PathTemplate::has_pattern);
-        (example.is_some() || (has_pattern && may_overlap)).then_some(PassedGuard { route, guard, example })
+        let comes_first = guard < route && self.is_inside(rewrite, &self.examples());
+        (example.is_some() || (has_pattern && may_overlap && !comes_first)).then_some(PassedGuard {
+            route,
+            guard,
+            example,
+        })
     }
 
     /// Whether the guard names paths of a rewrite's clients, like `/api/admin` for `/api/{rest...}`, or `/{id}/admin` for
@@ -195,7 +200,7 @@ impl GuardBehind {
     }
 
     fn takes_all_paths(&self) -> bool {
-        [ANY_SEGMENT, ANY_SEGMENTS].iter().all(|rest| self.leads_to(&format!("/{rest}")))
+        ANY_RESTS.iter().all(|rest| self.leads_to(&format!("/{rest}")))
     }
 
     fn leads_to(&self, at_backend: &str) -> bool {
@@ -243,12 +248,11 @@ fn takes(route: &RouteOptions, path: &str) -> bool {
     route.matching.path.as_ref().is_none_or(|own| own.matches(path))
 }
 
-fn may_share_pool(one: &RoutePolicy, other: &RoutePolicy) -> bool {
-    let reaches =
-        |a: &RoutePolicy, b: &RoutePolicy| b.pool.iter().chain(&b.backup_pool).any(|it| a.reaches(it));
-    (&one.pool, one.pool_by_key.is_some()) == (&other.pool, other.pool_by_key.is_some())
-        || reaches(one, other)
-        || reaches(other, one)
+/// A table can name any pool. But a pool that is mounted under a prefix is a service of its own.
+fn may_share_pool(own: &RoutePolicy, other: &RoutePolicy) -> bool {
+    let is_mounted = own.pool_by_key.is_some() && other.rewrite.is_some();
+    (&own.pool, own.pool_by_key.is_some()) == (&other.pool, other.pool_by_key.is_some())
+        || (!is_mounted && other.pool.iter().chain(&other.backup_pool).any(|pool| own.reaches(pool)))
 }
 
 /// Whether `wide` takes every request of `narrow`, apart from its path.
