@@ -14,6 +14,7 @@ static_resources:
                 request_headers_timeout: 10s
                 common_http_protocol_options: { idle_timeout: 75s }
                 {{UPGRADES}}
+                {{ACCESS_LOG}}
                 route_config:
                   virtual_hosts:
                     - name: all

@@ -13,3 +13,4 @@ routes:
 edge: { workers: 1, concurrency_max: {{CONNECTIONS}} }
 upstream: { connections_per_node_max: {{CONNECTIONS}}{{UPSTREAM}} }
 {{TLS}}
+{{ACCESS_LOG}}

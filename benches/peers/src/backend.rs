@@ -1,6 +1,6 @@
 //! The server behind the proxies. It answers with bodies of known length, as cheaply as a process can.
 //!
-//! It keeps every connection open, and understands only `GET /kv/` with a key, and WebSockets on such a path. The key's
+//! It keeps every connection open, and understands only `/kv/` with a key: `GET`, `PUT` and WebSockets. The key's
 //! first letter selects the answer ([`Kind`]).
 
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use rustls::ServerConfig;
 
 use crate::arguments::Arguments;
-use crate::http::{self, Kind, SMALL};
+use crate::http::{self, BLOB, Kind, SMALL};
 use crate::poll::{self, Poll, Slab};
 use crate::stream::{self, Stream};
 use crate::websocket;
@@ -22,7 +22,7 @@ use crate::websocket;
 /// Delay of the answer to [`Kind::Waits`]: longer than it takes to send thousands of such requests.
 pub(crate) const WAIT: Duration = Duration::from_secs(8);
 /// Bytes that one read may return.
-const CHUNK: usize = 64 << 10;
+const CHUNK: usize = 256 << 10;
 /// Tokens from this one on belong to listeners.
 const LISTENERS: usize = usize::MAX >> 1;
 
@@ -32,6 +32,8 @@ struct Connection {
     input: Vec<u8>,
     /// Bytes of answers that the socket has not accepted yet.
     output: Vec<u8>,
+    /// Missing bytes of a request's body.
+    upload_left: usize,
     /// What answers the messages, if this is a WebSocket.
     websocket: Option<Kind>,
     /// Distinguishes this connection from earlier ones with the same token.
@@ -41,6 +43,8 @@ struct Connection {
 /// What the bytes of a connection begin with.
 enum Received {
     Request(Kind),
+    /// A part of a request's body.
+    Body,
     /// A WebSocket's handshake.
     Handshake(Kind),
     /// A WebSocket's message.
@@ -62,6 +66,8 @@ struct Backend {
     answered: u64,
     small: Vec<u8>,
     large: Vec<u8>,
+    object: Vec<u8>,
+    blob: Vec<u8>,
     small_message: Vec<u8>,
     large_message: Vec<u8>,
 }
@@ -88,6 +94,8 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         answered: 0,
         small: answer(Kind::Small),
         large: answer(Kind::Large),
+        object: answer(Kind::Object),
+        blob: answer(Kind::Blob),
         small_message: websocket::answer(Kind::Small),
         large_message: websocket::answer(Kind::Large),
     };
@@ -117,8 +125,11 @@ impl Connection {
             let is_whole = bytes.len() >= websocket::MESSAGE_BYTES;
             return is_whole.then_some((Received::Message(kind), websocket::MESSAGE_BYTES));
         }
+        if self.upload_left > 0 {
+            return (!bytes.is_empty()).then_some((Received::Body, bytes.len().min(self.upload_left)));
+        }
         let length = http::head_length(bytes)?;
-        let received = match Kind::of_request(bytes) {
+        let received = match Kind::of_request(&bytes[..length]) {
             Some(kind) if websocket::is_handshake(&bytes[..length]) => Received::Handshake(kind),
             Some(kind) => Received::Request(kind),
             None => Received::Unknown,
@@ -157,6 +168,7 @@ impl Backend {
                 stream: Stream::new(socket, self.tls.as_ref().filter(|_| with_tls))?,
                 input: Vec::new(),
                 output: Vec::new(),
+                upload_left: 0,
                 websocket: None,
                 life: self.lives,
             };
@@ -186,9 +198,23 @@ impl Backend {
             bytes = &carried;
         }
         while let Some((received, length)) = connection.first_of(bytes) {
+            bytes = &bytes[length..];
             let done = match received {
                 Received::Request(Kind::Small) => send(&self.poll, connection, token, &self.small),
                 Received::Request(Kind::Large) => send(&self.poll, connection, token, &self.large),
+                Received::Request(Kind::Object) => send(&self.poll, connection, token, &self.object),
+                Received::Request(Kind::Blob) => send(&self.poll, connection, token, &self.blob),
+                Received::Request(Kind::Upload) => {
+                    connection.upload_left = BLOB;
+                    continue;
+                }
+                Received::Body => {
+                    connection.upload_left -= length;
+                    if connection.upload_left > 0 {
+                        continue;
+                    }
+                    send(&self.poll, connection, token, &self.small)
+                }
                 Received::Request(Kind::Waits) => {
                     self.waiting.push_back((Instant::now() + WAIT, token, connection.life));
                     Ok(())
@@ -211,7 +237,6 @@ impl Backend {
                 return false;
             }
             self.answered += 1;
-            bytes = &bytes[length..];
         }
         connection.input = bytes.to_vec();
         true

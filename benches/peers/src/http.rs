@@ -1,4 +1,4 @@
-//! The part of HTTP/1.1 that these programs need: requests without a body, and answers with a `Content-Length`.
+//! The part of HTTP/1.1 that these programs need: messages without a body, or with a `Content-Length`.
 
 /// The answers of a backend. The first letter of the requested key selects one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -7,6 +7,12 @@ pub(crate) enum Kind {
     Small,
     /// [`LARGE`] bytes, at once.
     Large,
+    /// [`OBJECT`] bytes, at once.
+    Object,
+    /// [`BLOB`] bytes, at once.
+    Blob,
+    /// [`SMALL`] bytes, after a request body of [`BLOB`] bytes.
+    Upload,
     /// [`SMALL`] bytes, after a delay.
     Waits,
     /// [`SMALL`] bytes: how many requests and messages the backend has answered, after spaces.
@@ -17,6 +23,10 @@ pub(crate) enum Kind {
 pub(crate) const SMALL: usize = 128;
 /// Bytes of a large answer's body.
 pub(crate) const LARGE: usize = 16 << 10;
+/// Bytes of a body that stands for a cache's object.
+pub(crate) const OBJECT: usize = 128 << 10;
+/// Bytes of a body that stands for a blob.
+pub(crate) const BLOB: usize = 1 << 20;
 
 impl Kind {
     /// The letter that keys of this kind begin with.
@@ -24,6 +34,9 @@ impl Kind {
         match self {
             Self::Small => 'a',
             Self::Large => 'b',
+            Self::Object => 'c',
+            Self::Blob => 'd',
+            Self::Upload => 'u',
             Self::Waits => 'w',
             Self::Count => 'n',
         }
@@ -32,16 +45,23 @@ impl Kind {
     /// Bytes of the answer's body.
     pub(crate) fn body_bytes(self) -> usize {
         match self {
-            Self::Small | Self::Waits | Self::Count => SMALL,
+            Self::Small | Self::Upload | Self::Waits | Self::Count => SMALL,
             Self::Large => LARGE,
+            Self::Object => OBJECT,
+            Self::Blob => BLOB,
         }
     }
 
     /// The answer that a request selects; `None` if there is no such answer.
     pub(crate) fn of_request(head: &[u8]) -> Option<Self> {
+        if head.starts_with(b"PUT /kv/u") {
+            return (content_length(head) == Some(BLOB)).then_some(Self::Upload);
+        }
         match head.strip_prefix(b"GET /kv/")?.first()? {
             b'a' => Some(Self::Small),
             b'b' => Some(Self::Large),
+            b'c' => Some(Self::Object),
+            b'd' => Some(Self::Blob),
             b'w' => Some(Self::Waits),
             b'n' => Some(Self::Count),
             _ => None,
@@ -112,7 +132,7 @@ mod tests {
 
     #[test]
     fn first_letter_of_the_key_selects_the_size_or_delay_of_the_benchmark_response() {
-        for kind in [Kind::Small, Kind::Large, Kind::Waits, Kind::Count] {
+        for kind in [Kind::Small, Kind::Large, Kind::Object, Kind::Blob, Kind::Waits, Kind::Count] {
             let request = format!("GET /kv/{}-1 HTTP/1.1\r\n\r\n", kind.letter());
             assert_eq!(Kind::of_request(request.as_bytes()), Some(kind));
         }

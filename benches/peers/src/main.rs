@@ -25,8 +25,8 @@ bench-peer floor --listen A --backends A,B,C  forwards requests and does nothing
 bench-peer redis-floor --listen A --backends A,B,C  the same for Redis
 bench-peer grpc-backend --listen A,B,C  returns each gRPC message
 bench-peer load calls|streams|quiet --target A --seconds S --connections N
-bench-peer load closed|rate|messages|commands|handshakes|hold --target A --seconds S [--connections N]
-                [--rate R] [--body 128|16384] [--pipeline N] [--certificate FILE]";
+bench-peer load closed|rate|messages|commands|handshakes|connections|uploads|hold --target A --seconds S
+                [--connections N] [--rate R] [--body BYTES] [--pipeline N] [--certificate FILE]";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();

@@ -10,7 +10,7 @@ use super::load::{self, Memory, Sample};
 use super::peer::{BenchSetup, Peer, Proxy};
 use super::row::{Load, Row};
 use super::stats::Shuffler;
-use super::variant::Variant;
+use super::variant::{ACCESS_LOG, Variant};
 use super::{Options, progress};
 
 /// Number of connections for the measurement of memory, if the limit on open files allows so many.
@@ -80,6 +80,8 @@ fn round(
     for row in rows {
         wanted.extend(peers_of(options, *row).map(|peer| (peer, row.variant())));
     }
+    // The log of one round is enough for the disk.
+    let _ = std::fs::remove_file(setup.machine.dir.join(ACCESS_LOG));
     let mut running: BTreeMap<(Peer, Variant), Proxy> = BTreeMap::new();
     for (peer, variant) in wanted {
         running.insert((peer, variant), setup.start(peer, variant)?);

@@ -243,7 +243,8 @@ mod tests {
                 values.extend(Facts { variant, backends: &backends, dir: "/x" }.values(file));
                 let filled = fill_template(&text, &values);
                 assert!(!filled.contains("{{"), "{file}: {filled}");
-                let has_tls = matches!(variant, Variant::TlsEcdsa | Variant::TlsBackends);
+                let has_tls =
+                    matches!(variant, Variant::TlsEcdsa | Variant::TlsLongBodies | Variant::TlsBackends);
                 assert_eq!(filled.contains("/x/ecdsa"), has_tls, "{file}: {filled}");
             }
         }

@@ -235,7 +235,7 @@ mod tests {
             "| haproxy | 40.00 | 10.00 | 30.00 | 1.00 | 2.00 | 10000 |",
             "| CPU ÷ HAProxy, saturated | 0.80 | ≤ 0.9 | ≤ 0.75 | first release |",
             "| ringway | 2.0 | 13.5 | 28.0 | 5000 |",
-            "Without floor: it forwards requests of HTTP/1.1 only.",
+            "Without floor: it only forwards small requests of HTTP/1.1.",
             "- Measured: 2026-01-02, commit abc",
         ] {
             assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");

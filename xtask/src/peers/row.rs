@@ -12,6 +12,14 @@ pub(super) enum Row {
     Rate5k,
     Rate10k,
     Latency,
+    Objects,
+    Blobs,
+    Uploads,
+    TlsObjects,
+    TlsBlobs,
+    TlsUploads,
+    NewConnections,
+    AccessLog,
     TlsRequests,
     TlsEcdsa,
     TlsRsa,
@@ -48,13 +56,21 @@ pub(super) enum Load {
 }
 
 impl Row {
-    pub(super) const ALL: [Self; 22] = [
+    pub(super) const ALL: [Self; 30] = [
         Self::Small,
         Self::Large,
         Self::Rate2k,
         Self::Rate5k,
         Self::Rate10k,
         Self::Latency,
+        Self::Objects,
+        Self::Blobs,
+        Self::Uploads,
+        Self::TlsObjects,
+        Self::TlsBlobs,
+        Self::TlsUploads,
+        Self::NewConnections,
+        Self::AccessLog,
         Self::TlsRequests,
         Self::TlsEcdsa,
         Self::TlsRsa,
@@ -91,6 +107,14 @@ impl Row {
             Self::Rate5k => ("rate-5k", "HTTP/1.1, 128 B, 5,000 requests/s, 64 connections"),
             Self::Rate10k => ("rate-10k", "HTTP/1.1, 128 B, 10,000 requests/s, 64 connections"),
             Self::Latency => ("latency", "HTTP/1.1, 128 B, one connection"),
+            Self::Objects => ("h1-128k", "HTTP/1.1, responses of 128 KiB, 16 connections"),
+            Self::Blobs => ("h1-1m", "HTTP/1.1, responses of 1 MiB, 16 connections"),
+            Self::Uploads => ("h1-upload", "HTTP/1.1, uploads of 1 MiB, 16 connections"),
+            Self::TlsObjects => ("tls-128k", "TLS 1.3, responses of 128 KiB, 16 connections"),
+            Self::TlsBlobs => ("tls-1m", "TLS 1.3, responses of 1 MiB, 16 connections"),
+            Self::TlsUploads => ("tls-upload", "TLS 1.3, uploads of 1 MiB, 16 connections"),
+            Self::NewConnections => ("h1-close", "HTTP/1.1, a new connection for each request, 16 clients"),
+            Self::AccessLog => ("access-log", "HTTP/1.1 with an access log, 128 B, 16 connections"),
             Self::TlsRequests => ("tls", "TLS 1.3, 128 B, 64 connections, saturated"),
             Self::TlsEcdsa => ("tls-ecdsa", "TLS 1.3, a full handshake and one request, ECDSA P-256"),
             Self::TlsRsa => ("tls-rsa", "TLS 1.3, a full handshake and one request, RSA-2048"),
@@ -121,6 +145,9 @@ impl Row {
         match self {
             Self::TlsRequests | Self::TlsEcdsa => Variant::TlsEcdsa,
             Self::TlsRsa => Variant::TlsRsa,
+            Self::Objects | Self::Blobs | Self::Uploads => Variant::LongBodies,
+            Self::TlsObjects | Self::TlsBlobs | Self::TlsUploads => Variant::TlsLongBodies,
+            Self::AccessLog => Variant::AccessLog,
             Self::Http2 => Variant::Http2,
             Self::Calls | Self::Streams | Self::QuietStreams => Variant::Grpc,
             Self::TlsBackends => Variant::TlsBackends,
@@ -133,7 +160,7 @@ impl Row {
     pub(super) fn load(self) -> Load {
         let closed = |connections, body| Load::BenchPeer { kind: "closed", connections, body, rate: None };
         let rate = |rate| Load::BenchPeer { kind: "rate", connections: 64, body: 128, rate: Some(rate) };
-        let handshakes = Load::BenchPeer { kind: "handshakes", connections: 16, body: 128, rate: None };
+        let in_threads = |kind| Load::BenchPeer { kind, connections: 16, body: 128, rate: None };
         let messages = |body| Load::BenchPeer { kind: "messages", connections: 64, body, rate: None };
         match self {
             Self::Small | Self::TlsRequests | Self::TlsBackends => closed(64, 128),
@@ -142,7 +169,12 @@ impl Row {
             Self::Rate5k => rate(5_000),
             Self::Rate10k => rate(10_000),
             Self::Latency => closed(1, 128),
-            Self::TlsEcdsa | Self::TlsRsa => handshakes,
+            Self::TlsEcdsa | Self::TlsRsa => in_threads("handshakes"),
+            Self::Objects | Self::TlsObjects => closed(16, 128 << 10),
+            Self::Blobs | Self::TlsBlobs => closed(16, 1 << 20),
+            Self::Uploads | Self::TlsUploads => in_threads("uploads"),
+            Self::NewConnections => in_threads("connections"),
+            Self::AccessLog => closed(16, 128),
             Self::Http2 => Load::Http2,
             Self::Messages => messages(128),
             Self::LargeMessages => messages(16_384),
@@ -175,8 +207,9 @@ impl Row {
                 Self::Small | Self::Large | Self::Rate2k | Self::Rate5k | Self::Rate10k | Self::Latency,
             ) => None,
             (_, Self::Memory) => None,
-            (Peer::Floor, _) => Some("it forwards requests of HTTP/1.1 only"),
-            (Peer::Pingora, Self::TlsRequests | Self::TlsEcdsa | Self::TlsRsa | Self::TlsBackends) => {
+            (Peer::Floor, _) => Some("it only forwards small requests of HTTP/1.1"),
+            (Peer::Pingora, Self::AccessLog) => Some("it writes no access log"),
+            (Peer::Pingora, _) if self == Self::TlsBackends || self.variant().certificate().is_some() => {
                 Some("built without TLS")
             }
             (Peer::Pingora, Self::Calls | Self::Streams | Self::QuietStreams) => {

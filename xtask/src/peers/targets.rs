@@ -11,7 +11,7 @@ use super::variant::Variant;
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Verdict {
     pub(super) what: String,
-    /// A ratio, or KiB; `None` if it was not measured.
+    /// A ratio, or an amount of memory; `None` if it was not measured.
     pub(super) measured: Option<MedianEstimate>,
     pub(super) first: f64,
     pub(super) goal: f64,
@@ -36,8 +36,9 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
     let memory = |metric: fn(&Memory) -> f64| {
         results.memory.get(&Peer::Ringway).map(|memory| MedianEstimate::exact(metric(memory)))
     };
+    let quiet_streams = results.quiet_streams.get(&Peer::Ringway).map(|(_, mib)| MedianEstimate::exact(*mib));
     let ours_and_theirs = [Peer::Ringway, Peer::HaProxy];
-    let rows: [(&str, Option<MedianEstimate>, f64, f64); 26] = [
+    let rows: [(&str, Option<MedianEstimate>, f64, f64); 27] = [
         ("CPU ÷ HAProxy, saturated", cpu(Row::Small, Peer::HaProxy), 0.90, 0.75),
         ("CPU ÷ nginx, saturated", cpu(Row::Small, Peer::Nginx), 0.75, 0.60),
         ("CPU ÷ Envoy, saturated", cpu(Row::Small, Peer::Envoy), 0.33, 0.27),
@@ -48,7 +49,7 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
         ("CPU ÷ HAProxy, 2,000 requests/s", cpu(Row::Rate2k, Peer::HaProxy), 0.95, 0.68),
         ("CPU ÷ HAProxy, 5,000 requests/s", cpu(Row::Rate5k, Peer::HaProxy), 0.95, 0.65),
         ("CPU ÷ HAProxy, 10,000 requests/s", cpu(Row::Rate10k, Peer::HaProxy), 0.95, 0.88),
-        ("KiB per connection, idle after a request", memory(|memory| memory.idle), 18.0, 3.0),
+        ("KiB per connection, idle after a request", memory(|memory| memory.idle), 18.0, 1.0),
         ("KiB per connection, in flight", memory(|memory| memory.in_flight), 30.0, 9.0),
         ("TLS request ÷ HAProxy", cpu(Row::TlsRequests, Peer::HaProxy), 0.85, 0.72),
         ("TLS connection, ECDSA ÷ HAProxy", cpu(Row::TlsEcdsa, Peer::HaProxy), 0.50, 0.45),
@@ -61,7 +62,8 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
         ("CPU ÷ Envoy, unary calls", cpu(Row::Calls, Peer::Envoy), 0.5, 0.5),
         ("CPU ÷ HAProxy, streamed messages", cpu(Row::Streams, Peer::HaProxy), 1.0, 1.0),
         ("CPU ÷ Envoy, streamed messages", cpu(Row::Streams, Peer::Envoy), 0.5, 0.5),
-        ("CPU ÷ HAProxy, health checks", cpu(Row::Checks, Peer::HaProxy), 0.95, 0.80),
+        ("CPU ÷ Envoy, health checks", cpu(Row::Checks, Peer::Envoy), 1.25, 1.25),
+        ("MiB for 10,000 quiet gRPC streams", quiet_streams, 28.0, 28.0),
         (
             "added latency, one connection, p50 ÷ HAProxy's",
             added(results, ours_and_theirs, |s| s.p50),
@@ -101,8 +103,20 @@ pub(super) fn verdicts(results: &Results) -> Vec<Verdict> {
 
 /// Both builds at everyday loads, each against the peer that comes closest to it.
 fn against_best_peer(results: &Results) -> impl Iterator<Item = Verdict> {
-    [(Peer::Ringway, 0.85), (Peer::Release, 0.9)].into_iter().flat_map(move |(build, goal)| {
-        [Row::Small, Row::Large, Row::Latency, Row::Rate2k, Row::Rate5k].map(|row| {
+    const SMALL_MESSAGES: &[Row] = &[Row::Small, Row::Large, Row::Latency, Row::Rate2k, Row::Rate5k];
+    const TLS_BLOBS: &[Row] = &[Row::TlsBlobs, Row::TlsUploads];
+    const OTHERS: &[Row] =
+        &[Row::Objects, Row::Blobs, Row::Uploads, Row::TlsObjects, Row::NewConnections, Row::AccessLog];
+    let goals = [
+        (Peer::Ringway, SMALL_MESSAGES, 0.85),
+        (Peer::Ringway, OTHERS, 0.9),
+        (Peer::Ringway, TLS_BLOBS, 0.9),
+        (Peer::Release, SMALL_MESSAGES, 0.9),
+        (Peer::Release, OTHERS, 1.0),
+        (Peer::Release, TLS_BLOBS, 0.9),
+    ];
+    goals.into_iter().flat_map(move |(build, rows, goal)| {
+        rows.iter().map(move |&row| {
             let peers = [Peer::HaProxy, Peer::Nginx, Peer::Envoy, Peer::Pingora].into_iter();
             let ratios = peers.filter_map(|peer| paired(results, row, build, peer, Sample::cpu));
             Verdict {

@@ -19,10 +19,16 @@ use crate::run;
 
 /// The rows of the comparison that are run, and for how many seconds. The profile has a branch's share of all branches,
 /// so the most common requests have the most time.
-const ROWS: [(Row, f64); 12] = [
+const ROWS: [(Row, f64); 18] = [
     (Row::Small, 6.0),
     (Row::Large, 2.0),
     (Row::Latency, 3.0),
+    (Row::Objects, 1.0),
+    (Row::Uploads, 1.0),
+    (Row::TlsBlobs, 1.0),
+    (Row::TlsUploads, 1.0),
+    (Row::NewConnections, 2.0),
+    (Row::AccessLog, 2.0),
     (Row::TlsRequests, 3.0),
     (Row::TlsEcdsa, 2.0),
     (Row::Http2, 3.0),

@@ -6,6 +6,8 @@ use super::backends::Backends;
 
 /// Path of the health checks.
 pub(super) const CHECK_PATH: &str = "/kv/a-check";
+/// The name of the file to which all proxies append their access logs.
+pub(super) const ACCESS_LOG: &str = "access.log";
 /// The name in every certificate.
 const NAME: &str = "localhost";
 
@@ -18,6 +20,12 @@ pub(super) enum Variant {
     /// The listener speaks TLS.
     TlsEcdsa,
     TlsRsa,
+    /// The peers have their best settings for long bodies.
+    LongBodies,
+    /// The same, and the listener speaks TLS.
+    TlsLongBodies,
+    /// Each request gets a line in [`ACCESS_LOG`].
+    AccessLog,
     /// The backends speak TLS.
     TlsBackends,
     WebSocket,
@@ -45,6 +53,9 @@ impl Variant {
             Self::Http2 => "http2",
             Self::TlsEcdsa => "tls-ecdsa",
             Self::TlsRsa => "tls-rsa",
+            Self::LongBodies => "long",
+            Self::TlsLongBodies => "tls-long",
+            Self::AccessLog => "access-log",
             Self::TlsBackends => "tls-backends",
             Self::WebSocket => "websocket",
             Self::Grpc => "grpc",
@@ -56,7 +67,7 @@ impl Variant {
     /// The name of the listener's certificate.
     pub(super) fn certificate(self) -> Option<&'static str> {
         match self {
-            Self::TlsEcdsa => Some("ecdsa"),
+            Self::TlsEcdsa | Self::TlsLongBodies => Some("ecdsa"),
             Self::TlsRsa => Some("rsa"),
             _ => None,
         }
@@ -87,6 +98,14 @@ impl Facts<'_> {
         format!("{}/{}", self.dir, self.variant.certificate().unwrap_or("ecdsa"))
     }
 
+    /// The setting for the access log's path, or nothing if the variant has no log.
+    fn access_log(&self, setting: impl Fn(String) -> String) -> String {
+        match self.variant {
+            Variant::AccessLog => setting(format!("{}/{ACCESS_LOG}", self.dir)),
+            _ => String::new(),
+        }
+    }
+
     /// The values of the template `file` that depend on the variant.
     pub(super) fn values(&self, file: &str) -> Vec<(&'static str, String)> {
         match file {
@@ -102,7 +121,9 @@ impl Facts<'_> {
         let pair = self.certificate();
         let listener = match self.variant {
             Variant::Http2 | Variant::Grpc => "proto h2".to_owned(),
-            Variant::TlsEcdsa | Variant::TlsRsa => format!("ssl crt {pair}.both.pem ssl-min-ver TLSv1.3"),
+            Variant::TlsEcdsa | Variant::TlsRsa | Variant::TlsLongBodies => {
+                format!("ssl crt {pair}.both.pem ssl-min-ver TLSv1.3")
+            }
             _ => String::new(),
         };
         let server = match self.variant {
@@ -117,7 +138,18 @@ impl Facts<'_> {
             Variant::Checks => format!("option httpchk GET {CHECK_PATH}"),
             _ => String::new(),
         };
+        let (global, defaults) = match self.variant {
+            Variant::LongBodies => {
+                ("tune.pipesize 1048576", "option splice-request\n    option splice-response")
+            }
+            Variant::TlsLongBodies => ("tune.bufsize 262144", ""),
+            // HAProxy opens no log file. Its stdout is a file here.
+            Variant::AccessLog => ("log stdout format raw local0", "log global\n    option httplog"),
+            _ => ("", ""),
+        };
         vec![
+            ("GLOBAL", global.to_owned()),
+            ("DEFAULTS", defaults.to_owned()),
             ("BIND_OPTIONS", listener),
             ("CHECKS", checks),
             ("SERVERS", self.each("\n    ", |number, address| format!("server n{number} {address}{server}"))),
@@ -128,7 +160,7 @@ impl Facts<'_> {
         let pair = self.certificate();
         let (listener, tls) = match self.variant {
             Variant::Http2 | Variant::Grpc => ("http2", String::new()),
-            Variant::TlsEcdsa | Variant::TlsRsa => (
+            Variant::TlsEcdsa | Variant::TlsRsa | Variant::TlsLongBodies => (
                 "ssl",
                 format!("ssl_certificate {pair}.pem; ssl_certificate_key {pair}.key; ssl_protocols TLSv1.3;"),
             ),
@@ -142,6 +174,12 @@ impl Facts<'_> {
                      proxy_ssl_server_name on; proxy_ssl_protocols TLSv1.3;"
                 ),
             ),
+            Variant::LongBodies | Variant::TlsLongBodies => (
+                "http",
+                "proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k; \
+                 proxy_request_buffering off; client_body_buffer_size 256k;"
+                    .to_owned(),
+            ),
             Variant::Grpc => ("grpc", String::new()),
             _ => ("http", String::new()),
         };
@@ -153,6 +191,7 @@ impl Facts<'_> {
             ("MODULE", if self.variant == Variant::Grpc { "grpc" } else { "proxy" }.to_owned()),
             ("SCHEME", scheme.to_owned()),
             ("PROXY_OPTIONS", options),
+            ("ACCESS_LOG", self.access_log(|path| format!("access_log {path} combined buffer=64k;"))),
             ("CONNECTION", connection.to_owned()),
             ("UPGRADE", upgrade.to_owned()),
             ("SERVERS", self.each("\n        ", |_, address| format!("server {address};"))),
@@ -170,7 +209,7 @@ impl Facts<'_> {
         let versions =
             "tls_params: { tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3 }";
         let (tls, upstream) = match self.variant {
-            Variant::TlsEcdsa | Variant::TlsRsa => (
+            Variant::TlsEcdsa | Variant::TlsRsa | Variant::TlsLongBodies => (
                 socket(
                     "Downstream",
                     &format!(
@@ -200,6 +239,9 @@ impl Facts<'_> {
             ),
             _ => String::new(),
         };
+        let access_log = self.access_log(|path| format!(
+                "access_log: [{{ name: file, typed_config: {{ \"@type\": \
+                 type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog, path: {path} }} }}]"));
         let upgrades = match self.variant {
             Variant::WebSocket => "upgrade_configs: [{ upgrade_type: websocket }]",
             _ => "",
@@ -213,6 +255,7 @@ impl Facts<'_> {
             ("TLS", tls),
             ("UPSTREAM", upstream),
             ("HEALTH_CHECKS", checks),
+            ("ACCESS_LOG", access_log),
             ("UPGRADES", upgrades.to_owned()),
             (
                 "ENDPOINTS",
@@ -230,7 +273,7 @@ impl Facts<'_> {
     fn ringway(&self) -> Vec<(&'static str, String)> {
         let pair = self.certificate();
         let tls = match self.variant {
-            Variant::TlsEcdsa | Variant::TlsRsa => {
+            Variant::TlsEcdsa | Variant::TlsRsa | Variant::TlsLongBodies => {
                 format!("tls:\n  - {{ certificate: {pair}.pem, key: {pair}.key }}")
             }
             _ => String::new(),
@@ -248,6 +291,7 @@ impl Facts<'_> {
             ("TLS", tls),
             ("UPSTREAM", upstream),
             ("HEALTH", checks),
+            ("ACCESS_LOG", self.access_log(|path| format!("access_log: {{ format: combined, to: {path} }}"))),
             ("SERVERS", self.each(", ", |number, address| format!("b{number}: \"{address}\""))),
         ]
     }

@@ -95,8 +95,7 @@ impl Connection {
         self.stream.set_nonblocking(true)
     }
 
-    /// Sends a request. The socket always accepts it at once, because it is short and the connection is idle. Fails if
-    /// the connection broke.
+    /// Sends a request. A long one needs a socket that blocks. Fails if the connection broke.
     pub(crate) fn send(&mut self, request: &[u8]) -> Result<()> {
         match &mut self.tls {
             None => {
@@ -105,9 +104,12 @@ impl Connection {
                 }
             }
             Some(tls) => {
-                tls.writer().write_all(request)?;
-                while tls.wants_write() {
-                    tls.write_tls(&mut self.stream)?;
+                let mut rest = request;
+                while !rest.is_empty() {
+                    rest = &rest[tls.writer().write(rest)?..];
+                    while tls.wants_write() {
+                        tls.write_tls(&mut self.stream)?;
+                    }
                 }
             }
         }
@@ -165,6 +167,14 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    /// Waits until the server has closed a connection without TLS. Only for a socket that blocks.
+    pub(crate) fn wait_for_close(&mut self) -> Result<()> {
+        match self.stream.read(&mut [0]).context("waiting for the end of the connection")? {
+            0 => Ok(()),
+            _ => bail!("more bytes than the answer has"),
+        }
     }
 
     /// Closes the connection. Over TLS it first sends `close_notify`, so that the peer does not suspect a truncation

@@ -12,16 +12,18 @@
 //! - `commands`: the same with a pipeline of `GET`s for Redis. The keys `key-0` to `key-999` must have values of 64 bytes.
 //! - `rate`: requests are due at fixed times. Latency counts from the time at which a request was due.
 //! - `handshakes`: each request has a connection of its own, with a full TLS handshake.
+//! - `connections`: the same without TLS. Each request says `Connection: close`, and the server closes first.
+//! - `uploads`: like `closed`, with request bodies of 1 MiB.
 //! - `hold`: opens connections. At the next line it sends one request on each, and at the line after that one request
 //!   on all of them at once, which the backend delays.
 
 mod connection;
+mod threads;
 
 use std::io::{BufRead, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -29,7 +31,7 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 use rustls::ClientConfig;
 
 use crate::arguments::Arguments;
-use crate::http::{Kind, LARGE, SMALL};
+use crate::http::{BLOB, Kind, LARGE, OBJECT, SMALL};
 use crate::poll::Poll;
 use crate::websocket;
 
@@ -39,10 +41,12 @@ use connection::{Connection, PATIENCE};
 const KEYS: usize = 1_000;
 /// Requests on each connection before the run.
 const WARM_UP: usize = 20;
+/// The same for bodies of [`BLOB`] bytes.
+const BLOB_WARM_UP: usize = 4;
 /// Bytes of the reply to a `GET` of Redis.
 const REPLY_BYTES: usize = "$64\r\n".len() + 64 + "\r\n".len();
 /// Bytes that one read may return.
-const CHUNK: usize = 64 << 10;
+const CHUNK: usize = 256 << 10;
 const TIMER: usize = usize::MAX;
 
 struct Plan {
@@ -79,7 +83,9 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
         kind: match arguments.optional("body")?.unwrap_or(SMALL) {
             SMALL => Kind::Small,
             LARGE => Kind::Large,
-            other => bail!("--body {other}: there are {SMALL} and {LARGE}"),
+            OBJECT => Kind::Object,
+            BLOB => Kind::Blob,
+            other => bail!("--body {other}: there are {SMALL}, {LARGE}, {OBJECT} and {BLOB}"),
         },
         time: Duration::try_from_secs_f64(arguments.required("seconds")?)?,
         rate: arguments.optional("rate")?.unwrap_or(0.0),
@@ -90,7 +96,9 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
     match kind {
         "closed" | "messages" | "commands" => Load::open(&plan)?.closed(),
         "rate" => Load::open(&plan)?.rate(),
-        "handshakes" => handshakes(&plan),
+        "handshakes" => threads::handshakes(&plan),
+        "connections" => threads::connections(&plan),
+        "uploads" => threads::uploads(&plan),
         "hold" => hold(&plan),
         _ => bail!("there is no load `{kind}`"),
     }
@@ -98,10 +106,16 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
 
 /// One request for each of [`KEYS`] keys.
 fn requests(kind: Kind) -> Vec<Vec<u8>> {
+    heads("GET", kind, "")
+}
+
+/// One request head for each of [`KEYS`] keys. `fields` are whole lines.
+fn heads(method: &str, kind: Kind, fields: &str) -> Vec<Vec<u8>> {
     let request = |key| {
         let letter = kind.letter();
         format!(
-            "GET /kv/{letter}-key-{key:06} HTTP/1.1\r\nHost: bench.example\r\nUser-Agent: bench-peer\r\nAccept: */*\r\n\r\n"
+            "{method} /kv/{letter}-key-{key:06} HTTP/1.1\r\nHost: bench.example\r\nUser-Agent: bench-peer\r\n\
+             Accept: */*\r\n{fields}\r\n"
         )
     };
     (0..KEYS).map(|key| request(key).into_bytes()).collect()
@@ -158,7 +172,8 @@ impl<'a> Load<'a> {
             load.poll.add(&connection.stream, at)?;
             load.connections.push(connection);
         }
-        load.rounds(Until::Requests((plan.connections * WARM_UP) as u64))?;
+        let warm_up = if plan.kind == Kind::Blob { BLOB_WARM_UP } else { WARM_UP };
+        load.rounds(Until::Requests((plan.connections * warm_up) as u64))?;
         load.times = Vec::new();
         Ok(load)
     }
@@ -269,48 +284,6 @@ fn timer(gap: Duration) -> Result<impl std::os::fd::AsFd> {
     let timing = Itimerspec { it_interval: gap, it_value: gap };
     rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &timing)?;
     Ok(timer)
-}
-
-/// Sends each request on a new TLS connection. Each thread has one connection at a time, so blocking sockets suffice.
-fn handshakes(plan: &Plan) -> Result<()> {
-    let requests = requests(plan.kind);
-    let one = |at: u64, chunk: &mut [u8]| -> Result<Duration> {
-        let started = Instant::now();
-        let mut connection = Connection::open(plan.target, plan.tls.as_ref(), plan.kind.body_bytes())?;
-        connection.send(&requests[at as usize % KEYS])?;
-        connection.wait(chunk)?;
-        connection.close();
-        Ok(started.elapsed())
-    };
-    if plan.tls.is_none() {
-        bail!("handshakes need --certificate");
-    }
-    one(0, &mut vec![0; CHUNK])?;
-    say("ready")?;
-    hear()?;
-    let (next, started) = (AtomicU64::new(0), Instant::now());
-    let work = || -> Result<Vec<Duration>> {
-        let (mut times, mut chunk) = (Vec::new(), vec![0; CHUNK]);
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            if started.elapsed() >= plan.time {
-                return Ok(times);
-            }
-            times.push(one(at, &mut chunk)?);
-        }
-    };
-    let mut times = Vec::new();
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..plan.connections).map(|_| scope.spawn(work)).collect();
-        for thread in threads {
-            match thread.join() {
-                Ok(seen) => times.extend(seen?),
-                Err(_) => bail!("a thread of the load panicked"),
-            }
-        }
-        Ok(())
-    })?;
-    result(times, started.elapsed())
 }
 
 /// Opens connections, sends one request on each in turn, and then one on all of them at once.
