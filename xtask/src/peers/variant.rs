@@ -142,7 +142,7 @@ impl Facts<'_> {
             Variant::LongBodies => {
                 ("tune.pipesize 1048576", "option splice-request\n    option splice-response")
             }
-            Variant::TlsLongBodies => ("tune.bufsize 262144", ""),
+            Variant::TlsLongBodies => ("tune.bufsize 65536", ""),
             // HAProxy opens no log file. Its stdout is a file here.
             Variant::AccessLog => ("log stdout format raw local0", "log global\n    option httplog"),
             _ => ("", ""),
