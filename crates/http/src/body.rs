@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
+pub use ringway_net::splice::SplicedBytes;
 
 use crate::http1::unparsed_head::{FieldLines, ResponseOpening};
 use crate::upstream::{Tunnel, UpstreamBody};
@@ -57,6 +58,10 @@ enum BodyKind {
 pub trait BodyFollower {
     /// The next frame of the body.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+    /// [`Body::splice_response`]. A follower that must see each frame keeps the default.
+    fn splice_response(&mut self) -> Option<SplicedBytes> {
+        None
+    }
     /// Whether no frame is left.
     fn is_end_stream(&self) -> bool;
     /// The size of the frames that are left.
@@ -108,6 +113,23 @@ impl Body {
         Self { inner: BodyKind::Followed(follower), unparsed_head }
     }
 
+    /// Takes the next bytes of a response without a copy, if many have arrived on a backend's socket. `None`: poll for
+    /// a frame.
+    ///
+    /// Only a poll reports the end of the body, also if these bytes were its last.
+    pub fn splice_response(&mut self) -> Option<SplicedBytes> {
+        match &mut self.inner {
+            BodyKind::Upstream(body) => body.splice(),
+            BodyKind::Followed(follower) => follower.splice_response(),
+            BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => None,
+        }
+    }
+
+    /// The body, if it is read straight from a client.
+    fn as_client_mut(&mut self) -> Option<&mut ClientBody> {
+        if let BodyKind::Client(body) = &mut self.inner { Some(body) } else { None }
+    }
+
     /// How long a response body may stall. `None`: the listener's limit holds.
     #[must_use]
     pub fn idle_max(&self) -> Option<Duration> {
@@ -151,10 +173,8 @@ impl Body {
     /// Sets how long the client may pause inside a request body.
     #[cold]
     pub fn set_client_pause_max(&mut self, pause_max: Duration) {
-        match &mut self.inner {
-            BodyKind::Client(body) => body.set_pause_max(pause_max),
-            // These bodies are not read from a client.
-            BodyKind::Whole(_) | BodyKind::Upstream(_) | BodyKind::Followed(_) | BodyKind::Boxed(_) => {}
+        if let Some(body) = self.as_client_mut() {
+            body.set_pause_max(pause_max);
         }
     }
 

@@ -21,6 +21,14 @@ pub const BUFFERS_MAX: usize = 256;
 /// A copy is cheaper than a buffer that cannot be reused because a small slice still refers to it.
 pub const COPIED_BYTES_MAX: usize = 4 << 10;
 
+/// Size of a buffer for a long message. Few reads and writes of this size cost much less than many small ones.
+const LONG_BUFFER_BYTES: usize = 256 << 10;
+/// Maximum number of such buffers per thread, including those in use. So slow receivers cannot hold more than 4 MiB.
+const LONG_BUFFERS_MAX: usize = 16;
+/// Large buffers leave this much of their start unused. Their memory begins at a page, and rustls copies to five bytes behind
+/// the start of a page. With so little distance inside their pages, AMD's Zen 3 copies ten times slower.
+const HALF_PAGE_BYTES: usize = 2 << 10;
+
 /// Small copies are placed one after the other into pages of this size. A copy keeps its whole page alive, so pages are
 /// small.
 const PAGE_BYTES: usize = 16 << 10;
@@ -30,6 +38,8 @@ const PAGE_COPY_BYTES_MAX: usize = 2 << 10;
 thread_local! {
     static PAGE: RefCell<BytesMut> = RefCell::new(BytesMut::new());
     static BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
+    /// Each refers to the memory of a long buffer, which is free when no other reference is left.
+ static LONG_BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A buffer that returns to its thread's pool when it is dropped, unless a slice of it is still in use.
@@ -38,6 +48,8 @@ pub struct PooledBuffer {
     bytes: BytesMut,
     /// The buffer has memory, or had some before all of it was taken out.
     has_memory: bool,
+    /// The memory is that of [`take_long`], and must not enter the pool of ordinary buffers.
+    is_long: bool,
     /// The greatest length that [`PooledBuffer::consume`] has seen with this memory, up to 4 GiB.
     length_max: u32,
 }
@@ -55,7 +67,12 @@ impl PooledBuffer {
     pub fn take() -> Self {
         let pooled = BUFFERS.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
         let bytes = pooled.unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES));
-        Self { bytes, has_memory: true, length_max: 0 }
+        Self { bytes, has_memory: true, is_long: false, length_max: 0 }
+    }
+
+    /// An empty buffer for a long message. `None`: all such buffers are in use.
+    pub fn take_long() -> Option<Self> {
+        take_long().map(|bytes| Self { bytes, has_memory: true, is_long: true, length_max: 0 })
     }
 
     /// Returns the memory to the pool if the buffer is empty. [`PooledBuffer::ensure`] gets new memory.
@@ -90,7 +107,15 @@ impl PooledBuffer {
     pub fn ensure(&mut self, additional: usize) {
         if self.bytes.is_empty() && self.bytes.capacity() < additional {
             // Replaced and not grown, because growing would copy memory that holds nothing of use.
-            *self = if additional <= BUFFER_BYTES { Self::take() } else { Self::none() };
+            *self = match additional {
+                ..=BUFFER_BYTES => Self::take(),
+                _ => Self {
+                    bytes: allocate_mid_page(additional),
+                    has_memory: true,
+                    is_long: false,
+                    length_max: 0,
+                },
+            };
         }
         if self.bytes.capacity() - self.bytes.len() < additional {
             self.bytes.reserve(additional);
@@ -129,7 +154,7 @@ impl PooledBuffer {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         // Memory can be reused only if no slice of it is still in use.
-        if !bytes.try_reclaim(BUFFER_BYTES) || bytes.capacity() > POOLED_BUFFER_BYTES_MAX {
+        if self.is_long || !bytes.try_reclaim(BUFFER_BYTES) || bytes.capacity() > POOLED_BUFFER_BYTES_MAX {
             return;
         }
         // While a thread ends, the pool may already be gone. Then the memory is freed.
@@ -140,6 +165,27 @@ impl PooledBuffer {
             }
         });
     }
+}
+
+/// The first long buffer that is free, which is also the likeliest to be in the CPU's cache.
+fn take_long() -> Option<BytesMut> {
+    LONG_BUFFERS.with_borrow_mut(|buffers| {
+        let free =
+            buffers.iter_mut().position(|it| it.try_reclaim(LONG_BUFFER_BYTES)).unwrap_or(buffers.len());
+        if free == buffers.len() && free < LONG_BUFFERS_MAX {
+            buffers.push(BytesMut::with_capacity(LONG_BUFFER_BYTES));
+        }
+        Some(buffers.get_mut(free)?.split_off(HALF_PAGE_BYTES))
+    })
+}
+
+/// An empty buffer for `bytes` bytes behind [`HALF_PAGE_BYTES`].
+#[inline(never)]
+fn allocate_mid_page(bytes: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(HALF_PAGE_BYTES + bytes);
+    buffer.resize(HALF_PAGE_BYTES, 0);
+    bytes::Buf::advance(&mut buffer, HALF_PAGE_BYTES);
+    buffer
 }
 
 /// Drops the first `count` bytes. A buffer that becomes empty keeps its start, so that it need not be reclaimed.
@@ -205,6 +251,19 @@ mod tests {
 
     fn pooled_buffers() -> usize {
         BUFFERS.with(|pool| pool.borrow().len())
+    }
+
+    #[test]
+    fn long_buffers_are_limited_and_free_again_after_their_last_slice() {
+        // The unused rest of some buffers has the size of an ordinary buffer.
+        for length in (2 * COPIED_BYTES_MAX..LONG_BUFFER_BYTES).step_by(8 << 10) {
+            let slice_of = |mut buffer: PooledBuffer| {
+                buffer.resize(length, 7);
+                take_front(&mut buffer, length)
+            };
+            let buffers = std::iter::from_fn(PooledBuffer::take_long).take(2 * LONG_BUFFERS_MAX);
+            assert_eq!(buffers.map(slice_of).collect::<Vec<_>>().len(), LONG_BUFFERS_MAX, "{length}");
+        }
     }
 
     #[test]

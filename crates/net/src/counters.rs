@@ -226,6 +226,8 @@ pub struct NodeConnectionCounters {
     pub sent_bytes: Counter,
     /// Bytes read from the node, after decryption.
     pub received_bytes: Counter,
+    /// Those of the sent and received bytes that went through a pipe.
+    pub spliced_bytes: Counter,
 }
 
 /// Counts a connection to a node as open until it is dropped.

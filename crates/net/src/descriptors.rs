@@ -31,6 +31,11 @@ impl DescriptorLimits {
         Self { client_limit: limit - 2 * reserve, node_limit: limit - reserve }
     }
 
+    /// How many pipes the process may have. They take at most a sixteenth of the clients' descriptors.
+    pub fn pipes_max(self) -> u64 {
+        self.client_limit / 32
+    }
+
     /// Whether a client's new connection is to be closed.
     pub fn is_exhausted_for_client(self, socket: &impl AsFd) -> bool {
         number(socket) >= self.client_limit

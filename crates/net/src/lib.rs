@@ -8,6 +8,7 @@
 //! | [`upstream::UpstreamPools`] | one worker's connections to nodes |
 //! | [`tls`] | certificates of listeners, and TLS towards nodes |
 //! | [`buffers`] | pooled memory to read into |
+//! | [`splice`] | moves long messages between sockets without a copy |
 //! | [`counters`] | what workers count; the caller exports the counters as metrics |
 //!
 //! # Invariants
@@ -26,6 +27,7 @@ pub mod random;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod socket;
+pub mod splice;
 mod stream;
 pub mod task_yield;
 pub mod tls;

@@ -1,15 +1,16 @@
-//! Sends small messages without the runtime's usual overhead, because nearly every socket has space for them. Also
-//! the socket under TLS.
+//! Sends small messages without the runtime's usual overhead, because nearly every socket has space for them.
+
+mod under_tls;
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rustix::net::SendFlags;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
+
+pub use under_tls::TlsSocket;
 
 /// Sends the last piece of a message immediately, unless the runtime knows that the socket is full.
 ///
@@ -57,55 +58,8 @@ impl PeerWatch {
     }
 }
 
-/// The socket under TLS. It sends a single slice with a plain write.
-///
-/// rustls uses vectored writes, mostly of a single record. For a list of one slice the kernel takes 0.2 µs more than
-/// for a plain write.
-#[derive(Debug)]
-pub struct TlsSocket<T>(pub T);
-
-impl<T: AsyncRead + Unpin> AsyncRead for TlsSocket<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for TlsSocket<T> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match slices {
-            [one] => Pin::new(&mut self.0).poll_write(cx, one),
-            several => Pin::new(&mut self.0).poll_write_vectored(cx, several),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
+pub(crate) mod tests {
     use std::net::Shutdown;
 
     use tokio::io::AsyncReadExt;
@@ -113,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    async fn pair() -> (TcpStream, TcpStream) {
+    pub(crate) async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (client, server) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
@@ -161,49 +115,5 @@ mod tests {
         let (client, _server) = pair().await;
         SockRef::from(&client).shutdown(Shutdown::Write).unwrap();
         assert_eq!(send_last(&client, b"late").unwrap_err().kind(), io::ErrorKind::BrokenPipe);
-    }
-
-    /// Records which kind of write was used.
-    #[derive(Default)]
-    struct Notes(Vec<&'static str>);
-
-    impl AsyncWrite for Notes {
-        fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-            self.0.push("plain");
-            Poll::Ready(Ok(buf.len()))
-        }
-
-        fn poll_write_vectored(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            slices: &[io::IoSlice<'_>],
-        ) -> Poll<io::Result<usize>> {
-            self.0.push("gathered");
-            Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
-        }
-
-        fn is_write_vectored(&self) -> bool {
-            true
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
-
-    #[tokio::test]
-    async fn single_tls_record_is_sent_without_vectored_write() {
-        let mut socket = TlsSocket(Notes::default());
-        assert!(socket.is_write_vectored(), "several records leave in one send");
-        let slices = [b"abc".as_slice(), b"de"].map(io::IoSlice::new);
-        for (count, bytes) in [(1, 3), (2, 5)] {
-            let written = poll_fn(|cx| Pin::new(&mut socket).poll_write_vectored(cx, &slices[..count])).await;
-            assert_eq!(written.unwrap(), bytes);
-        }
-        assert_eq!(socket.0.0, ["plain", "gathered"]);
     }
 }

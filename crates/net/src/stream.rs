@@ -38,8 +38,8 @@ pub trait TlsStream: AsyncRead + AsyncWrite + Unpin {
     /// The socket below TLS.
     fn socket(&self) -> &TcpStream;
 
-    /// Whether a read returns at once, because of decrypted bytes, the end of the stream or an error.
-    fn has_decrypted(&mut self) -> bool;
+    /// Whether a read makes progress without the socket: by buffered bytes, the end of the stream or an error.
+    fn has_buffered_input(&mut self) -> bool;
 }
 
 fn would_wait(read: io::Result<&[u8]>) -> bool {
@@ -48,21 +48,21 @@ fn would_wait(read: io::Result<&[u8]>) -> bool {
 
 impl TlsStream for server::TlsStream<TlsSocket<TcpStream>> {
     fn socket(&self) -> &TcpStream {
-        &self.get_ref().0.0
+        &self.get_ref().0.socket
     }
 
-    fn has_decrypted(&mut self) -> bool {
-        !would_wait(self.get_mut().1.reader().fill_buf())
+    fn has_buffered_input(&mut self) -> bool {
+        self.get_ref().0.has_read_ahead() || !would_wait(self.get_mut().1.reader().fill_buf())
     }
 }
 
 impl TlsStream for client::TlsStream<TlsSocket<TcpStream>> {
     fn socket(&self) -> &TcpStream {
-        &self.get_ref().0.0
+        &self.get_ref().0.socket
     }
 
-    fn has_decrypted(&mut self) -> bool {
-        !would_wait(self.get_mut().1.reader().fill_buf())
+    fn has_buffered_input(&mut self) -> bool {
+        self.get_ref().0.has_read_ahead() || !would_wait(self.get_mut().1.reader().fill_buf())
     }
 }
 
@@ -74,8 +74,8 @@ impl<T: TlsStream> Stream<T> {
             Self::Plain(socket) => socket.poll_read_ready(cx),
             #[cfg(feature = "sim")]
             Self::Sim(socket) => socket.poll_read_ready(cx),
-            // Decrypted bytes that rustls still buffers do not make the socket readable. The read returns any error.
-            Self::Tls(stream) => match stream.has_decrypted() {
+            // Buffered bytes do not make the socket readable. The read returns any error.
+            Self::Tls(stream) => match stream.has_buffered_input() {
                 true => Poll::Ready(Ok(())),
                 false => stream.socket().poll_read_ready(cx),
             },
@@ -102,6 +102,12 @@ impl<T: TlsStream> Stream<T> {
             Self::Sim(socket) => Some(socket.try_write(piece)),
             Self::Tls(_) => None,
         }
+    }
+
+    /// The socket, if the bytes in it are those of the stream.
+    #[inline]
+    pub(crate) fn plain_socket(&self) -> Option<&TcpStream> {
+        if let Self::Plain(socket) = self { Some(socket) } else { None }
     }
 
     /// Makes the connection end in a reset when it is dropped.

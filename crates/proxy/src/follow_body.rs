@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
-use ringway_http::body::{Body, BodyFollower, BoxError};
+use ringway_http::body::{Body, BodyFollower, BoxError, SplicedBytes};
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -17,9 +17,7 @@ pub(crate) fn follow_body(
     response: &mut Response<Body>,
     poll: impl FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame + 'static,
 ) {
-    let mut body = std::mem::take(response.body_mut());
-    let unparsed_head = body.unparsed_head_mut().take();
-    *response.body_mut() = Body::followed(Box::new(FollowedBody { body, poll }), unparsed_head);
+    follow(response, |body| FollowedBody { body, poll, sees_all_data: true });
 }
 
 /// Drops `guard` when the body of a response has ended, in whatever way.
@@ -27,22 +25,35 @@ pub(crate) fn follow_body(
 pub(crate) fn keep_until_end(response: &mut Response<Body>, guard: impl Sized + 'static) {
     let mut guard = Some(guard).filter(|_| !response.body().is_end_stream());
     if guard.is_some() {
-        follow_body(response, move |mut body, cx| {
+        let poll = move |mut body: Pin<&mut Body>, cx: &mut Context<'_>| {
             let frame = body.as_mut().poll_frame(cx);
             guard.take_if(|_| body.is_end_stream() || matches!(frame, Poll::Ready(None | Some(Err(_)))));
             frame
-        });
+        };
+        follow(response, |body| FollowedBody { body, poll, sees_all_data: false });
     }
+}
+
+fn follow<B: BodyFollower + 'static>(response: &mut Response<Body>, follower: impl FnOnce(Body) -> B) {
+    let mut body = std::mem::take(response.body_mut());
+    let unparsed_head = body.unparsed_head_mut().take();
+    *response.body_mut() = Body::followed(Box::new(follower(body)), unparsed_head);
 }
 
 struct FollowedBody<F> {
     body: Body,
     poll: F,
+    /// No bytes are spliced past `poll`.
+    sees_all_data: bool,
 }
 
 impl<F: FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame> BodyFollower for FollowedBody<F> {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> NextFrame {
         (self.poll)(Pin::new(&mut self.body), cx)
+    }
+
+    fn splice_response(&mut self) -> Option<SplicedBytes> {
+        if self.sees_all_data { None } else { self.body.splice_response() }
     }
 
     fn is_end_stream(&self) -> bool {

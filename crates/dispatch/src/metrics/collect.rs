@@ -155,6 +155,11 @@ const METRICS: &[Metric<Scrape>] = &[
         "Bytes of responses, tunnels and replies received from backends, by backend. Without health checks and the overhead of TLS.",
         |scrape| scrape.per_node(|node| number(node.connections.received_bytes.value())),
     ),
+    Metric::counter(
+        "upstream_spliced_bytes_total",
+        "Those of the sent and received bytes that the kernel forwarded without a copy, by backend.",
+        |scrape| scrape.per_node(|node| number(node.connections.spliced_bytes.value())),
+    ),
     Metric::gauge("upstream_connections", "Open connections to backends, by backend.", |scrape| {
         scrape.per_node(|node| signed(node.connections.open.value()))
     }),

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use thiserror::Error;
 
-use crate::body::BoxError;
 use crate::body::idle::BodyIdleTimer;
+use crate::body::{BoxError, SplicedBytes};
 
 /// The connection has ended or continued with other requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -21,6 +21,12 @@ pub(crate) struct RequestEnded;
 pub(crate) trait BodySource {
     /// The next frame of a request's body. [`RequestEnded`] when the request is over.
     fn poll_body(&self, request: u64, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+    /// Takes the next bytes of the body without a copy, if at least `bytes_min` have arrived. `None`: poll for a frame.
+    fn splice(&self, _request: u64, _bytes_min: u64, _: &Context<'_>) -> Option<SplicedBytes> {
+        None
+    }
+    /// Lets the next [`BodySource::poll_body`] read much at once.
+    fn prepare_long_read(&self, _request: u64) {}
     /// Size of the unread part; `None` when the body has been read to its end.
     fn remaining_size(&self, request: u64) -> Option<SizeHint>;
     /// Whether the client still waits for `100 Continue` before it sends the body. The first
@@ -103,6 +109,19 @@ impl ClientBody {
         let idle = ready!(self.pause.poll_expired(cx));
         self.source.count_stall();
         Poll::Ready(Some(Err(idle.into())))
+    }
+
+    /// [`BodySource::splice`].
+    pub(crate) fn splice(&mut self, bytes_min: u64, cx: &Context<'_>) -> Option<SplicedBytes> {
+        let spliced = self.source.splice(self.request, bytes_min, cx)?;
+        self.pause.end();
+        self.has_ended = self.source.remaining_size(self.request).is_none();
+        Some(spliced)
+    }
+
+    /// [`BodySource::prepare_long_read`].
+    pub(crate) fn prepare_long_read(&self) {
+        self.source.prepare_long_read(self.request);
     }
 
     /// Whether the client waits for `100 Continue` before it sends the body.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as _, Frame, SizeHint};
+use ringway_net::splice::{SPLICED_BYTES_MIN, SplicedBytes};
 use ringway_reason::Reason;
 use tokio::time::{Instant, timeout};
 
@@ -52,7 +53,7 @@ struct ReplayableBodyState {
     attempt: u32,
     /// That attempt has taken the last buffered frame.
     is_buffer_sent: bool,
-    /// When the client last sent data. Each time, the request's deadline is extended.
+    /// When the client's data last moved. Each time, the request's deadline is extended.
     progress: Option<Instant>,
     /// The last read from the client found no data, and the body is not complete.
     awaits_client: bool,
@@ -283,6 +284,12 @@ impl ReplayableBodyState {
             ClientBodyStage::Broken(_) => return Poll::Ready(Some(Err(BodyUnavailable.into()))),
             ClientBodyStage::Flowing => {}
         }
+        // An earlier long read could exceed the limit for a retry before a dead connection is noticed.
+        if self.is_start_dropped
+            && let Some(client) = self.source.as_client_mut()
+        {
+            client.prepare_long_read();
+        }
         let polled = Pin::new(&mut self.source).poll_frame(cx);
         let has_waited = std::mem::replace(&mut self.awaits_client, polled.is_pending());
         let polled = ready!(polled);
@@ -392,6 +399,46 @@ impl http_body::Body for AttemptBody {
 }
 
 impl AttemptBody {
+    /// Takes the next bytes from the client without a copy. `None`: poll for a frame.
+    ///
+    /// Spliced bytes cannot be sent again. So a body that still allows a retry is spliced only when more has arrived than
+    /// its buffer takes, and `is_connection_alive` confirms that no retry is due.
+    pub(crate) fn splice(
+        &mut self,
+        cx: &Context<'_>,
+        is_connection_alive: impl FnOnce() -> bool,
+    ) -> Option<SplicedBytes> {
+        let shared = &mut *self.shared.as_ref()?.borrow_mut();
+        let reads_client = shared.attempt == self.attempt
+            && shared.stage == ClientBodyStage::Flowing
+            && self.next >= shared.buffered.len();
+        let client = shared.source.as_client_mut().filter(|_| reads_client)?;
+        let mut bytes_min = SPLICED_BYTES_MIN;
+        if !shared.is_start_dropped {
+            let room = shared.buffered_bytes_max.saturating_sub(shared.buffered_bytes) as u64;
+            bytes_min = bytes_min.max(room.saturating_add(1));
+            if client.size_hint().lower() < bytes_min || !is_connection_alive() {
+                return None;
+            }
+        }
+        let spliced = client.splice(bytes_min, cx)?;
+        if client.is_end_stream() {
+            shared.stage = ClientBodyStage::Ended;
+        }
+        (shared.is_start_dropped, shared.buffered, shared.buffered_bytes) = (true, Vec::new(), 0);
+        (shared.awaits_client, shared.progress) = (false, Some(Instant::now()));
+        Some(spliced)
+    }
+
+    /// Records that the node has taken a part of a long piece. A slow node would otherwise look like a stalled one.
+    pub(crate) fn record_progress(&self) {
+        if let Some(mut shared) =
+            self.shared.as_ref().map(|it| it.borrow_mut()).filter(|it| it.is_start_dropped)
+        {
+            shared.progress = Some(Instant::now());
+        }
+    }
+
     /// Whether the client waits for `100 Continue` and the body was not read yet.
     pub(crate) fn awaits_continue(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.borrow().awaits_continue())
@@ -407,117 +454,4 @@ impl AttemptBody {
 }
 
 #[cfg(test)]
-mod tests {
-    use http_body_util::{BodyExt, StreamBody};
-
-    use super::*;
-
-    fn frames(parts: &'static [&'static [u8]]) -> Body {
-        let frames = parts.iter().map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from_static(part))));
-        Body::boxed(StreamBody::new(futures_util::stream::iter(frames.collect::<Vec<_>>())))
-    }
-
-    async fn all(body: AttemptBody) -> Result<Bytes, BoxError> {
-        Ok(body.collect().await?.to_bytes())
-    }
-
-    #[tokio::test]
-    async fn small_request_body_can_be_replayed_for_every_retry() {
-        let transfer = ReplayableBody::new(frames(&[b"ab", b"cd"]), 4);
-        let mut first = transfer.start_attempt();
-        assert_eq!(first.frame().await.unwrap().unwrap().into_data().unwrap(), "ab");
-        assert!(!transfer.has_ended());
-        let second = transfer.start_attempt();
-        assert!(first.frame().await.unwrap().is_err(), "the newer attempt took over");
-        assert_eq!(all(second).await.unwrap(), "abcd");
-        assert!(transfer.has_ended() && transfer.replayable());
-        assert_eq!(all(transfer.start_attempt()).await.unwrap(), "abcd");
-        assert_eq!(transfer.client_delay_until(), None, "the client has delayed nothing");
-    }
-
-    #[tokio::test]
-    async fn request_body_over_the_replay_limit_cannot_be_replayed() {
-        let transfer = ReplayableBody::new(frames(&[b"ab", b"cde"]), 4);
-        assert_eq!(transfer.held_bytes(), 4);
-        assert!(transfer.replayable());
-        assert_eq!(all(transfer.start_attempt()).await.unwrap(), "abcde");
-        assert!(!transfer.replayable());
-    }
-
-    #[tokio::test]
-    async fn request_body_with_too_many_frames_cannot_be_replayed() {
-        for (count, kept) in [(BUFFERED_FRAMES_MAX, true), (BUFFERED_FRAMES_MAX + 1, false)] {
-            let crumbs = (0..count).map(|_| Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"x"))));
-            let body = Body::boxed(StreamBody::new(futures_util::stream::iter(crumbs)));
-            let transfer = ReplayableBody::new(body, 1 << 20);
-            assert_eq!(all(transfer.start_attempt()).await.unwrap().len(), count);
-            assert_eq!(transfer.replayable(), kept);
-        }
-    }
-
-    #[tokio::test]
-    async fn tiny_frames_kept_for_replay_are_copied_to_free_their_buffers() {
-        let pages: Vec<_> = [b'a', b'b', b'c'].map(|byte| Bytes::from(vec![byte; 16 << 10])).into();
-        let crumbs: Vec<_> =
-            pages.iter().map(|page| Ok::<_, BoxError>(Frame::data(page.slice(..1)))).collect();
-        let transfer =
-            ReplayableBody::new(Body::boxed(StreamBody::new(futures_util::stream::iter(crumbs))), 1 << 20);
-        for _ in 0..2 {
-            assert_eq!(all(transfer.start_attempt()).await.unwrap(), "abc");
-        }
-        let free: Vec<_> = pages.iter().map(Bytes::is_unique).collect();
-        assert_eq!(free, [false, true, true], "a body that comes whole is not copied");
-    }
-
-    #[tokio::test]
-    async fn fully_buffered_request_body_has_a_known_length() {
-        let time = Duration::from_secs(60);
-        for (keep_max, length, replayable) in
-            [(9, Some(6), true), (6, Some(6), true), (5, None, true), (3, None, false), (0, None, false)]
-        {
-            let transfer = ReplayableBody::new(frames(&[b"ab", b"cd", b"ef"]), keep_max);
-            assert!(transfer.is_open_ended());
-            transfer.read_ahead(time).await;
-            let body = transfer.start_attempt();
-            assert_eq!(body.buffered_length(), length, "{keep_max}");
-            assert_eq!(all(body).await.unwrap(), "abcdef", "{keep_max}");
-            assert_eq!(transfer.replayable(), replayable, "{keep_max}");
-        }
-        assert!(!ReplayableBody::new(Body::from("abc"), 9).is_open_ended());
-    }
-
-    #[tokio::test]
-    async fn empty_request_body_can_be_replayed_without_a_buffer() {
-        let transfer = ReplayableBody::new(Body::empty(), 0);
-        let body = transfer.start_attempt();
-        assert!(body.is_end_stream() && transfer.replayable() && transfer.has_ended());
-        assert_eq!(body.size_hint().exact(), Some(0));
-    }
-
-    #[tokio::test]
-    async fn request_trailers_are_replayed_with_the_body() {
-        let mut trailers = HeaderMap::new();
-        trailers.insert("x-sum", "7".parse().unwrap());
-        let stream = futures_util::stream::iter([
-            Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"ab"))),
-            Ok(Frame::trailers(trailers.clone())),
-        ]);
-        let transfer = ReplayableBody::new(Body::boxed(StreamBody::new(stream)), 4);
-        for _ in 0..2 {
-            let sent = transfer.start_attempt().collect().await.unwrap();
-            assert_eq!(sent.trailers(), Some(&trailers));
-            assert_eq!(sent.to_bytes(), "ab");
-        }
-    }
-
-    #[tokio::test]
-    async fn failed_request_body_cannot_be_replayed() {
-        let stream = futures_util::stream::iter([
-            Ok(Frame::data(Bytes::from_static(b"ab"))),
-            Err(BoxError::from("gone")),
-        ]);
-        let transfer = ReplayableBody::new(Body::boxed(StreamBody::new(stream)), 9);
-        assert!(all(transfer.start_attempt()).await.is_err());
-        assert!(transfer.failure() == Some(Reason::RequestBody) && !transfer.replayable());
-    }
-}
+mod tests;

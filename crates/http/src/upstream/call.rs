@@ -14,7 +14,7 @@ use http_body::{Frame, SizeHint};
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 
-use crate::body::{BoxError, UnparsedHead};
+use crate::body::{BoxError, SplicedBytes, UnparsedHead};
 use crate::http1::buffers::{PooledBuffer, take_front};
 use crate::http1::chunked::{ChunkedDecoder, DecodedChunk};
 use crate::tls::is_refusal_of_client;
@@ -419,10 +419,21 @@ impl Http1Body {
         }
     }
 
+    fn splice(&mut self) -> Option<SplicedBytes> {
+        let RemainingBody::Length(left) = &mut self.rest else { return None };
+        // Only `poll_piece` sends the rest of the request.
+        if !self.call.input.is_empty() || !self.call.upload.is_done() {
+            return None;
+        }
+        self.call.lease.splice(*left).inspect(|spliced| *left -= spliced.len())
+    }
+
     /// The next frame from the bytes that are already received.
     fn take_piece(&mut self) -> Result<Option<FrameAndEnd>, UpstreamResponseError> {
         let input = &mut self.call.input;
         let length = match &mut self.rest {
+            // The last bytes were spliced.
+            RemainingBody::Length(0) => return Ok(Some((None, true))),
             RemainingBody::Length(left) => {
                 let count = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 *left -= count as u64;
@@ -503,6 +514,13 @@ impl UpstreamBody {
         if let Some(stream) = &mut self.stream {
             stream.on_incomplete = counter();
         }
+    }
+
+    /// [`crate::body::Body::splice_response`].
+    pub(crate) fn splice(&mut self) -> Option<SplicedBytes> {
+        let stream = self.stream.as_mut().filter(|_| self.frame.is_none())?;
+        let BodySource::Http1(body) = &mut stream.source else { return None };
+        body.splice().inspect(|_| stream.silent_since = None)
     }
 
     /// The next frame.

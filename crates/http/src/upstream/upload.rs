@@ -13,6 +13,7 @@ use http_body::{Body as _, Frame};
 use tokio::io::AsyncWrite;
 use tokio::time::{Sleep, sleep};
 
+use crate::body::SplicedBytes;
 use crate::body::replayable::AttemptBody;
 use crate::http1::chunked::{self, CHUNK_END, LAST_CHUNK};
 use crate::http1::output_buffer::OutputBuffer;
@@ -39,6 +40,8 @@ pub(super) struct UpstreamUpload {
     out: OutputBuffer,
     /// A frame that is too large to copy. Sent after `out`.
     frame: Bytes,
+    /// Bytes of the body that are sent after `out`, in place of `frame`.
+    spliced: SplicedBytes,
     stage: UploadStage,
     /// Limits the wait for the node's `100 Continue`.
     continue_timer: Option<Pin<Box<Sleep>>>,
@@ -72,6 +75,20 @@ pub(super) enum UploadError {
     Connection,
 }
 
+/// What a request is written to.
+pub(super) trait UploadTarget: AsyncWrite + Unpin {
+    /// The connection, if it takes spliced bytes.
+    fn for_splice(&self) -> Option<&ConnectionLease> {
+        None
+    }
+}
+
+impl UploadTarget for ConnectionLease {
+    fn for_splice(&self) -> Option<&Self> {
+        self.takes_spliced().then_some(self)
+    }
+}
+
 impl UpstreamUpload {
     /// Writes the request's head.
     ///
@@ -95,6 +112,7 @@ impl UpstreamUpload {
             framing,
             out,
             frame,
+            spliced: SplicedBytes::default(),
             stage,
             continue_timer: None,
             has_sent_bytes: false,
@@ -165,7 +183,7 @@ impl UpstreamUpload {
     ///
     /// *Errors*: [`UploadError`]. If the connection fails after it took some bytes, there is nothing left to do, but
     /// the response may still arrive. If it took none, the request counts as unsent.
-    pub(super) fn poll<W: AsyncWrite + Unpin>(
+    pub(super) fn poll<W: UploadTarget>(
         &mut self,
         cx: &mut Context<'_>,
         connection: &mut W,
@@ -173,10 +191,10 @@ impl UpstreamUpload {
         loop {
             match self.stage {
                 UploadStage::Done | UploadStage::Failed => return Poll::Ready(Ok(())),
-                UploadStage::Flowing => self.fill(cx)?,
+                UploadStage::Flowing => self.fill(cx, connection.for_splice())?,
                 UploadStage::AwaitsContinue | UploadStage::Flushing => {}
             }
-            let is_empty = self.out.is_empty() && self.frame.is_empty();
+            let is_empty = self.out.is_empty() && self.frame.is_empty() && self.spliced.is_empty();
             let sent = if is_empty {
                 self.out.release_if_empty();
                 // A TLS connection may still buffer bytes that the socket did not take.
@@ -187,18 +205,21 @@ impl UpstreamUpload {
             match ready!(sent) {
                 Ok(()) if !is_empty => self.has_sent_bytes = true,
                 Ok(()) => match self.stage {
-                    UploadStage::Flowing => return Poll::Pending,
+                    UploadStage::Flowing => {
+                        // An empty frame still owns its memory.
+                        self.frame = Bytes::new();
+                        return Poll::Pending;
+                    }
                     UploadStage::AwaitsContinue => {
                         ready!(self.poll_continue_timeout(cx));
                         self.stage = UploadStage::Flowing;
                     }
-                    // An empty frame still owns its memory.
                     _ => (self.stage, self.frame) = (UploadStage::Done, Bytes::new()),
                 },
                 Err(_) => {
                     if self.has_sent_bytes {
                         self.stage = UploadStage::Failed;
-                        (self.out, self.frame) = (OutputBuffer::none(), Bytes::new());
+                        (self.out, self.frame, self.spliced) = Default::default();
                     }
                     return Poll::Ready(Err(UploadError::Connection));
                 }
@@ -211,11 +232,19 @@ impl UpstreamUpload {
         self.continue_timer.get_or_insert_with(|| Box::pin(sleep(CONTINUE_TIMEOUT))).as_mut().poll(cx)
     }
 
-    fn poll_write<W: AsyncWrite + Unpin>(
+    fn poll_write<W: UploadTarget>(
         &mut self,
         cx: &mut Context<'_>,
         connection: &mut W,
     ) -> Poll<io::Result<()>> {
+        if !self.spliced.is_empty()
+            && let Some(connection) = connection.for_splice()
+        {
+            let count = ready!(connection.poll_send_spliced(cx, [&self.out, &[]], &mut self.spliced))?;
+            self.out.advance(count);
+            self.body.record_progress();
+            return Poll::Ready(Ok(()));
+        }
         let connection = Pin::new(connection);
         let count = if self.frame.is_empty() {
             ready!(connection.poll_write(cx, &self.out))?
@@ -232,6 +261,7 @@ impl UpstreamUpload {
         self.out.advance(head);
         if !self.frame.is_empty() {
             self.frame.advance(count - head);
+            self.body.record_progress();
             if self.frame.is_empty() && matches!(self.framing, BodyFraming::Chunked(_)) {
                 self.out.ensure();
                 self.out.put(CHUNK_END);
@@ -241,10 +271,23 @@ impl UpstreamUpload {
     }
 
     /// Reads frames of the body until none is available or enough bytes are collected.
-    fn fill(&mut self, cx: &mut Context<'_>) -> Result<(), UploadError> {
-        while self.frame.is_empty() && self.out.len() < COLLECTED_BYTES_MAX {
+    fn fill(
+        &mut self,
+        cx: &mut Context<'_>,
+        for_splice: Option<&ConnectionLease>,
+    ) -> Result<(), UploadError> {
+        while self.frame.is_empty() && self.spliced.is_empty() && self.out.len() < COLLECTED_BYTES_MAX {
             if self.body.is_end_stream() {
                 return self.end(None);
+            }
+            // A dead connection shows itself after the first write. Until then, the request must allow a retry.
+            if let (true, Some(connection), BodyFraming::Length(left)) =
+                (self.has_sent_bytes, for_splice, &mut self.framing)
+                && let Some(spliced) = self.body.splice(cx, || connection.is_silent())
+            {
+                *left = left.checked_sub(spliced.len()).ok_or(UploadError::Body)?;
+                self.spliced = spliced;
+                break;
             }
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return Ok(()),

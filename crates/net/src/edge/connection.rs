@@ -175,7 +175,7 @@ async fn shake_hands(
         Ok(_) => {}
         Err(_) => return Err(failed(HandshakeFailure::Timeout)),
     }
-    let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(TlsSocket(tcp));
+    let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(TlsSocket::new(tcp));
     match timeout(tls.handshake_timeout, handshake).await {
         Ok(Ok(stream)) => Ok((ClientStream::Tls(Box::new(stream)), false)),
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(refused(error.to_string())),

@@ -26,6 +26,11 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
     /// afterwards.
     fn reset(&mut self) {}
 
+    /// The socket for [`crate::splice`], if the stream has one and is not encrypted.
+    fn plain_socket(&self) -> Option<&TcpStream> {
+        None
+    }
+
     /// Makes the stream end if the client's machine has gone, if it supports that.
     fn watch_client(&self) {}
 
@@ -54,6 +59,10 @@ impl Transport for ClientStream {
 
     fn reset(&mut self) {
         Self::reset(self);
+    }
+
+    fn plain_socket(&self) -> Option<&TcpStream> {
+        Self::plain_socket(self)
     }
 
     fn watch_client(&self) {

@@ -255,7 +255,7 @@ impl NodeTls {
         let connector = TlsConnector::from(Arc::clone(&self.config));
         let alpn = self.protocol.alpn;
         let connector = connector.with_alpn(if alpn.is_empty() { Vec::new() } else { vec![alpn.to_vec()] });
-        connector.connect(name, TlsSocket(socket)).await.map_err(|error| self.explain(&error))
+        connector.connect(name, TlsSocket::new(socket)).await.map_err(|error| self.explain(&error))
     }
 
     fn explain(&self, error: &io::Error) -> HandshakeError {

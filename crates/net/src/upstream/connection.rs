@@ -7,9 +7,10 @@ use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use crate::buffers::{BUFFER_BYTES, PooledBuffer};
 use crate::clock;
 use crate::counters::{NodeConnectionCounters, UpstreamConnectionGuard};
 use crate::socket::PeerWatch;
+use crate::splice::{SPLICED_BYTES_MIN, SplicedBytes};
 use crate::upstream::pool::NodePool;
 use crate::upstream::stream::NodeStream;
 
@@ -176,6 +178,46 @@ impl ConnectionLease {
             Poll::Pending => input.release_if_empty(),
         }
         polled
+    }
+
+    /// [`SplicedBytes::take`].
+    pub fn splice(&mut self, bytes_max: u64) -> Option<SplicedBytes> {
+        let spliced =
+            SplicedBytes::take(self.connection.stream.plain_socket()?, SPLICED_BYTES_MIN..=bytes_max)?;
+        (self.is_waiting, self.has_filled_buffer) = (false, false);
+        self.counters().received_bytes.add(spliced.len());
+        self.counters().spliced_bytes.add(spliced.len());
+        Some(spliced)
+    }
+
+    /// Whether [`Self::poll_send_spliced`] works on this connection.
+    #[must_use]
+    pub fn takes_spliced(&self) -> bool {
+        self.connection.stream.plain_socket().is_some()
+    }
+
+    /// [`SplicedBytes::poll_send`].
+    pub fn poll_send_spliced(
+        &self,
+        cx: &mut Context<'_>,
+        before: [&[u8]; 2],
+        spliced: &mut SplicedBytes,
+    ) -> Poll<io::Result<usize>> {
+        let socket = self.connection.stream.plain_socket().ok_or(io::ErrorKind::Unsupported)?;
+        let unsent = spliced.len();
+        let copied = ready!(spliced.poll_send(cx, socket, before))?;
+        self.counters().sent_bytes.add(copied as u64 + unsent - spliced.len());
+        self.counters().spliced_bytes.add(unsent - spliced.len());
+        Poll::Ready(Ok(copied))
+    }
+
+    /// Whether the kernel has neither bytes nor a close nor an error for this connection. `false` with TLS.
+    ///
+    /// *Cost*: one system call.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        let events = |socket| poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec::default()));
+        self.connection.stream.plain_socket().is_some_and(|socket| events(socket) == Ok(0))
     }
 
     /// Counts a response that the node broke off.

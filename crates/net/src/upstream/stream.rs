@@ -1,6 +1,6 @@
 //! The byte stream of a connection to a node, with or without TLS.
 
-use std::io::{self, Read};
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 
 use crate::buffers::PooledBuffer;
 use crate::descriptors::DescriptorLimits;
-use crate::socket::TlsSocket;
 use crate::stream::Stream;
 use crate::tls::{NodeTlsStream, refuses_client};
 
@@ -55,9 +54,9 @@ impl NodeStream {
     #[cold]
     pub(super) fn has_refused_client(&mut self) -> bool {
         let Self::Tls(stream) = self else { return false };
-        let (TlsSocket(socket), session) = stream.get_mut();
+        let (socket, session) = stream.get_mut();
         // A socket error does not discard the bytes that were received before it.
-        let _ = session.read_tls(&mut NonBlockingRead(socket));
+        let _ = session.read_tls(socket);
         session.process_new_packets().is_err_and(|error| refuses_client(&error))
     }
 
@@ -86,25 +85,16 @@ fn would_block<T>(result: &io::Result<T>) -> bool {
 /// handshake, often after the first response.
 #[inline(never)]
 fn is_quiet_but_for_tickets(stream: &mut NodeTlsStream) -> bool {
-    let (TlsSocket(socket), session) = stream.get_mut();
+    let (socket, session) = stream.get_mut();
     for _ in 0..TICKET_READS_MAX {
         match session.process_new_packets() {
             Ok(state) if state.plaintext_bytes_to_read() == 0 && !state.peer_has_closed() => {}
             _ => return false,
         }
-        let read = session.read_tls(&mut NonBlockingRead(socket));
+        let read = session.read_tls(socket);
         if !matches!(read, Ok(1..)) {
             return would_block(&read);
         }
     }
     false
-}
-
-/// Reads what the socket has received, without waiting.
-struct NonBlockingRead<'a>(&'a TcpStream);
-
-impl Read for NonBlockingRead<'_> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.0.try_read(bytes)
-    }
 }

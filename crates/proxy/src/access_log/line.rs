@@ -11,7 +11,7 @@ use http::{Method, Response, StatusCode, Version, request};
 use http_body::{Body as _, Frame, SizeHint};
 use ringway_dispatch::RequestProgress;
 use ringway_dispatch::access_log::{AccessLogFormat, LineTimes, LogRecord, WorkerAccessLog};
-use ringway_http::body::{Body, BodyFollower, BoxError};
+use ringway_http::body::{Body, BodyFollower, BoxError, SplicedBytes};
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::upstream::NodePool;
 use ringway_route::{PickReason, Reason};
@@ -281,6 +281,10 @@ impl BodyFollower for AccessLogLine {
             None => self.end = ResponseEnd::Complete,
         }
         Poll::Ready(frame)
+    }
+
+    fn splice_response(&mut self) -> Option<SplicedBytes> {
+        self.body.as_mut()?.splice_response().inspect(|spliced| self.bytes += spliced.len())
     }
 
     fn idle_max(&self) -> Option<Duration> {

@@ -157,7 +157,7 @@ fn ringway_explain_request_header_adds_the_routing_decision_to_the_response() {
 /// Each request in flight has a future of [`Router::serve`] in memory. Parts that few requests need are boxed.
 #[test]
 fn future_that_serves_a_request_stays_within_its_memory_limit() {
-    const BYTES_MAX: usize = 2_872;
+    const BYTES_MAX: usize = 2_880;
     run(async {
         let router = Cluster::derived(&[]).router(options());
         let bytes = size_of_val(&router.serve(get(), info()));

@@ -10,8 +10,8 @@ use ringway_net::edge::tasks::register_waker;
 use thiserror::Error;
 
 use super::wire::{Http1Wire, Http1WireState};
-use crate::body::BoxError;
 use crate::body::client::{BodySource, ClientState, RequestEnded};
+use crate::body::{BoxError, SplicedBytes};
 use crate::counters::{self, BodyStall};
 use crate::http1::buffers::{self, PooledBuffer};
 use crate::http1::chunked::{ChunkError, ChunkedDecoder, DecodedChunk};
@@ -87,16 +87,33 @@ impl<T: Transport> BodySource for Http1Wire<T> {
             register_waker(&mut state.reader_waker, cx);
             return Poll::Pending;
         };
-        if state.upload.is_over() {
-            // The connection's task may read from the stream again. It must be woken, unless it is the task that polls
-            // here.
-            if let Some(connection_waker) =
-                state.connection_waker.take_if(|server| !server.will_wake(cx.waker()))
-            {
-                connection_waker.wake();
-            }
-        }
+        state.wake_connection_after_upload(cx);
         Poll::Ready(polled.map(|frame| frame.map_err(Into::into)))
+    }
+
+    fn splice(&self, request: u64, bytes_min: u64, cx: &Context<'_>) -> Option<SplicedBytes> {
+        let state = &mut *self.state.borrow_mut();
+        let Http1Upload::Length(left) = state.upload else { return None };
+        if state.request != request || !state.input.is_empty() || state.interim.awaits_continue() {
+            return None;
+        }
+        let spliced = SplicedBytes::take(state.stream.as_ref()?.plain_socket()?, bytes_min..=left)?;
+        state.upload = match left - spliced.len() {
+            0 => Http1Upload::Over,
+            left => Http1Upload::Length(left),
+        };
+        state.wake_connection_after_upload(cx);
+        Some(spliced)
+    }
+
+    fn prepare_long_read(&self, request: u64) {
+        let state = &mut *self.state.borrow_mut();
+        if state.request == request
+            && state.input.is_empty()
+            && let Some(buffer) = PooledBuffer::take_long()
+        {
+            state.input = buffer;
+        }
     }
 
     fn remaining_size(&self, request: u64) -> Option<SizeHint> {
@@ -165,6 +182,15 @@ impl<T: Transport> Http1WireState<T> {
                 Ok(_) => {}
                 Err(error) => return self.fail(RequestBodyError::Broken(error.kind())),
             }
+        }
+    }
+
+    /// After the upload, the connection's task may read from the stream again. It needs no wakeup if it is the task of `cx`.
+    fn wake_connection_after_upload(&mut self, cx: &Context<'_>) {
+        if self.upload.is_over()
+            && let Some(waker) = self.connection_waker.take_if(|waker| !waker.will_wake(cx.waker()))
+        {
+            waker.wake();
         }
     }
 

@@ -10,6 +10,7 @@ use bytes::{Buf as _, Bytes};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use ringway_net::edge::Transport;
+use ringway_net::splice::{SPLICED_BYTES_MIN, SplicedBytes};
 use thiserror::Error;
 use tokio::time::Instant;
 
@@ -67,11 +68,13 @@ pub(super) struct ResponseWriter {
     piece: Bytes,
     /// The bytes that follow `piece`.
     piece_end: &'static [u8],
+    /// Bytes of the body that follow all of the above.
+    spliced: SplicedBytes,
     body: Body,
     framing: ResponseFraming,
     accepts_trailers: bool,
     persists: bool,
-    /// The whole response is in `out` and `piece`.
+    /// The whole response is in `out`, `piece` and `spliced`.
     has_ended: bool,
     /// The response was not sent within one poll.
     has_paused: bool,
@@ -114,6 +117,7 @@ impl ResponseWriter {
             out,
             piece: Bytes::new(),
             piece_end: b"",
+            spliced: SplicedBytes::default(),
             body: std::mem::take(response.body_mut()),
             framing,
             accepts_trailers: facts.accepts_trailers,
@@ -150,6 +154,7 @@ impl ResponseWriter {
     pub(super) fn next_output(&self) -> NextOutput {
         match self.framing {
             _ if self.has_ended || !self.out.is_empty() || !self.piece.is_empty() => NextOutput::Blocked,
+            _ if !self.spliced.is_empty() => NextOutput::Blocked,
             ResponseFraming::Chunked => NextOutput::Chunk,
             _ => NextOutput::Data,
         }
@@ -162,7 +167,7 @@ impl ResponseWriter {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ResponseSendError>> {
         loop {
-            let gathered = self.gather(cx);
+            let gathered = self.gather(wire, cx);
             if let Err(error) = gathered {
                 // The bytes so far are valid and may help the client to understand the failure.
                 let _ = self.poll_written(wire, cx);
@@ -189,8 +194,23 @@ impl ResponseWriter {
 
     /// Gathers available pieces of the body, up to the size of one write. Pending when the body has none at the moment.
     #[inline]
-    fn gather(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, ResponseSendError> {
-        while !self.has_ended && self.piece.is_empty() && self.out.len() < GATHERED_BYTES_MAX {
+    fn gather<T: Transport>(
+        &mut self,
+        wire: &Http1Wire<T>,
+        cx: &mut Context<'_>,
+    ) -> Result<Poll<()>, ResponseSendError> {
+        while !self.has_ended && self.spliced.is_empty() {
+            if matches!(self.framing, ResponseFraming::Length(SPLICED_BYTES_MIN..))
+                && wire.takes_spliced()
+                && self.splice()?
+            {
+                // After the last bytes, a poll ends the body and frees the backend's connection.
+                if self.framing != ResponseFraming::Length(0) {
+                    break;
+                }
+            } else if !self.piece.is_empty() || self.out.len() >= GATHERED_BYTES_MAX {
+                break;
+            }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
                 return Ok(Poll::Pending);
             };
@@ -204,6 +224,17 @@ impl ResponseWriter {
             }
         }
         Ok(Poll::Ready(()))
+    }
+
+    /// Takes the next bytes of the body without a copy. Returns whether there were any.
+    #[inline(never)]
+    fn splice(&mut self) -> Result<bool, ResponseSendError> {
+        let ResponseFraming::Length(left) = &mut self.framing else { return Ok(false) };
+        let Some(spliced) = self.body.splice_response() else { return Ok(false) };
+        *left = left.checked_sub(spliced.len()).ok_or(ResponseSendError::Length)?;
+        self.spliced = spliced;
+        self.pause.end();
+        Ok(true)
     }
 
     #[inline(always)]
@@ -261,7 +292,9 @@ impl ResponseWriter {
         cx: &mut Context<'_>,
     ) -> Result<Poll<()>, std::io::Error> {
         loop {
-            let written = if !self.piece.is_empty() {
+            let written = if !self.spliced.is_empty() {
+                wire.poll_send_spliced(cx, [&self.out, &self.piece], &mut self.spliced)
+            } else if !self.piece.is_empty() {
                 let slices = [&self.out[..], &self.piece, self.piece_end].map(IoSlice::new);
                 wire.poll_write(cx, &slices)
             } else if !self.out.is_empty() && self.has_ended {
@@ -283,7 +316,11 @@ impl ResponseWriter {
         let out_written = written.min(self.out.len());
         self.out.advance(out_written);
         let piece_written = (written - out_written).min(self.piece.len());
-        self.piece.advance(piece_written);
+        match self.piece.len() - piece_written {
+            // An empty piece still owns its memory.
+            0 if piece_written > 0 => self.piece = Bytes::new(),
+            _ => self.piece.advance(piece_written),
+        }
         if self.piece.is_empty() && !self.piece_end.is_empty() {
             let end = std::mem::take(&mut self.piece_end);
             self.out.put(&end[written - out_written - piece_written..]);

@@ -24,6 +24,7 @@ use super::body::Http1Upload;
 use super::half_closed::{HalfClosedClient, NextOutput};
 use super::interim_queue::InterimQueue;
 use super::request::{self, BodyExtent, HeadBounds, Http1RequestHead, RequestRefusal};
+use crate::body::SplicedBytes;
 use crate::body::client::{BodySource, ClientBody};
 use crate::counters::{ConnectionEnd, EdgeCounters};
 use crate::edge::EdgeOptions;
@@ -259,6 +260,28 @@ impl<T: Transport> Http1Wire<T> {
     /// Writes a part of the slices, at least one byte.
     pub(super) fn poll_write(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let outcome = self.state.borrow_mut().poll_write(cx, slices);
+        self.clock.record_write(&outcome);
+        outcome
+    }
+
+    /// Whether [`Self::poll_send_spliced`] works on this connection.
+    pub(super) fn takes_spliced(&self) -> bool {
+        self.state.borrow().stream.as_ref().is_some_and(|stream| stream.plain_socket().is_some())
+    }
+
+    /// [`SplicedBytes::poll_send`].
+    pub(super) fn poll_send_spliced(
+        &self,
+        cx: &mut Context<'_>,
+        before: [&[u8]; 2],
+        spliced: &mut SplicedBytes,
+    ) -> Poll<io::Result<usize>> {
+        let state = &mut *self.state.borrow_mut();
+        if let Some(sent_ahead @ 1..) = state.half_closed.as_deref_mut().map(HalfClosedClient::begin_output) {
+            return Poll::Ready(Ok(sent_ahead));
+        }
+        let socket = state.stream.as_ref().and_then(T::plain_socket).ok_or(io::ErrorKind::NotConnected)?;
+        let outcome = spliced.poll_send(cx, socket, before);
         self.clock.record_write(&outcome);
         outcome
     }

@@ -351,6 +351,28 @@ async fn connection_is_reused_after_a_separate_task_has_read_the_request_body() 
     assert_eq!(read_response(&mut stream).await.1, "GET /a");
 }
 
+/// The socket is empty while records that were read ahead still wait.
+#[tokio::test]
+async fn burst_of_tls_records_is_read_to_its_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = certificate(dir.path(), "one", &["one.test"]);
+    let bed = Bed::start(|options| options.tls = Some(TlsOptions::new(vec![files.clone()])));
+    let mut stream = tls_connect(&bed, &connector(&[&files], &["http/1.1"]), "one.test").await;
+    stream.get_ref().0.set_nodelay(true).unwrap();
+    stream.get_mut().1.set_buffer_limit(None);
+    for record_bytes in [1, 2, 3, 17].map(|parts| ringway_net::buffers::BUFFER_BYTES / parts) {
+        for length in [40_000, 60_000, 300_000] {
+            let body = "x".repeat(length);
+            let request = format!("PUT /read HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+            for record in request.as_bytes().chunks(record_bytes) {
+                std::io::Write::write_all(&mut stream.get_mut().1.writer(), record).unwrap();
+            }
+            stream.flush().await.unwrap();
+            assert_eq!(read_response(&mut stream).await.1, length.to_string());
+        }
+    }
+}
+
 #[tokio::test]
 async fn large_bodies_are_echoed_unchanged_with_and_without_tls() {
     let dir = tempfile::tempdir().unwrap();

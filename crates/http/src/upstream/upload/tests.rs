@@ -41,6 +41,8 @@ impl Sink {
     }
 }
 
+impl UploadTarget for Sink {}
+
 impl AsyncWrite for Sink {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().take(&[IoSlice::new(bytes)])
@@ -266,4 +268,17 @@ fn upload_is_complete_only_after_the_flush() {
         "it would be given back too early"
     );
     assert!(run(&mut upload, &mut sink).is_ok() && upload.is_done());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_part_of_a_long_frame_that_the_node_takes_extends_the_deadline() {
+    let replayable = ReplayableBody::new(vec![0; 100_000].into(), 0);
+    let (parts, body) = Request::put("/k").body(replayable.start_attempt()).unwrap().into_parts();
+    let mut upload = UpstreamUpload::new(UpstreamRequest::plain(&parts, body)).unwrap();
+    let mut sink = Sink { at_once: 10_000, blocked: true, ..Sink::default() };
+    while upload.poll(&mut Context::from_waker(noop_waker_ref()), &mut sink).is_pending() {
+        assert_eq!(replayable.client_delay_until(), Some(tokio::time::Instant::now()));
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    assert_eq!(sink.writes.len(), 11);
 }
