@@ -50,7 +50,7 @@ SECTIONS {
     *(
       .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?dispatch* .text.*Forwarding*7attempt*
       .text.*proxy?send?send* .text.*within_limits* .text.*forward?forward*
-      .text.*edge??connection?serve* .text.*Http1Connection*5serve*
+      .text.*connection??Http*5serve* .text.*Http1Connection*5serve*
     )
   }
 } INSERT BEFORE .text;

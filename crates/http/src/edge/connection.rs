@@ -1,10 +1,10 @@
 //! One connection, from accept to its end.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::future::Either;
 use http::{Request, Response};
@@ -14,18 +14,18 @@ use ringway_net::edge::{
     silent_grace,
 };
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::task::coop::has_budget_remaining;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
-use super::http1::{self, ClientPolicy, DateCache, Http1Wire};
-use super::http2;
+use super::http1::{DateCache, Http1Connection, ParkableConnection};
+use super::http2::Http2Connection;
 use super::options::EdgeOptions;
-use super::timing::{ConnectionClock, ConnectionTimeouts, SniffedBytes, sooner};
+use super::timing::{ConnectionClock, ConnectionTimeouts, sooner};
 use super::{ConnectionInfo, WorkerService};
 use crate::body::Body;
 use crate::counters::{self, ConnectionEnd, ConnectionPhase, EdgeCounters, EdgeRejection, Label as _};
+use crate::http1::buffers::PooledBuffer;
 use crate::http2::frame::PREFACE;
 use crate::task_yield;
 use crate::tls::{Alpn, ClientCertificate};
@@ -113,174 +113,140 @@ impl<S: WorkerService, C: RequestHandler> Http<S, C> {
         }
         Self { worker: Rc::new(worker), gate }
     }
+
+    /// Serves a connection in the version of HTTP that ALPN or its first bytes show.
+    fn serve_sniffed(
+        &self,
+        connection: Connection,
+        first_bytes: &[u8],
+        phase: &mut PhaseGuard,
+    ) -> impl Future<Output = ConnectionEnd> + use<S, C> {
+        let Connection { stream, peer, local, drain, lacks_tls, .. } = connection;
+        let worker = match stream.certificate() {
+            Some(certificate) => Rc::new(self.worker.with_certificate(certificate)),
+            None => Rc::clone(&self.worker),
+        };
+        let http2 = stream.alpn() == Some(ALPN_HTTP2) || first_bytes.starts_with(PREFACE);
+        let info = ConnectionInfo { peer, local, tls: matches!(stream, ClientStream::Tls(_)), http2 };
+        let gate = self.gate.clone();
+        if lacks_tls {
+            let refusing =
+                serve_http1(stream, &[], info, worker, gate, drain, Http1Connection::refuse_cleartext);
+            return Either::Right(crate::out_of_line(refusing));
+        }
+        phase.enter(if http2 { ConnectionPhase::Http2 } else { ConnectionPhase::Http1 });
+        Either::Left(serve_opened(stream, first_bytes, info, worker, gate, drain))
+    }
 }
 
 impl<S: WorkerService, C: RequestHandler> Protocol for Http<S, C> {
     const ALPN: Alpn = &[ALPN_HTTP2, b"http/1.1", b"http/1.0"];
 
+    /// An idle connection keeps this future. So no function here is an `async fn`, which stores its arguments to its end.
     fn serve(self: Rc<Self>, connection: Accepted) -> impl Future<Output = ConnectionEnd> {
-        serve(connection, Rc::clone(&self.worker), self.gate.clone())
-    }
-}
-
-/// Serves one connection until it ends. Returns why it ended.
-async fn serve<S: WorkerService>(
-    connection: Accepted,
-    mut worker: Rc<ConnectionContext<S>>,
-    gate: RequestGate<impl RequestHandler>,
-) -> ConnectionEnd {
-    let mut phase = PhaseGuard::new(worker.counters.clone());
-    let OpenedConnection { stream, sniffed, info, drain, lacks_tls } =
-        match open(connection, &mut worker).await {
-            Ok(opened) => opened,
-            Err(end) => return end,
-        };
-    if lacks_tls {
-        return Box::pin(refuse_cleartext(stream, info, worker, gate, drain)).await;
-    }
-    phase.enter(if info.http2 { ConnectionPhase::Http2 } else { ConnectionPhase::Http1 });
-    serve_opened(stream, sniffed, info, worker, gate, drain).await
-}
-
-/// A connection whose version of HTTP is known.
-struct OpenedConnection {
-    stream: ClientStream,
-    sniffed: SniffedBytes,
-    info: ConnectionInfo,
-    drain: DrainWatch,
-    /// See [`Connection::lacks_tls`].
-    lacks_tls: bool,
-}
-
-/// Opens a connection and determines the version of HTTP: by ALPN, or by the first bytes of a cleartext connection.
-///
-/// A function of its own, because the future of [`serve`] would store all values that are borrowed here.
-async fn open<S>(
-    connection: Accepted,
-    worker: &mut Rc<ConnectionContext<S>>,
-) -> Result<OpenedConnection, ConnectionEnd> {
-    // Every usual method of HTTP begins with a capital letter.
-    let connection = connection.open(|first| first.is_ascii_uppercase()).await?;
-    let Connection { mut stream, peer, local, mut drain, lacks_tls, .. } = connection;
-    if let Some(certificate) = stream.certificate() {
-        *worker = Rc::new(worker.with_certificate(certificate));
-    }
-    let (tls, (http2, sniffed)) = match &mut stream {
-        ClientStream::Plain(tcp) if !lacks_tls => {
-            let sniffing = timeout(worker.options.header_timeout, sniff(tcp, &mut drain));
-            (false, sniffing.await.map_err(|_| ConnectionEnd::HeaderTimeout)??)
+        // Every usual method of HTTP begins with a capital letter.
+        let opening = Box::pin(connection.open(|first| first.is_ascii_uppercase()));
+        async move {
+            let mut phase = PhaseGuard::new(self.worker.counters.clone());
+            let serving = {
+                let mut connection = match opening.await {
+                    Ok(connection) => connection,
+                    Err(end) => return end,
+                };
+                match sniff(&mut connection, &self.worker.options).await {
+                    Ok(first_bytes) => self.serve_sniffed(connection, &first_bytes, &mut phase),
+                    Err(end) => return end,
+                }
+            };
+            serving.await
         }
-        ClientStream::Tls(_) => (true, (stream.alpn() == Some(ALPN_HTTP2), SniffedBytes::default())),
-        _ => (false, (false, SniffedBytes::default())),
-    };
-    Ok(OpenedConnection {
-        stream,
-        sniffed,
-        info: ConnectionInfo { peer, local, tls, http2 },
-        drain,
-        lacks_tls,
+    }
+}
+
+/// Reads from a client of a port without TLS until the bytes differ from the HTTP/2 connection preface or contain all
+/// of it. Reads nothing on other ports.
+///
+/// When the worker drains, a connection without a single byte ends after [`silent_grace`]. Its client has lost no
+/// request.
+fn sniff(
+    connection: &mut Connection,
+    options: &EdgeOptions,
+) -> impl Future<Output = Result<PooledBuffer, ConnectionEnd>> {
+    let (mut input, mut grace, mut timeout) = (PooledBuffer::none(), None, None);
+    poll_fn(move |cx| {
+        let Connection { stream: ClientStream::Plain(tcp), drain, lacks_tls: false, .. } = connection else {
+            return Poll::Ready(Ok(PooledBuffer::none()));
+        };
+        loop {
+            input.ensure(1);
+            let Poll::Ready(read) = pin!(tcp.read_buf(&mut *input)).poll(cx) else { break };
+            return Poll::Ready(match read {
+                Ok(0) if input.is_empty() => Err(ConnectionEnd::Finished),
+                Ok(1..) if input.len() < PREFACE.len() && PREFACE.starts_with(&input) => continue,
+                // If the client has closed its side after a part of the preface, the HTTP/1.1 parser gets that part.
+                Ok(_) => Ok(std::mem::take(&mut input)),
+                Err(_) => Err(ConnectionEnd::Broken),
+            });
+        }
+        input.release_if_empty();
+        if input.is_empty()
+            && drain.is_draining(cx)
+            && grace.get_or_insert_with(|| Box::pin(sleep(silent_grace()))).as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Err(ConnectionEnd::Finished));
+        }
+        ready!(timeout.get_or_insert_with(|| Box::pin(sleep(options.header_timeout))).as_mut().poll(cx));
+        Poll::Ready(Err(ConnectionEnd::HeaderTimeout))
     })
 }
 
 /// Serves a connection whose protocol has been determined.
-pub(super) fn serve_opened<T: Transport, S: WorkerService>(
+pub(super) fn serve_opened<T: Transport, S: WorkerService, C: RequestHandler>(
     stream: T,
-    sniffed: SniffedBytes,
+    first_bytes: &[u8],
     info: ConnectionInfo,
     worker: Rc<ConnectionContext<S>>,
-    gate: RequestGate<impl RequestHandler>,
-    mut drain: DrainWatch,
-) -> impl Future<Output = ConnectionEnd> {
+    gate: RequestGate<C>,
+    drain: DrainWatch,
+) -> impl Future<Output = ConnectionEnd> + use<T, S, C> {
     if !info.http2 {
-        return Either::Left(serve_http1(stream, sniffed, info, worker, gate, drain));
+        return Either::Left(serve_http1(
+            stream,
+            first_bytes,
+            info,
+            worker,
+            gate,
+            drain,
+            Http1Connection::serve,
+        ));
     }
-    // The future of an HTTP/2 connection is larger, and would enlarge that of HTTP/1.1 connections.
-    Either::Right(crate::out_of_line(async move {
-        let clock = ConnectionClock::new(true);
-        let (first, worked) = (sniffed.read(), Rc::clone(&worker));
-        let connection = http2::Http2Connection::new(stream, first, info, Rc::clone(&clock), worked, gate);
-        drive(pin!(connection), &clock, &worker.limits, &mut drain).await
-    }))
+    let clock = ConnectionClock::new(true);
+    let connection =
+        Http2Connection::new(stream, first_bytes, info, Rc::clone(&clock), Rc::clone(&worker), gate);
+    Either::Right(crate::out_of_line(drive(connection, clock, worker, drain)))
 }
 
-/// Serves HTTP/1.1.
-fn serve_http1<T: Transport, S: WorkerService>(
+/// Serves HTTP/1.1. `serve` runs each time the connection wakes.
+fn serve_http1<T: Transport, S, C: RequestHandler, F: Future<Output = Option<ConnectionEnd>>>(
     stream: T,
-    sniffed: SniffedBytes,
+    first_bytes: &[u8],
     info: ConnectionInfo,
     worker: Rc<ConnectionContext<S>>,
-    gate: RequestGate<impl RequestHandler>,
-    mut drain: DrainWatch,
-) -> impl Future<Output = ConnectionEnd> {
-    let (clock, counters) = (ConnectionClock::new(false), worker.counters.clone());
-    let client_policy = ClientPolicy::of(&worker.options);
-    let wire = Rc::new(Http1Wire::new(stream, sniffed.read(), clock, counters, client_policy));
-    let connection = http1::Http1Connection { wire, info, worker, gate };
-    // Not an `async fn`: its future would store the arguments as well as the values made from them.
-    async move {
-        let http1::Http1Connection { wire, worker, .. } = &connection;
-        let serving = pin!(connection.serve());
-        drive(
-            pin!(http1::Http1ConnectionFuture::new(serving, wire)),
-            wire.clock(),
-            &worker.limits,
-            &mut drain,
-        )
-        .await
-    }
-}
-
-/// Answers the first request of a client that does not speak TLS on a port that does, and closes the connection.
-async fn refuse_cleartext<S: WorkerService>(
-    stream: ClientStream,
-    info: ConnectionInfo,
-    worker: Rc<ConnectionContext<S>>,
-    gate: RequestGate<impl RequestHandler>,
-    mut drain: DrainWatch,
-) -> ConnectionEnd {
-    let (clock, counters) = (ConnectionClock::new(false), worker.counters.clone());
-    let wire = Rc::new(Http1Wire::new(stream, &[], clock, counters, ClientPolicy::of(&worker.options)));
-    let connection = http1::Http1Connection { wire, info, worker, gate };
-    let http1::Http1Connection { wire, worker, .. } = &connection;
-    let refusing = pin!(connection.refuse_cleartext());
-    drive(pin!(http1::Http1ConnectionFuture::new(refusing, wire)), wire.clock(), &worker.limits, &mut drain)
-        .await
-}
-
-/// Finds out whether a client without TLS speaks HTTP/2. Reads until the bytes differ from the HTTP/2 connection preface
-/// or are all of it.
-///
-/// When the worker drains, a connection without a single byte ends after [`silent_grace`]. Its client has lost no
-/// request.
-async fn sniff(tcp: &mut TcpStream, drain: &mut DrainWatch) -> Result<(bool, SniffedBytes), ConnectionEnd> {
-    let mut sniffed = SniffedBytes::default();
-    let mut grace = None;
-    while sniffed.len < SniffedBytes::LEN_MAX {
-        let is_empty = sniffed.len == 0;
-        let read = {
-            let mut read = pin!(tcp.read(&mut sniffed.bytes[sniffed.len..]));
-            poll_fn(|cx| match read.as_mut().poll(cx) {
-                Poll::Pending if is_empty && drain.is_draining(cx) => {
-                    let grace = grace.get_or_insert_with(|| Box::pin(sleep(silent_grace())));
-                    grace.as_mut().poll(cx).map(|()| Ok(0))
-                }
-                outcome => outcome,
-            })
-            .await
-        };
-        match read {
-            Ok(0) if is_empty => return Err(ConnectionEnd::Finished),
-            // The client closed its sending side after a part of the preface. These bytes may also begin an HTTP/1.1
-            // request, so the HTTP/1.1 parser handles them.
-            Ok(0) => return Ok((false, sniffed)),
-            Ok(len) => sniffed.len += len,
-            Err(_) => return Err(ConnectionEnd::Broken),
-        }
-        if !PREFACE.starts_with(&sniffed.bytes[..sniffed.len]) {
-            return Ok((false, sniffed));
-        }
-    }
-    Ok((true, sniffed))
+    gate: RequestGate<C>,
+    drain: DrainWatch,
+    serve: fn(Http1Connection<T, S, C>) -> F,
+) -> impl Future<Output = ConnectionEnd> + use<T, S, C, F> {
+    let clock = ConnectionClock::new(false);
+    let connection = ParkableConnection::new(
+        stream,
+        first_bytes,
+        info,
+        Rc::clone(&clock),
+        Rc::clone(&worker),
+        gate,
+        serve,
+    );
+    drive(connection, clock, worker, drain)
 }
 
 /// Counts a request as in flight until its response is sent or given up.
@@ -306,37 +272,38 @@ impl Drop for InFlightCount {
 /// A connection that can be asked to finish.
 pub(super) trait GracefulConnection {
     /// Serves the connection. Ready when it has ended by itself.
-    fn poll_end(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd>;
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd>;
     /// HTTP/1.1: close after the current request. HTTP/2: send GOAWAY and finish the streams.
-    fn finish(self: Pin<&mut Self>);
+    fn finish(&mut self);
     /// [`Self::finish`] because the worker stops. Streams without an end of their own are ended, too.
-    fn drain(self: Pin<&mut Self>) {
+    fn drain(&mut self) {
         self.finish();
     }
 }
 
 /// Runs a connection until it ends by itself, a timeout expires, or it has finished because the worker drains.
-async fn drive<C: GracefulConnection>(
-    mut connection: Pin<&mut C>,
-    clock: &ConnectionClock,
-    limits: &ConnectionTimeouts,
-    drain: &mut DrainWatch,
-) -> ConnectionEnd {
-    let mut timer = pin!(sleep_until(Instant::now() + limits.shortest()));
+fn drive<S>(
+    mut connection: impl GracefulConnection,
+    clock: Rc<ConnectionClock>,
+    worker: Rc<ConnectionContext<S>>,
+    mut drain: DrainWatch,
+) -> impl Future<Output = ConnectionEnd> {
+    let mut timer = Box::pin(sleep_until(Instant::now() + worker.limits.shortest()));
     let mut finish_reason: Option<ConnectionEnd> = None;
     let mut idle_timeout_at: Option<Instant> = None;
     // Whether `timer` holds this task's waker. Reading the timer's state costs one load. Polling the timer costs much
     // more, and each request polls this function twice.
     let mut is_armed = false;
-    poll_fn(|cx| {
+    poll_fn(move |cx| {
+        let limits = &worker.limits;
         loop {
             task_yield::begin_poll();
-            if let Poll::Ready(end) = connection.as_mut().poll_end(cx) {
+            if let Poll::Ready(end) = connection.poll_end(cx) {
                 return Poll::Ready(finish_reason.unwrap_or(end));
             }
             if finish_reason != Some(ConnectionEnd::Finished) && drain.is_draining(cx) {
                 finish_reason = Some(ConnectionEnd::Finished);
-                connection.as_mut().drain();
+                connection.drain();
                 continue;
             }
             if finish_reason.is_none() && task_yield::has_yielded() {
@@ -372,7 +339,7 @@ async fn drive<C: GracefulConnection>(
                 Some((at, ConnectionEnd::IdleTimeout)) if at <= now && finish_reason.is_none() => {
                     finish_reason = Some(ConnectionEnd::IdleTimeout);
                     idle_timeout_at = Some(now);
-                    connection.as_mut().finish();
+                    connection.finish();
                 }
                 Some((at, end)) if at <= now => return Poll::Ready(end),
                 Some((at, _)) => timer.as_mut().reset(at),
@@ -380,7 +347,6 @@ async fn drive<C: GracefulConnection>(
             }
         }
     })
-    .await
 }
 
 /// Counts a connection under its current phase until dropped.
@@ -418,16 +384,16 @@ mod tests {
     /// A worker may hold tens of thousands of idle connections.
     #[test]
     fn task_of_an_idle_connection_stays_within_its_memory_limit() {
-        /// The allocator has blocks of this size; the next larger ones have 1,792 bytes.
-        const BYTES_MAX: usize = 1_536;
+        /// The allocator has blocks of this size; the next larger ones have 384 bytes.
+        const BYTES_MAX: usize = 320;
         fn size<F: Future>(_: impl FnOnce() -> F) -> usize {
             size_of::<F>()
         }
         fn nothing<T>() -> T {
             unreachable!("only types are asked for")
         }
-        let worker = || nothing::<Rc<ConnectionContext<Puppet>>>();
-        let bytes = size(|| serve(nothing(), worker(), gate(nothing::<Rc<Puppet>>(), 1)));
+        let http = || Rc::new(Http::<Puppet, _>::new(nothing(), gate(nothing::<Rc<Puppet>>(), 1)));
+        let bytes = size(|| http().serve(nothing()));
         // The task also stores its connection guard and how the connection ended.
         let bytes = bytes + 3 * size_of::<usize>();
         assert!(bytes <= BYTES_MAX, "{bytes}");

@@ -15,7 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::connection::{ConnectionContext, serve_opened};
 use super::gate::gate;
 use super::options::EdgeOptions;
-use super::timing::SniffedBytes;
 use super::{ConnectionInfo, WorkerId, WorkerService};
 use crate::counters::{EdgeCounters, Label as _};
 
@@ -42,14 +41,7 @@ where
     let worker = ConnectionContext::new(Arc::new(options), counters, &handle, service);
     let WorkerHandle { tasks, drain, .. } = handle;
     let info = ConnectionInfo { http2, ..ConnectionInfo::without_network() };
-    let serving = serve_opened(
-        AlwaysReadable(stream),
-        SniffedBytes::default(),
-        info,
-        Rc::new(worker),
-        gate,
-        drain.watch(),
-    );
+    let serving = serve_opened(AlwaysReadable(stream), &[], info, Rc::new(worker), gate, drain.watch());
     let end = tokio::select! {
         end = serving => end,
         never = tasks.run() => match never {},
@@ -84,9 +76,7 @@ pub async fn serve_worker_in_memory<T: Transport>(
     loop {
         let (stream, info) = accept().await;
         let (worker, drain) = (Rc::clone(&worker), handle.drain.watch());
-        tasks.0.spawn(
-            serve_opened(stream, SniffedBytes::default(), info, worker, gate.clone(), drain).map(drop),
-        );
+        tasks.0.spawn(serve_opened(stream, &[], info, worker, gate.clone(), drain).map(drop));
     }
 }
 

@@ -34,7 +34,6 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::connection::serve_opened;
 use super::memory::AlwaysReadable;
-use super::timing::SniffedBytes;
 use super::*;
 use crate::body::BoxError;
 use crate::counters::{
@@ -228,7 +227,7 @@ pub(super) async fn serve_counted_stream(
     let info = ConnectionInfo { http2, ..ConnectionInfo::without_network() };
     let started = Instant::now();
     let end = tokio::select! {
-        end = serve_opened(stream, SniffedBytes::default(), info, worker, gate, watch) => end,
+        end = serve_opened(stream, &[], info, worker, gate, watch) => end,
         never = tasks.run() => match never {},
     };
     (end, started.elapsed())

@@ -176,23 +176,6 @@ impl Drop for RequestTicket {
     }
 }
 
-/// Bytes that were read to determine the protocol. The protocol's parser reads them again.
-#[derive(Debug, Default)]
-pub(crate) struct SniffedBytes {
-    pub(crate) bytes: [u8; Self::LEN_MAX],
-    pub(crate) len: usize,
-}
-
-impl SniffedBytes {
-    /// The bytes that were read.
-    pub(crate) fn read(&self) -> &[u8] {
-        &self.bytes[..self.len]
-    }
-
-    /// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
-    pub(crate) const LEN_MAX: usize = 24;
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,13 +3,15 @@
 //! [`Http1Connection::serve`] is the life of a connection, [`Http1Connection::exchange`] that of a request. `wire`
 //! reads and writes the connection's bytes. `request` parses heads and refuses ambiguous ones, which two parsers could
 //! read differently. `body` is a request's body as the service reads it. `interim_queue` and `response` write
-//! responses. `half_closed` finds out whether a client has left. `tunnel` takes over after a 101.
+//! responses. `half_closed` finds out whether a client has left. `tunnel` takes over after a 101. `parking` frees
+//! the memory of an idle connection.
 //!
 //! This implementation is strict where others are lenient; docs/internals/http-parsing.md has the table.
 
 mod body;
 mod half_closed;
 mod interim_queue;
+mod parking;
 pub(super) mod request;
 mod response;
 mod tunnel;
@@ -26,7 +28,7 @@ use ringway_net::edge::linger::Linger;
 use ringway_reason::Reason;
 use tokio::time::{Instant, timeout};
 
-use super::connection::{ConnectionContext, GracefulConnection};
+use super::connection::ConnectionContext;
 use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
 use super::health;
 use super::request::{LEFTOVER_BYTES_MAX, LEFTOVER_TIME};
@@ -38,63 +40,31 @@ use crate::counters::{ConnectionEnd, EdgeCounters, TunnelEnd};
 use crate::interim;
 use crate::task_yield;
 use half_closed::NextOutput;
+use parking::ParkingDelay;
 use request::{BodyExtent, HeadBounds, Http1RequestFacts, Http1RequestHead, RequestRefusal};
 use response::{ResponseSendError, ResponseWriter};
-use wire::{HeadOnly, NextHead};
+use wire::{HeadOnly, Http1Wire, NextHead};
 
+pub(super) use parking::ParkableConnection;
 pub(super) use response::{DateCache, is_bodiless};
-pub(super) use wire::{ClientPolicy, Http1Wire};
 
-/// The future of a connection, which [`super::connection`] drives.
-pub(super) struct Http1ConnectionFuture<'a, T: Transport, F> {
-    serving: Pin<&'a mut F>,
-    wire: &'a Http1Wire<T>,
-}
-
-impl<'a, T: Transport, F> Http1ConnectionFuture<'a, T, F> {
-    /// `serving` is the future of [`Http1Connection::serve`] on `wire`.
-    pub(super) fn new(serving: Pin<&'a mut F>, wire: &'a Http1Wire<T>) -> Self {
-        Self { serving, wire }
-    }
-}
-
-impl<T: Transport, F: Future<Output = ConnectionEnd>> GracefulConnection for Http1ConnectionFuture<'_, T, F> {
-    fn poll_end(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
-        self.serving.as_mut().poll(cx)
-    }
-
-    fn finish(self: Pin<&mut Self>) {
-        self.wire.finish();
-    }
-
-    fn drain(self: Pin<&mut Self>) {
-        self.wire.is_draining.set(true);
-        self.finish();
-    }
-}
-
-impl<T: Transport, F> Drop for Http1ConnectionFuture<'_, T, F> {
-    fn drop(&mut self) {
-        self.wire.hang_up();
-    }
-}
-
-/// One connection with its worker and the gate to its service.
+/// One connection that is not parked, with its worker and the gate to its service.
 pub(super) struct Http1Connection<T, S, C: RequestHandler> {
-    pub(super) wire: Rc<Http1Wire<T>>,
-    pub(super) info: ConnectionInfo,
-    pub(super) worker: Rc<ConnectionContext<S>>,
-    pub(super) gate: RequestGate<C>,
+    wire: Rc<Http1Wire<T>>,
+    info: ConnectionInfo,
+    worker: Rc<ConnectionContext<S>>,
+    gate: RequestGate<C>,
 }
 
 /// The next event of a connection that waits for a request.
 enum Http1Step<'a, C: RequestHandler> {
     Answer(DispatchedRequest<'a, C>),
     Refuse(RequestRefusal, HeadOnly),
+    Park,
     End(ConnectionEnd),
 }
 
-/// A request that was passed to the service. Its parsed head is no longer here, so that an idle connection reserves no
+/// A request that was passed to the service. Its parsed head is no longer here, so that the connection reserves no
 /// memory for it.
 struct DispatchedRequest<'a, C: RequestHandler> {
     facts: Http1RequestFacts,
@@ -105,41 +75,43 @@ struct DispatchedRequest<'a, C: RequestHandler> {
 }
 
 impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C> {
-    /// Serves requests in order until either side ends the connection.
-    pub(super) async fn serve(&self) -> ConnectionEnd {
+    /// Serves requests in order until either side ends the connection. `None`: the connection is to be parked.
+    pub(super) async fn serve(self) -> Option<ConnectionEnd> {
+        let mut delay = ParkingDelay::new(&self.wire.clock);
         let end = loop {
-            match poll_fn(|cx| self.poll_step(cx)).await {
+            match poll_fn(|cx| self.poll_step(&mut delay, cx)).await {
                 // Pinned in place: a further move would copy the future and store it twice.
                 Http1Step::Answer(request) => match pin!(self.exchange(request)).await {
                     Ok(true) => {}
                     Ok(false) => break ConnectionEnd::Finished,
-                    Err(end) => return end,
+                    Err(end) => return Some(end),
                 },
                 Http1Step::Refuse(refusal, head_only) => match pin!(self.refuse(refusal, head_only)).await {
                     Ok(_) => break ConnectionEnd::Protocol,
-                    Err(end) => return end,
+                    Err(end) => return Some(end),
                 },
+                Http1Step::Park => return None,
                 Http1Step::End(end) => break end,
             }
         };
         close(&self.wire).await;
-        end
+        Some(end)
     }
 
     /// Refuses the first request, because it came without TLS.
-    pub(super) async fn refuse_cleartext(&self) -> ConnectionEnd {
+    pub(super) async fn refuse_cleartext(self) -> Option<ConnectionEnd> {
         let next = poll_fn(|cx| self.wire.poll_head(cx, self.head_bounds(), &self.worker.service.wants()));
         let head_only = match next.await {
             NextHead::Head(head) => head.parts.method == Method::HEAD,
             NextHead::Refused(_, head_only) => head_only,
-            NextHead::Over(_) => return ConnectionEnd::Handshake,
+            NextHead::Over(_) => return Some(ConnectionEnd::Handshake),
         };
         let refusal =
             RequestRefusal { reason: Reason::TlsRequired, detail: "use `https://` in place of `http://`" };
         if pin!(self.refuse(refusal, head_only)).await.is_ok() {
             close(&self.wire).await;
         }
-        ConnectionEnd::Handshake
+        Some(ConnectionEnd::Handshake)
     }
 
     fn head_bounds(&self) -> HeadBounds {
@@ -148,11 +120,13 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
     }
 
     /// Waits for a request's head and passes the request to the service.
-    fn poll_step(&self, cx: &mut Context<'_>) -> Poll<Http1Step<'_, C>> {
-        self.wire.poll_head(cx, self.head_bounds(), &self.worker.service.wants()).map(|next| match next {
-            NextHead::Head(head) => Http1Step::Answer(self.dispatch(head)),
-            NextHead::Refused(refusal, head_only) => Http1Step::Refuse(refusal, head_only),
-            NextHead::Over(end) => Http1Step::End(end),
+    fn poll_step(&self, delay: &mut ParkingDelay, cx: &mut Context<'_>) -> Poll<Http1Step<'_, C>> {
+        Poll::Ready(match self.wire.poll_head(cx, self.head_bounds(), &self.worker.service.wants()) {
+            Poll::Ready(NextHead::Head(head)) => Http1Step::Answer(self.dispatch(head)),
+            Poll::Ready(NextHead::Refused(refusal, head_only)) => Http1Step::Refuse(refusal, head_only),
+            Poll::Ready(NextHead::Over(end)) => Http1Step::End(end),
+            Poll::Pending if delay.is_over(cx) && self.wire.can_park() => Http1Step::Park,
+            Poll::Pending => return Poll::Pending,
         })
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
+use super::wire::ClientPolicy;
 use super::*;
 use crate::edge::memory::AlwaysReadable;
 use crate::http1::head::FIELDS_MAX;
@@ -214,4 +215,15 @@ async fn pipelined_input_is_read_ahead_up_to_one_buffer() {
     }
     let held = wire.state.borrow().input.len();
     assert!((1..=64 << 10).contains(&held), "{held} bytes");
+}
+
+#[tokio::test]
+async fn connection_is_not_parked_while_a_request_watches_its_client_or_while_it_finishes() {
+    let (_client, wire) = wire();
+    let (_of_future, body) = (Rc::clone(&wire), wire.hand_out_body());
+    assert!(!wire.can_park());
+    drop(body);
+    assert!(wire.can_park());
+    wire.finish();
+    assert!(!wire.can_park());
 }

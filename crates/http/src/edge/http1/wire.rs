@@ -148,8 +148,12 @@ impl<T: Transport> Http1Wire<T> {
         Self { state: RefCell::new(state), clock, counters, policy, is_finishing, is_draining }
     }
 
-    pub(in crate::edge) fn clock(&self) -> &ConnectionClock {
-        &self.clock
+    /// For a connection that waits for a request: whether a new state for the same stream would behave like this one.
+    pub(super) fn can_park(self: &Rc<Self>) -> bool {
+        let state = self.state.borrow();
+        let has_head_begun = !state.input.is_empty() || state.scan.has_skipped_empty_line;
+        // The connection and its future have one reference each. Any other belongs to a request that watches its client.
+        !has_head_begun && !self.is_finishing.get() && Rc::strong_count(self) == 2
     }
 
     /// Asks the connection to end after the current request. Poll the connection afterwards.

@@ -114,28 +114,27 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
 }
 
 impl<T: Transport, S: WorkerService, C: RequestHandler> GracefulConnection for Http2Connection<T, S, C> {
-    fn poll_end(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
-        let this = &mut *self;
-        if this.keep_alive.poll_lost(&this.clock, &this.wire, cx).is_ready() {
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        if self.keep_alive.poll_lost(&self.clock, &self.wire, cx).is_ready() {
             tracing::debug!("a client did not respond to a ping");
             return Poll::Ready(ConnectionEnd::Broken);
         }
-        this.wire.begin_turn();
+        self.wire.begin_turn();
         loop {
-            match ready!(this.wire.poll_event(cx, &this.worker.service.wants())) {
-                Ok(event) => this.begin(event),
+            match ready!(self.wire.poll_event(cx, &self.worker.service.wants())) {
+                Ok(event) => self.begin(event),
                 Err(end) => return Poll::Ready(end),
             }
         }
     }
 
     /// Tells the client that the connection ends, and finishes the open streams.
-    fn finish(mut self: Pin<&mut Self>) {
+    fn finish(&mut self) {
         self.wire.send_frames(Http2Session::begin_shutdown);
         self.keep_alive.check_after(GOAWAY_CONFIRMATION_TIME);
     }
 
-    fn drain(self: Pin<&mut Self>) {
+    fn drain(&mut self) {
         self.wire.begin_drain();
         self.finish();
     }
