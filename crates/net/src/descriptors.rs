@@ -4,13 +4,18 @@
 //! probes, other members and the store could open none. So new client connections are closed when few descriptors are
 //! left, and new connections to nodes when even fewer are left.
 
+use std::cell::Cell;
 use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
+use tokio::time::Instant;
 
 /// Maximum number of descriptors that are reserved for uses other than client connections and connections to nodes for
 /// requests.
 const RESERVE_MAX: u64 = 1_024;
+/// How long a thread uses one reading of the limit, which `prlimit` can change at any time.
+const READING_AGE_MAX: Duration = Duration::from_millis(10);
 
 /// The lowest descriptor numbers at which new sockets are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +28,16 @@ impl DescriptorLimits {
     /// The limits for the process's current `RLIMIT_NOFILE`.
     pub fn of_process() -> Self {
         Self::of(getrlimit(Resource::Nofile).current)
+    }
+
+    /// [`Self::of_process`] without a system call for each connection of a busy worker.
+    pub(crate) fn recent() -> Self {
+        thread_local!(static READING: Cell<Option<(DescriptorLimits, Instant)>> = const { Cell::new(None) });
+        let now = Instant::now();
+        let valid = READING.get().filter(|(_, expiry)| now < *expiry);
+        let reading = valid.unwrap_or_else(|| (Self::of_process(), now + READING_AGE_MAX));
+        READING.set(Some(reading));
+        reading.0
     }
 
     fn of(limit: Option<u64>) -> Self {

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -23,18 +24,23 @@ use crate::counters::{self, ConnectionEnd, HandshakeFailure, WorkerCounters};
 use crate::socket::TlsSocket;
 use crate::tls::{ListenerTls, TlsCell};
 
-/// What all connections of one worker to one listener share.
-#[derive(Debug)]
+/// What all connections of one worker to one listening socket share.
+#[derive(Debug, Clone)]
 pub(super) struct ListenerContext {
     options: Arc<ListenerOptions>,
     tls: Option<TlsCell>,
     counters: Arc<WorkerCounters>,
     drain: Rc<DrainSignal>,
     /// The log has already reported a connection that ended with [`ConnectionEnd::ProxyProtocol`].
-    is_proxy_refusal_logged: Cell<bool>,
+    is_proxy_refusal_logged: Rc<Cell<bool>>,
+    /// The local address of all connections. `None` for a wildcard address.
+    local: Option<SocketAddr>,
+    /// The connections do not inherit `TCP_NODELAY`, because another program has opened the socket without it.
+    lacks_nodelay: bool,
 }
 
 impl ListenerContext {
+    /// The context for a Unix socket.
     pub(super) fn new(
         options: Arc<ListenerOptions>,
         tls: Option<TlsCell>,
@@ -42,7 +48,16 @@ impl ListenerContext {
         drain: &Rc<DrainSignal>,
     ) -> Self {
         let (counters, drain) = (Arc::clone(counters), Rc::clone(drain));
-        Self { options, tls, counters, drain, is_proxy_refusal_logged: Cell::new(false) }
+        let (is_proxy_refusal_logged, local) = (Rc::default(), Some(UNIX_ADDRESS));
+        Self { options, tls, counters, drain, is_proxy_refusal_logged, local, lacks_nodelay: false }
+    }
+
+    /// The context for a TCP socket of the same listener.
+    pub(super) fn for_tcp(&self, socket: &std::net::TcpListener) -> Self {
+        let local = socket.local_addr().ok().filter(|local| !local.ip().to_canonical().is_unspecified());
+        // Setting the option here would miss the connections in the accept queue.
+        let lacks_nodelay = !SockRef::from(socket).tcp_nodelay().unwrap_or(false);
+        Self { local, lacks_nodelay, ..self.clone() }
     }
 }
 
@@ -85,15 +100,12 @@ impl Accepted {
     /// # Errors
     /// Why the connection has ended.
     pub async fn open(mut self, is_cleartext: fn(u8) -> bool) -> Result<Connection, ConnectionEnd> {
-        let local = match self.peer {
-            UNIX_ADDRESS => UNIX_ADDRESS,
+        if self.listener.lacks_nodelay {
             // Without TCP_NODELAY a small response could wait 40 ms for an acknowledgement.
-            _ => self
-                .tcp
-                .set_nodelay(true)
-                .and_then(|()| self.tcp.local_addr())
-                .map_err(|_| ConnectionEnd::Broken)?,
-        };
+            self.tcp.set_nodelay(true).map_err(|_| ConnectionEnd::Broken)?;
+        }
+        let local =
+            self.listener.local.or_else(|| self.tcp.local_addr().ok()).ok_or(ConnectionEnd::Broken)?;
         let mut drain = self.listener.drain.watch();
         if !self.listener.options.proxy_protocol.is_empty() {
             // Boxed, so that connections without a PROXY header do not reserve memory for this future.
@@ -181,5 +193,33 @@ async fn shake_hands(
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(refused(error.to_string())),
         Ok(Err(_)) => Err(failed(HandshakeFailure::Closed)),
         Err(_) => Err(failed(HandshakeFailure::Timeout)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::edge::{listen, tests};
+
+    #[tokio::test]
+    async fn connection_has_nodelay_and_its_local_address_on_own_and_inherited_sockets() {
+        let listener =
+            ListenerContext::new(Arc::new(tests::listen(1)), None, &Arc::default(), &Rc::default());
+        for address in ["127.0.0.1:0", "0.0.0.0:0"].map(|address| address.parse().unwrap()) {
+            let own = listen::bind(&[address], 1, "test", None).unwrap().sockets.remove(0).remove(0);
+            for (socket, is_inherited) in
+                [(own, false), (std::net::TcpListener::bind(address).unwrap(), true)]
+            {
+                let client =
+                    TcpStream::connect(("127.0.0.1", socket.local_addr().unwrap().port())).await.unwrap();
+                let context = Rc::new(listener.for_tcp(&socket));
+                assert_eq!(context.lacks_nodelay, is_inherited);
+                socket.set_nonblocking(true).unwrap();
+                let (tcp, peer) = tokio::net::TcpListener::from_std(socket).unwrap().accept().await.unwrap();
+                let connection = Accepted::new(tcp, peer, context).open(|_| false).await.unwrap();
+                assert_eq!(connection.local, client.peer_addr().unwrap());
+                assert!(matches!(connection.stream, ClientStream::Plain(tcp) if tcp.nodelay().unwrap()));
+            }
+        }
     }
 }

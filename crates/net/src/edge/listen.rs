@@ -132,6 +132,8 @@ fn open(addr: SocketAddr, only_v6: bool) -> io::Result<Socket> {
     }
     // Connections of an earlier process in TIME_WAIT must not block the port. Another listener on the port still does.
     socket.set_reuse_address(true)?;
+    // Accepted connections inherit the option.
+    socket.set_tcp_nodelay(true)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }

@@ -22,6 +22,12 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
         None
     }
 
+    /// [`Self::write_last`] for the last response. The stream may hold the bytes back to send them in one packet with
+    /// its end, so shut it down next.
+    fn write_before_close(&mut self, piece: &[u8]) -> Option<io::Result<usize>> {
+        self.write_last(piece)
+    }
+
     /// Makes the stream end with a reset instead of an orderly close, if it supports resets. Drop the stream
     /// afterwards.
     fn reset(&mut self) {}
@@ -54,6 +60,17 @@ impl Transport for ClientStream {
             Ok(0) => None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             sent => Some(sent),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_before_close(&mut self, piece: &[u8]) -> Option<io::Result<usize>> {
+        use rustix::net::{SendFlags, send};
+
+        let Self::Plain(socket) = self else { return self.write_last(piece) };
+        match send(socket, piece, SendFlags::NOSIGNAL | SendFlags::MORE) {
+            Ok(0) | Err(rustix::io::Errno::AGAIN) => None,
+            sent => Some(sent.map_err(Into::into)),
         }
     }
 

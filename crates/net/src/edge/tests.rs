@@ -55,7 +55,7 @@ impl Protocol for Report {
     }
 }
 
-fn listen(addresses: usize) -> ListenerOptions {
+pub(super) fn listen(addresses: usize) -> ListenerOptions {
     ListenerOptions {
         addresses: vec![SocketAddr::from(([127, 0, 0, 1], 0)); addresses],
         tls: None,

@@ -146,19 +146,22 @@ fn run<W: 'static>(
         let mut sockets = Vec::new();
         for listener in listeners {
             let serve = (listener.protocol)(&worker, &service);
-            let with_tls = |tls| {
-                let context =
-                    ListenerContext::new(Arc::clone(&listener.options), tls, counters, &worker.drain);
-                WorkerListener { context: Rc::new(context), serve: Rc::clone(&serve) }
-            };
+            let with_tls =
+                |tls| ListenerContext::new(Arc::clone(&listener.options), tls, counters, &worker.drain);
+            let with_context =
+                |context| WorkerListener { context: Rc::new(context), serve: Rc::clone(&serve) };
             let (usual, plain) = (with_tls(listener.tls), with_tls(None));
-            for (tcp, listener) in [(listener.sockets, &usual), (listener.plain_sockets, &plain)] {
+            for (tcp, context) in [(listener.sockets, &usual), (listener.plain_sockets, &plain)] {
                 for socket in tcp {
-                    sockets.push((ListeningSocket::Tcp(TcpListener::from_std(socket)?), listener.clone()));
+                    let listener = with_context(context.for_tcp(&socket));
+                    sockets.push((ListeningSocket::Tcp(TcpListener::from_std(socket)?), listener));
                 }
             }
             if let Some(socket) = listener.unix {
-                sockets.push((ListeningSocket::Unix(tokio::net::UnixListener::from_std(socket)?), plain));
+                sockets.push((
+                    ListeningSocket::Unix(tokio::net::UnixListener::from_std(socket)?),
+                    with_context(plain),
+                ));
             }
         }
         let _ = ready.send(Ok(()));
@@ -321,7 +324,7 @@ impl WorkerConnections {
         let rejection = if self.open.count.get() >= self.connections_max {
             Some(EdgeRejection::Connections)
         } else {
-            DescriptorLimits::of_process().is_exhausted_for_client(&tcp).then_some(EdgeRejection::OpenFiles)
+            DescriptorLimits::recent().is_exhausted_for_client(&tcp).then_some(EdgeRejection::OpenFiles)
         };
         if let Some(rejection) = rejection.filter(|_| !self.drain.free_place()) {
             counters::count(&self.counters.rejections, rejection);

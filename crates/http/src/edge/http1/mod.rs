@@ -94,7 +94,10 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
                 Http1Step::End(end) => break end,
             }
         };
-        close(&self.wire).await;
+        // After the client's close, dropping the socket does the same with one system call less.
+        if self.info.tls || !self.wire.state.borrow().read_closed {
+            close(&self.wire).await;
+        }
         Some(end)
     }
 
@@ -268,6 +271,7 @@ async fn send<T: Transport, S>(
     let pause_max = response.body().idle_max().unwrap_or(worker.options.body_idle_timeout);
     let mut writer = ResponseWriter::new(response, facts, persists, &worker.date, started, pause_max);
     let persists = writer.persists();
+    wire.is_last_response.set(!persists);
     writer.prepend(&wire.end_interim());
     if writer.ends_with_connection() {
         wire.set_open_ended(true);

@@ -61,6 +61,8 @@ pub(in crate::edge) struct Http1Wire<T> {
     is_finishing: Cell<bool>,
     /// The worker stops, which also ends a tunnel. An idle timeout that a request has crossed does not.
     pub(super) is_draining: Cell<bool>,
+    /// The server closes its side right after the current response.
+    pub(super) is_last_response: Cell<bool>,
 }
 
 /// The part that is borrowed for the length of one poll.
@@ -144,8 +146,16 @@ impl<T: Transport> Http1Wire<T> {
             reader_waker: None,
             scan: HeadProgress::default(),
         };
-        let (is_finishing, is_draining) = Default::default();
-        Self { state: RefCell::new(state), clock, counters, policy, is_finishing, is_draining }
+        let (is_finishing, is_draining, is_last_response) = Default::default();
+        Self {
+            state: RefCell::new(state),
+            clock,
+            counters,
+            policy,
+            is_finishing,
+            is_draining,
+            is_last_response,
+        }
     }
 
     /// For a connection that waits for a request: whether a new state for the same stream would behave like this one.
@@ -295,7 +305,10 @@ impl<T: Transport> Http1Wire<T> {
         let written = {
             let state = &mut *self.state.borrow_mut();
             let stream = state.stream.as_mut().filter(|_| state.half_closed.is_none());
-            stream.and_then(|stream| stream.write_last(piece))
+            stream.and_then(|stream| match self.is_last_response.get() {
+                true => stream.write_before_close(piece),
+                false => stream.write_last(piece),
+            })
         };
         let Some(written) = written else { return self.poll_write(cx, &[IoSlice::new(piece)]) };
         let written = Poll::Ready(written);
