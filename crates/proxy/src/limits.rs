@@ -14,8 +14,7 @@ use crate::rewrite::PathRewrite;
 use crate::sticky::RouteCookie;
 use crate::table::LimitsByKey;
 
-/// Stands for "no limit" where a duration is added to a time: a year, which no request outlives.
-pub(crate) const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(crate) use ringway_http::body::idle::UNLIMITED;
 
 /// A route's settings with all defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]

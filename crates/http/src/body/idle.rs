@@ -7,6 +7,9 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, Sleep};
 
+/// Stands for "no limit" where a duration is added to a time: a year, which no request outlives.
+pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
+
 /// A body in which nothing moved for longer than its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("nothing moved in the body for {limit:?}")]
@@ -17,7 +20,8 @@ pub struct BodyIdle {
 
 /// Measures how long no byte of a body has moved.
 ///
-/// *Cost*: nothing until a body has to wait. Then one timer per body, which is reset only when it fires.
+/// *Cost*: nothing until a body has to wait. Then one timer per body, which is reset only when it fires. An
+/// [`UNLIMITED`] pause needs no timer.
 #[derive(Debug)]
 pub struct BodyIdleTimer {
     limit: Duration,
@@ -30,6 +34,12 @@ impl BodyIdleTimer {
     #[must_use]
     pub fn new(limit: Duration) -> Self {
         Self { limit, since: None, timer: None }
+    }
+
+    /// The longest pause.
+    #[must_use]
+    pub fn limit(&self) -> Duration {
+        self.limit
     }
 
     /// Changes the limit. Call this before the first pause, because a timer that is already set is not moved to an
@@ -45,6 +55,9 @@ impl BodyIdleTimer {
 
     /// Call this while no byte moves. Ready when the pause has reached the limit.
     pub fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<BodyIdle> {
+        if self.limit >= UNLIMITED {
+            return Poll::Pending;
+        }
         let due = *self.since.get_or_insert_with(Instant::now) + self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
         loop {
@@ -80,5 +93,12 @@ mod tests {
         let idle = poll_fn(|cx| pause.poll_expired(cx)).await;
         assert_eq!(idle, BodyIdle { limit: Duration::from_secs(30) });
         assert_eq!(start.elapsed().as_secs(), 90, "30 s after the last movement at 60 s");
+    }
+
+    #[tokio::test]
+    async fn unlimited_pause_allocates_no_timer() {
+        let mut pause = BodyIdleTimer::new(UNLIMITED);
+        assert!(pause.poll_expired(&mut Context::from_waker(std::task::Waker::noop())).is_pending());
+        assert!(pause.timer.is_none());
     }
 }

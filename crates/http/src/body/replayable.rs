@@ -43,7 +43,7 @@ struct ReplayableBodyState {
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
     buffered_bytes_max: usize,
-    trailers: Option<HeaderMap>,
+    trailers: Option<Box<HeaderMap>>,
     size: SizeHint,
     stage: ClientBodyStage,
     /// The body cannot be sent again: it exceeded `buffered_bytes_max` or [`BUFFERED_FRAMES_MAX`], so the buffer was
@@ -128,10 +128,13 @@ impl ReplayableBody {
         }
     }
 
-    /// Frees the buffer when the next frame arrives. Call this when no further attempt can follow.
+    /// Frees the buffer: now if all of it was sent, otherwise when the next frame arrives. Call this when no further
+    /// attempt can follow.
     pub fn stop_buffering(&self) {
-        if let Some(shared) = &self.shared {
-            shared.borrow_mut().buffered_bytes_max = 0;
+        let Some(mut shared) = self.shared.as_ref().map(|shared| shared.borrow_mut()) else { return };
+        shared.buffered_bytes_max = 0;
+        if shared.is_buffer_sent {
+            (shared.buffered, shared.is_start_dropped) = (Vec::new(), true);
         }
     }
 
@@ -303,7 +306,7 @@ impl ReplayableBodyState {
                     self.buffer(data, buffering);
                 } else if let Some(trailers) = frame.trailers_ref() {
                     // Always copied: trailers are rare, and no larger than a header section.
-                    self.trailers = Some(trailers.clone());
+                    self.trailers = Some(Box::new(trailers.clone()));
                 }
                 // Nothing follows the trailers, even if the source does not report its end yet.
                 if frame.is_trailers() || self.source.is_end_stream() {
@@ -370,12 +373,12 @@ impl http_body::Body for AttemptBody {
             && let Some(trailers) = shared.trailers.clone()
         {
             this.done = true;
-            return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+            return Poll::Ready(Some(Ok(Frame::trailers(*trailers))));
         }
         let polled = ready!(shared.poll_source(cx, FrameBuffering::WithinBound));
         match &polled {
             Some(Ok(frame)) if frame.is_trailers() => this.done = true,
-            Some(Ok(_)) => this.next = shared.buffered.len(),
+            Some(Ok(_)) => (this.next, shared.is_buffer_sent) = (shared.buffered.len(), true),
             _ => {}
         }
         Poll::Ready(polled)

@@ -258,6 +258,11 @@ where
     String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
 }
 
+thread_local! {
+    /// The only frame of the endless response to `/quiet`.
+    pub(super) static QUIET_FRAME: Bytes = Bytes::from(b"message".to_vec());
+}
+
 /// A service that behaves as the request's path says.
 pub(super) struct Puppet {
     worker: WorkerId,
@@ -301,6 +306,14 @@ impl WorkerService for Puppet {
                 Response::new(format!("length {length:?} coding {coding:?} hosts {hosts}").into())
             }
             "/bytes" => Response::new("x".repeat(request.uri().query().unwrap().parse().unwrap()).into()),
+            "/quiet" => {
+                let mut frame = Some(Ok::<_, BoxError>(Frame::data(QUIET_FRAME.with(Bytes::clone))));
+                let next =
+                    move |_: &mut Context<'_>| frame.take().map_or(Poll::Pending, |it| Some(it).into());
+                Response::new(Body::boxed(http_body_util::StreamBody::new(futures_util::stream::poll_fn(
+                    next,
+                ))))
+            }
             "/never" => pending().await,
             "/late" => {
                 sleep(LATE).await;

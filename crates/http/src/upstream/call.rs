@@ -234,7 +234,8 @@ impl UpstreamCall {
         let mut unparsed_head = opening.map(UnparsedHead::Answer);
         let stream = match rest {
             Some(rest) => {
-                Some(UpstreamBodyStream::new(BodySource::Http1(Http1Body { call: self, rest, idle_max })))
+                let body = Box::new(Http1Body { call: self, rest, idle_max });
+                Some(UpstreamBodyStream::new(BodySource::Http1(body)))
             }
             None if end == ResponseBodyEnd::Tunnel => {
                 unparsed_head = Some(UnparsedHead::Tunnel(Box::new(Tunnel::new(self.lease, self.input))));
@@ -301,9 +302,9 @@ struct UpstreamBodyStream {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "the stream is boxed as a whole")]
 enum BodySource {
-    Http1(Http1Body),
+    /// Boxed, because it would double the size for each stream of HTTP/2.
+    Http1(Box<Http1Body>),
     Http2(Http2Body),
 }
 
@@ -362,8 +363,10 @@ impl UpstreamBodyStream {
     /// Number of bytes that are left, if it is known.
     fn length(&self) -> Option<u64> {
         match &self.source {
-            BodySource::Http1(Http1Body { rest: RemainingBody::Length(left), .. }) => Some(*left),
-            BodySource::Http1(_) => None,
+            BodySource::Http1(body) => match body.rest {
+                RemainingBody::Length(left) => Some(left),
+                _ => None,
+            },
             BodySource::Http2(body) => body.length,
         }
     }
@@ -573,5 +576,15 @@ impl UpstreamBody {
             Some(Some(left)) => SizeHint::with_exact(first.saturating_add(left)),
             Some(None) => SizeHint::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn body_of_a_quiet_stream_stays_within_its_memory_limit() {
+        assert!(size_of::<UpstreamBodyStream>() <= 224, "{}", size_of::<UpstreamBodyStream>());
     }
 }

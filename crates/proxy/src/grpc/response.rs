@@ -56,7 +56,6 @@ pub(crate) fn follow(
             deadline: exchange.deadline().copied(),
             deadline_timer: None,
             pause: idle_max.map(BodyIdleTimer::new),
-            unread_max: idle_max.unwrap_or(UNREAD_MAX_DEFAULT),
             stream: is_stream.then(|| Stream::new(core, exchange)),
             open: exchange.facts.open_request.take(),
             only_reads,
@@ -76,7 +75,6 @@ struct CallResponse {
     /// `None` until the call has to wait.
     deadline_timer: Option<Pin<Box<Sleep>>>,
     pause: Option<BodyIdleTimer>,
-    unread_max: Duration,
     stream: Option<Box<Stream>>,
     /// Makes a move of the key's row wait for the call.
     open: Option<OpenRequest>,
@@ -190,7 +188,7 @@ impl BodyFollower for CallResponse {
     }
 
     fn unread_max(&self) -> Option<Duration> {
-        Some(self.unread_max)
+        Some(self.pause.as_ref().map_or(UNREAD_MAX_DEFAULT, BodyIdleTimer::limit))
     }
 
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
@@ -210,5 +208,16 @@ impl BodyFollower for CallResponse {
 impl Drop for CallResponse {
     fn drop(&mut self) {
         self.end(if self.is_due() { CallEnd::Expired } else { CallEnd::Cancelled });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The allocator's next larger blocks have 448 bytes.
+    #[test]
+    fn response_of_a_quiet_stream_stays_within_its_memory_limit() {
+        assert!(size_of::<CallResponse>() <= 384, "{}", size_of::<CallResponse>());
     }
 }

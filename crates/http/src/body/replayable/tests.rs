@@ -109,6 +109,26 @@ async fn failed_request_body_cannot_be_replayed() {
     assert!(transfer.failure() == Some(Reason::RequestBody) && !transfer.replayable());
 }
 
+#[tokio::test]
+async fn end_of_buffering_frees_sent_frames_and_loses_no_others() {
+    for (buffered, sent) in (0..=3).flat_map(|buffered| (0..=3).map(move |sent| (buffered, sent))) {
+        let body = ReplayableBody::new(frames(&[b"a", b"b", b"c"]), 9);
+        let attempt = async |frames| {
+            let mut attempt = body.start_attempt();
+            for _ in 0..frames {
+                attempt.frame().await;
+            }
+            attempt
+        };
+        attempt(buffered).await;
+        let last = attempt(sent).await;
+        body.stop_buffering();
+        let is_freed = body.shared.as_ref().unwrap().borrow().buffered.capacity() == 0;
+        assert_eq!(is_freed, sent >= buffered, "{sent} of {buffered}");
+        assert_eq!(all(last).await.unwrap(), "abc"[sent..]);
+    }
+}
+
 /// A client with a long body, of which this many bytes always wait in its socket.
 struct ArrivedBytes(u64);
 

@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::edge::EdgeOptions;
-    use crate::edge::tests::{serve_counted_stream, serve_stream, serve_stream_with};
+    use crate::edge::tests::{QUIET_FRAME, serve_counted_stream, serve_stream, serve_stream_with};
     use crate::http1::output_buffer::OutputBuffer;
     use crate::http2::frame::{PREFACE, setting};
     use crate::http2::hpack;
@@ -274,6 +274,18 @@ mod tests {
             );
             assert_eq!((full, counters.full_connections.value()), (expected, 0));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quiet_stream_holds_no_memory_of_its_sent_frames() {
+        let (mut client, server) = duplex(1 << 16);
+        client.write_all(&preface_and_request("/quiet").concat()).await.unwrap();
+        let check = async {
+            let mut received = Vec::new();
+            let _ = tokio::time::timeout(PING_INTERVAL / 2, client.read_to_end(&mut received)).await;
+            QUIET_FRAME.with(|frame| assert!(received.ends_with(frame) && frame.is_unique(), "{received:?}"));
+        };
+        tokio::join!(serve(server), check);
     }
 
     /// The reply to a ping may be late when a client uploads slowly: it is queued behind the upload.

@@ -227,6 +227,8 @@ impl BodySender {
                 if self.is_last || sent.is_err() {
                     return Poll::Ready(());
                 }
+                // An empty slice would keep its buffer alive.
+                self.piece = Bytes::new();
             }
             self.pause.end();
             match ready!(Pin::new(&mut self.body).poll_frame(cx)).map(|frame| frame.map(Frame::into_data)) {

@@ -298,7 +298,7 @@ impl Http2Session {
         let Some(trailers) = trailers.filter(|_| ends_stream && upload.remaining.unwrap_or(0) == 0) else {
             return self.stream_fault(id, Http2ErrorCode::Protocol);
         };
-        upload.trailers = Some(trailers).filter(|trailers| !trailers.is_empty());
+        upload.trailers = Some(trailers).filter(|trailers| !trailers.is_empty()).map(Box::new);
         upload.is_complete = true;
         upload.wake_reader();
         self.end_finished_stream(id);

@@ -52,7 +52,8 @@ pub(super) struct Http2Upload {
     pub(super) pieces: VecDeque<Bytes>,
     /// Total size of `pieces`.
     pub(super) buffered_bytes: usize,
-    pub(super) trailers: Option<HeaderMap>,
+    /// Boxed, because few requests have trailers.
+    pub(super) trailers: Option<Box<HeaderMap>>,
     /// The whole body has arrived.
     pub(super) is_complete: bool,
     /// Bytes still to arrive, when the request has a `Content-Length`.
@@ -68,7 +69,8 @@ pub(super) struct Http2Upload {
 impl Http2Upload {
     pub(super) fn new(remaining: Option<u64>, awaits_continue: bool, window: ReceiveWindow) -> Box<Self> {
         Box::new(Self {
-            pieces: VecDeque::new(),
+            // Most readers take each piece before the next one arrives.
+            pieces: VecDeque::with_capacity(1),
             buffered_bytes: 0,
             trailers: None,
             is_complete: false,

@@ -212,7 +212,7 @@ impl Http2Session {
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         if upload.is_complete {
-            return Poll::Ready(upload.trailers.take().map(|trailers| Ok(Frame::trailers(trailers))));
+            return Poll::Ready(upload.trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
         }
         register_waker(&mut upload.reader_waker, cx);
         if std::mem::take(&mut upload.awaits_continue) && !stream.has_response_head {
