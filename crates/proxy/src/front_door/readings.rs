@@ -76,6 +76,10 @@ const READINGS: [&[Step]; 14] = {
     ]
 };
 
+/// All readings of a path that is not [ambiguous](is_ambiguous) once it is decoded, such as `/a%20b%2Fc`. The other
+/// steps find nothing to change in such a path.
+const READINGS_OF_ESCAPES: [&[Step]; 3] = [&[], &[Step::EncodedSlashes], &[Step::Semicolon]];
+
 /// Letters that become ASCII when their case changes.
 const LETTERS_LIKE_ASCII: [(&str, &str); 4] =
     [("%C4%B0", "i"), ("%C4%B1", "i"), ("%C5%BF", "s"), ("%E2%84%AA", "k")];
@@ -308,10 +312,15 @@ struct ReadPath {
 }
 
 fn paths(sent: &str) -> BTreeSet<ReadPath> {
+    let stays_ambiguous = is_ambiguous(&String::from_utf8_lossy(&leniently_decoded(sent.as_bytes())));
+    paths_by(if stays_ambiguous { &READINGS } else { &READINGS_OF_ESCAPES }, sent)
+}
+
+fn paths_by(readings: &[&[Step]], sent: &str) -> BTreeSet<ReadPath> {
     let narrowed = Some(narrowed(sent)).filter(|path| path != sent);
     let spellings = std::iter::once(sent).chain(narrowed.as_deref());
     let mut paths: BTreeSet<_> =
-        spellings.flat_map(|path| READINGS.iter().map(|steps| read_path(path, steps))).collect();
+        spellings.flat_map(|path| readings.iter().map(|steps| read_path(path, steps))).collect();
     let loose = |read: &ReadPath| {
         let mut path = loosely(&read.path);
         // Servers of files read `/a/.` as `/a`.
@@ -442,7 +451,26 @@ mod tests {
         );
     }
 
+    #[test]
+    fn skipped_steps_change_no_reading_of_any_short_path() {
+        const PARTS: [&str; 16] = [
+            "", "/", "a", ".", ";", "\\", "%", "%2F", "%2e", "%5c", "%3B", "%20", "%25", "%u002e", "2f",
+            "%C4",
+        ];
+        for number in 0..PARTS.len().pow(3) {
+            let middle = [0, 4, 8].map(|shift| PARTS[(number >> shift) % PARTS.len()]).concat();
+            for path in [format!("/{middle}"), format!("/a{middle}/b")] {
+                assert!(paths(&path) == paths_by(&READINGS, &path), "{path}");
+            }
+        }
+    }
+
     proptest! {
+        #[test]
+        fn skipped_steps_change_no_reading(path in r"(/(a|ö|\.|%2[Ffe0]|%0A|%C4%B0|%[2-7][0-9A-F]){1,4}){1,4}/?") {
+            prop_assert!(paths(&path) == paths_by(&READINGS, &path));
+        }
+
         #[test]
         fn path_that_is_not_ambiguous_has_one_reading(path in r"/[ab/.;\\%2eF:]{0,10}") {
             prop_assert!(is_ambiguous(&path) || READINGS.iter().all(|steps| read_path(&path, steps).path == path));
