@@ -70,8 +70,11 @@ impl AccessLogWriter {
         batch.write(self.options.format, &mut self.out);
         let WriteOutcome { bytes, error } = write_some(&mut *self.sink, &self.out);
         let written = &self.out[..bytes];
-        // A line has exactly one line feed, at its end.
-        let lines = written.get(start..).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
+        let lines = match error {
+            None => batch.lines(),
+            // A line has exactly one line feed, at its end.
+            Some(_) => written.iter().skip(start).filter(|byte| **byte == b'\n').count(),
+        };
         self.has_partial_line = written.last().map_or(self.has_partial_line, |last| *last != b'\n');
         let counts = batch.counters();
         counts.lines.add(lines as u64);

@@ -1,9 +1,9 @@
 //! Texts that a client sent, copied for the access log. All of them are untrusted.
 
-use std::io::Write as _;
 use std::net::IpAddr;
 
 use http::{header, request};
+use ringway_dispatch::access_log::text::push_ip;
 use ringway_http::http1::unparsed_head::{FieldLines, values};
 
 use super::{FIELD_BYTES_MAX, TARGET_BYTES_MAX};
@@ -59,8 +59,7 @@ impl ClientTexts {
             (field(header::REFERER), field(header::USER_AGENT));
         if let Some(client) = client {
             let start = self.text.len();
-            // Writing to a vector does not fail.
-            let _ = write!(self.text, "{client}");
+            push_ip(&mut self.text, client);
             self.lengths.client = (self.text.len() - start) as u8;
         }
     }

@@ -1,9 +1,12 @@
 //! The format of log lines. Pure: bytes in, bytes out. Text from a client cannot leave its field or its line
 //! ([`ringway_dispatch::access_log::text`]).
 
+use std::time::Duration;
+
 use http::Version;
 use ringway_dispatch::access_log::text::{
-    push, push_common_time, push_hex_escaped, push_member, push_number, push_rfc3339,
+    push_address, push_common_time, push_decimal, push_hex_escaped, push_ip, push_member, push_number,
+    push_padded, push_rfc3339,
 };
 use ringway_route::PickReason;
 use ringway_topology::Partition;
@@ -58,22 +61,22 @@ impl<'a> RecordTexts<'a> {
 pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'_>) {
     out.extend_from_slice(b"{\"time\":\"");
     push_rfc3339(out, record.times.started_ms);
+    out.push(b'"');
     if texts.client.is_empty() {
-        push(out, format_args!("\",\"client\":\"{}\"", record.peer));
+        push_address(out, "client", record.peer);
     } else {
-        out.push(b'"');
         push_member(out, "client", Some(texts.client));
-        push(out, format_args!(",\"peer\":\"{}\"", record.peer));
+        push_address(out, "peer", record.peer);
     }
     push_member(out, "method", non_empty(texts.method));
     push_member(out, "target", non_empty(texts.target));
     if is_cut(record, texts) {
-        push(out, format_args!(",\"target_bytes\":{}", record.target_bytes));
+        push_number(out, "target_bytes", Some(record.target_bytes.into()));
     }
-    let LineRecord { status, bytes, attempts, .. } = record;
-    let (millis, micros) = (record.times.duration.as_millis(), record.times.duration.subsec_micros() % 1_000);
     push_member(out, "version", Some(version(record.version).as_bytes()));
-    push(out, format_args!(",\"status\":{status},\"bytes\":{bytes},\"duration_ms\":{millis}.{micros:03}"));
+    push_number(out, "status", Some(record.status.into()));
+    push_number(out, "bytes", Some(record.bytes));
+    push_milliseconds(out, "duration_ms", record.times.duration);
     if let Some(code) = record.grpc_status {
         push_member(out, "grpc_status", Some(code.name().as_bytes()));
     }
@@ -81,12 +84,12 @@ pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'
     push_number(out, "partition", record.partition.map(|Partition(partition)| partition.into()));
     push_number(out, "epoch", record.epoch.map(|epoch| epoch.0));
     push_member(out, "node", non_empty(texts.node));
-    push(out, format_args!(",\"attempts\":{attempts}"));
+    push_number(out, "attempts", Some(record.attempts.into()));
     if record.pick_reason == Some(PickReason::Spread) {
         push_member(out, "pick", Some(b"spread"));
     }
     if let micros @ 1.. = record.queued_micros {
-        push(out, format_args!(",\"queue_ms\":{}.{:03}", micros / 1_000, micros % 1_000));
+        push_milliseconds(out, "queue_ms", Duration::from_micros(micros.into()));
     }
     push_member(out, "reason", record.reason.map(|reason| reason.label().as_bytes()));
     push_member(out, "request_id", non_empty(texts.request_id));
@@ -106,13 +109,12 @@ pub(super) fn json(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'
 
 /// Appends a line in the Common Log Format, or in the Combined one.
 pub(super) fn common(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts<'_>, combined: bool) {
-    let LineRecord { status, bytes, .. } = record;
     if texts.client.is_empty() {
-        push(out, format_args!("{} - - [", record.peer.ip()));
+        push_ip(out, record.peer.ip());
     } else {
         push_hex_escaped(out, texts.client);
-        out.extend_from_slice(b" - - [");
     }
+    out.extend_from_slice(b" - - [");
     push_common_time(out, record.times.started_ms);
     out.extend_from_slice(b"] \"");
     if texts.method.is_empty() {
@@ -121,13 +123,17 @@ pub(super) fn common(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts
         push_hex_escaped(out, texts.method);
         out.push(b' ');
         push_hex_escaped(out, texts.target);
-        let mark = if is_cut(record, texts) { CUT_MARK } else { "" };
-        push(out, format_args!("{mark} {}", version(record.version)));
+        if is_cut(record, texts) {
+            out.extend_from_slice(CUT_MARK.as_bytes());
+        }
+        out.push(b' ');
+        out.extend_from_slice(version(record.version).as_bytes());
     }
-    push(out, format_args!("\" {status} "));
-    match bytes {
+    push_padded::<3>(out, b"\" ", record.status.into());
+    out.push(b' ');
+    match record.bytes {
         0 => out.push(b'-'),
-        bytes => push(out, format_args!("{bytes}")),
+        bytes => push_decimal(out, bytes),
     }
     if combined {
         for text in [texts.referrer, texts.user_agent] {
@@ -137,6 +143,11 @@ pub(super) fn common(out: &mut Vec<u8>, record: &LineRecord, texts: &RecordTexts
         }
     }
     out.push(b'\n');
+}
+
+fn push_milliseconds(out: &mut Vec<u8>, name: &str, time: Duration) {
+    push_number(out, name, Some(time.as_millis() as u64));
+    push_padded::<3>(out, b".", time.subsec_micros().into());
 }
 
 fn is_cut(record: &LineRecord, texts: &RecordTexts<'_>) -> bool {
@@ -157,8 +168,6 @@ fn version(version: Version) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use ringway_dispatch::access_log::LineTimes;
     use ringway_route::Reason;
     use ringway_topology::Epoch;
