@@ -1,17 +1,19 @@
-//! Health checks: each opens a connection to a backend, and may send a request.
+//! Health checks: each opens a connection to a backend, and may send a request. `kept` saves most of these connections.
 
 mod http2;
+mod kept;
+mod response;
 
 use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, header};
+use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::Empty;
 use ringway_client::Connection;
 use ringway_control::backends::{CheckOrder, CheckRules};
@@ -20,6 +22,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::endpoint::error_chain;
+pub use kept::ReuseTerms;
+pub(crate) use kept::{Check, Checker};
+
+const USER_AGENT: &str = "ringway-health-check";
 
 /// The settings of health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +99,7 @@ impl HttpProbe {
 pub struct CheckConnector {
     connect: Arc<Connect>,
     refusal: Option<Arc<Refusal>>,
+    reuse_terms: Option<Arc<dyn Fn() -> Option<ReuseTerms> + Send + Sync>>,
 }
 
 type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
@@ -111,13 +118,19 @@ impl CheckConnector {
     /// `connect` starts TLS on a new connection, or returns it unchanged.
     #[must_use]
     pub fn new(connect: impl Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync + 'static) -> Self {
-        Self { connect: Arc::new(connect), refusal: None }
+        Self { connect: Arc::new(connect), refusal: None, reuse_terms: None }
     }
 
     /// Lets a check fail without a connection whenever `refusal` names a problem.
     #[must_use]
     pub fn refusing(self, refusal: impl Fn(&CheckOrder) -> Option<String> + Send + Sync + 'static) -> Self {
         Self { refusal: Some(Arc::new(refusal)), ..self }
+    }
+
+    /// Lets the checks of a large pool keep their connections whenever `terms` returns some.
+    #[must_use]
+    pub fn reusing(self, terms: impl Fn() -> Option<ReuseTerms> + Send + Sync + 'static) -> Self {
+        Self { reuse_terms: Some(Arc::new(terms)), ..self }
     }
 
     /// Starts TLS on a connection to this backend, if requests use TLS.
@@ -131,6 +144,15 @@ impl CheckConnector {
     pub fn plain() -> Self {
         Self::new(|_, socket| Box::pin(async move { Ok(Box::new(socket) as Box<dyn CheckStream>) }))
     }
+
+    pub(crate) fn reuse_terms(&self) -> ReuseTerms {
+        let no_reuse = ReuseTerms { idle_timeout: Duration::ZERO, settings: Weak::<()>::new() };
+        self.reuse_terms.as_ref().and_then(|terms| terms()).unwrap_or(no_reuse)
+    }
+
+    fn refusal(&self, order: &CheckOrder) -> Option<String> {
+        self.refusal.as_ref()?(order)
+    }
 }
 
 impl fmt::Debug for CheckConnector {
@@ -140,24 +162,21 @@ impl fmt::Debug for CheckConnector {
 }
 
 impl HealthOptions {
-    /// Checks a backend.
+    /// Checks a backend on a new connection.
     ///
     /// # Errors
     /// The backend has failed the check. The message says why.
     pub async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
-        let address = SocketAddr::new(order.address.ip(), self.port.unwrap_or(order.address.port()));
-        if let Some(problem) = connector.refusal.as_ref().and_then(|refusal| refusal(order)) {
+        let address = self.address(order);
+        if let Some(problem) = connector.refusal(order) {
             return Err(problem);
         }
         let check = async {
             let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;
-            let mut stream: Box<dyn CheckStream> = match self.tls {
-                true => connector
-                    .connect(order, socket)
-                    .await
-                    .map_err(|problem| format!("{address}: {problem}"))?,
-                false => Box::new(socket),
-            };
+            let mut stream = self
+                .encrypt(order, connector, socket)
+                .await
+                .map_err(|problem| format!("{address}: {problem}"))?;
             match &self.probe {
                 Probe::Connect => {
                     // An orderly shutdown avoids errors in the server's log. The check has already succeeded.
@@ -174,27 +193,54 @@ impl HealthOptions {
         let timed_out = |_| format!("{address}: no response within {} ms", self.timeout.as_millis());
         timeout(self.timeout, check).await.map_err(timed_out)?
     }
+
+    fn address(&self, order: &CheckOrder) -> SocketAddr {
+        SocketAddr::new(order.address.ip(), self.port.unwrap_or(order.address.port()))
+    }
+
+    fn encrypt(&self, order: &CheckOrder, connector: &CheckConnector, socket: TcpStream) -> ConnectFuture {
+        if self.tls {
+            connector.connect(order, socket)
+        } else {
+            CheckConnector::plain().connect(order, socket)
+        }
+    }
 }
 
 impl HttpProbe {
     async fn send_request(&self, address: SocketAddr, stream: Box<dyn CheckStream>) -> Result<(), String> {
-        let failure =
-            |what: &dyn std::fmt::Display| format!("{} {} at {address}: {what}", self.method, self.path);
         let mut request = Request::builder()
             .method(&self.method)
             .uri(&self.path)
-            .header(header::USER_AGENT, "ringway-health-check")
+            .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())
-            .map_err(|error| failure(&error))?;
+            .map_err(|error| self.failure(address, error))?;
         request.headers_mut().extend(self.host.clone().map(|host| (header::HOST, host)));
-        let mut connection = Connection::new(stream, address).await.map_err(|error| failure(&error))?;
-        let status = connection.start(request).await.map_err(|error| failure(&error_chain(&error)))?.status();
-        if self.statuses.iter().any(|range| range.contains(&status.as_u16())) {
-            Ok(())
-        } else {
-            Err(failure(&status))
-        }
+        let mut connection =
+            Connection::new(stream, address).await.map_err(|error| self.failure(address, error))?;
+        let response =
+            connection.start(request).await.map_err(|error| self.failure(address, error_chain(&error)))?;
+        self.judge(address, response.status())
+    }
+
+    /// The same request for a connection that stays open.
+    fn request_text(&self, address: SocketAddr) -> Option<String> {
+        let (method, target) = (&self.method, self.path.parse::<Uri>().ok()?);
+        let host = match &self.host {
+            Some(host) => host.to_str().ok()?,
+            None => &address.to_string(),
+        };
+        Some(format!("{method} {target} HTTP/1.1\r\nhost: {host}\r\nuser-agent: {USER_AGENT}\r\n\r\n"))
+    }
+
+    fn judge(&self, address: SocketAddr, status: StatusCode) -> Result<(), String> {
+        let is_expected = self.statuses.iter().any(|range| range.contains(&status.as_u16()));
+        if is_expected { Ok(()) } else { Err(self.failure(address, status)) }
+    }
+
+    fn failure(&self, address: SocketAddr, problem: impl fmt::Display) -> String {
+        format!("{} {} at {address}: {problem}", self.method, self.path)
     }
 }
 

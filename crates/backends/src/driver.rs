@@ -1,6 +1,7 @@
 //! The main loop. The loop passes lists and results of health checks to the plane ([`BackendPlane`]), which makes all
 //! decisions. Then the loop publishes the plane's maps. Nothing else writes the snapshot.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
-use crate::check::{CheckConnector, HealthOptions};
+use crate::check::{Check, CheckConnector, Checker, HealthOptions};
 use crate::gossip::GroupViews;
 use crate::report;
 use crate::resolve::{ListAdditions, ListFaults};
@@ -167,6 +168,7 @@ impl Backends {
             health: Arc::new(health.unwrap_or_default()),
             connector,
             checks: JoinSet::new(),
+            checkers: BTreeMap::new(),
             observations: follow(source, &additions, filter.as_ref()),
             filter,
             settings: settings_sender,
@@ -323,7 +325,9 @@ struct Driver {
     section: String,
     health: Arc<HealthOptions>,
     connector: CheckConnector,
-    checks: JoinSet<(CheckOrder, Result<(), String>)>,
+    checks: JoinSet<(CheckOrder, Box<Checker>, Result<(), String>)>,
+    /// The checkers of backends without a check in progress.
+    checkers: BTreeMap<NodeId, Box<Checker>>,
     observations: mpsc::Receiver<Observation>,
     filter: Option<ListFilter>,
     /// The settings in use.
@@ -369,10 +373,11 @@ impl Driver {
                     // Results that have arrived together cost one map.
                     for ended in std::iter::successors(Some(first), |_| self.checks.try_join_next()) {
                         // If a check panics, this task must end, too. Otherwise the backend would never be checked again.
-                        let (order, result) = ended.expect("a check ends");
+                        let (order, checker, result) = ended.expect("a check ends");
                         // Another success changes nothing that a view shows.
                         self.is_view_stale |= result.is_err() || self.plane.has_check_problem(&order.id);
                         self.plane.handle_check(Clock::now(), &order, result);
+                        self.checkers.insert(order.id, checker);
                     }
                 }
                 () = sleep(pause) => {}
@@ -389,6 +394,7 @@ impl Driver {
         self.plane.set_hold_removed(hold_removed);
         if health != previous.health {
             self.checks = JoinSet::new();
+            self.checkers.clear();
             self.plane.set_checks(now, health.as_ref().map(|health| health.rules));
             self.health = Arc::new(health.unwrap_or_default());
         }
@@ -424,11 +430,21 @@ impl Driver {
             && let Some(order) = self.plane.poll_check(now)
         {
             let (health, connector) = (Arc::clone(&self.health), self.connector.clone());
+            let terms = connector.reuse_terms();
+            let may_keep = self.plane.may_keep_connection(&order.id, terms.idle_timeout);
+            let mut checker = Checker::resume(self.checkers.remove(&order.id), &order, terms);
             self.checks.spawn(async move {
-                let result = health.check(&order, &connector).await;
-                (order, result)
+                let check = Check { health: &health, order: &order, connector: &connector };
+                let result = checker.run(now, check, may_keep).await;
+                (order, checker, result)
             });
         }
+    }
+
+    /// Closes the connections to backends that get no more checks, because they have stopped or left the list.
+    fn drop_unused_checkers(&mut self, now: Duration) {
+        let unused_max = 2 * (self.health.rules.interval + self.health.timeout);
+        self.checkers.retain(|_, checker| now < checker.used_at + unused_max);
     }
 
     /// Publishes the plane's output. The map comes first, because a listener may use it as soon as this router is
@@ -450,6 +466,7 @@ impl Driver {
         let is_urgent = self.readiness.borrow().is_ready() != readiness.is_ready();
         if is_urgent || since >= VIEW_PERIOD || (self.is_view_stale && since >= VIEW_GAP) {
             self.publish_view(now);
+            self.drop_unused_checkers(now);
         }
         self.readiness.send_if_modified(|published| {
             let is_changed = *published != readiness;

@@ -77,7 +77,7 @@ mod ring_name;
 mod source;
 pub mod zookeeper;
 
-pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpProbe, Probe};
+pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpProbe, Probe, ReuseTerms};
 pub use consul::ConsulOptions;
 pub use dns::{DnsOptions, DnsRecords};
 pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListContext, ListFilter};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::backends::{
-    Backend, BackendEvent, BackendPlane, BackendPlaneOptions, CheckOrder, CheckRules, HOLD_REMOVED_DEFAULT,
-    ListProblem, Observation, RING_NAME_LABEL,
+    Backend, BackendEvent, BackendPlane, BackendPlaneOptions, CheckConnection, CheckOrder, CheckRules,
+    ConnectionReuse, HOLD_REMOVED_DEFAULT, KeptCheckOutcome, ListProblem, Observation, RING_NAME_LABEL,
 };
 use ringway_topology::{
     Algorithm, ClusterSettings, Health, Map, Membership, PartitionCount, Phase, Placement, PlacementParams,
@@ -255,6 +255,81 @@ fn first_health_check_sets_backend_health_and_later_changes_need_several_results
     assert_eq!(plane.poll_publish().unwrap().nodes()[0].health, Health::Dead);
     let down = BackendEvent::Down { id: backend(1).id, problem: "refused".to_owned() };
     assert_eq!(events(&mut plane), [down]);
+}
+
+#[test]
+fn checks_of_a_large_pool_share_wakeups_and_keep_their_interval() {
+    let mut plane = plane(Some(RULES));
+    after(&mut plane, s(0), listed(1..=200)).unwrap();
+    let mut checks: Vec<_> = (0..4_000).map(|_| check(&mut plane, Ok(()))).skip(600).collect();
+    let batches: Vec<_> = checks.chunk_by(|a, b| a.0 == b.0).map(<[_]>::len).collect();
+    assert!(batches.len() < 400 && batches.iter().all(|checks| *checks < 30), "{batches:?}");
+    checks.sort_by_key(|(_, order)| order.address);
+    for pair in checks.windows(2).filter(|pair| pair[0].1.id == pair[1].1.id) {
+        let pause = pair[1].0 - pair[0].0 - CHECK_DURATION;
+        assert!((RULES.interval * 9 / 10..=RULES.interval).contains(&pause), "{pause:?}");
+    }
+}
+
+#[test]
+fn only_frequent_checks_of_a_large_pool_keep_connections() {
+    for (backends, interval, idle_timeout, keeps) in
+        [(32, 2, 20, true), (31, 2, 20, false), (32, 2, 1, false), (32, 2, 0, false), (32, 60, 90, false)]
+    {
+        let mut plane = plane(Some(CheckRules { interval: s(interval), ..RULES }));
+        after(&mut plane, s(0), listed(1..=backends)).unwrap();
+        let (_, order) = check(&mut plane, Ok(()));
+        assert_eq!(plane.may_keep_connection(&order.id, s(idle_timeout)), keeps);
+    }
+}
+
+#[test]
+fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s() {
+    #[derive(Default)]
+    struct Server {
+        reuse: ConnectionReuse,
+        refuses_since: Option<Duration>,
+        /// The checks that the backend must pass until it is neither down nor suspect.
+        passes_owed: u32,
+        failures: u32,
+    }
+    for seed in 0..10 {
+        let (mut plane, mut random) = (plane(Some(RULES)), ringway_base::Rng::new(seed));
+        after(&mut plane, s(0), listed(1..=32)).unwrap();
+        let (mut servers, mut reused) = (std::collections::BTreeMap::<_, Server>::new(), 0);
+        for _ in 0..10_000 {
+            let now = plane.poll_timeout().unwrap();
+            let order = plane.poll_check(now).unwrap();
+            let server = servers.entry(order.id.clone()).or_default();
+            if random.below(if server.refuses_since.is_some() { 30 } else { 200 }) == 0 {
+                server.refuses_since = server.refuses_since.xor(Some(now));
+            }
+            let (accepts, is_dropped) = (server.refuses_since.is_none(), random.below(200) == 0);
+            let choice = server.reuse.begin(now, plane.may_keep_connection(&order.id, s(20)), random.bits());
+            assert!(server.passes_owed == 0 || choice == CheckConnection::Single, "seed {seed}: {choice:?}");
+            reused += usize::from(choice == CheckConnection::Kept);
+            let outcome = match choice {
+                CheckConnection::Single => None,
+                CheckConnection::Kept if !is_dropped => Some(KeptCheckOutcome::Kept),
+                CheckConnection::First | CheckConnection::Renewed if accepts => Some(KeptCheckOutcome::Kept),
+                _ => Some(KeptCheckOutcome::NoResponse),
+            };
+            let result = outcome.and_then(|outcome| server.reuse.end(now, outcome));
+            let result = result.unwrap_or_else(|| accepts.then_some(()).ok_or_else(String::new));
+            match server.refuses_since {
+                None => assert_eq!(result, Ok(()), "seed {seed}"),
+                Some(since) => assert!(result.is_err() || now < since + s(60), "seed {seed}"),
+            }
+            (server.failures, server.passes_owed) = match result {
+                Ok(()) => (0, server.passes_owed.saturating_sub(1)),
+                Err(_) => {
+                    (server.failures + 1, if server.failures + 1 < RULES.fall { 1 } else { RULES.rise })
+                }
+            };
+            plane.handle_check(now, &order, result);
+        }
+        assert!(reused > 5_000, "seed {seed}: only {reused} checks on kept connections");
+    }
 }
 
 #[test]

@@ -60,6 +60,11 @@ impl DescriptorLimits {
     pub fn is_exhausted_for_node(self, socket: &impl AsFd) -> bool {
         number(socket) >= self.node_limit
     }
+
+    /// Whether a connection is to be closed after its health check. Clients keep three quarters of their descriptors.
+    pub fn is_exhausted_for_idle_check(self, socket: &impl AsFd) -> bool {
+        number(socket) >= self.client_limit / 4
+    }
 }
 
 /// A descriptor's number. At least this many other descriptors are open, because the system assigns the lowest free
@@ -86,5 +91,8 @@ mod tests {
         let at = number(&socket);
         let few = DescriptorLimits { client_limit: at, node_limit: at + 1 };
         assert!(few.is_exhausted_for_client(&socket) && !few.is_exhausted_for_node(&socket));
+        let for_check =
+            |client_limit| DescriptorLimits { client_limit, ..few }.is_exhausted_for_idle_check(&socket);
+        assert!(for_check(4 * at) && !for_check(4 * at + 4));
     }
 }

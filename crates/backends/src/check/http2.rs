@@ -73,7 +73,7 @@ async fn exchange<F: Future<Output = Result<(), Failure>>>(
     body: Bytes,
     judge: impl FnOnce(Response<RecvStream>) -> F,
 ) -> Result<(), Failure> {
-    let request = request.header(header::USER_AGENT, "ringway-health-check").body(())?;
+    let request = request.header(header::USER_AGENT, super::USER_AGENT).body(())?;
     let handshake =
         h2::client::Builder::new().enable_push(false).max_header_list_size(HEAD_BYTES_MAX).handshake(stream);
     let (mut sender, connection) = handshake.await?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringway_topology::{Health, NodeId};
 
 use super::Backend;
+use super::reuse::{KEEPING_BACKENDS_MIN, KEPT_CHECK_TIMEOUT, RENEWAL_PERIOD};
 use super::view::LastCheck;
 
 /// The label in [`Backend::metadata`] that stores [`Backend::stop_reason`].
@@ -200,6 +201,7 @@ impl Checks {
     ) -> Option<Health> {
         let rules = self.rules?;
         let random = self.next_random();
+        let is_large_pool = self.backends.len() >= KEEPING_BACKENDS_MIN;
         let backend = self.backends.get_mut(&order.id)?;
         backend.round.take_if(|round| *round == order.round)?;
         let succeeded = result.is_ok();
@@ -212,6 +214,7 @@ impl Checks {
             (true, true) => rules.fall,
             (true, false) => rules.rise,
         };
+        let is_first = !backend.is_decided;
         (backend.is_decided, backend.is_new) = (true, false);
         let has_changed = backend.contradictions >= threshold;
         if has_changed {
@@ -219,11 +222,23 @@ impl Checks {
             backend.contradictions = 0;
             backend.since = now;
         }
-        let interval = if backend.contradictions > 0 { rules.fast_interval } else { rules.interval };
-        // Subtract up to a tenth at random, so that proxies that started together do not check together.
-        let due = now + interval - random_part(interval / 10, random);
-        self.schedule.insert((due, order.id.clone()));
+        let interval = match backend.contradictions {
+            // The first checks come in a burst, which a random pause spreads over the whole interval.
+            0 if is_first && is_large_pool => random_part(rules.interval, random),
+            0 => rules.interval,
+            _ => rules.fast_interval,
+        };
+        self.schedule.insert((next_check_due(now, interval, random), order.id.clone()));
         has_changed.then(|| backend.health())
+    }
+
+    pub(super) fn may_keep_connection(&self, id: &NodeId, idle_timeout: Duration) -> bool {
+        let is_quick = |check: LastCheck| check.duration < KEPT_CHECK_TIMEOUT;
+        let is_well =
+            |it: &BackendHealth| it.is_alive && it.problem.is_none() && it.last_check.is_some_and(is_quick);
+        self.backends.len() >= KEEPING_BACKENDS_MIN
+            && self.rules.is_some_and(|rules| rules.interval < idle_timeout.min(RENEWAL_PERIOD))
+            && self.backends.get(id).is_some_and(is_well)
     }
 
     pub(super) fn health(&self, id: &NodeId) -> Health {
@@ -257,7 +272,15 @@ impl BackendHealth {
     }
 }
 
+/// Up to a tenth of the interval early. The time is random, so that proxies that started together do not check together.
+/// It is rounded down to a tick, so that the checks of a large pool share their wakeups.
+fn next_check_due(now: Duration, interval: Duration, random: u64) -> Duration {
+    let tick = interval / 20;
+    let due = now + interval - tick * u32::from(random & 1 == 1);
+    due - Duration::from_nanos(due.as_nanos().checked_rem(tick.as_nanos()).unwrap_or(0) as u64)
+}
+
 /// A random part of a duration.
-fn random_part(max: Duration, random: u64) -> Duration {
+pub(super) fn random_part(max: Duration, random: u64) -> Duration {
     max.mul_f64((random >> 11) as f64 / (1_u64 << 53) as f64)
 }

@@ -11,6 +11,7 @@
 //! | `pods` | the list for the endpoints of a Kubernetes Service |
 //! | `ring` | the names that another proxy's ring hashes for backends |
 //! | `checks` | health checks: their schedule, and what results mean |
+//! | `reuse` | which connection a health check uses |
 //! | `stand_ins` | which backend gets the keys of one that does not serve |
 //! | `plane` | the state machine: placement, maps, events |
 //! | `view` | the status of listed backends |
@@ -25,6 +26,7 @@ mod fixed_partitions;
 mod list;
 mod plane;
 mod pods;
+mod reuse;
 mod ring;
 mod stand_ins;
 mod view;
@@ -40,6 +42,9 @@ pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
 pub use pods::{POD_IS_GONE, PodEndpoint, PodList, PodRules, PodsProblem, follow_refused_list};
+pub use reuse::{
+    CheckConnection, ConnectionReuse, KEEPING_BACKENDS_MIN, KEPT_CHECK_TIMEOUT, KeptCheckOutcome,
+};
 pub use ring::{RING_NAME_LABEL, check_ring_names};
 pub use view::{BackendStatus, BackendsView, LastCheck};
 

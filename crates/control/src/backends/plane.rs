@@ -257,6 +257,13 @@ impl BackendPlane {
         self.checks.get(id).is_some_and(|backend| backend.problem.is_some())
     }
 
+    /// Whether the next check of a backend may use a kept connection: the pool is large, checks are frequent, and the
+    /// backend is up and has passed its last check quickly.
+    #[must_use]
+    pub fn may_keep_connection(&self, id: &NodeId, idle_timeout: Duration) -> bool {
+        self.checks.may_keep_connection(id, idle_timeout)
+    }
+
     /// Runs timers that are due. Early calls are harmless.
     pub fn handle_timeout(&mut self, now: Duration) {
         if self.removal_due().is_some_and(|due| due <= now) {

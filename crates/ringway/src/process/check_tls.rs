@@ -1,8 +1,8 @@
-//! TLS for health checks of ordinary servers. Health checks use the same settings as requests, even after a reload.
+//! TLS and connection reuse for health checks. They use the same settings as requests, even after a reload.
 
 use std::sync::{Arc, OnceLock};
 
-use ringway_backends::{CheckConnector, CheckStream};
+use ringway_backends::{CheckConnector, CheckStream, ReuseTerms};
 use ringway_proxy::ProxyReloader;
 use ringway_proxy::options::UpstreamProtocol;
 use ringway_proxy::tls::{HTTP1, UpstreamTls};
@@ -17,6 +17,7 @@ pub(super) fn connector(
     pool: Option<&str>,
     initial: (Option<UpstreamTls>, UpstreamProtocol),
 ) -> CheckConnector {
+    let for_reuse = Arc::clone(data_plane);
     let (data_plane, pool) = (Arc::clone(data_plane), pool.map(str::to_owned));
     CheckConnector::new(move |order, socket| {
         let routing = data_plane.get().map(ProxyReloader::routing);
@@ -40,4 +41,12 @@ pub(super) fn connector(
             Ok(stream)
         })
     })
+    .reusing(move || reuse_terms(for_reuse.get()?))
+}
+
+/// Each reload and each renewed certificate replaces the routing options, and so ends the kept connections.
+fn reuse_terms(proxy: &ProxyReloader) -> Option<ReuseTerms> {
+    let routing = proxy.routing();
+    let (idle_timeout, settings) = (routing.upstream.idle_timeout, Arc::downgrade(&routing));
+    (routing.upstream.idle_per_node_max > 0).then_some(ReuseTerms { idle_timeout, settings })
 }

@@ -1,0 +1,77 @@
+//! Which connection a health check uses. Opening and closing a connection is most of a check's cost.
+//!
+//! - A kept connection does not show that the backend accepts new ones, so it is renewed regularly.
+//! - An idle connection can occupy a thread of the backend. So a connection is kept only if the backend has responded on
+//!   it while another one was open. Checks then never occupy the last thread, however many proxies there are.
+//! - A missing response counts only on a [single](CheckConnection::Single) connection.
+
+use std::time::Duration;
+
+use super::checks::random_part;
+
+/// Longest time for a check that keeps its connection. A backend with one thread is blocked for this long.
+pub const KEPT_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
+/// Smaller pools keep no connections. Their checks cost little, and find a closed listener sooner.
+pub const KEEPING_BACKENDS_MIN: usize = 32;
+/// The first check after this time renews a kept connection.
+pub(super) const RENEWAL_PERIOD: Duration = Duration::from_secs(60);
+/// Pause after a connection could not be kept.
+const BACKOFF: Duration = Duration::from_secs(60);
+
+/// The connection of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckConnection {
+    /// A new one, for this check alone. The kept one is closed before.
+    Single,
+    /// A new one, which is [renewed](Self::Renewed) at once.
+    First,
+    /// The kept one.
+    Kept,
+    /// A new one, which replaces the kept one after the response.
+    Renewed,
+}
+
+/// How a check has ended that was to keep its connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeptCheckOutcome {
+    /// The backend has passed, and the connection can take another request.
+    Kept,
+    /// The status has given this result, and the connection is closed.
+    Closed(Result<(), String>),
+    /// The connection has failed, or [`KEPT_CHECK_TIMEOUT`] has passed.
+    NoResponse,
+}
+
+/// Chooses the connections for the checks of one backend.
+#[derive(Debug, Default)]
+pub struct ConnectionReuse {
+    /// `None`: no connection is kept.
+    renewal_due: Option<Duration>,
+    backoff_until: Duration,
+}
+
+impl ConnectionReuse {
+    /// Begins a check. `may_keep` comes from [`BackendPlane::may_keep_connection`](super::BackendPlane::may_keep_connection).
+    pub fn begin(&mut self, now: Duration, may_keep: bool, random: u64) -> CheckConnection {
+        let (connection, renewal_due) = match self.renewal_due {
+            _ if !may_keep || now < self.backoff_until => (CheckConnection::Single, None),
+            // A shorter first period spreads the renewals of a pool evenly.
+            None => (CheckConnection::First, Some(now + random_part(RENEWAL_PERIOD, random))),
+            Some(due) if now < due => (CheckConnection::Kept, Some(due)),
+            Some(_) => (CheckConnection::Renewed, Some(now + RENEWAL_PERIOD)),
+        };
+        self.renewal_due = renewal_due;
+        connection
+    }
+
+    /// The result of a check that was to keep its connection. `None`: repeat the check on a single connection.
+    pub fn end(&mut self, now: Duration, outcome: KeptCheckOutcome) -> Option<Result<(), String>> {
+        let result = match outcome {
+            KeptCheckOutcome::Kept => return Some(Ok(())),
+            KeptCheckOutcome::Closed(result) => Some(result),
+            KeptCheckOutcome::NoResponse => None,
+        };
+        (self.renewal_due, self.backoff_until) = (None, now + BACKOFF);
+        result
+    }
+}
