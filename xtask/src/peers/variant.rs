@@ -139,9 +139,10 @@ impl Facts<'_> {
             _ => String::new(),
         };
         let (global, defaults) = match self.variant {
-            Variant::LongBodies => {
-                ("tune.pipesize 1048576", "option splice-request\n    option splice-response")
-            }
+            Variant::LongBodies => (
+                "tune.pipesize 1048576\n    maxpipes 64",
+                "option splice-request\n    option splice-response",
+            ),
             Variant::TlsLongBodies => ("tune.bufsize 65536", ""),
             // HAProxy opens no log file. Its stdout is a file here.
             Variant::AccessLog => ("log stdout format raw local0", "log global\n    option httplog"),
