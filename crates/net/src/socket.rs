@@ -1,10 +1,11 @@
-//! Sends small messages without the runtime's usual overhead, because nearly every socket has space for them.
+//! Socket calls and options that the runtime lacks, or makes at a higher cost.
 
 mod under_tls;
 
 use std::io;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::SendFlags;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
@@ -24,6 +25,21 @@ pub use under_tls::TlsSocket;
 #[inline]
 pub fn send_last(stream: &TcpStream, piece: &[u8]) -> io::Result<usize> {
     stream.try_io(Interest::WRITABLE, || Ok(rustix::net::send(stream, piece, SendFlags::NOSIGNAL)?))
+}
+
+/// Whether the kernel has neither input nor a close nor an error for a socket.
+///
+/// *Cost*: one system call.
+pub(crate) fn is_silent(socket: &TcpStream) -> bool {
+    poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
+}
+
+/// Tells the runtime that a socket was empty a moment ago, which saves a read that finds nothing. Later input raises a new
+/// event.
+///
+/// *Invariant*: the runtime has not polled for events since that moment. A worker's runtime has one thread.
+pub(crate) fn clear_read_readiness(socket: &TcpStream) {
+    let _ = socket.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
 }
 
 /// How a socket finds out that its peer has lost power or its network. Without this, a silent connection to such a peer

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
+use crate::socket::clear_read_readiness;
 use pipe::Pipe;
 
 /// Fewer bytes are cheaper to copy.
@@ -45,8 +46,7 @@ impl SplicedBytes {
         let pipe = Pipe::take()?;
         let length = pipe.fill(source, *wanted.end()).ok().filter(|it| *it > 0)?;
         if length as u64 >= arrived {
-            // Later bytes raise a new event. This saves a read that finds nothing.
-            let _ = source.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+            clear_read_readiness(source);
         }
         Some(Self { pipe: Some(pipe), length: length as u32 })
     }

@@ -3,17 +3,20 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::listen::LISTEN_BACKLOG;
-use super::unix::{self, UNIX_ADDRESS};
+use super::unix::UNIX_ADDRESS;
 use crate::counters::WorkerCounters;
+use crate::socket::{clear_read_readiness, is_silent};
 
 /// First pause after a failed accept; doubles up to [`ACCEPT_PAUSE_MAX`]. The usual cause is a lack of file
 /// descriptors, which ends when other connections end.
@@ -28,11 +31,9 @@ pub(super) struct Acceptors<T> {
     next: usize,
 }
 
-/// A socket that takes connections.
-pub(super) enum ListeningSocket {
-    Tcp(TcpListener),
-    Unix(UnixListener),
-}
+/// A TCP or Unix socket that takes connections. The runtime watches it as a stream, because only a stream's readiness can be
+/// cleared without a failed call.
+pub(super) struct ListeningSocket(TcpStream);
 
 struct Acceptor<T> {
     listener: ListeningSocket,
@@ -85,22 +86,36 @@ impl<T: Clone> Acceptors<T> {
 }
 
 impl ListeningSocket {
+    /// `socket` must not block.
+    pub(super) fn new(socket: impl Into<OwnedFd>) -> io::Result<Self> {
+        TcpStream::from_std(socket.into().into()).map(Self)
+    }
+
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
-        match self {
-            Self::Tcp(listener) => listener.poll_accept(cx),
-            Self::Unix(listener) => {
-                let (stream, _) = ready!(listener.poll_accept(cx))?;
-                Poll::Ready(Ok((unix::as_stream(stream.into_std()?)?, UNIX_ADDRESS)))
+        loop {
+            ready!(self.0.poll_read_ready(cx))?;
+            let accepted = self.0.try_io(Interest::READABLE, || self.accept_now());
+            match &accepted {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+                // An `accept` that finds nothing costs five times as much: Linux first allocates the new socket.
+                Ok(_) if is_silent(&self.0) => clear_read_readiness(&self.0),
+                _ => {}
             }
+            return Poll::Ready(accepted);
         }
     }
 
+    /// Reads, writes and shutdowns are the same for both kinds of socket, so each connection is a [`TcpStream`].
     fn accept_now(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (socket, peer) = match self {
-            Self::Tcp(listener) => SockRef::from(listener).accept()?,
-            Self::Unix(listener) => SockRef::from(listener).accept()?,
+        #[cfg(target_os = "linux")]
+        let (socket, peer) = {
+            use rustix::net::SocketFlags;
+            SockRef::from(&self.0)
+                .accept4((SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).bits().cast_signed())?
         };
-        socket.set_nonblocking(true)?;
+        #[cfg(not(target_os = "linux"))]
+        let (socket, peer) =
+            SockRef::from(&self.0).accept().and_then(|it| it.0.set_nonblocking(true).map(|()| it))?;
         Ok((TcpStream::from_std(socket.into())?, peer.as_socket().unwrap_or(UNIX_ADDRESS)))
     }
 }
@@ -142,6 +157,8 @@ impl<T> Acceptor<T> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpListener;
+
     use super::*;
 
     async fn acceptors(count: usize) -> (Acceptors<usize>, Vec<SocketAddr>) {
@@ -152,7 +169,9 @@ mod tests {
         let addresses = sockets.iter().map(|(socket, _)| socket.local_addr().unwrap()).collect();
         (
             Acceptors::new(
-                sockets.into_iter().map(|(socket, number)| (ListeningSocket::Tcp(socket), number)),
+                sockets.into_iter().map(|(socket, number)| {
+                    (ListeningSocket::new(socket.into_std().unwrap()).unwrap(), number)
+                }),
             ),
             addresses,
         )

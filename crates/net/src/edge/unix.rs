@@ -3,12 +3,9 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-
-use tokio::net::TcpStream;
 
 /// Stands for both ends of a connection to a Unix socket. No connection of TCP has the port 0.
 pub(super) const UNIX_ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
@@ -26,10 +23,4 @@ pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
     fs::set_permissions(path, Permissions::from_mode(0o666))?;
     listener.set_nonblocking(true)?;
     Ok(listener)
-}
-
-/// Both kinds of sockets read, write and end alike, so one type serves for both. Addresses and options of TCP fail on it.
-pub(super) fn as_stream(stream: UnixStream) -> io::Result<TcpStream> {
-    stream.set_nonblocking(true)?;
-    TcpStream::from_std(OwnedFd::from(stream).into())
 }

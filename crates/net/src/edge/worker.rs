@@ -11,7 +11,7 @@ use std::sync::{Arc, mpsc as blocking};
 use std::thread;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -154,14 +154,11 @@ fn run<W: 'static>(
             for (tcp, context) in [(listener.sockets, &usual), (listener.plain_sockets, &plain)] {
                 for socket in tcp {
                     let listener = with_context(context.for_tcp(&socket));
-                    sockets.push((ListeningSocket::Tcp(TcpListener::from_std(socket)?), listener));
+                    sockets.push((ListeningSocket::new(socket)?, listener));
                 }
             }
             if let Some(socket) = listener.unix {
-                sockets.push((
-                    ListeningSocket::Unix(tokio::net::UnixListener::from_std(socket)?),
-                    with_context(plain),
-                ));
+                sockets.push((ListeningSocket::new(socket)?, with_context(plain)));
             }
         }
         let _ = ready.send(Ok(()));
@@ -388,6 +385,7 @@ mod tests {
     use std::time::Duration;
 
     use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpListener;
     use tokio::time::timeout;
 
     use super::*;

@@ -10,14 +10,13 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::buffers::{BUFFER_BYTES, PooledBuffer};
 use crate::clock;
 use crate::counters::{NodeConnectionCounters, UpstreamConnectionGuard};
-use crate::socket::PeerWatch;
+use crate::socket::{PeerWatch, is_silent};
 use crate::splice::{SPLICED_BYTES_MIN, SplicedBytes};
 use crate::upstream::pool::NodePool;
 use crate::upstream::stream::NodeStream;
@@ -216,8 +215,7 @@ impl ConnectionLease {
     /// *Cost*: one system call.
     #[must_use]
     pub fn is_silent(&self) -> bool {
-        let events = |socket| poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec::default()));
-        self.connection.stream.plain_socket().is_some_and(|socket| events(socket) == Ok(0))
+        self.connection.stream.plain_socket().is_some_and(is_silent)
     }
 
     /// Counts a response that the node broke off.

@@ -228,7 +228,7 @@ fn response_that_breaks_off_is_incomplete_for_the_client() {
         let (mut client, backend) = bench.get();
         let bytes = message(OK, framing, 2 << 20, &sent);
         let backend = thread::spawn(move || (backend.socket().write_all(&bytes), backend.stop(how)));
-        let part = client.receive().err().expect("an incomplete body");
+        let part = client.receive().map(|body| body.len()).unwrap_err();
         assert!(sent.starts_with(&part) && (how != Break::Close || part == sent), "{framing:?} {how:?}");
         let broken = bench.metric("ringway_upstream_broken_responses_total");
         assert_eq!(broken, usize::from(how != Break::Stall), "{framing:?} {how:?}");
