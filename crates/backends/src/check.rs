@@ -99,9 +99,10 @@ impl HttpProbe {
 pub struct CheckConnector {
     connect: Arc<Connect>,
     refusal: Option<Arc<Refusal>>,
-    reuse_terms: Option<Arc<dyn Fn() -> Option<ReuseTerms> + Send + Sync>>,
+    reuse_terms: Option<Arc<Terms>>,
 }
 
+type Terms = dyn Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync;
 type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
 
 type Connect = dyn Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync;
@@ -129,7 +130,7 @@ impl CheckConnector {
 
     /// Lets the checks of a large pool keep their connections whenever `terms` returns some.
     #[must_use]
-    pub fn reusing(self, terms: impl Fn() -> Option<ReuseTerms> + Send + Sync + 'static) -> Self {
+    pub fn reusing(self, terms: impl Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync + 'static) -> Self {
         Self { reuse_terms: Some(Arc::new(terms)), ..self }
     }
 
@@ -145,9 +146,10 @@ impl CheckConnector {
         Self::new(|_, socket| Box::pin(async move { Ok(Box::new(socket) as Box<dyn CheckStream>) }))
     }
 
-    pub(crate) fn reuse_terms(&self) -> ReuseTerms {
-        let no_reuse = ReuseTerms { idle_timeout: Duration::ZERO, settings: Weak::<()>::new() };
-        self.reuse_terms.as_ref().and_then(|terms| terms()).unwrap_or(no_reuse)
+    pub(crate) fn reuse_terms(&self, order: &CheckOrder) -> ReuseTerms {
+        let no_reuse =
+            ReuseTerms { idle_timeout: Duration::ZERO, settings: Weak::<()>::new(), lost_attempts: None };
+        self.reuse_terms.as_ref().and_then(|terms| terms(order)).unwrap_or(no_reuse)
     }
 
     fn refusal(&self, order: &CheckOrder) -> Option<String> {

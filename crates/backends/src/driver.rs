@@ -430,7 +430,7 @@ impl Driver {
             && let Some(order) = self.plane.poll_check(now)
         {
             let (health, connector) = (Arc::clone(&self.health), self.connector.clone());
-            let terms = connector.reuse_terms();
+            let terms = connector.reuse_terms(&order);
             let may_keep = self.plane.may_keep_connection(&order.id, terms.idle_timeout);
             let mut checker = Checker::resume(self.checkers.remove(&order.id), &order, terms);
             self.checks.spawn(async move {

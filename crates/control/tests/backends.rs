@@ -284,7 +284,7 @@ fn only_frequent_checks_of_a_large_pool_keep_connections() {
 }
 
 #[test]
-fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s() {
+fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s_without_requests() {
     #[derive(Default)]
     struct Server {
         reuse: ConnectionReuse,
@@ -292,6 +292,7 @@ fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s()
         /// The checks that the backend must pass until it is neither down nor suspect.
         passes_owed: u32,
         failures: u32,
+        lost_attempts: u64,
     }
     for seed in 0..10 {
         let (mut plane, mut random) = (plane(Some(RULES)), ringway_base::Rng::new(seed));
@@ -305,6 +306,9 @@ fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s()
                 server.refuses_since = server.refuses_since.xor(Some(now));
             }
             let (accepts, is_dropped) = (server.refuses_since.is_none(), random.below(200) == 0);
+            let (is_open, is_lost) = (random.below(30) == 0, random.below(30) == 0);
+            server.lost_attempts += u64::from(is_lost);
+            server.reuse.handle_lost_attempts((!is_open).then_some(server.lost_attempts));
             let choice = server.reuse.begin(now, plane.may_keep_connection(&order.id, s(20)), random.bits());
             assert!(server.passes_owed == 0 || choice == CheckConnection::Single, "seed {seed}: {choice:?}");
             reused += usize::from(choice == CheckConnection::Kept);
@@ -318,7 +322,9 @@ fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s()
             let result = result.unwrap_or_else(|| accepts.then_some(()).ok_or_else(String::new));
             match server.refuses_since {
                 None => assert_eq!(result, Ok(()), "seed {seed}"),
-                Some(since) => assert!(result.is_err() || now < since + s(60), "seed {seed}"),
+                Some(since) => {
+                    assert!(result.is_err() || (now < since + s(60) && !is_open && !is_lost), "seed {seed}")
+                }
             }
             (server.failures, server.passes_owed) = match result {
                 Ok(()) => (0, server.passes_owed.saturating_sub(1)),

@@ -216,6 +216,8 @@ impl Drop for WorkerReservation {
 pub struct NodeConnectionCounters {
     /// Open connections.
     pub open: Gauge,
+    /// Requests whose response is not complete.
+    pub outstanding: Gauge,
     /// Connections opened so far.
     pub opened: Counter,
     /// Responses that broke off in the middle of the body because of the node.

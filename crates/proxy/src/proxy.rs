@@ -75,6 +75,15 @@ impl ProxyReloader {
         Arc::clone(self.routers.source.ramp())
     }
 
+    /// [`Metrics::lost_attempts`] for a backend of this pool, or outside pools.
+    #[must_use]
+    pub fn lost_attempts(&self, pool: Option<&str>, backend: &str) -> Option<u64> {
+        match pool {
+            Some(pool) => self.metrics.lost_attempts(&format!("{pool}/{backend}")),
+            None => self.metrics.lost_attempts(backend),
+        }
+    }
+
     /// The routing options in use.
     #[must_use]
     pub fn routing(&self) -> Arc<RoutingOptions> {

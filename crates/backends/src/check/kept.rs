@@ -30,6 +30,8 @@ pub struct ReuseTerms {
     pub idle_timeout: Duration,
     /// Identifies the settings of new connections. A connection from other settings is not used again.
     pub settings: Weak<dyn Any + Send + Sync>,
+    /// See [`ConnectionReuse::handle_lost_attempts`].
+    pub lost_attempts: Option<u64>,
 }
 
 /// Checks one backend, and holds its connection between two checks.
@@ -61,7 +63,7 @@ impl Checker {
         let is_current = |it: &Self| {
             (it.address, &it.host) == (order.address, &order.host) && it.settings.ptr_eq(&terms.settings)
         };
-        previous.filter(|it| is_current(it)).unwrap_or_else(|| {
+        let mut checker = previous.filter(|it| is_current(it)).unwrap_or_else(|| {
             Box::new(Self {
                 address: order.address,
                 host: order.host.clone(),
@@ -70,7 +72,9 @@ impl Checker {
                 kept: None,
                 used_at: Duration::ZERO,
             })
-        })
+        });
+        checker.reuse.handle_lost_attempts(terms.lost_attempts);
+        checker
     }
 
     /// Does the same as [`HealthOptions::check`], on a kept connection if possible.

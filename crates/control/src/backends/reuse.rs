@@ -1,6 +1,7 @@
 //! Which connection a health check uses. Opening and closing a connection is most of a check's cost.
 //!
-//! - A kept connection does not show that the backend accepts new ones, so it is renewed regularly.
+//! - A kept connection does not show that the backend serves others: it may hold the only thread that does not hang. So it
+//!   is renewed regularly, and whenever a request to the backend has had no response.
 //! - An idle connection can occupy a thread of the backend. So a connection is kept only if the backend has responded on
 //!   it while another one was open. Checks then never occupy the last thread, however many proxies there are.
 //! - A missing response counts only on a [single](CheckConnection::Single) connection.
@@ -48,9 +49,19 @@ pub struct ConnectionReuse {
     /// `None`: no connection is kept.
     renewal_due: Option<Duration>,
     backoff_until: Duration,
+    lost_attempts: u64,
 }
 
 impl ConnectionReuse {
+    /// Takes the number of attempts at the backend that have ended without a response, or `None` while one is open. Call
+    /// this before each check.
+    pub fn handle_lost_attempts(&mut self, total: Option<u64>) {
+        if total != Some(self.lost_attempts) {
+            self.renewal_due = self.renewal_due.map(|_| Duration::ZERO);
+        }
+        self.lost_attempts = total.unwrap_or(self.lost_attempts);
+    }
+
     /// Begins a check. `may_keep` comes from [`BackendPlane::may_keep_connection`](super::BackendPlane::may_keep_connection).
     pub fn begin(&mut self, now: Duration, may_keep: bool, random: u64) -> CheckConnection {
         let (connection, renewal_due) = match self.renewal_due {

@@ -154,6 +154,15 @@ impl Metrics {
         }
     }
 
+    /// How many attempts at a backend have ended without a response. `None` while one is open, because it may end so, too.
+    /// The name is that of [`Self::show_nodes`].
+    #[must_use]
+    pub fn lost_attempts(&self, backend: &str) -> Option<u64> {
+        let workers = self.shared.named.nodes.of(backend)?;
+        let is_idle = workers.iter().all(|cells| cells.connections.outstanding.value() == 0);
+        is_idle.then(|| workers.iter().map(|cells| cells.failures.value() + cells.abandoned.value()).sum())
+    }
+
     /// The registry, so that other parts can add collectors.
     #[must_use]
     pub fn registry(&self) -> &Registry {

@@ -105,6 +105,13 @@ impl<T: NamedCells> NamedMetrics<T> {
         all.iter().map(|(name, series)| (name.clone(), series.workers.values().cloned().collect())).collect()
     }
 
+    /// The counters of all workers for one name. `None` if the name may have found no room.
+    pub(crate) fn of(&self, name: &str) -> Option<Vec<Arc<T>>> {
+        let all = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = all.get(name).map(|series| series.workers.values().cloned().collect());
+        known.or_else(|| (all.len() < self.names_max).then(Vec::new))
+    }
+
     /// The sum of all counters that were dropped.
     pub(crate) fn dropped(&self) -> &T {
         &self.dropped

@@ -248,6 +248,7 @@ pub struct OutstandingGuard(Rc<NodePool>);
 impl Drop for OutstandingGuard {
     fn drop(&mut self) {
         self.0.outstanding.set(self.0.outstanding.get() - 1);
+        self.0.counters.outstanding.add(-1);
     }
 }
 
@@ -257,6 +258,7 @@ impl NodePool {
     #[must_use = "the request counts as outstanding until the guard is dropped"]
     pub fn begin_request(self: &Rc<Self>) -> OutstandingGuard {
         self.outstanding.set(self.outstanding.get() + 1);
+        self.counters.outstanding.add(1);
         OutstandingGuard(Rc::clone(self))
     }
 

@@ -338,3 +338,26 @@ fn bytes_after_a_refused_connect_request_are_not_parsed_as_a_request() {
     assert_eq!(response.matches("HTTP/1.1").count(), 1, "{response}");
     assert!(seen.try_recv().is_err(), "the node got the bytes for the tunnel");
 }
+
+#[tokio::test]
+async fn health_checks_learn_of_open_failed_and_abandoned_attempts() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (proxy, _version) = proxy(listener.local_addr().unwrap());
+    let lost = || proxy.reloader().lost_attempts(None, "n1");
+    assert_eq!(lost(), Some(0));
+    let good = "HTTP/1.1 204 OK\r\nconnection: close\r\n\r\n";
+    for (response, expected) in [(Some(good), 0), (Some("garbage\r\n\r\n"), 1), (None, 2)] {
+        let mut client = TcpStream::connect(proxy.addr()).unwrap();
+        client.write_all(b"POST /kv/a HTTP/1.1\r\nhost: h\r\n\r\n").unwrap();
+        let mut backend = listener.accept().unwrap().0;
+        read_head(&mut backend);
+        assert_eq!(lost(), None);
+        if let Some(response) = response {
+            backend.write_all(response.as_bytes()).unwrap();
+            read_head(&mut client);
+        }
+        socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        ringway_testkit::wait::until("the attempt has ended", async || lost() == Some(expected)).await;
+    }
+}

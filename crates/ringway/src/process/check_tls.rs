@@ -17,7 +17,7 @@ pub(super) fn connector(
     pool: Option<&str>,
     initial: (Option<UpstreamTls>, UpstreamProtocol),
 ) -> CheckConnector {
-    let for_reuse = Arc::clone(data_plane);
+    let (proxy, pool_name) = (Arc::clone(data_plane), pool.map(str::to_owned));
     let (data_plane, pool) = (Arc::clone(data_plane), pool.map(str::to_owned));
     CheckConnector::new(move |order, socket| {
         let routing = data_plane.get().map(ProxyReloader::routing);
@@ -41,12 +41,13 @@ pub(super) fn connector(
             Ok(stream)
         })
     })
-    .reusing(move || reuse_terms(for_reuse.get()?))
+    .reusing(move |order| reuse_terms(proxy.get()?, pool_name.as_deref(), order.id.as_str()))
 }
 
 /// Each reload and each renewed certificate replaces the routing options, and so ends the kept connections.
-fn reuse_terms(proxy: &ProxyReloader) -> Option<ReuseTerms> {
+fn reuse_terms(proxy: &ProxyReloader, pool: Option<&str>, backend: &str) -> Option<ReuseTerms> {
     let routing = proxy.routing();
     let (idle_timeout, settings) = (routing.upstream.idle_timeout, Arc::downgrade(&routing));
-    (routing.upstream.idle_per_node_max > 0).then_some(ReuseTerms { idle_timeout, settings })
+    let lost_attempts = proxy.lost_attempts(pool, backend);
+    (routing.upstream.idle_per_node_max > 0).then_some(ReuseTerms { idle_timeout, settings, lost_attempts })
 }

@@ -15,6 +15,7 @@ struct Bench {
     settings: Arc<dyn Any + Send + Sync>,
     checker: Option<Box<Checker>>,
     now: Duration,
+    lost_attempts: Option<u64>,
     /// For each request, the number of earlier ones on its connection.
     requests: Arc<Mutex<Vec<usize>>>,
     listener: JoinHandle<()>,
@@ -47,13 +48,25 @@ impl Bench {
             }
         });
         let order = CheckOrder { id: "web-1".parse().unwrap(), address, host: None, round: 1 };
-        Self { order, settings: Arc::new(()), checker: None, now: Duration::ZERO, requests, listener }
+        Self {
+            order,
+            settings: Arc::new(()),
+            checker: None,
+            now: Duration::ZERO,
+            lost_attempts: Some(0),
+            requests,
+            listener,
+        }
     }
 
     async fn check(&mut self) -> Result<(), String> {
         let (probe, timeout) = (Probe::Http(HttpProbe::get("/")), Duration::from_secs(30));
         let health = HealthOptions { probe, timeout, ..HealthOptions::default() };
-        let terms = ReuseTerms { idle_timeout: timeout, settings: Arc::downgrade(&self.settings) };
+        let terms = ReuseTerms {
+            idle_timeout: timeout,
+            settings: Arc::downgrade(&self.settings),
+            lost_attempts: self.lost_attempts,
+        };
         let checker = Checker::resume(self.checker.take(), &self.order, terms);
         let check = Check { health: &health, order: &self.order, connector: &CheckConnector::plain() };
         self.checker.insert(checker).run(self.now, check, true).await
@@ -106,8 +119,10 @@ async fn backend_with_one_thread_or_an_unusable_connection_passes_and_keeps_none
 }
 
 #[tokio::test]
-async fn closed_listener_is_found_after_a_renewal_a_reload_or_a_new_address() {
-    let changes: [fn(&mut Bench); 4] = [
+async fn closed_listener_is_found_after_a_lost_attempt_a_renewal_a_reload_or_a_new_address() {
+    let changes: [fn(&mut Bench); 6] = [
+        |bench| bench.lost_attempts = Some(1),
+        |bench| bench.lost_attempts = None,
         |bench| bench.now += Duration::from_secs(60),
         |bench| bench.settings = Arc::new(()),
         |bench| bench.order.host = Some("web.example".to_owned()),
