@@ -39,6 +39,7 @@ const FIELDS: &[&str] = &[
     "X-Forwarded-User",
     "Ringway-Epoch",
     "ringway_partition",
+    "Ringway.Epoch",
 ];
 
 /// A node that keeps every request, and panics at bytes that are not HTTP.
@@ -218,7 +219,7 @@ fn as_forwarded(mut request: Message, adds_forwarded: bool) -> Message {
     let cookies: Vec<_> = request.values("cookie").collect();
     let cookie = (!cookies.is_empty()).then(|| cookies.join(&b"; "[..]));
     let is_dropped = |name: &str| {
-        let name = name.replace('_', "-");
+        let name = name.replace(|c: char| c.is_ascii_punctuation(), "-");
         name.starts_with("ringway-")
             || (adds_forwarded && (name.starts_with("x-forwarded") || name == "forwarded"))
     };
@@ -358,7 +359,9 @@ fn generated_http1_requests_reach_the_node_unchanged_or_not_at_all() {
             // The proxy may refuse the request before it has read all of it.
             let _ = stream.write_all(&request);
             let sent = read_all(&request);
-            if sent.last().is_none_or(|(_, is_complete)| !is_complete) {
+            // The last request closes the connection, unless it has become a part of the spoiled one.
+            let closes = |last: &Message| last.values("connection").any(|value| value == b"close");
+            if !sent.last().is_some_and(|(last, is_complete)| *is_complete && closes(last)) {
                 let _ = stream.shutdown(Shutdown::Write);
             }
             let ended = stream.read_to_end(&mut Vec::new());
