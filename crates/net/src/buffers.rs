@@ -39,7 +39,7 @@ thread_local! {
     static PAGE: RefCell<BytesMut> = RefCell::new(BytesMut::new());
     static BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
     /// Each refers to the memory of a long buffer, which is free when no other reference is left.
- static LONG_BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
+    static LONG_BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A buffer that returns to its thread's pool when it is dropped, unless a slice of it is still in use.

@@ -66,7 +66,11 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
             Peer::HaProxy => note(name, run::capture("haproxy", &["-v"])?),
             // nginx prints its version on stderr.
             Peer::Nginx => note(name, run::capture("sh", &["-c", "nginx -v 2>&1"])?),
-            Peer::Envoy => note(name, run::capture("envoy", &["--version"])?.trim().to_owned()),
+            Peer::Envoy => {
+                // The line begins with the path by which Envoy was started.
+                let line = run::capture("envoy", &["--version"])?;
+                note(name, line.rsplit("version:").next().unwrap_or_default().to_owned());
+            }
             Peer::Twemproxy => {
                 note(name, run::capture("sh", &["-c", "nutcracker -V 2>&1"])?.replace("This is ", ""))
             }

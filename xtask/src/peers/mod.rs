@@ -57,7 +57,7 @@ struct Options {
 
 /// `cargo xtask peers [--rounds N] [--seconds S] [--only ROW,ROW] [--peers NAME,NAME] [--before FILE]`.
 ///
-/// *Cost*: a complete comparison takes about 3 min for each round, and 6 min more. Building takes longer, once.
+/// *Cost*: a complete comparison takes about 9 min for each round, and 5 min more. Building takes longer, once.
 pub(crate) fn run(args: &[&str]) -> Result<()> {
     let options = Options::read(args)?;
     let machine = Machine::find(&prepare_dir()?)?;
