@@ -75,7 +75,7 @@ impl ProxyReloader {
         Arc::clone(self.routers.source.ramp())
     }
 
-    /// [`Metrics::lost_attempts`] for a backend of this pool, or outside pools.
+    /// [`ringway_dispatch::metrics::Metrics::lost_attempts`] for a backend of this pool, or outside pools.
     #[must_use]
     pub fn lost_attempts(&self, pool: Option<&str>, backend: &str) -> Option<u64> {
         match pool {
