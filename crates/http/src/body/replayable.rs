@@ -225,7 +225,7 @@ impl ReplayableBody {
     }
 
     /// Until when the client delayed the request: now, if an attempt is waiting for more of the body, otherwise the
-    /// time when the last data arrived.
+    /// time when its data last moved.
     ///
     /// While a node accepts no data, the request does not wait for the client.
     #[must_use]
