@@ -70,8 +70,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) placed: Option<&'a RoutedRequest<'a>>,
     /// The client's own deadline.
     pub(crate) deadline: Option<&'a Deadline>,
-    /// Asked if the pool has no connection at hand.
-    pub(crate) fallback: &'a dyn Fn() -> Fallback,
+    /// The fallback, and the time that the attempt has left. Asked if the pool has no connection at hand.
+    pub(crate) wait_terms: &'a dyn Fn() -> (Fallback, Duration),
     /// [`AdmittedAttempt::window`](ringway_dispatch::AdmittedAttempt::window).
     pub(crate) window: Option<&'a Semaphore>,
     /// At least a part of the request was, or may have been, sent.
@@ -102,10 +102,10 @@ pub(crate) fn forward(
             Some(Err(window)) => out_of_line(window.acquire()).await.ok(),
             None => None,
         };
-        let wait = || attempt.connections.lease(&attempt.node.pool, (attempt.fallback)());
+        let wait = |(fallback, time_left)| attempt.connections.lease(&attempt.node.pool, fallback, time_left);
         let lease = match attempt.connections.pooled(&attempt.node.pool) {
             Some(lease) => lease,
-            None => out_of_line(wait()).await.map_err(AttemptFailure::NotSent)?,
+            None => out_of_line(wait((attempt.wait_terms)())).await.map_err(AttemptFailure::NotSent)?,
         };
         let is_reused = lease.reused;
         // Prepared after the lease, so a request that waits takes no buffer and reads nothing from its client.

@@ -41,7 +41,8 @@ async fn wait_for_lease(attempt: &AttemptState<'_>) -> Result<StreamLease, Attem
     let (connections, pool) = (attempt.connections, &attempt.node.pool);
     let time =
         if attempt.deadline.is_none() || pool.is_full() { attempt.pool.limits.total } else { UNLIMITED };
-    let reason = match timeout(time, StreamLease::wait(connections, pool, (attempt.fallback)())).await {
+    let (fallback, _) = (attempt.wait_terms)();
+    let reason = match timeout(time, StreamLease::wait(connections, pool, fallback)).await {
         Ok(Ok(lease)) => return Ok(lease),
         Ok(Err(reason)) => reason,
         // The limit is this proxy's own, so the key stays at its backend.

@@ -72,14 +72,7 @@ pub(crate) fn send(
                 placed: Some(&shared.routed)
                     .filter(|it| it.pool.has_queue && matches!(purpose, Purpose::Attempt)),
                 deadline: shared.deadline(),
-                fallback: &move || match purpose {
-                    Purpose::Attempt => {
-                        shared.routed.fallback(&core.dispatcher, shared.facts.table_key.is_some())
-                    }
-                    _ if shared.routed.is_safe() => Fallback::LoseState(UNLIMITED),
-                    // A backend that a write skips would return with its old value.
-                    _ => Fallback::Fail,
-                },
+                wait_terms: &move || wait_terms(core, shared, purpose),
                 window: admitted.as_ref().and_then(|admitted| admitted.window),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
@@ -117,6 +110,19 @@ fn kind_of(exchange: &Exchange<'_>) -> RequestKind {
         true => RequestKind::Read,
         false => RequestKind::of_write(exchange.request_body.length_min()),
     }
+}
+
+/// [`AttemptState::wait_terms`].
+#[cold]
+fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>, purpose: Purpose<'_>) -> (Fallback, Duration) {
+    let request = &exchange.routed;
+    let fallback = match purpose {
+        Purpose::Attempt => request.fallback(&core.dispatcher, exchange.facts.table_key.is_some()),
+        _ if request.is_safe() => Fallback::LoseState(UNLIMITED),
+        // A backend that a write skips would return with its old value.
+        _ => Fallback::Fail,
+    };
+    (fallback, request.time_left().min(request.attempt_limit))
 }
 
 /// What [`send`] watches while it waits.

@@ -1,6 +1,10 @@
 //! Decides when a pool dials its backend, and how long a request waits for a connection. No sockets and no clock.
 //!
 //! A backend is *down* from a failed dial during which no other dial has succeeded, until the next success.
+//!
+//! A new connection needs a request at once, because a silent one blocks a thread of a backend like gunicorn. So a dial is
+//! *awaited*: one waiting request is kept for it, and takes no returned connection. Otherwise a pool whose responses are
+//! faster than its dials would never grow, and would repeat its handshakes in each burst.
 
 use std::time::Duration;
 
@@ -42,6 +46,8 @@ pub(super) struct DialState {
     begun: u64,
     /// [`Self::begun`] at the last success.
     begun_at_success: u64,
+    /// [`Dial::awaited_for`] of the next dial.
+    patience: Option<Duration>,
     outage: Option<Outage>,
 }
 
@@ -50,6 +56,8 @@ pub(super) struct DialState {
 pub(super) struct Dial {
     id: u64,
     pub(super) starts_at: Instant,
+    /// After this time the dial is late, and its request may take a returned connection. `None`: the dial is not awaited.
+    pub(super) awaited_for: Option<Duration>,
     /// The backend's kernel has accepted the connection. A handshake may follow.
     is_accepted: bool,
 }
@@ -82,7 +90,8 @@ impl DialState {
         }
         self.begun += 1;
         let pause = self.outage.map_or(Duration::ZERO, |outage| outage.pause(random));
-        self.open.push(Dial { id: self.begun, starts_at: now + pause, is_accepted: false });
+        let (id, awaited_for) = (self.begun, self.patience);
+        self.open.push(Dial { id, starts_at: now + pause, awaited_for, is_accepted: false });
         self.open.last().copied()
     }
 
@@ -91,19 +100,40 @@ impl DialState {
     }
 
     /// Returns whether the backend was down. A dial that has failed as paused can still succeed.
-    pub(super) fn succeed(&mut self, dial: Dial) -> bool {
+    pub(super) fn succeed(&mut self, dial: Dial, now: Instant) -> bool {
         self.open.retain(|open| open.id != dial.id);
+        let took = now - dial.starts_at;
+        self.patience = (took < LOSS_DELAY).then(|| LOSS_DELAY.min(2 * took));
         self.begun_at_success = self.begun;
         self.outage.take().is_some()
     }
 
     pub(super) fn fail(&mut self, dial: Dial, now: Instant, reason: Reason, is_paused: bool) {
         self.open.retain(|open| open.id != dial.id);
+        self.stop_awaiting();
         if dial.id > self.begun_at_success {
             let since = self.outage.filter(|it| !it.is_paused).map_or(now, |it| it.since);
             let asked_at = self.outage.map_or(now, |it| it.asked_at);
             self.outage = Some(Outage { reason, is_paused, since, failed_at: now, asked_at });
         }
+    }
+
+    pub(super) fn mark_late(&mut self, dial: Dial) {
+        self.open.iter_mut().filter(|open| open.id == dial.id).for_each(|open| open.awaited_for = None);
+    }
+
+    /// A request with this much time begins to wait. Awaited dials may take at most half of that time.
+    pub(super) fn respect_deadline(&mut self, time_left: Duration) {
+        let mut waits = self.open.iter().filter_map(|dial| dial.awaited_for).chain(self.patience);
+        if waits.any(|wait| wait > time_left / 2) {
+            self.stop_awaiting();
+        }
+    }
+
+    /// No dial is awaited until the next success.
+    fn stop_awaiting(&mut self) {
+        self.patience = None;
+        self.open.iter_mut().for_each(|dial| dial.awaited_for = None);
     }
 
     /// When a wait for a connection ends that `began` at this time. `None`: not before the next result of a dial.
@@ -139,6 +169,10 @@ impl DialState {
 
     pub(super) fn open_dials(&self) -> usize {
         self.open.len()
+    }
+
+    pub(super) fn awaited_dials(&self) -> usize {
+        self.open.iter().filter(|dial| dial.awaited_for.is_some()).count()
     }
 }
 

@@ -171,14 +171,21 @@ impl UpstreamPools {
     ///
     /// # Errors
     /// As [`Self::wait_for`].
-    pub async fn lease(&self, node: &Rc<NodePool>, fallback: Fallback) -> Result<ConnectionLease, Reason> {
+    pub async fn lease(
+        &self,
+        node: &Rc<NodePool>,
+        fallback: Fallback,
+        time_left: Duration,
+    ) -> Result<ConnectionLease, Reason> {
+        if let Some(lease) = self.pooled(node) {
+            return Ok(lease);
+        }
+        node.dials.borrow_mut().respect_deadline(time_left);
         // A new connection is lent even if the node has closed it. Otherwise the dials would have no end.
         let dialed =
             || Some(node.idle.borrow_mut().extract_if(.., |it| it.is_unused).next()?.into_lease(false));
-        match self.pooled(node) {
-            Some(lease) => Ok(lease),
-            None => self.wait_for(node, fallback, || dialed().or_else(|| self.pooled(node))).await,
-        }
+        let returned = || if node.requests_without_dial() > 0 { self.pooled(node) } else { None };
+        self.wait_for(node, fallback, || dialed().or_else(returned)).await
     }
 
     /// Lets the pool dial until `take` finds a connection. Requests get their turns in the order of their arrival.
@@ -369,9 +376,17 @@ impl NodePool {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < self.limits.idle_per_node_max {
             idle.push(connection);
-            drop(idle);
-            self.wake(Notify::notify_one);
+            // A request that is woken in vain loses its place. Each earlier idle connection has woken one.
+            if self.waiting_requests.get() > 0 && self.requests_without_dial() >= idle.len() {
+                self.changed.notify_one();
+            }
         }
+    }
+
+    /// Number of waiting requests beyond the awaited dials. Only so many may take returned connections.
+    #[cold]
+    fn requests_without_dial(&self) -> usize {
+        self.waiting_requests.get().saturating_sub(self.dials.borrow().awaited_dials())
     }
 
     /// Closes the pooled connections after one of them lost its response: if the node's process died, all of them are
@@ -426,3 +441,7 @@ impl Drop for ConnectionWait<'_> {
         self.0.close_surplus();
     }
 }
+
+#[cfg(test)]
+#[cfg(feature = "sim")]
+mod tests;

@@ -97,6 +97,24 @@ fn new_connection_is_closed_if_its_request_has_got_a_returned_one() {
 }
 
 #[test]
+fn request_with_a_short_timeout_takes_a_returned_connection_without_awaiting_its_dial() {
+    let run = |setup| {
+        let get = |at| Request { protocol: Http2, ..Request::new(at, Get) };
+        plan(setup).with(get(0)).fault(LoseSyns(1), 900..2_000).with(get(1_000)).with(get(1_000)).run()
+    };
+    let wait = |history: &History| history.records[2].sends[0].at.abs_diff(history.records[1].sends[0].at);
+    let setup = Setup { delay_max: 40, ..pool(1, Http1) };
+    let patient = run(setup);
+    let round_trip = patient.sockets.values().map(|it| it.connected - it.dialed).next().unwrap();
+    assert!(round_trip > 0, "the seed must draw a delay");
+    assert_eq!(wait(&patient), 2 * round_trip);
+    let short = 3 * round_trip;
+    for setup in [Setup { total_timeout: short, ..setup }, Setup { head_timeout: short, ..setup }] {
+        assert_eq!(wait(&run(setup)), round_trip, "{setup:?}");
+    }
+}
+
+#[test]
 fn silent_shared_connection_gets_no_new_calls() {
     let history = plan(pool(2, Http2)).fault(Cut, 50..30_000).series(0..4_000, CALL).run();
     // The call at 100 ms is the first one without a response.

@@ -26,7 +26,7 @@ pub(super) async fn connect(
     greeting: Greeting,
     see_replies: impl FnOnce(&Greeting, &[Vec<u8>]),
 ) -> Result<(ConnectionLease, Greeted), (Reason, String)> {
-    let lease = view.dispatcher().connections.lease(&node.pool, Fallback::OwnRule).await;
+    let lease = view.dispatcher().connections.lease(&node.pool, Fallback::OwnRule, Duration::MAX).await;
     let mut lease = lease.map_err(|reason| {
         let problem = node.pool.detail(reason).unwrap_or(match reason {
             Reason::UpstreamRefused => "it refuses connections",

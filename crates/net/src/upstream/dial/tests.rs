@@ -14,6 +14,13 @@ fn down(now: Instant, reason: Reason, is_paused: bool) -> DialState {
     state
 }
 
+fn after_success(now: Instant, took: Duration) -> DialState {
+    let mut state = DialState::default();
+    let dial = state.begin(now, 1, 9, 0).unwrap();
+    state.succeed(dial, now + took);
+    state
+}
+
 /// The wait in milliseconds, for each fallback in the order of its declaration.
 fn waits(state: &DialState, began: Instant, left_millis: u32) -> [Option<u128>; 4] {
     let left = MS * left_millis;
@@ -63,6 +70,30 @@ fn paused_backend_keeps_its_sessions_and_the_requests_without_another_backend() 
 }
 
 #[test]
+fn dial_is_awaited_for_twice_the_time_of_the_last_one_unless_that_has_lost_a_packet() {
+    let now = Instant::now();
+    for (took, expected) in [(1, Some(2)), (40, Some(80)), (200, Some(250)), (250, None), (900, None)] {
+        let dial = after_success(now, MS * took).begin(now, 1, 9, 0).unwrap();
+        assert_eq!(dial.awaited_for, expected.map(|millis| MS * millis), "after {took} ms");
+    }
+}
+
+#[test]
+fn no_dial_is_awaited_after_a_failure_or_beside_a_short_deadline() {
+    let now = Instant::now();
+    for (fails, time_left, awaited) in [(false, 40, 3), (false, 39, 0), (true, 40, 0)] {
+        let mut state = after_success(now, 10 * MS);
+        let [first, _] = [(); 2].map(|()| state.begin(now, 9, 9, 0).unwrap());
+        if fails {
+            state.fail(first, now, REFUSED, false);
+        }
+        state.respect_deadline(MS * time_left);
+        state.begin(now, 9, 9, 0);
+        assert_eq!(state.awaited_dials(), awaited, "fails: {fails}, {time_left} ms left");
+    }
+}
+
+#[test]
 fn redials_pause_at_random_and_end_when_no_request_asks() {
     let counts = [0, 50].map(|random| {
         let start = Instant::now();
@@ -95,7 +126,7 @@ fn in_any_history_dials_are_bounded_and_only_a_failure_without_a_parallel_succes
             for _ in 0..random.index(open.len() + 1) {
                 let (dial, is_overtaken) = open.swap_remove(random.index(open.len()));
                 if random.fraction() < 0.2 {
-                    assert_eq!(state.succeed(dial), std::mem::take(&mut is_down), "seed {seed}");
+                    assert_eq!(state.succeed(dial, now), std::mem::take(&mut is_down), "seed {seed}");
                     open.iter_mut().for_each(|(_, is_overtaken)| *is_overtaken = true);
                 } else {
                     state.fail(dial, now, REFUSED, false);

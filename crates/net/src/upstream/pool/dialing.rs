@@ -7,7 +7,7 @@ use std::rc::Rc;
 use futures_util::future::{OptionFuture, select_all};
 use ringway_reason::Reason;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::NodePool;
 use crate::random;
@@ -68,7 +68,7 @@ impl NodePool {
             self.succeed(dial);
             Ok(())
         });
-        match timeout(time, &mut open).await {
+        match timeout(time, self.watch_lateness(dial, &mut open)).await {
             Ok(Ok(())) => {}
             Ok(Err(reason)) => self.fail(dial, reason, false),
             Err(_) if !is_accepted.get() => self.fail(dial, self.connect_failed(ErrorKind::TimedOut), false),
@@ -81,6 +81,20 @@ impl NodePool {
                 self.start_dials(0);
             }
         }
+    }
+
+    /// Runs a dial's future. If the dial is late, its request may take a returned connection.
+    async fn watch_lateness<T>(&self, dial: Dial, mut open: impl Future<Output = T> + Unpin) -> T {
+        if let Some(time) = dial.awaited_for {
+            if let Ok(result) = timeout_at(dial.starts_at + time, &mut open).await {
+                return result;
+            }
+            self.dials.borrow_mut().mark_late(dial);
+            if !self.idle.borrow().is_empty() {
+                self.wake(Notify::notify_one);
+            }
+        }
+        open.await
     }
 
     /// Opens further sockets until one has a result. TCP itself repeats a lost SYN only after a second.
@@ -129,7 +143,7 @@ impl NodePool {
     fn succeed(&self, dial: Dial) {
         self.tls_fault.set(None);
         self.close_surplus();
-        let has_recovered = self.dials.borrow_mut().succeed(dial);
+        let has_recovered = self.dials.borrow_mut().succeed(dial, Instant::now());
         if has_recovered {
             self.recovered.notify_waiters();
         }

@@ -85,7 +85,7 @@ impl Side {
             claimed: false,
             pool: self.core.unnamed_pool(),
             deadline: None,
-            fallback: &|| Fallback::OwnRule,
+            wait_terms: &|| (Fallback::OwnRule, Duration::MAX),
             sent: Cell::new(false),
             response_fault: &response_fault,
             open_write: None,
@@ -617,7 +617,7 @@ fn given_up_write_that_stays_open_is_not_retransmitted_and_counts_as_unanswered(
         let body = ReplayableBody::new(body, 64 << 10);
         let request = PreparedRequest::new(plain_request(&parts, body.start_attempt())).unwrap();
         let mut call = UpstreamCall::new(
-            side.connections.lease(&side.node.pool, Fallback::OwnRule).await.unwrap(),
+            side.connections.lease(&side.node.pool, Fallback::OwnRule, Duration::MAX).await.unwrap(),
             request,
         );
         let (mut node, sent) = (listener.accept().await.unwrap().0, Cell::new(false));
@@ -657,7 +657,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             claimed: false,
             pool: side.core.unnamed_pool(),
             deadline: None,
-            fallback: &|| Fallback::OwnRule,
+            wait_terms: &|| (Fallback::OwnRule, Duration::MAX),
             sent: Cell::new(false),
             response_fault: &malformed,
             open_write: None,
