@@ -12,7 +12,7 @@ listen:
 gossip:
   seeds: ["127.0.0.1:8301", "127.0.0.1:8302", "127.0.0.1:8303"]
 routes:
-  - { match: { path: "/kv/{key}" }, key: { path: key }, reads: primary }
+  - { match: { path: "/kv/{key...}" }, key: { path: key }, reads: primary }
 # A client gets the certificate that contains the name it asks for (SNI), or else the first certificate.
 tls:
   - { certificate: ./data/tls/cert.pem, key: ./data/tls/key.pem }

@@ -9,4 +9,4 @@ listen:
 gossip:
   seeds: ["127.0.0.1:8301", "127.0.0.1:8302", "127.0.0.1:8303"]
 routes:
-  - { match: { path: "/kv/{key}" }, key: { path: key }, reads: primary }
+  - { match: { path: "/kv/{key...}" }, key: { path: key }, reads: primary }

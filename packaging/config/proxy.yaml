@@ -12,7 +12,7 @@ listen:
 gossip:
   seeds: ["127.0.0.1:8301"]
 routes:
-  - { match: { path: "/kv/{key}" }, key: { path: key } }
+  - { match: { path: "/kv/{key...}" }, key: { path: key } }
 # Behind a load balancer: the time that it needs to notice that this proxy is about to stop.
 # edge: { accept_grace: 10s }
 # access_log: { to: /var/log/ringway/access.log }

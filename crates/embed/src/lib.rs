@@ -52,7 +52,7 @@ pub struct JoinOptions {
     pub id: Option<NodeId>,
     /// The longest time that [`Cluster::join`] takes. *Default*: 10 s.
     pub timeout: Duration,
-    /// Routes, timeouts and retries. *Default*: one route, `/kv/{key}`.
+    /// Routes, timeouts and retries. *Default*: one route, [`RouteOptions::store`].
     pub routing: RoutingOptions,
 }
 
@@ -92,9 +92,7 @@ pub struct Cluster {
 
 impl JoinOptions {
     /// The defaults, with these gossip addresses.
-    #[expect(clippy::missing_panics_doc, reason = "the template is a constant")]
     pub fn new(seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        let route = RouteOptions::path("/kv/{key}", "key").expect("a valid template");
         Self {
             seeds: seeds.into_iter().map(Into::into).collect(),
             cluster: None,
@@ -102,7 +100,7 @@ impl JoinOptions {
             listen: None,
             id: None,
             timeout: Duration::from_secs(10),
-            routing: RoutingOptions { routes: vec![route], ..RoutingOptions::default() },
+            routing: RoutingOptions { routes: vec![RouteOptions::store()], ..RoutingOptions::default() },
         }
     }
 

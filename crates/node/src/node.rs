@@ -10,8 +10,8 @@ use prometheus::core::Collector;
 use ringway_proxy::edge::{DrainOutcome, Edge, EdgeError, EdgeOptions, WorkerFailure, WorkerId};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{
-    ADDED_BYTES_MAX, ADDED_FIELDS_MAX, ClusterFeed, KeyPart, KeySource, ReadConsistency, RouteMatch,
-    RouteOptions, RouterError, Routers, RoutingOptions, TlsRenewer,
+    ADDED_BYTES_MAX, ADDED_FIELDS_MAX, ClusterFeed, KeyPart, RouteOptions, RouterError, Routers,
+    RoutingOptions, TlsRenewer,
 };
 use ringway_topology::Owner;
 use thiserror::Error;
@@ -26,7 +26,7 @@ use crate::service::DerivedService;
 use crate::store::PartitionStore;
 use crate::value_memory::ValueMemory;
 
-/// The path of a key.
+/// The name of a node's route, [`RouteOptions::store`]. As a template, it matches only keys whose slashes are encoded.
 pub const KEY_PATH: &str = "/kv/{key}";
 
 /// Settings of a node. The configuration reference documents the [`Default`] values.
@@ -35,7 +35,8 @@ pub struct NodeOptions {
     /// The data listener. Its limits on a request head apply to the headers that a client sends. Headers that a router
     /// adds do not count.
     pub edge: EdgeOptions,
-    /// How requests for keys of other nodes are forwarded. `routes` is ignored: [`KEY_PATH`] is a node's only route.
+    /// How requests for keys of other nodes are forwarded. `routes` is ignored: a node's only route is
+    /// [`RouteOptions::store`].
     pub routing: RoutingOptions,
     /// The part of the key that is hashed. It must equal the setting of the routers' route. Default: the whole key.
     pub part: Option<KeyPart>,
@@ -218,7 +219,7 @@ impl WorkerContextFactory {
         let NodeOptions { mut edge, mut routing, part, ready_wait } = options;
         let fields_max = edge.headers_max;
         edge.make_room(ADDED_FIELDS_MAX, ADDED_BYTES_MAX);
-        routing.routes = vec![route(part)];
+        routing.routes = vec![RouteOptions { part, ..RouteOptions::store() }];
         let routes = routing.routes.clone();
         let routers = Routers::new(routing, feed.clone())?;
         Ok((edge, Self { me, feed, routes, routers, ready_wait, fields_max, metrics: metrics.clone() }))
@@ -236,18 +237,6 @@ impl WorkerContextFactory {
             fields_max: self.fields_max,
             metrics,
         }
-    }
-}
-
-fn route(part: Option<KeyPart>) -> RouteOptions {
-    // `KEY_PATH` is a valid template that names `{key}`; a test proves it.
-    let path = KEY_PATH.parse().ok();
-    RouteOptions {
-        name: KEY_PATH.to_owned(),
-        matching: RouteMatch { path, ..RouteMatch::default() },
-        key: KeySource::Path("key".to_owned()),
-        part,
-        reads: ReadConsistency::Primary,
     }
 }
 

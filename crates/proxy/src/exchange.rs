@@ -459,6 +459,9 @@ impl<'r> Exchange<'r> {
         let sender = &Sender { address, port, extensions: &parts.extensions };
         let routing_key = key::routing_key_from(core.routes(), head, sender).map_err(|(reason, route)| {
             facts.set_route(route, core);
+            if reason == Reason::NoRoute {
+                facts.detail = key::slash_advice(&core.options.routes, head.uri.path());
+            }
             front_door::admit(core, head, Err(reason), peer, sender, facts).err().unwrap_or(reason)
         })?;
         facts.set_route(Some(routing_key.route), core);

@@ -140,6 +140,18 @@ pub(crate) fn key_in_route<'r>(
     Ok(RoutingKey { route, key, hashed })
 }
 
+/// Advice for a path without a route, if the store's route has missed it because of a slash in the key.
+#[cold]
+pub(crate) fn slash_advice(routes: &[RouteOptions], path: &str) -> Option<Box<str>> {
+    if !path.strip_prefix("/kv/")?.contains('/') {
+        return None;
+    }
+    let mut templates = routes.iter().filter_map(|route| route.matching.path.as_ref());
+    templates.any(|template| template.to_string() == "/kv/{key}").then(|| {
+        "`/kv/{key}` matches no key with a slash: change the route to `/kv/{key...}`, or send `%2F`".into()
+    })
+}
+
 /// Looks a key up once the route is known.
 #[derive(Clone, Copy)]
 struct KeyLookup<'r, 'c> {

@@ -570,6 +570,15 @@ pub enum RouteError {
 }
 
 impl RouteOptions {
+    /// The route of the key-value store, `/kv/{key...}`: the key is the rest of the path. Its name in metrics, logs and
+    /// [`RoutingOptions::policies`] is `/kv/{key}`.
+    #[must_use]
+    #[expect(clippy::missing_panics_doc, reason = "the template is a constant")]
+    pub fn store() -> Self {
+        let route = Self::path("/kv/{key...}", "key").expect("a valid template");
+        Self { name: "/kv/{key}".to_owned(), ..route }
+    }
+
     /// A route for a path template whose key is one of its segments.
     ///
     /// # Errors

@@ -46,14 +46,14 @@ curl --silent --show-error --fail --request PUT --data-binary hello $key
 systemctl status --no-pager --lines=0 ringway-kv ringway-proxy
 
 say "systemctl reload applies a good file and refuses a bad one"
-sed -i 's,/kv/{key},/other/{key},' /etc/ringway/proxy.yaml
+sed -i 's,/kv/{key,/other/{key,' /etc/ringway/proxy.yaml
 systemctl reload ringway-proxy
 ! curl --silent --fail $key || fail "the old route is still there"
 cp /etc/ringway/proxy.yaml edited.yaml
 echo 'nonsense: true' >> /etc/ringway/proxy.yaml
 ! systemctl reload ringway-proxy || fail "a bad file was accepted"
 systemctl is-active --quiet ringway-proxy || fail "a bad file stopped the proxy"
-sed 's,/other/{key},/kv/{key},' edited.yaml > /etc/ringway/proxy.yaml
+sed 's,/other/{key,/kv/{key,' edited.yaml > /etc/ringway/proxy.yaml
 systemctl reload ringway-proxy ringway-kv
 [ "$(get $key)" = hello ] || fail "the value after the reloads"
 

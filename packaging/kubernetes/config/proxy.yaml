@@ -14,4 +14,4 @@ edge:
   # The time in which all parts of Kubernetes learn that the pod takes no new requests.
   accept_grace: 10s
 routes:
-  - { match: { path: "/kv/{key}" }, key: { path: key } }
+  - { match: { path: "/kv/{key...}" }, key: { path: key } }

@@ -23,7 +23,7 @@
 # tables: { shops: { file: /etc/ringway/shops.csv, unlisted: refuse } }
 
 # The first route that matches wins; none: 404. 1 to 1024 routes. Required, unless all pools have `redis`.
-# `ringway kv` serves the path /kv/{key} and no other: the routes below the first one are for services of your own.
+# `ringway kv` serves /kv/{key...} and no other path: the routes below the first one are for services of your own.
 routes:
     # Name of the route in metrics and logs, 1 to 64 bytes, different for every route. Default: made from `match`.
   - name: kv
@@ -32,7 +32,7 @@ routes:
     match:
       # The path. `{name}` matches one segment; `:name` means the same. At the end, `{name...}` matches the rest of the
       # path, and `/**` matches anything, also nothing.
-      path: "/kv/{key}"
+      path: "/kv/{key...}"
       # In place of `path`: a regular expression, or a list. It sees the path as sent, without the query. `(?<name>…)` is a
       # `{name}`. A file has at most 256 patterns.
       # pattern: '^/kv/(?<key>[0-9]+)$'

@@ -35,10 +35,7 @@ impl TestCluster {
         let (changed, changes) = watch::channel(0);
         let (ready, hints) = (Arc::new(|| true), ClaimHints::default());
         let feed = ClusterFeed { snapshot, changed: changes, ready, hints };
-        let routing = RoutingOptions {
-            routes: vec![RouteOptions::path("/kv/{key}", "key").unwrap()],
-            ..RoutingOptions::default()
-        };
+        let routing = RoutingOptions { routes: vec![RouteOptions::store()], ..RoutingOptions::default() };
         let edge = EdgeOptions { workers: 1, ..EdgeOptions::default() };
         let metrics = Metrics::new("test", vec!["/kv/{key}".to_owned()]).unwrap();
         let proxy = Proxy::start(ProxyOptions { edge, routing }, feed, &metrics).unwrap();
@@ -90,6 +87,27 @@ fn proxy_and_forwarding_node_pass_on_preconditions_and_head_requests() {
         assert_eq!(send(entry, "DELETE", &path, "", b"").status, 204, "{name}");
         let without_length = send(entry, "PUT", &path, "", b"");
         assert_eq!(without_length.problem(), (411, "length_required".to_owned()), "{name}");
+    }
+}
+
+#[test]
+fn key_is_the_rest_of_the_path_in_each_spelling_and_is_never_normalised() {
+    const PIECES: [&str; 6] = ["a", "/", ".", "/../", "%2F", ";"];
+    let mut keys = std::collections::BTreeSet::from(PIECES.map(String::from));
+    for _ in 0..2 {
+        for key in keys.clone() {
+            keys.extend(PIECES.map(|piece| format!("{key}{piece}")));
+        }
+    }
+    let shop = TestCluster::open();
+    let entries = shop.entries().map(|(_, entry)| entry);
+    for (index, key) in keys.iter().enumerate() {
+        let plain = key.replace('%', "%25");
+        let created = put(entries[index % 2], &format!("/kv/{plain}"), "", key.as_bytes());
+        assert_eq!(created.status, 201, "{key} must be a new key");
+        let encoded = plain.replace('/', "%2F").replace('.', "%2e");
+        let read = send(entries[index / 2 % 2], "GET", &format!("/kv/{encoded}?a/b"), "", b"");
+        assert_eq!(String::from_utf8_lossy(&read.body), *key);
     }
 }
 

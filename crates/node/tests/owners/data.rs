@@ -393,3 +393,14 @@ async fn damaged_value_is_not_repaired_with_an_outdated_copy() {
     let read = cluster.request(0, Method::GET, "a", "").await;
     assert_eq!(read.reason(), "corrupt_value", "{read:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_with_slashes_is_stored_unchanged() {
+    let cluster = Cluster::start(1, 1).await;
+    for key in ["a", "a/", "/a", "a/b", "a//b", "a/../b", "b"] {
+        let put = cluster.request(0, Method::PUT, key, key).await;
+        assert_eq!(put.status, StatusCode::CREATED, "{key}: {put:?}");
+        assert_eq!(cluster.request(0, Method::GET, &key.replace('/', "%2F"), "").await.body, key);
+        assert_eq!(cluster.slots[0].store.value(cluster.partition_of(key), key.as_bytes()).unwrap(), key);
+    }
+}

@@ -111,7 +111,7 @@ pub(super) fn proxy(
     admin: SocketAddr,
     seeds: &[String],
 ) -> anyhow::Result<ProxyConfig> {
-    let route = RouteOptions::path("/kv/{key}", "key").map_err(anyhow::Error::from_boxed)?;
+    let route = RouteOptions::store();
     Ok(ProxyConfig {
         cluster: cluster(directory)?,
         router: RouterSettings::default(),

@@ -82,8 +82,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     process_metrics::observe(&metrics)?;
     let early_crashes = EarlyCrashes::read(identity.data_dir());
     let data = serve(&config, &identity, &early_crashes, &me, &store, feed, &metrics)?;
-    let route = RouteOptions::path(ringway_node::KEY_PATH, "key").map_err(anyhow::Error::from_boxed)?;
-    let route = RouteOptions { part: config.node.part.clone(), ..route };
+    let route = RouteOptions { part: config.node.part.clone(), ..RouteOptions::store() };
     let NodeSettings { stop_timeout, replace_after, .. } = config.node;
     let import_bytes_per_second = config.imports.bytes_per_second;
     let drain_time = config.edge.drain_time;

@@ -500,3 +500,15 @@ fn responses_409_503_and_507_without_an_outcome_header_are_forwarded() {
         assert_eq!(node.requests().len(), 3);
     });
 }
+
+#[test]
+fn route_of_one_segment_names_the_remedy_for_a_key_with_a_slash() {
+    run(async {
+        let router = Cluster::claimed(&[]).router(options());
+        for (path, has_advice) in [("/kv/a/b", true), ("/other/a/b", false)] {
+            let request = Request::get(path).header("host", "h").body(Body::empty()).unwrap();
+            let (status, body) = call(&router, request).await;
+            assert_eq!((status, body.contains("/kv/{key...}")), (404, has_advice), "{body}");
+        }
+    });
+}

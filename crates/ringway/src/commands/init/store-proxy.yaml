@@ -18,6 +18,6 @@ gossip:
   seeds: ["127.0.0.1:8301", "127.0.0.1:8302", "127.0.0.1:8303"]
 
 routes:
-  # Storage nodes serve the path /kv/{key}.
-  - match: { path: "/kv/{key}" }
+  # Storage nodes serve this path. The key is all that follows /kv/, with its slashes.
+  - match: { path: "/kv/{key...}" }
     key: { path: key }
