@@ -67,8 +67,6 @@ fn slow_clients_use_limited_memory_and_do_not_delay_other_clients() {
     let (url, _) = ready(&mut node);
     let (client, addr) = (Client::new(), addr_of(&url));
     for key in 0..VALUES {
-        // A read waits until the partition's primary serves. A long write cannot, because it is sent only once.
-        assert_eq!(client.get(&format!("{url}/kv/v{key}")).status, 404);
         let value = vec![key as u8; VALUE_BYTES];
         assert_eq!(client.put(&format!("{url}/kv/v{key}"), &value).status, 201);
     }

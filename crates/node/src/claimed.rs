@@ -107,6 +107,10 @@ impl<S: ReplicaStore> WorkerService for ClaimedService<S> {
         self.context.router.is_ready()
     }
 
+    fn isolates_streams(&self) -> bool {
+        self.context.router.isolates_streams()
+    }
+
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {
         self.context.refuse_as_busy(connection)
     }

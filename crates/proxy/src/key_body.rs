@@ -4,10 +4,8 @@
 //! screened, and has passed the guards that need no key. [`serve_with_body`] reads the body and serves the request
 //! again from there, so other requests pay nothing.
 
-use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header, request};
@@ -17,10 +15,9 @@ use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_route::Reason;
-use ringway_route::body_budget::{BodyBudget, Destination};
 use tokio::time::{Instant, timeout};
-use xxhash_rust::xxh3::xxh3_64;
 
+use crate::body_memory::BodyMemory;
 use crate::exchange::{AppendedFields, RejectedRequest, RequestFacts, RequestOrigin};
 use crate::key::JsonBody;
 use crate::router_core::RouterCore;
@@ -61,7 +58,7 @@ pub(crate) fn serve_with_body(
 ) -> Pin<Box<dyn Future<Output = Response<Body>>>> {
     Box::pin(async move {
         let SuspendedRequest { mut parts, mut lines, mut body, client, appended_fields } = *request;
-        let mut memory = BodyMemory { core: Rc::clone(&core), bytes: 0, admitted: Cell::new(None) };
+        let mut memory = BodyMemory::new(&core);
         let facts = &mut rejected.facts;
         let (mut content, mut upload, arrived) = (Bytes::new(), None, rejected.progress.started);
         if may_be_json(&parts.headers) && !facts.screened.grpc && facts.tunnel.is_none() {
@@ -69,7 +66,7 @@ pub(crate) fn serve_with_body(
                 headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
             }
             let writer = body.client();
-            match read(std::mem::take(&mut body), facts, &mut memory).await {
+            match read(&core, std::mem::take(&mut body), facts, &mut memory).await {
                 Ok((whole, replayable)) => (content, upload) = (whole, Some((replayable, writer))),
                 Err((reason, detail)) => {
                     trace::begin(
@@ -117,11 +114,12 @@ type Refusal = (Reason, Option<String>);
 
 /// Reads a body within the limits of its route. It takes memory meanwhile, so its progress gives it no more time.
 async fn read(
+    core: &RouterCore,
     mut body: Body,
     facts: &RequestFacts,
     memory: &mut BodyMemory,
 ) -> Result<(Bytes, ReplayableBody), Refusal> {
-    let limits = &memory.core.limits[facts.route.ok_or((Reason::Internal, None))?];
+    let limits = &core.limits[facts.route.ok_or((Reason::Internal, None))?];
     limits.client_idle.inspect(|pause_max| body.set_client_pause_max(*pause_max));
     let of_route = facts.visit.as_ref().and_then(|visit| visit.body_bytes_max).unwrap_or(BODY_BYTES_DEFAULT);
     let of_all = memory.max() as u64;
@@ -148,62 +146,15 @@ async fn collect(
     let mut content = Vec::new();
     while let Some(data) = body.take_data().await.map_err(|reason| (reason, None))? {
         let length = check((content.len() + data.len()) as u64)?;
-        if length > memory.bytes {
+        if length > memory.bytes() {
             // Memory follows the bytes that came, and not those that were announced.
-            memory.grow_to((2 * length).min(length_max).max(length))?;
-            content.reserve_exact(memory.bytes - content.len());
+            if !memory.try_grow_to((2 * length).min(length_max).max(length), memory.max()) {
+                let detail = format!("`upstream.body_memory_max` allows {} bytes", memory.max());
+                return Err((Reason::BodyMemoryFull, Some(detail)));
+            }
+            content.reserve_exact(memory.bytes() - content.len());
         }
         content.extend_from_slice(&data);
     }
     Ok(content.into())
-}
-
-/// One body's share of `upstream.body_memory_max`.
-pub(crate) struct BodyMemory {
-    core: Rc<RouterCore>,
-    bytes: usize,
-    admitted: Cell<Option<Destination>>,
-}
-
-impl BodyMemory {
-    /// Lets the complete body wait for the response of its pool. `key` is the hash of its key.
-    #[cold]
-    pub(crate) fn admit(&self, facts: &mut RequestFacts, key: Option<u64>) -> Result<(), Reason> {
-        let pool = facts.pool.map(|at| &self.core.dispatcher.pools[at]);
-        let name = pool.and_then(|pool| pool.name.as_deref()).unwrap_or_default();
-        let destination =
-            Destination { pool: pool.is_none_or(|it| !it.is_only).then(|| xxh3_64(name.as_bytes())), key };
-        if self.bytes > 0 && !self.budget().admit(self.bytes, destination, self.max()) {
-            facts.detail =
-                Some("the bodies of this pool or key have their share of `upstream.body_memory_max`".into());
-            return Err(Reason::BodyMemoryFull);
-        }
-        self.admitted.set(Some(destination));
-        Ok(())
-    }
-
-    fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
-        if !self.budget().grow(bytes - self.bytes, self.max()) {
-            let detail = format!("`upstream.body_memory_max` allows {} bytes", self.max());
-            return Err((Reason::BodyMemoryFull, Some(detail)));
-        }
-        self.core.dispatcher.metrics.add_body_memory((bytes - self.bytes) as i64);
-        self.bytes = bytes;
-        Ok(())
-    }
-
-    fn max(&self) -> usize {
-        self.core.options.upstream.body_memory_max
-    }
-
-    fn budget(&self) -> MutexGuard<'_, BodyBudget> {
-        self.core.body_memory.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for BodyMemory {
-    fn drop(&mut self) {
-        self.budget().free(self.bytes, self.admitted.get());
-        self.core.dispatcher.metrics.add_body_memory(-(self.bytes as i64));
-    }
 }

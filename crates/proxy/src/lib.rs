@@ -82,6 +82,7 @@ pub mod access_log;
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};
 }
+mod body_memory;
 pub mod claim;
 pub mod embed;
 pub mod error;
@@ -99,6 +100,7 @@ pub mod hints;
 mod ids;
 pub mod key;
 mod key_body;
+mod large_value;
 mod limits;
 mod matching;
 pub mod metrics;

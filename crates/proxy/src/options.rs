@@ -34,6 +34,8 @@ pub type Reads = ReadConsistency;
 pub const ROUTES_MAX: usize = 1_024;
 /// Upper limit of [`UpstreamOptions::replay_bytes`].
 pub const REPLAY_BYTES_MAX: usize = 1 << 20;
+/// Longest value that a router keeps whole in `claimed` ownership, within [`UpstreamOptions::body_memory_max`].
+pub const KEPT_VALUE_BYTES_MAX: usize = 4 << 20;
 
 /// A routing tier: its edge, its routes, and how it treats nodes.
 #[derive(Debug, Clone, Default)]
@@ -404,8 +406,9 @@ pub struct UpstreamOptions {
     /// Maximum number of bytes of a request's body that are buffered for a retry. Range 0 – [`REPLAY_BYTES_MAX`];
     /// default 64 KiB.
     pub replay_bytes: usize,
-    /// Maximum number of bytes that the bodies which are read for their keys take in the whole process. Further requests
-    /// get 503. Range 64 KiB – 64 GiB; default 256 MiB.
+    /// Maximum number of bytes in the whole process for the bodies that are read whole: those with a key in them, and
+    /// values above `replay_bytes` in `claimed` ownership. Further requests get 503; values wait first.
+    /// Range 64 KiB – 64 GiB; default 256 MiB.
     pub body_memory_max: usize,
     /// Protocols that a client may change to over HTTP/1.1 (`Upgrade`) if its node agrees. The client's connection
     /// and the node's connection then become one tunnel. `websocket` is also offered over HTTP/2 (RFC 8441), where a

@@ -18,13 +18,13 @@ use ringway_http::tls::{TlsError, UpstreamTls};
 use ringway_http::upstream::TunnelCapacity;
 use ringway_http::websocket::WEBSOCKET;
 use ringway_http::{clock, random};
-use ringway_route::body_budget::BodyBudget;
 use ringway_route::{HoldCapacity, Reason};
 use ringway_topology::{Health, Map, SnapshotCell};
 use thiserror::Error;
 use tokio::sync::watch;
 
 use crate::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
+use crate::body_memory::SharedBodyMemory;
 use crate::error::Problem;
 use crate::exchange::RequestOrigin;
 use crate::front_door::{self, Visit};
@@ -32,6 +32,7 @@ use crate::headers::Identity;
 use crate::hints::ClaimHints;
 use crate::ids::RequestIds;
 use crate::key::RoutingHead;
+use crate::large_value::is_replicated_store;
 use crate::matching;
 use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
@@ -90,7 +91,7 @@ pub struct Routers {
     open_requests_max: usize,
     identity: Identity,
     incarnation: u128,
-    body_memory: Arc<Mutex<BodyBudget>>,
+    body_memory: Arc<SharedBodyMemory>,
     router_count: Arc<AtomicU64>,
     access_log: Option<AccessLog>,
 }
@@ -406,8 +407,9 @@ impl WorkerService for Router {
 
     fn isolates_streams(&self) -> bool {
         let core = self.worker.current_core();
-        // Uploads that wait in a queue would take the window from those that they wait for.
+        // Uploads that wait in a queue or for memory would take the window from those that they wait for.
         core.limits.iter().any(|limits| limits.calls.is_some())
+            || is_replicated_store(core.unnamed_pool())
             || core.options.queue.is_some()
             || core.options.pools.values().any(|pool| pool.queue.is_some())
     }

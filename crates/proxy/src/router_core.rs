@@ -3,7 +3,7 @@
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, header};
@@ -13,9 +13,9 @@ use ringway_http::client::Client;
 use ringway_http::http1::unparsed_head::InspectedHeaders;
 use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
-use ringway_route::body_budget::BodyBudget;
 
 use crate::access_log::HttpAccessLog;
+use crate::body_memory::SharedBodyMemory;
 use crate::exchange::RequestFacts;
 use crate::front_door::FrontDoor;
 use crate::headers::{self, Identity};
@@ -122,7 +122,7 @@ pub(crate) struct RouterCore {
     /// [`rewrite::guards_behind`].
     pub(crate) guards_behind: Arc<[Vec<GuardBehind>]>,
     /// The bytes of [`UpstreamOptions::body_memory_max`] that all workers use.
-    pub(crate) body_memory: Arc<Mutex<BodyBudget>>,
+    pub(crate) body_memory: Arc<SharedBodyMemory>,
     pub(crate) inspected_headers: InspectedHeaders,
     /// The limits of each route, in the routes' order.
     pub(crate) limits: Vec<RouteLimits>,
@@ -153,7 +153,7 @@ pub(crate) struct WorkerResources {
     pub(crate) access_log: Option<Rc<HttpAccessLog>>,
     pub(crate) tunnels: TunnelCapacity,
     pub(crate) follower: Rc<Follower>,
-    pub(crate) body_memory: Arc<Mutex<BodyBudget>>,
+    pub(crate) body_memory: Arc<SharedBodyMemory>,
     pub(crate) is_sweeping: bool,
 }
 

@@ -18,7 +18,7 @@ use crate::headers::ScreeningResult;
 use crate::key_body::{ResumedRequest, serve_with_body};
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
-use crate::{former_owner, other_server, table, trace};
+use crate::{former_owner, large_value, other_server, table, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.
@@ -65,17 +65,15 @@ pub(crate) fn serve_request(
         // Yields before a node is chosen. Meanwhile other tasks read responses, which frees connections, and a newer
         // map may be published.
         task_yield::yield_to_others().await;
-        // Waits for the end of a body of unknown length, so that the body can be sent with its length. gRPC is
-        // excluded: its streams go both ways, and its servers accept chunks. HTTP/2 needs no length.
-        let ScreeningResult { length, grpc, .. } = exchange.facts.screened;
-        if exchange.request_body.is_open_ended()
-            && !length
-            && !grpc
-            && exchange.limits.calls.is_none()
-            && !exchange.request_body.awaits_continue()
-        {
-            trace::begin_wait(exchange, Wait::Upload);
-            out_of_line(exchange.request_body.read_ahead(READ_AHEAD_TIME)).await;
+        if exchange.request_body.may_exceed_buffer() {
+            if large_value::must_be_kept(core, exchange) {
+                if let Err(reason) = out_of_line(large_value::read(&shared_core, exchange)).await {
+                    return core.respond_with_failure(exchange, reason);
+                }
+            } else if needs_length(exchange) {
+                trace::begin_wait(exchange, Wait::Upload);
+                out_of_line(exchange.request_body.read_ahead(READ_AHEAD_TIME)).await;
+            }
         }
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
@@ -102,6 +100,18 @@ pub(crate) fn serve_request(
             None => core.respond_with_failure(exchange, result.err().unwrap_or(Reason::Internal)),
         }
     }
+}
+
+/// Whether to wait for the end of a body of unknown length, so that the body can be sent with its length. gRPC is
+/// excluded: its streams go both ways, and its servers accept chunks. HTTP/2 needs no length.
+#[inline]
+fn needs_length(exchange: &Exchange<'_>) -> bool {
+    let ScreeningResult { length, grpc, .. } = exchange.facts.screened;
+    !length
+        && !grpc
+        && exchange.limits.calls.is_none()
+        && exchange.request_body.is_open_ended()
+        && !exchange.request_body.awaits_continue()
 }
 
 /// A request on its way from node to node.

@@ -107,8 +107,8 @@ impl Reason {
                 "the access log has their paths; `ringway explain --request URL` tries one",
             ),
             Self::BodyMemoryFull => (
-                "the bodies that are read for their keys take all of `upstream.body_memory_max`",
-                "raise the limit, find out why the backends are slow, or make the clients send the key in a header",
+                "the store's large values, or bodies with keys, take all of `upstream.body_memory_max`",
+                "raise the limit, find out why the backends are slow, or make the clients send fewer such bodies at a time",
             ),
             Self::KeyTooLong | Self::KeyMalformed | Self::KeyAmbiguous => {
                 ("their keys are too long or malformed", "correct the client; the access log names it")

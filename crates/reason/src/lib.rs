@@ -126,7 +126,7 @@ reasons! {
     KeyAmbiguous: 400, "key_ambiguous", "The body has the key twice";
     ValueTooLong: 400, "value_too_long", "A path, header or query parameter has more than the 16 KiB that a pattern takes";
     RewriteRefused: 400, "rewrite_refused", "The path has `..` or separators that could lead out of its rewritten prefix";
-    BodyMemoryFull: 503, "body_memory_full", "Too many bodies are in memory for their keys";
+    BodyMemoryFull: 503, "body_memory_full", "Too many request bodies are in memory";
 }
 
 impl Reason {

@@ -1,4 +1,4 @@
-//! The memory of bodies that are read for their keys.
+//! The memory of bodies that are read whole: for their keys, or as large values of the store.
 
 use std::collections::BTreeMap;
 

@@ -56,6 +56,7 @@ pub mod queue;
 pub mod ramp;
 pub mod room;
 pub mod spread;
+pub mod upload_pace;
 pub mod verdict;
 
 pub use admission::{AdmissionControl, ServiceTimes};

@@ -115,13 +115,12 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .doc("Retries of a request. Repeats because the partition has new owners do not count.")
             .because("each retry is more load for backends that may be failing under load"),
         R::size("replay_bytes", |o| &mut o.replay_bytes, 0..=REPLAY_BYTES_MAX as u64)
-            .doc("Bytes of a request's body that are kept for a retry.")
+            .doc("Bytes of a request's body that are kept for a retry. Values in `claimed` ownership are kept whole.")
             .because("a request whose body is longer cannot be repeated"),
         R::size("body_memory_max", |o| &mut o.body_memory_max, 64 << 10..=64 << 30)
-            .doc("Memory of all bodies that this process reads for their keys. A body counts until its response begins. \
-                  The process can take twice as much.")
-            .because("further requests with a key in their body get 503")
-            .only(Role::Proxy),
+            .doc("Memory of all bodies that this process reads whole: large values in `claimed` ownership, and bodies \
+                  with keys. A body counts until its response. The process can take twice as much.")
+            .because("further requests with such bodies get 503"),
         R::value("upgrades", |field, o| o.upgrades = upgrades(field))
             .doc("Protocols to which clients may change over HTTP/1.1 (`Upgrade`), at most 16. Versions of HTTP are \
                   not allowed. Over HTTP/2 only `websocket` has an effect. Default websocket.")

@@ -94,9 +94,16 @@ const METRICS: &[Metric<Scrape>] = &[
     Metric::gauge("held_bytes", "Buffered body bytes of held requests.", |scrape| {
         scrape.gauge(|cells| &cells.held_bytes)
     }),
-    Metric::gauge("body_memory_bytes", "Memory of the bodies that are read for their keys.", |scrape| {
-        scrape.gauge(|cells| &cells.body_memory)
-    }),
+    Metric::gauge(
+        "body_memory_bytes",
+        "Memory of the store's large values, and of bodies with keys.",
+        |scrape| scrape.gauge(|cells| &cells.body_memory),
+    ),
+    Metric::gauge(
+        "body_memory_waiting_requests",
+        "Uploads that wait for upstream.body_memory_max.",
+        |scrape| scrape.gauge(|cells| &cells.waiting_bodies),
+    ),
     Metric::histogram("hold_duration_seconds", "How long requests were held.", Scrape::hold_duration),
     Metric::gauge(
         "queue_waiting_requests",

@@ -158,6 +158,7 @@ pub(crate) struct WorkerCells {
     pub(crate) held_requests: Gauge,
     pub(crate) held_bytes: Gauge,
     pub(crate) body_memory: Gauge,
+    pub(crate) waiting_bodies: Gauge,
     pub(crate) hold_duration: Histogram,
     pub(crate) former_owner: PerLabel<{ FormerOwner::COUNT }>,
     pub(crate) access_log: AccessLogCells,
@@ -247,6 +248,7 @@ impl WorkerCells {
             held_requests: Gauge::default(),
             held_bytes: Gauge::default(),
             body_memory: Gauge::default(),
+            waiting_bodies: Gauge::default(),
             hold_duration: Histogram::default(),
             former_owner: Default::default(),
             access_log: AccessLogCells::default(),
@@ -380,7 +382,12 @@ impl WorkerMetrics {
         self.cells.ejections.cells(reason).increment();
     }
 
-    /// Counts memory that a body with a key takes, or frees.
+    /// Counts bodies that begin or end their wait for memory.
+    pub fn add_waiting_bodies(&self, count: i64) {
+        self.cells.waiting_bodies.add(count);
+    }
+
+    /// Counts memory that a whole body takes, or frees.
     pub fn add_body_memory(&self, bytes: i64) {
         self.cells.body_memory.add(bytes);
     }

@@ -1,5 +1,6 @@
 //! A request body on its way to a node: streamed, and buffered up to a limit for a retry.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -17,8 +18,8 @@ use tokio::time::{Instant, timeout};
 use crate::body::idle::BodyIdle;
 use crate::body::{Body, BoxError};
 
-/// Maximum number of buffered frames. A body that arrives byte by byte would otherwise take many times its size in
-/// memory.
+/// Maximum number of buffered frames; then they are merged. A body that arrives byte by byte would otherwise take many
+/// times its size in memory.
 const BUFFERED_FRAMES_MAX: usize = 1_024;
 
 /// A buffered frame up to this size is copied, unless it is the first. An uncopied frame may keep 16 KiB alive, and a
@@ -43,11 +44,13 @@ struct ReplayableBodyState {
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
     buffered_bytes_max: usize,
+    /// [`ReplayableBody::set_reservation`].
+    reservation: Option<Box<dyn Any>>,
     trailers: Option<Box<HeaderMap>>,
     size: SizeHint,
     stage: ClientBodyStage,
-    /// The body cannot be sent again: it exceeded `buffered_bytes_max` or [`BUFFERED_FRAMES_MAX`], so the buffer was
-    /// emptied, or the client's body failed.
+    /// The body cannot be sent again: it exceeded `buffered_bytes_max`, so the buffer was emptied, or the client's
+    /// body failed.
     is_start_dropped: bool,
     /// Number of the attempt that may read from the client.
     attempt: u32,
@@ -96,6 +99,7 @@ impl ReplayableBody {
             buffered: Vec::new(),
             buffered_bytes: 0,
             buffered_bytes_max,
+            reservation: None,
             trailers: None,
             size,
             stage: ClientBodyStage::Flowing,
@@ -153,6 +157,17 @@ impl ReplayableBody {
         })
     }
 
+    /// Whether the body is not complete, and its length is unknown or above the limit for a retry.
+    #[must_use]
+    #[inline]
+    pub fn may_exceed_buffer(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| {
+            let shared = shared.borrow();
+            shared.stage == ClientBodyStage::Flowing
+                && shared.size.exact().is_none_or(|length| length > shared.buffered_bytes_max as u64)
+        })
+    }
+
     /// Whether the client waits for `100 Continue` and the body was not read yet.
     #[must_use]
     pub fn awaits_continue(&self) -> bool {
@@ -183,7 +198,7 @@ impl ReplayableBody {
         self.stop_waiting();
     }
 
-    /// Takes the next data from the client, before the first attempt. [`Self::restore`] must follow after the end.
+    /// Takes the next data from the client, before the first attempt. [`Self::restore`] must follow.
     ///
     /// # Errors
     /// [`Self::failure`].
@@ -197,6 +212,13 @@ impl ReplayableBody {
     pub fn restore(&self, data: Bytes) {
         if let Some(shared) = self.shared.as_ref().filter(|_| !data.is_empty()) {
             shared.borrow_mut().buffer(&data, FrameBuffering::Always);
+        }
+    }
+
+    /// Stores a guard that accounts for the memory of the [restored](Self::restore) data. It is dropped with that data.
+    pub fn set_reservation(&self, reservation: Box<dyn Any>) {
+        if let Some(shared) = &self.shared {
+            shared.borrow_mut().reservation = Some(reservation);
         }
     }
 
@@ -243,11 +265,14 @@ impl ReplayableBody {
         })
     }
 
-    /// The most memory that the body takes while the request is held.
+    /// The most memory that the body takes while the request is held. Reserved memory is not counted again.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.shared.as_ref().map_or(0, |shared| {
             let shared = shared.borrow();
+            if shared.reservation.is_some() {
+                return 0;
+            }
             let size = shared.size.upper().unwrap_or(u64::MAX);
             usize::try_from(size)
                 .unwrap_or(usize::MAX)
@@ -329,17 +354,20 @@ impl ReplayableBodyState {
     }
 
     /// *Invariant*: with [`FrameBuffering::WithinBound`], the newest attempt has already sent all buffered frames. So
-    /// the buffer may be emptied.
+    /// the buffer may be emptied, or its frames merged.
     fn buffer(&mut self, data: &Bytes, buffering: FrameBuffering) {
         self.buffered_bytes += data.len();
-        if buffering == FrameBuffering::WithinBound
-            && (self.buffered_bytes > self.buffered_bytes_max || !self.has_capacity())
-        {
-            self.is_start_dropped = true;
+        if buffering == FrameBuffering::WithinBound {
+            if self.buffered_bytes > self.buffered_bytes_max {
+                self.is_start_dropped = true;
+            } else if !self.has_capacity() {
+                self.buffered = vec![self.buffered.concat().into()];
+            }
         }
         if self.is_start_dropped {
             self.buffered = Vec::new();
             self.buffered_bytes = 0;
+            self.reservation = None;
         } else {
             let is_small = data.len() <= COPIED_FRAME_BYTES_MAX && !self.buffered.is_empty();
             self.buffered.push(if is_small { Bytes::copy_from_slice(data) } else { data.clone() });
@@ -435,8 +463,11 @@ impl AttemptBody {
 
     /// Records that the node has taken a part of a long piece. A slow node would otherwise look like a stalled one.
     pub(crate) fn record_progress(&self) {
-        if let Some(mut shared) =
-            self.shared.as_ref().map(|it| it.borrow_mut()).filter(|it| it.is_start_dropped)
+        if let Some(mut shared) = self
+            .shared
+            .as_ref()
+            .map(|it| it.borrow_mut())
+            .filter(|it| it.is_start_dropped || it.reservation.is_some())
         {
             shared.progress = Some(Instant::now());
         }

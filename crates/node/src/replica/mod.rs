@@ -35,6 +35,8 @@ pub use op::{RESULT_BYTES_MAX, WriteOp, WriteResult};
 /// Longest replicated value, in bytes. Longer values are refused with 413, because replication keeps whole values in
 /// memory.
 pub const REPLICATED_VALUE_BYTES_MAX: u64 = 4 << 20;
+// Routers must be able to repeat every value.
+const _: () = assert!(REPLICATED_VALUE_BYTES_MAX <= ringway_proxy::options::KEPT_VALUE_BYTES_MAX as u64);
 
 /// Receives the outcome of a batch.
 pub type WriteCallback = Box<dyn FnOnce(Result<Written, StoreError>) + Send>;

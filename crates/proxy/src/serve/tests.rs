@@ -10,6 +10,7 @@ mod former_owner;
 mod harness;
 mod kept_values;
 mod keyless;
+mod large_values;
 mod overload;
 mod policies;
 mod pools;

@@ -36,13 +36,15 @@ async fn request_body_over_the_replay_limit_cannot_be_replayed() {
 }
 
 #[tokio::test]
-async fn request_body_with_too_many_frames_cannot_be_replayed() {
-    for (count, kept) in [(BUFFERED_FRAMES_MAX, true), (BUFFERED_FRAMES_MAX + 1, false)] {
+async fn request_body_of_many_frames_is_merged_and_can_be_replayed() {
+    for count in [BUFFERED_FRAMES_MAX, BUFFERED_FRAMES_MAX + 1, 3 * BUFFERED_FRAMES_MAX] {
         let crumbs = (0..count).map(|_| Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"x"))));
         let body = Body::boxed(StreamBody::new(futures_util::stream::iter(crumbs)));
         let transfer = ReplayableBody::new(body, 1 << 20);
         assert_eq!(all(transfer.start_attempt()).await.unwrap().len(), count);
-        assert_eq!(transfer.replayable(), kept);
+        assert!(transfer.replayable());
+        assert!(transfer.shared.as_ref().unwrap().borrow().buffered.len() <= BUFFERED_FRAMES_MAX);
+        assert_eq!(all(transfer.start_attempt()).await.unwrap().len(), count);
     }
 }
 

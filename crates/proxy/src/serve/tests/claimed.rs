@@ -83,6 +83,7 @@ fn upload_too_large_to_buffer_stays_at_its_node_after_the_partition_moved() {
         let cluster = Cluster::at_epoch_1(&nodes);
         let mut options = options();
         options.upstream.replay_bytes = 100;
+        options.upstream.body_memory_max = 100;
         let router = cluster.router(options);
         let big = call(&router, put(vec![7; 101]));
         let small = async {
@@ -196,6 +197,7 @@ fn write_without_a_response_gives_504_outcome_unknown_if_it_cannot_be_retried() 
             let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
             let mut options = options();
             options.upstream.replay_bytes = 100;
+            options.upstream.body_memory_max = 100;
             options.upstream.head_timeout = Duration::from_millis(80);
             let router = cluster.router(options);
             let (status, body) = call(&router, put(vec![7; 101])).await;
