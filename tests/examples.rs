@@ -42,6 +42,11 @@ fn python_client_example_counts_each_concurrent_increment_once() {
 }
 
 #[test]
+fn ccache_example_shares_an_object_file() {
+    assert_prints("ccache", "got its object file from the store");
+}
+
+#[test]
 fn ctrl_c_ends_the_processes_of_an_example_and_deletes_its_state() {
     let (logs, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let command = script("tenants/run", state.path());

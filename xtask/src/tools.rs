@@ -59,6 +59,7 @@ pub(crate) const GIT: Program = ("git", &["--version"], &["git"]);
 /// Counts instructions.
 pub(crate) const VALGRIND: Program = ("valgrind", &["--version"], &["valgrind"]);
 pub(crate) const C_COMPILER: Program = ("cc", &["--version"], &["gcc", "libc6-dev"]);
+pub(crate) const CCACHE: Program = ("ccache", &["--version"], &["ccache"]);
 /// Starts a program with a wrong clock.
 const FAKETIME: Program = ("faketime", &["--version"], &["faketime"]);
 
@@ -83,9 +84,10 @@ pub(crate) const PYTHON_LINTERS: [Program; 2] = [
 ];
 
 /// What the tests call. `test_tools` installs further programs.
-const TESTS: [Program; 17] = [
+const TESTS: [Program; 18] = [
     GIT,
     C_COMPILER,
+    CCACHE,
     FAKETIME,
     ("test", &["-e", WORDS], &["wamerican"]),
     ("curl", &["--version"], &["curl", "ca-certificates"]),
