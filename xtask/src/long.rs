@@ -55,6 +55,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["half-broken", fault] => return half_broken::run(fault, half_broken::SECONDS_DEFAULT),
         ["overload", workload] => return overload::run(workload),
         ["claim-burst", other] => return claim_burst::run(Some(other)),
+        ["store-clients", program] => return store_clients(Some(program)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
             (*name, seconds.parse().with_context(|| format!("--seconds {seconds}: not a number"))?)
@@ -89,6 +90,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "synapse" => routes::synapse(),
         "route-costs" => routes::costs(),
         "json-store" => routes::json_store(),
+        "store-clients" => store_clients(None),
         "tracing" => tracing(),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
@@ -157,6 +159,7 @@ fn unknown(problem: &str) -> Result<()> {
          synapse      Synapse's worker patterns beside nginx, a chat through a proxy, and then `route-costs`\n  \
          route-costs  the CPU time of 150 patterns beside nginx, and of a key at the end of a large body\n  \
          json-store   three separate etcd servers behind a key from the JSON body\n  \
+         store-clients [PROGRAM]  ccache and zarr at the manual's cluster, while nodes join, crash and restart\n  \
          tracing      spans between OpenTelemetry's SDK and its decoder: a killed node, gRPC, queues, broken collectors\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
@@ -397,6 +400,23 @@ fn tracing() -> Result<()> {
     command
         .env("RINGWAY", run::target_dir().join("debug/ringway"))
         .env("PYTHONPATH", format!("examples:{libraries}"));
+    run::check_command(command)
+}
+
+/// Runs ccache and zarr against the cluster of the manual. Without a `program`, it builds one.
+fn store_clients(program: Option<&str>) -> Result<()> {
+    tools::install_missing(&[tools::PIP, tools::C_COMPILER, tools::CCACHE])?;
+    let libraries = run::target_dir().join("tools/store-libraries").display().to_string();
+    let list = "tests/clients/store/requirements.txt";
+    check("python3", &["-m", "pip", "install", "--quiet", "--upgrade", "--target", &libraries, "-r", list])?;
+    let program = if let Some(program) = program {
+        fs::canonicalize(program).with_context(|| program.to_owned())?
+    } else {
+        check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", "ringway"])?;
+        run::target_dir().join(RELEASE).join("ringway")
+    };
+    let mut command = run::command("python3", &["-B", "tests/clients/store/clients.py", "--once"]);
+    command.env("RINGWAY", program).env("PYTHONPATH", format!("examples:{libraries}"));
     run::check_command(command)
 }
 
