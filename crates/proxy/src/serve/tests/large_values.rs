@@ -184,6 +184,25 @@ fn value_that_is_too_long_to_keep_is_streamed_whole_and_frees_the_memory() {
     });
 }
 
+#[test]
+fn http2_upload_beyond_the_waiting_streams_gets_503_at_once() {
+    run(async {
+        let node = FakeNode::start([Act::Hang]).await;
+        let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
+        let router = cluster.router(little_memory());
+        let stream = |length| {
+            let request = Request::put("http://h/kv/a").version(http::Version::HTTP_2);
+            request.body(vec![7; length].into()).unwrap()
+        };
+        let _hanging = start(&router, stream(MEMORY));
+        until_gauges(&cluster, MEMORY, 0).await;
+        let _waiting: Vec<_> = (0..WAITING_STREAMS_MAX).map(|_| start(&router, stream(LARGE))).collect();
+        until_gauges(&cluster, MEMORY, WAITING_STREAMS_MAX).await;
+        let (status, body) = call(&router, stream(LARGE)).await;
+        assert!(status == 503 && body.contains("already wait"), "{body}");
+    });
+}
+
 /// The unread bytes of the waiting streams must not take the connection's window from the stream that has the memory.
 #[test]
 fn waiting_http2_uploads_do_not_block_their_connection() {
