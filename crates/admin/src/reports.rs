@@ -8,11 +8,13 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use ringway_member::clock::wall_generation;
 
-use super::api::{AwaitedView, HereView, MapView, MemberView, MembersView, WaitingView};
+use super::api::{AwaitedView, CpuWaitView, HereView, MapView, MemberView, MembersView, WaitingView};
 use super::client::{AdminClient, member_url};
 
 /// Longest wait for one node, which then counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node whose report takes longer is also asked for its CPU wait.
+const REPORT_LATE_AFTER: Duration = Duration::from_secs(1);
 /// Largest number of nodes that are asked at the same time.
 const PARALLEL_MAX: usize = 64;
 /// Largest number of reasons for which partitions wait, in one report.
@@ -25,6 +27,8 @@ pub struct NodeReports {
     pub by_node: BTreeMap<String, HereView>,
     /// Nodes whose admin listener did not answer, ascending.
     pub unreachable: Vec<String>,
+    /// The CPU wait of the `unreachable` nodes that could still send it.
+    pub cpu_waits_without_report: BTreeMap<String, CpuWaitView>,
     /// How many milliseconds each node's clock is ahead of this machine's, or behind it if negative. It is the smallest
     /// difference that agrees with the time that the response took.
     pub clock_offsets_ms: BTreeMap<String, i64>,
@@ -43,20 +47,23 @@ pub async fn fetch_reports(members: &MembersView, own_report: Option<HereView>) 
         let MemberView { id, admin, .. } = member.clone();
         async move {
             let asked_at = wall_generation();
-            let report = tokio::time::timeout(NODE_TIMEOUT, fetch_report(admin.as_deref())).await;
-            (id, report.ok().flatten(), asked_at..=wall_generation())
+            let response = ask_node(admin.as_deref()).await;
+            (id, response, asked_at..=wall_generation())
         }
     };
     let requests: Vec<_> = others.map(request).collect();
     let mut requests = stream::iter(requests).buffered(PARALLEL_MAX);
-    while let Some((id, report, asked)) = requests.next().await {
-        match report {
-            Some(report) => {
+    while let Some((id, response, asked)) = requests.next().await {
+        match response {
+            Ok(report) => {
                 let offset = report.at_ms.map(|at_ms| clock_offset_ms(at_ms, &asked));
                 nodes.clock_offsets_ms.extend(offset.map(|offset| (id.clone(), offset)));
                 nodes.by_node.insert(id, report);
             }
-            None => nodes.unreachable.push(id),
+            Err(NoReport { cpu_wait }) => {
+                nodes.cpu_waits_without_report.extend(cpu_wait.map(|wait| (id.clone(), wait)));
+                nodes.unreachable.push(id);
+            }
         }
     }
     nodes
@@ -66,6 +73,32 @@ pub async fn fetch_reports(members: &MembersView, own_report: Option<HereView>) 
 pub fn clock_offset_ms(at_ms: u64, asked: &RangeInclusive<u64>) -> i64 {
     let nearest = at_ms.clamp(*asked.start(), (*asked.end()).max(*asked.start()));
     at_ms as i64 - nearest as i64
+}
+
+/// What is known of a node that has sent no report.
+struct NoReport {
+    cpu_wait: Option<CpuWaitView>,
+}
+
+/// A report waits in the queue of the node's ownership engine, which is long if the node lacks CPU time. The CPU wait
+/// alone bypasses that queue.
+async fn ask_node(admin: Option<&str>) -> Result<HereView, NoReport> {
+    let mut cpu_wait = None;
+    let ask_for_cpu_wait = async {
+        tokio::time::sleep(REPORT_LATE_AFTER).await;
+        cpu_wait = fetch_cpu_wait(admin).await;
+        std::future::pending().await
+    };
+    let report = tokio::select! {
+        report = tokio::time::timeout(NODE_TIMEOUT, fetch_report(admin)) => report.ok().flatten(),
+        never = ask_for_cpu_wait => never,
+    };
+    report.ok_or(NoReport { cpu_wait })
+}
+
+async fn fetch_cpu_wait(admin: Option<&str>) -> Option<CpuWaitView> {
+    let mut node = AdminClient::connect(&member_url(admin?)).await.ok()?;
+    node.get("/v1/report/cpu_wait").await.ok()?
 }
 
 /// Asks one node. `None` if the node does not answer.
@@ -93,6 +126,14 @@ pub fn add_up_waiting(rows: impl IntoIterator<Item = WaitingView>) -> Vec<Waitin
 }
 
 impl NodeReports {
+    /// How long a node waits for CPU time, if it has said so.
+    pub fn cpu_wait(&self, id: &str) -> Option<CpuWaitView> {
+        match self.by_node.get(id) {
+            Some(report) => report.cpu_wait,
+            None => self.cpu_waits_without_report.get(id).copied(),
+        }
+    }
+
     /// The nodes that must be available before some partitions can move.
     pub fn awaited(&self) -> Vec<AwaitedView> {
         let waiting = self.by_node.values().flat_map(|report| report.waiting.iter().cloned());
@@ -127,5 +168,32 @@ impl NodeReports {
             *lagging.entry(node.as_str()).or_default() += copies;
         }
         lagging
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn node_with_a_late_report_is_asked_for_its_cpu_wait() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = listener.local_addr().unwrap().to_string();
+        let _node = tokio::spawn(async move {
+            let unanswered = listener.accept().await.unwrap();
+            let mut second = BufReader::new(listener.accept().await.unwrap().0);
+            let mut request = String::new();
+            second.read_line(&mut request).await.unwrap();
+            assert!(request.starts_with("GET /v1/report/cpu_wait "), "{request}");
+            let body = r#"{"percent":90,"peak_percent":95}"#;
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            second.write_all(response.as_bytes()).await.unwrap();
+            (unanswered, second)
+        });
+        let NoReport { cpu_wait } = ask_node(Some(&admin)).await.unwrap_err();
+        assert_eq!(cpu_wait, Some(CpuWaitView { percent: 90, peak_percent: 95 }));
     }
 }

@@ -25,6 +25,8 @@ pub(super) enum AdminPage<'p> {
     Owners,
     /// `/v1/report`
     Report,
+    /// `/v1/report/cpu_wait`
+    CpuWait,
     /// `/v1/partitions`
     Partitions,
     /// `/v1/partitions/{partition}`
@@ -176,6 +178,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "overview"] => Self::Overview,
             ["v1", "owners"] => Self::Owners,
             ["v1", "report"] => Self::Report,
+            ["v1", "report", "cpu_wait"] => Self::CpuWait,
             ["v1", "partitions"] => Self::Partitions,
             ["v1", "partitions", partition] => Self::Partition(partition),
             ["v1", "explain"] => Self::Explain,

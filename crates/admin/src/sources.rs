@@ -21,7 +21,7 @@ use ringway_topology::{Map, Partition, SnapshotCell, StoreId};
 use tokio::sync::watch;
 
 use crate::access::TokenFile;
-use crate::api::{PoolView, ReloadView, TableView};
+use crate::api::{CpuWaitView, PoolView, ReloadView, TableView};
 use crate::control_metrics::UnservedPartitions;
 use crate::demo::DemoHandle;
 use crate::desired::PlacementCache;
@@ -186,6 +186,8 @@ pub struct NodeSources {
     pub id: StoreId,
     /// The node's store.
     pub store: Arc<dyn NodeStore>,
+    /// How long the node waits for CPU time.
+    pub cpu_wait: Arc<dyn Fn() -> Option<CpuWaitView> + Send + Sync>,
 }
 
 /// The store of a storage node.

@@ -26,7 +26,7 @@ pub struct Finding {
 pub struct Clues {
     /// How backends fail.
     pub failure: Option<Failure>,
-    /// The label of most errors, such as `hold_expired`.
+    /// The label of most errors, such as `hold_expired`; or that of [`Code::CpuShortage`] in its symptoms.
     pub reason: Option<String>,
     /// That reason as a clause for a headline.
     pub because: Option<String>,
@@ -269,6 +269,8 @@ codes! {
     Overloaded: "overloaded", "The cluster is overloaded";
     /// Spans do not reach the collector of traces.
     SpansDropped: "spans_dropped", "Spans do not reach the collector";
+    /// A node waits so long for CPU time that other findings follow.
+    CpuShortage: "cpu_shortage", "{} lack[s|] CPU time";
     /// A finding of another version of ringway.
     Other: "other", "Something needs attention";
 }

@@ -180,6 +180,18 @@ pub struct HereView {
     /// The time on this node's clock, in milliseconds since 1970; `None` from earlier versions.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub at_ms: Option<u64>,
+    /// How long the node waits for CPU time; `None` from earlier versions, and if the kernel does not report it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub cpu_wait: Option<CpuWaitView>,
+}
+
+/// The share of the time in which a node's most delayed thread was runnable and got no CPU.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CpuWaitView {
+    /// The share of the last five seconds.
+    pub percent: u8,
+    /// The highest `percent` of the last five minutes.
+    pub peak_percent: u8,
 }
 
 /// A move in flight, with its partition.

@@ -53,7 +53,11 @@ fn parents(parts: &[Part<'_>]) -> Vec<Option<usize>> {
     for (at, Part { view, .. }) in parts.iter().enumerate() {
         index.entry(&view.pool).or_default().entry(view.node.as_ref()).or_default().push(at);
     }
+    let cpu_shortage = parts.iter().position(|part| part.code == Code::CpuShortage);
     let parent = |effect: &Part<'_>| {
+        if effect.follows_from_cpu_shortage() {
+            return cpu_shortage;
+        }
         let pool = &index[&effect.view.pool];
         let candidates: Vec<_> = match effect.backends() {
             [] => pool.values().collect(),
@@ -91,6 +95,8 @@ impl<'f> Part<'f> {
         use Code::*;
         let is_narrower = self.view.node.is_some() && effect.view.node.is_none();
         match (self.code, effect.code) {
+            // A shortage that has ended must not hide a cut link.
+            (NodeImpaired, CopiesLag | NoPrimary) if self.follows_from_cpu_shortage() => false,
             (
                 BackendDown,
                 HealthIgnored | NotChecked | NoQuorum | Unserved | NoPrimary | AdminUnreachable | LongQueue,
@@ -138,6 +144,7 @@ impl<'f> Part<'f> {
             (PoolMissing, Some(Reason::PoolMissing))
             | (TableUnusable, Some(Reason::DirectoryFailed | Reason::NotReady))
             | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout | Reason::ClientClosed))
+            | (CpuShortage, Some(Reason::OutcomeUnknown | Reason::Deadline | Reason::Misdirected))
             | (Overloaded, Some(Reason::NodeOverloaded | Reason::Overloaded)) => true,
             (
                 _,
@@ -150,7 +157,7 @@ impl<'f> Part<'f> {
                 ),
             ) => false,
             (RowsOnHold | RowMoving, _) => is_held,
-            (Paused | Overloaded | NodeImpaired | BrokenPath, _) => is_held || effect.is_wait(),
+            (Paused | Overloaded | NodeImpaired | BrokenPath | CpuShortage, _) => is_held || effect.is_wait(),
             (DiskFull, _) => is_error || effect.has_ended(),
             (BackendFull | WritesRefused | SaveFailed | ConnectionsRefused | ClusterFault, _) => {
                 self.view.is_problem() && !effect.is_wait()
@@ -176,6 +183,10 @@ impl<'f> Part<'f> {
             ) => self.view.is_problem(),
             _ => false,
         }
+    }
+
+    fn follows_from_cpu_shortage(&self) -> bool {
+        self.view.reason.as_deref() == Some(Code::CpuShortage.label())
     }
 
     fn is_error(&self) -> bool {

@@ -4,6 +4,7 @@
 //! | module | what it judges |
 //! |---|---|
 //! | [`cluster`] | the map, the members and the nodes' reports, which any process can fetch |
+//! | [`cpu_shortage`] | which findings follow from a node's lack of CPU time |
 //! | [`process`] | what only the process itself knows: its traffic, its files, its tables and its protocols |
 //! | [`requests`] | the failures and refusals of the last minutes |
 //! | [`latency`], [`unusual`] | a pool that has become slow, and nodes that differ from the others |
@@ -15,6 +16,7 @@
 
 mod causes;
 mod cluster;
+mod cpu_shortage;
 pub(crate) mod latency;
 mod process;
 pub(crate) mod requests;
@@ -93,6 +95,9 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
         });
     }
     findings.sort_by_key(Finding::is_warning);
+    if let Some(nodes) = &nodes {
+        cpu_shortage::explain(&mut findings, nodes, map);
+    }
     Diagnosis { findings, own }
 }
 

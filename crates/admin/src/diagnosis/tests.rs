@@ -17,7 +17,7 @@ fn unserved(partitions: &[u32], map: &MapView) -> Option<Finding> {
     of_reports(&NodeReports::default(), partitions, map).into_iter().find(|it| it.code == Code::NoPrimary)
 }
 
-fn map() -> MapView {
+pub(super) fn map() -> MapView {
     MapView {
         cluster: ClusterSettingsView {
             name: "shop".into(),
@@ -46,7 +46,7 @@ fn map() -> MapView {
     }
 }
 
-fn members() -> MembersView {
+pub(super) fn members() -> MembersView {
     let (asked, digest) = ("n1".into(), "d".into());
     MembersView {
         asked,

@@ -77,7 +77,7 @@ const AWAITED_WORDS = {
   disk_slow: 'its disk is slow; find what slows it down',
   cpu_starved: 'it gets too little CPU time; find what takes it',
   data_port_blocked: 'other nodes cannot connect to its data port; open the port in the firewall',
-  link_flaps: 'it was cut off or suspended again and again; check its network',
+  link_flaps: 'it fell silent again and again',
   crash_loop: 'it keeps crashing; find the cause in its messages',
   store_fails: 'its disk fails; replace it',
   not_ready: 'it is not ready yet',

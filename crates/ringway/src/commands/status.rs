@@ -268,7 +268,8 @@ async fn fetch_cluster(admin: &mut AdminClient) -> Result<(Cluster, Vec<FindingV
         let nodes = map.claims.as_ref().map(|_| nodes);
         let findings = diagnose(Facts { members: &members, map: &map, own: None, nodes }).findings;
         let mut problems = findings.iter().filter(|finding| !finding.is_warning());
-        let is_passing = |code| matches!(code, Code::NoPrimary | Code::CopiesLag | Code::DiskUnknown);
+        let is_passing =
+            |code| matches!(code, Code::NoPrimary | Code::CopiesLag | Code::DiskUnknown | Code::CpuShortage);
         let may_pass = problems.clone().any(|problem| is_passing(problem.code))
             && problems.all(|problem| is_passing(problem.code) || problem.code.is_of_past_requests());
         if !may_pass || attempts == ATTEMPTS_MAX {
@@ -466,6 +467,10 @@ pub(super) fn waits_for(row: &WaitingView) -> String {
             why => format!("({why})"),
         };
     };
+    if row.why == Impairment::LinkFlaps.as_str() {
+        // Only the findings can tell a broken network from a lack of CPU time.
+        return format!("for {node}: it fell silent again and again");
+    }
     if let Some((fault, remedy)) = Impairment::named(&row.why).map(Impairment::words) {
         return format!("for {node}: {fault}; {remedy}");
     }

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use super::binding::bind;
 use super::certificates::Certificates;
+use super::cpu_wait;
 use super::limits;
 use super::links::{self, Links};
 use super::store::Store;
@@ -80,6 +81,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     metrics.show_routes([ringway_node::KEY_PATH]);
     log::register_metrics(&metrics)?;
     process_metrics::observe(&metrics)?;
+    let cpu_wait = cpu_wait::observe(&metrics)?;
     let early_crashes = EarlyCrashes::read(identity.data_dir());
     let data = serve(&config, &identity, &early_crashes, &me, &store, feed, &metrics)?;
     let route = RouteOptions { part: config.node.part.clone(), ..RouteOptions::store() };
@@ -120,6 +122,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
         replace_after,
         id: me.store,
         store: Arc::new(store_pages),
+        cpu_wait,
     });
     let admin = admin.serve(sources, &metrics)?;
     Ok(RunningNode {

@@ -7,6 +7,7 @@ mod binding;
 pub(crate) mod certificates;
 mod check_tls;
 mod cluster;
+mod cpu_wait;
 pub(crate) mod kv;
 pub(crate) mod limits;
 mod links;
