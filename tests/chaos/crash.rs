@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::shop::{ChaosCluster, Scale, is_led_by};
+use super::shop::{ChaosCluster, Scale, is_led_by, rest_after_listing};
 use super::steady::SteadyWriter;
 use super::traffic::{AuditedLoad, UNTIL_STOPPED};
 use crate::support::{eventually, timed};
@@ -36,6 +36,7 @@ fn killed_node_loses_no_write_and_causes_no_client_error() {
     let (stats, took) = timed(|| {
         cluster.node_mut("n3").process.kill();
         eventually("others serve the partitions of n3", || {
+            rest_after_listing();
             let rows = cluster.partitions(&cluster.proxy.admin);
             (!rows.is_empty() && !rows.iter().any(|row| is_led_by(row, "n3"))).then_some(())
         });
@@ -53,7 +54,7 @@ fn killed_node_loses_no_write_and_causes_no_client_error() {
     outcome.is_flawless("kill -9");
     assert_eq!(stats.refused, Vec::<String>::new(), "writes where the dead node was a replica");
     eprintln!("longest write where the dead node was a replica: {:?}", stats.longest);
-    if scale.runs > 1 {
+    if Scale::is_full() {
         assert!(stats.longest <= PAUSE_MAX, "a write waited for a dead replica: {:?}", stats.longest);
         assert!(outcome.longest() <= TAKEOVER_MAX, "the longest request: {:?}", outcome.longest());
     }

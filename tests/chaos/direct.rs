@@ -28,7 +28,7 @@ impl KeyRoute {
     pub(crate) fn at<'r>(rows: impl Iterator<Item = &'r Value>, name: &str, count: usize) -> Vec<Self> {
         let rows: Vec<&Value> = rows.take(count).collect();
         let mut taken = BTreeSet::new();
-        let keys = (0..100_000).map(|number| format!("{name}-{number}"));
+        let keys = (0..1_000_000).map(|number| format!("{name}-{number}"));
         let routes = keys.filter_map(|key| {
             let partition = u64::from(partition_of(&key));
             let row = rows.iter().find(|row| row["partition"] == partition)?;

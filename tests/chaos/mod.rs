@@ -3,7 +3,8 @@
 //! may see errors only in `cuts`, where the network is cut, and in `phases`, where their proxy is killed.
 //!
 //! The tests run at two scales. CI uses the small one. `cargo xtask long chaos` uses the full one:
-//! five nodes with 100 MB each, 2,000 requests/s, three runs. The tests in `cuts` need root, for network namespaces.
+//! five nodes with default settings and 100 MB each, 2,000 requests/s, and some values of up to 4 MiB.
+//! The tests in `cuts` need root, for network namespaces.
 //! Only `cargo xtask long cuts` runs them, at full scale. The two tests that need minutes at either scale are long runs, too.
 
 mod crash;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::shop::{ChaosCluster, SETTLING_MAX, Scale};
+use super::shop::{ChaosCluster, SETTLING_MAX, Scale, rest_after_listing};
 use super::traffic::{AuditedLoad, UNTIL_STOPPED};
 use crate::support::{eventually, timed};
 
@@ -61,7 +61,7 @@ fn planned_cluster_changes_cause_no_failed_request_and_no_lost_write() {
     let mut changes = PlannedChanges::start(scale);
     for run in 1..=scale.runs {
         let new_node = format!("n{}", 5 + run);
-        changes.run_change(QUIET, scale.seconds.min(20), |_| {});
+        changes.run_change(QUIET, scale.seconds, |_| {});
         changes.run_change("join", scale.seconds, |cluster| join(cluster, &new_node));
         changes.run_change("drain", scale.seconds, |cluster| drain(cluster, &new_node));
         changes.run_change("weight", scale.seconds, |cluster| reweight(cluster, 2));
@@ -74,7 +74,7 @@ fn planned_cluster_changes_cause_no_failed_request_and_no_lost_write() {
     for (what, p99) in medians {
         let bound = (5.0 * quiet).max(50.0);
         assert!(
-            scale.runs == 1 || p99 <= bound,
+            !Scale::is_full() || p99 <= bound,
             "{what}: p99 {p99} ms, and {quiet} ms when nothing happened"
         );
     }
@@ -83,6 +83,7 @@ fn planned_cluster_changes_cause_no_failed_request_and_no_lost_write() {
 fn join(cluster: &mut ChaosCluster, id: &str) {
     cluster.join(id);
     eventually("the newcomer has its share", || {
+        rest_after_listing();
         let led = cluster.partitions(&cluster.node(id).admin);
         led.iter().any(|row| row["role"] == "primary").then_some(())
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::shop::{ChaosCluster, PARTITIONS, SETTLING_MAX, Scale, rest};
+use super::shop::{ChaosCluster, SETTLING_MAX, Scale, rest_after_listing};
 use super::traffic::{AuditedLoad, UNTIL_STOPPED};
 use crate::support::{Client, now, timed};
 
@@ -35,8 +35,7 @@ const SOURCE: &str = "n1";
 /// The node whose weight goes up, so that partitions of all others move to it.
 const TARGET: &str = "n5";
 
-/// At full scale, each victim is killed in every phase. Otherwise, each victim is killed only once, and each in a
-/// different phase.
+/// Each run kills one victim in each phase. The victims take turns, so three runs kill each of them in every phase.
 #[test]
 #[ignore = "needs minutes: cargo xtask long chaos"]
 fn requests_stay_linearizable_if_a_process_dies_during_a_partition_move() {
@@ -44,12 +43,12 @@ fn requests_stay_linearizable_if_a_process_dies_during_a_partition_move() {
     let mut cluster = ChaosCluster::start();
     let mut load = AuditedLoad::start(&cluster, "phases", scale, UNTIL_STOPPED);
     load.wait_until_sending();
-    for (number, victim) in [Victim::Source, Victim::Target, Victim::Proxy].into_iter().enumerate() {
-        let phases = if scale.runs > 1 { &PHASES[..] } else { &PHASES[number..=number] };
-        for phase in phases {
+    for run in 0..scale.runs {
+        let victims = [Victim::Target, Victim::Proxy, Victim::Source].into_iter().cycle().skip(run);
+        for (phase, victim) in PHASES.into_iter().zip(victims) {
             let half_moved = kill_in(&mut cluster, victim, phase);
             assert!(
-                scale.runs == 1 || half_moved <= HALF_MOVED_MAX,
+                !Scale::is_full() || half_moved <= HALF_MOVED_MAX,
                 "{victim:?} killed in {phase}: something stayed half-moved for {half_moved:?}"
             );
         }
@@ -112,7 +111,7 @@ fn move_back(cluster: &ChaosCluster) {
 /// consequence of the kill, so this does not wait for it.
 fn wait_until_nothing_is_half_moved(cluster: &ChaosCluster, what: &str) {
     let deadline = now() + SETTLING_MAX;
-    let mut half_moved: BTreeSet<u64> = (0..u64::from(PARTITIONS)).collect();
+    let mut half_moved: BTreeSet<u64> = (0..u64::from(Scale::partitions())).collect();
     loop {
         let rows_of: Vec<BTreeMap<u64, Value>> = cluster
             .nodes
@@ -129,7 +128,7 @@ fn wait_until_nothing_is_half_moved(cluster: &ChaosCluster, what: &str) {
             return;
         }
         assert!(now() < deadline, "not within {SETTLING_MAX:?}: {what}: still half-moved: {half_moved:?}");
-        rest();
+        rest_after_listing();
     }
 }
 

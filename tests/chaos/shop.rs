@@ -10,8 +10,10 @@ use serde_json::Value;
 
 use crate::support::{Client, Process, free_port, now, run_json, run_ok};
 
-/// Number of partitions of the cluster: enough for every node to lead many, and few enough to list often.
-pub(crate) const PARTITIONS: u32 = 256;
+/// Number of partitions at the small scale: enough for every node to lead many, and few enough to list often.
+const PARTITIONS_SMALL: u32 = 256;
+/// The default of `cluster.partitions`. The files of the full scale leave the setting out.
+const PARTITIONS_DEFAULT: u32 = 16_384;
 /// Number of copies of every partition.
 const REPLICAS: u8 = 3;
 /// Time limit for the cluster to settle: longer than moving all data of the full scale takes on a slow machine.
@@ -33,7 +35,7 @@ pub(crate) struct Scale {
     pub(crate) value_bytes: u32,
     /// Minimum duration of the load around a crash, a pause or a planned change, in seconds.
     pub(crate) seconds: u32,
-    /// Number of measurements of each figure; their median counts.
+    /// Number of repetitions of each planned change, and of the kill in each phase of a move.
     pub(crate) runs: usize,
 }
 
@@ -44,11 +46,22 @@ impl Scale {
         std::env::var("RINGWAY_CHAOS").is_ok()
     }
 
+    /// Number of partitions of the cluster.
+    pub(crate) fn partitions() -> u32 {
+        if Self::is_full() { PARTITIONS_DEFAULT } else { PARTITIONS_SMALL }
+    }
+
     /// The full scale with `RINGWAY_CHAOS=full`, else the small one, which fits into an ordinary test run.
     pub(crate) fn chosen() -> Self {
         match std::env::var("RINGWAY_CHAOS").as_deref() {
             // Records of 1 KiB, as in YCSB. 172 MB, three copies on five nodes: 103 MB each.
-            Ok("full") => Self { rate: full_rate(), keys: 168_000, value_bytes: 1_024, seconds: 60, runs: 3 },
+            Ok("full") => Self {
+                rate: variable_or("RINGWAY_CHAOS_RATE", 2_000),
+                keys: 168_000,
+                value_bytes: 1_024,
+                seconds: 20,
+                runs: variable_or("RINGWAY_CHAOS_RUNS", 1) as usize,
+            },
             Ok(other) => panic!("RINGWAY_CHAOS={other}: say `full`, or nothing"),
             Err(_) => Self { rate: 200, keys: 1_000, value_bytes: 512, seconds: 8, runs: 1 },
         }
@@ -197,7 +210,7 @@ impl ChaosCluster {
         let deadline = now() + SETTLING_MAX;
         while let Some(why) = self.unsettled() {
             assert!(now() < deadline, "not within {SETTLING_MAX:?}: {what}: {why}");
-            rest();
+            rest_after_listing();
         }
     }
 
@@ -219,9 +232,10 @@ impl ChaosCluster {
             digests.insert(map["digest"].to_string());
             served += map["claims"]["here"]["roles"]["primary"].as_u64().unwrap_or(0);
         }
-        let is_settled = digests.len() == 1 && served == u64::from(PARTITIONS);
+        let partitions = Scale::partitions();
+        let is_settled = digests.len() == 1 && served == u64::from(partitions);
         (!is_settled)
-            .then(|| format!("{served} of {PARTITIONS} partitions are served, {} maps", digests.len()))
+            .then(|| format!("{served} of {partitions} partitions are served, {} maps", digests.len()))
     }
 
     fn seeds(&self) -> Vec<String> {
@@ -229,16 +243,16 @@ impl ChaosCluster {
     }
 }
 
-/// Requests per second at full scale. A machine that cannot serve 2,000 sets `RINGWAY_CHAOS_RATE`.
-fn full_rate() -> u32 {
-    std::env::var("RINGWAY_CHAOS_RATE")
-        .map_or(2_000, |rate| rate.parse().expect("RINGWAY_CHAOS_RATE is a number"))
+/// The number in an environment variable.
+fn variable_or(name: &str, default: u32) -> u32 {
+    let Ok(text) = std::env::var(name) else { return default };
+    text.parse().unwrap_or_else(|_| panic!("{name}={text}: not a number"))
 }
 
 /// The partition of a key in this cluster.
 pub(crate) fn partition_of(key: &str) -> u32 {
     let hash = xxhash_rust::xxh3::xxh3_64(key.as_bytes());
-    (hash >> (64 - PARTITIONS.trailing_zeros())) as u32
+    (hash >> (64 - Scale::partitions().trailing_zeros())) as u32
 }
 
 /// Whether a row of `/v1/partitions` names this node as the primary.
@@ -250,6 +264,14 @@ pub(crate) fn is_led_by(row: &Value, id: &str) -> bool {
 pub(crate) fn rest() {
     #[expect(clippy::disallowed_methods, reason = "a test that polls real processes")]
     std::thread::sleep(Duration::from_millis(250));
+}
+
+/// [`rest`] after a poll whose cost grows with the number of partitions.
+pub(crate) fn rest_after_listing() {
+    let rests = if Scale::is_full() { 4 } else { 1 };
+    for _ in 0..rests {
+        rest();
+    }
 }
 
 /// A process that was started and may not be ready yet.
@@ -270,9 +292,9 @@ impl Starting {
 }
 
 fn cluster_yaml() -> String {
-    format!(
-        "cluster: {{ name: shop, partitions: {PARTITIONS}, replicas: {REPLICAS}, hash_seed: 0, ownership: claimed }}\n"
-    )
+    let partitions =
+        if Scale::is_full() { String::new() } else { format!(", partitions: {PARTITIONS_SMALL}") };
+    format!("cluster: {{ name: shop{partitions}, replicas: {REPLICAS}, hash_seed: 0, ownership: claimed }}\n")
 }
 
 fn gossip_yaml(dir: &Path, seeds: &[String]) -> String {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::shop::{ChaosCluster, Scale, rest};
+use super::shop::{ChaosCluster, SETTLING_MAX, Scale, rest};
 use crate::support::{Process, now, ringway};
 
 /// Duration of a load that [`AuditedLoad::stop`] ends: longer than anything that a test does under load.
@@ -14,10 +14,26 @@ pub(crate) const UNTIL_STOPPED: u32 = 7_200;
 /// Longest time between the end of a load and its report: the audit reads every key once more.
 const REPORT_TAKES_MAX: Duration = Duration::from_secs(1_800);
 
+/// The loads of large values that run beside each load at full scale. 4 MiB is the most that the store takes.
+const LARGE_VALUES: [LoadShape; 2] = [
+    LoadShape { key_prefix: "200kB-", rate: 4.5, keys: 24, value_bytes: 200_000 },
+    LoadShape { key_prefix: "4MiB-", rate: 0.5, keys: 6, value_bytes: 4 << 20 },
+];
+
+/// The requests of one process.
+struct LoadShape {
+    key_prefix: &'static str,
+    rate: f64,
+    keys: u32,
+    value_bytes: u32,
+}
+
 /// A running load.
 pub(crate) struct AuditedLoad {
     process: Process,
     json: PathBuf,
+    /// The loads of [`LARGE_VALUES`].
+    large: Vec<Self>,
 }
 
 /// The result of a load.
@@ -25,6 +41,8 @@ pub(crate) struct AuditedLoad {
 pub(crate) struct LoadOutcome {
     report: Value,
     exit: ExitStatus,
+    /// The results of the loads of [`LARGE_VALUES`].
+    large: Vec<Self>,
 }
 
 impl AuditedLoad {
@@ -39,11 +57,30 @@ impl AuditedLoad {
     }
 
     fn start_with(cluster: &ChaosCluster, name: &str, scale: Scale, seconds: u32, more: &[&str]) -> Self {
+        let mut large = Vec::new();
+        if Scale::is_full() {
+            for shape in &LARGE_VALUES {
+                // Without `--preload`, which would write all values at once.
+                let mut load = Self::spawn(cluster, name, shape, UNTIL_STOPPED, &[]);
+                load.wait_until_sending();
+                large.push(load);
+            }
+        }
+        let Scale { rate, keys, value_bytes, .. } = scale;
+        let shape = LoadShape { key_prefix: "", rate: rate.into(), keys, value_bytes };
+        let more = [more, &["--admin", &cluster.proxy.admin]].concat();
+        Self { large, ..Self::spawn(cluster, name, &shape, seconds, &more) }
+    }
+
+    fn spawn(cluster: &ChaosCluster, name: &str, shape: &LoadShape, seconds: u32, more: &[&str]) -> Self {
+        let name = &format!("{}{name}", shape.key_prefix);
         let json = cluster.dir.path().join(format!("{name}.json"));
-        let text = |number: u32| number.to_string();
-        let (rate, keys, bytes) = (text(scale.rate), text(scale.keys), text(scale.value_bytes));
-        let (duration, json_path) = (format!("{seconds}s"), json.display().to_string());
-        let target = ["load", "--target", &cluster.proxy.url, "--admin", &cluster.proxy.admin];
+        let json_path = json.display().to_string();
+        let rate = shape.rate.to_string();
+        let keys = shape.keys.to_string();
+        let bytes = shape.value_bytes.to_string();
+        let duration = format!("{seconds}s");
+        let target = ["load", "--target", &format!("{}/kv/{}{{key}}", cluster.proxy.url, shape.key_prefix)];
         let shape = ["--rate", &rate, "--keys", &keys, "--value-bytes", &bytes, "--read-ratio", "0.5"];
         let rest = ["--seed", "7", "--duration", &duration, "--audit", "--json", &json_path];
         let timeout = if Scale::is_full() { &[][..] } else { &["--timeout", "6m"] };
@@ -51,11 +88,16 @@ impl AuditedLoad {
         // Removes the log of an earlier load of this name, so that its lines are not mistaken for new ones.
         let _ = std::fs::remove_file(cluster.dir.path().join(format!("{name}.log")));
         let process = Process::start_without_ready_file(ringway(), cluster.dir.path(), name, &args);
-        Self { process, json }
+        Self { process, json, large: Vec::new() }
     }
 
     /// Waits until every key is written and the load sends requests.
     pub(crate) fn wait_until_sending(&mut self) {
+        let deadline = now() + SETTLING_MAX;
+        // At full scale, writing every key can take longer than the usual time limit.
+        while Scale::is_full() && now() < deadline && !self.process.log().contains("prepared") {
+            rest();
+        }
         self.process.wait_for_output("prepared");
     }
 
@@ -83,7 +125,8 @@ impl AuditedLoad {
         let exit = self.process.wait_for(REPORT_TAKES_MAX);
         let text = std::fs::read_to_string(&self.json)
             .unwrap_or_else(|error| panic!("no report: {error}\n{}", self.process.log()));
-        LoadOutcome { report: serde_json::from_str(&text).expect("the report is JSON"), exit }
+        let large = self.large.into_iter().map(Self::stop).collect();
+        LoadOutcome { report: serde_json::from_str(&text).expect("the report is JSON"), exit, large }
     }
 }
 
@@ -104,6 +147,9 @@ impl LoadOutcome {
             self.p99(),
             self.report["latency_ms"]["max"],
         );
+        for large in &self.large {
+            large.is_flawless(&large.with_value_size(what));
+        }
     }
 
     /// Fails unless every history is linearizable and every key is readable at the end. Unserved requests and writes
@@ -111,6 +157,13 @@ impl LoadOutcome {
     pub(crate) fn is_linearizable(&self, what: &str) {
         self.is_audited(what);
         eprintln!("{what}: {}", self.verdict());
+        for large in &self.large {
+            large.is_linearizable(&large.with_value_size(what));
+        }
+    }
+
+    fn with_value_size(&self, what: &str) -> String {
+        format!("{what}, values of {} bytes", self.report["options"]["value_bytes"])
     }
 
     /// Fails unless the audit covered every operation, decided every history and found no violation, and both the
@@ -144,15 +197,15 @@ impl LoadOutcome {
         format!("{}, {} operations audited, errors {kinds}", figures.join(", "), audit["operations"])
     }
 
-    /// The 99th percentile of all latencies, in milliseconds from the scheduled time.
+    /// The 99th percentile of the latencies of the small values, in milliseconds from the scheduled time.
     pub(crate) fn p99(&self) -> f64 {
         self.report["latency_ms"]["p99"].as_f64().expect("a p99")
     }
 
-    /// The longest latency, from the scheduled time.
+    /// The longest latency of any value, from the scheduled time.
     pub(crate) fn longest(&self) -> Duration {
         let ms = self.report["latency_ms"]["max"].as_f64().expect("a maximum");
-        Duration::from_secs_f64(ms / 1_000.0)
+        self.large.iter().map(Self::longest).fold(Duration::from_secs_f64(ms / 1_000.0), Duration::max)
     }
 
     fn count(&self, name: &str) -> u64 {
