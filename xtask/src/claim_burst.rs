@@ -56,7 +56,7 @@ pub(crate) fn run(other: Option<&str>) -> Result<()> {
 
 /// Runs a new cluster of `build` through one crash. Returns the cells of its row.
 fn measure(build: &Path, this_build: &Path) -> Result<String> {
-    let mut cluster = LoopbackCluster::start("claim-burst", build, PROXIES.len(), PARTITIONS)?;
+    let mut cluster = LoopbackCluster::start("claim-burst", build, PROXIES.len(), Some(PARTITIONS))?;
     settle(this_build, PROXIES.end)?;
     let start_load = |proxy| {
         let (target, seed) = (format!("http://{}:{DATA}/kv/{{key}}", host(proxy)), proxy.to_string());

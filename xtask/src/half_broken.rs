@@ -7,18 +7,16 @@
 
 mod cluster;
 mod faults;
-mod measured;
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use crate::measured::Measured;
 use crate::processes::new_dir;
-use crate::profiles::RELEASE;
-use crate::{run, tools};
+use crate::{builds, tools};
 use cluster::Cluster;
 use faults::{FAULTS, Fault};
-use measured::Measured;
 
 /// Duration of each fault. It takes ten seconds until a node counts as slow, and 30 s until it counts as healthy again.
 pub(crate) const SECONDS_DEFAULT: u32 = 45;
@@ -32,8 +30,7 @@ pub(crate) fn run(part: &str, seconds: u32) -> Result<()> {
     let names = || FAULTS.iter().map(|fault| format!("\n  {}", fault.name)).collect::<String>();
     ensure!(!chosen.is_empty(), "no fault has `{part}` in its name; there are:{}", names());
     tools::install_missing(&tools::FAULTS)?;
-    run::check("cargo", &["build", "--profile", RELEASE, "--locked", "--package", "ringway"])?;
-    let program = run::target_dir().join(RELEASE).join("ringway");
+    let program = builds::this_build()?;
     let dir = new_dir("half-broken")?;
     println!("logs and data: {}", dir.display());
 
@@ -96,7 +93,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_every_injected_fault_with_its_time_limit() {
-        let page = std::fs::read_to_string(run::root().join("docs/internals/replication.md")).unwrap();
+        let page = std::fs::read_to_string(crate::run::root().join("docs/internals/replication.md")).unwrap();
         for fault in &FAULTS {
             let row = page.lines().find(|line| line.starts_with(&format!("| {} |", fault.name)));
             let row = row.unwrap_or_else(|| panic!("no row for `{}`", fault.name));

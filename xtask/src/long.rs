@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, bail};
 
 use crate::claim_burst;
+use crate::failover;
 use crate::half_broken;
 use crate::overload;
 use crate::package;
@@ -56,6 +57,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["overload", workload] => return overload::run(workload),
         ["claim-burst", other] => return claim_burst::run(Some(other)),
         ["store-clients", program] => return store_clients(Some(program)),
+        ["failover", other] => return failover::run(Some(other)),
+        ["upgrade", earlier] => return upgrade::run(Some(earlier)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
             (*name, seconds.parse().with_context(|| format!("--seconds {seconds}: not a number"))?)
@@ -107,7 +110,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "claim-burst" => claim_burst::run(None),
         "scale" => scale::run(),
         "restarts" => restarts(),
-        "upgrade" => upgrade::run(),
+        "upgrade" => upgrade::run(None),
+        "failover" => failover::run(None),
         "soak" => soak::run(seconds),
         "half-broken" => half_broken::run("", seconds),
         "overload" => overload::run(""),
@@ -165,6 +169,7 @@ fn unknown(problem: &str) -> Result<()> {
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          overload [WORKLOAD]  a storage cluster at two and four times its highest rate, under an audit; needs root\n  \
+         failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
@@ -177,7 +182,7 @@ fn unknown(problem: &str) -> Result<()> {
          gossip-10000 the figures of `gossip` at 10,000 members\n  \
          claim-burst [PROGRAM]  when 20 proxies have the new map after a crash, beside another build\n  \
          scale        what a request costs more with 10,000 nodes, and which memory it locks\n  \
-         upgrade      a cluster goes from the first release to this build and back, under an audited load\n  \
+         upgrade [COMMIT|PROGRAM]  a cluster goes from that release, or the first, to this build and back, under load\n  \
          soak         what grows in half an hour of load, reloads, restarts and clients that leave; takes --seconds N\n  \
          tables       a table of a million rows and its changes, beside HAProxy's map\n  \
          deb          installs, upgrades and removes the Debian package in a container with systemd; needs root\n  \

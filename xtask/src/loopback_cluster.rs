@@ -27,7 +27,7 @@ pub(crate) struct LoopbackCluster {
 
 impl LoopbackCluster {
     /// Starts all members on one build, in this folder of `target`.
-    pub(crate) fn start(folder: &str, build: &Path, proxies: usize, partitions: u32) -> Result<Self> {
+    pub(crate) fn start(folder: &str, build: &Path, proxies: usize, partitions: Option<u32>) -> Result<Self> {
         let mut cluster = Self { dir: new_dir(folder)?, members: Vec::new() };
         for member in 0..NODES + proxies {
             cluster.write(&name(member), &member_file(member, NODES, partitions))?;
@@ -77,13 +77,15 @@ pub(crate) fn settle(program: &Path, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// All builds read this file, so the first release must know each of its settings.
-pub(crate) fn member_file(member: usize, nodes: usize, partitions: u32) -> String {
+/// All builds read this file, so the first release must know each of its settings. Without `partitions`, the
+/// cluster has the default number.
+pub(crate) fn member_file(member: usize, nodes: usize, partitions: Option<u32>) -> String {
     let seeds = (0..nodes).map(|node| format!("\"{}:{GOSSIP}\"", host(node))).collect::<Vec<_>>().join(", ");
     let bootstrap = (0..nodes).map(name).collect::<Vec<_>>().join(", ");
     let (name, host) = (name(member), host(member));
+    let partitions = partitions.map_or_else(String::new, |count| format!(", partitions: {count}"));
     let shared = format!(
-        "cluster: {{ name: loopback, partitions: {partitions}, replicas: 3, ownership: claimed }}\n\
+        "cluster: {{ name: loopback{partitions}, replicas: 3, ownership: claimed }}\n\
          gossip: {{ seeds: [{seeds}] }}\n\
          listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
     );
@@ -91,6 +93,7 @@ pub(crate) fn member_file(member: usize, nodes: usize, partitions: u32) -> Strin
         return format!("{shared} }}\n{ROUTES}");
     }
     format!(
-        "{shared}, peer: \"{host}:{PEER}\" }}\nnode: {{ id: {name}, data_dir: ./{name}, bootstrap: [{bootstrap}] }}\n"
+        "{shared}, peer: \"{host}:{PEER}\" }}\n\
+         node: {{ id: {name}, zone: zone-{name}, data_dir: ./{name}, bootstrap: [{bootstrap}] }}\n"
     )
 }

@@ -6,16 +6,20 @@
 //! CI, and [`tools`] installs missing programs.
 #![expect(clippy::print_stdout, reason = "a command line tool talks on stdout")]
 
+mod audited_load;
 mod browser;
+mod builds;
 mod ci;
 mod claim_burst;
+mod cpu_limit;
 mod dependencies;
-mod first_release;
+mod failover;
 mod half_broken;
 mod instructions;
 mod locked;
 mod long;
 mod loopback_cluster;
+mod measured;
 mod overload;
 mod package;
 mod peers;

@@ -4,7 +4,6 @@
 //! request. So the nodes get only a part of their core; otherwise the run would measure the load generator.
 
 mod cluster;
-mod cpu_limit;
 mod plot;
 
 use std::fs;
@@ -12,8 +11,9 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use crate::profiles::RELEASE;
-use crate::run;
+use crate::audited_load::AuditedLoad;
+use crate::measured::Measured;
+use crate::{builds, run};
 use cluster::{Cluster, Proxy, Report};
 
 const OVERLOAD_FACTORS: [f64; 2] = [2.0, 4.0];
@@ -26,6 +26,8 @@ const REFUSAL_P99_MS_MAX: f64 = 500.0;
 struct Workload {
     name: &'static str,
     flags: &'static str,
+    /// The share of reads among the requests for large values, which run beside the workload.
+    large_read_ratio: f64,
     /// The share of their core that the nodes get together.
     cpu_percent: u32,
     /// The search for the highest rate begins here.
@@ -33,11 +35,24 @@ struct Workload {
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload { name: "reads", flags: "--read-ratio 1", cpu_percent: 18, first_rate: 1_200.0 },
-    Workload { name: "writes", flags: "--read-ratio 0", cpu_percent: 30, first_rate: 1_200.0 },
+    Workload {
+        name: "reads",
+        flags: "--read-ratio 1",
+        large_read_ratio: 1.0,
+        cpu_percent: 18,
+        first_rate: 1_200.0,
+    },
+    Workload {
+        name: "writes",
+        flags: "--read-ratio 0",
+        large_read_ratio: 0.5,
+        cpu_percent: 30,
+        first_rate: 1_200.0,
+    },
     Workload {
         name: "values of 64 KiB",
         flags: "--read-ratio 0 --value-bytes 65536",
+        large_read_ratio: 0.5,
         cpu_percent: 100,
         first_rate: 200.0,
     },
@@ -54,8 +69,7 @@ struct Curves {
 pub(crate) fn run(part: &str) -> Result<()> {
     let chosen: Vec<_> = WORKLOADS.iter().filter(|workload| workload.name.contains(part)).collect();
     ensure!(!chosen.is_empty(), "no workload has `{part}` in its name: {:?}", WORKLOADS.map(|it| it.name));
-    run::check("cargo", &["build", "--profile", RELEASE, "--locked", "--package", "ringway"])?;
-    let program = run::target_dir().join(RELEASE).join("ringway");
+    let program = builds::this_build()?;
     let (mut panels, mut problems) = (Vec::new(), Vec::new());
     for workload in chosen {
         println!("{}", workload.name);
@@ -73,6 +87,7 @@ pub(crate) fn run(part: &str) -> Result<()> {
 fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)> {
     let mut cluster = Cluster::start(&format!("overload/{}", workload.name), program, workload)?;
     let epochs = cluster.epochs()?;
+    let large = cluster.start_large_values("large-overload", Proxy::Default)?;
     let mut curves = Curves { with_admission: rising_rates(&cluster, workload)?, ..Curves::default() };
     let highest = curves.with_admission.iter().map(|(_, served)| *served).fold(0.0, f64::max);
     let (usual, mut problems) = (highest * USUAL_SHARE, Vec::new());
@@ -89,7 +104,15 @@ fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)>
         peak.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(report)
     })?;
     problems.extend((cluster.epochs()? > epochs).then(|| "a primary has changed".to_owned()));
+    // An overloaded node may refuse large values like any others.
+    problems.extend(stop_large_values(large)?.violations);
+    let large = cluster.start_large_values("large-failover", Proxy::Default)?;
     let failover = cluster.load_with_crash(usual)?;
+    let Measured { errors, violations, .. } = stop_large_values(large)?;
+    problems.extend(violations);
+    if errors > 0 {
+        problems.push(format!("{errors} requests for large values failed in a failover"));
+    }
     for (when, Report { errors, .. }) in [("2 s after the overload", recovered), ("in a failover", failover)]
     {
         problems.extend((errors > 0.0).then(|| format!("{errors} requests of the usual load failed {when}")));
@@ -97,11 +120,19 @@ fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)>
     // The comparison needs all nodes.
     drop(cluster);
     cluster = Cluster::start("overload/comparison", program, workload)?;
+    let _large = cluster.start_large_values("large", Proxy::WithoutAdmission)?;
     for rate in [USUAL_SHARE, 1.0].into_iter().chain(OVERLOAD_FACTORS).map(|factor| factor * highest) {
         let report = cluster.load("no admission", Proxy::WithoutAdmission, rate, "--duration 6s")?;
         curves.without_admission.push((rate, report.served));
     }
     Ok((curves, problems))
+}
+
+fn stop_large_values(load: AuditedLoad) -> Result<Measured> {
+    let measured = load.stop()?;
+    let Measured { requests, errors, longest, .. } = measured;
+    println!("  large values {requests} requests, {errors} errors, longest {longest:.1?}");
+    Ok(measured)
 }
 
 /// Raises the rate until a tenth of it is not served.

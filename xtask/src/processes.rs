@@ -14,6 +14,8 @@ use crate::run;
 /// Time limit for a process to end. It is longer than a node takes to hand over its partitions, a proxy to answer
 /// pending requests, and the load to read every key once more.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Longest silence of an admin listener.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two polls of a process.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -111,8 +113,14 @@ impl Drop for LoggedProcess {
 
 /// The response to a scrape of an admin listener.
 pub(crate) fn metrics(admin: (&str, u16)) -> Result<String> {
+    admin_page(admin, "/metrics")
+}
+
+/// The response of an admin listener, with its head.
+pub(crate) fn admin_page(admin: (&str, u16), path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(admin)?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    stream.set_read_timeout(Some(ADMIN_TIMEOUT))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)

@@ -1,5 +1,5 @@
-//! Takes a running cluster from the first release to this build and back, one process after the other and under an
-//! audited load: `cargo xtask long upgrade`.
+//! Takes a running cluster from an earlier release to this build and back, one process after the other and under an
+//! audited load: `cargo xtask long upgrade [COMMIT|PROGRAM]`. The default is the first release.
 //!
 //! Five nodes hold three copies of every key, with two proxies in front. A third proxy, of this build, treats these two
 //! proxies as ordinary servers. It stands for the load balancer that hides a proxy's restart from clients: it receives
@@ -12,38 +12,36 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::first_release;
+use crate::builds::{self, FIRST_RELEASE};
 use crate::loopback_cluster::{ADMIN, DATA, LoopbackCluster, NODES, ROUTES, host, name, scrape, settle};
 use crate::processes::{LoggedProcess, sleep, sum_of};
-use crate::profiles::SHIPPED;
 use crate::run;
 
 const PROXIES: usize = 2;
 const MEMBERS: usize = NODES + PROXIES;
 /// The balancer has the host after those of the members.
 const BALANCER: usize = MEMBERS;
-const PARTITIONS: u32 = 512;
 
 /// Time for the balancer's requests to reach a proxy that it has drained.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Duration of the load: longer than all replacements take. A load that ends by itself has missed some of them.
 const LOAD_MAX: &str = "2h";
 
-/// Replaces every process of the first release by this build, and then the other way round.
+/// Replaces every process of the earlier release by this build, and then the other way round.
 ///
-/// *Cost*: some minutes. The first run also compiles two shipped builds.
+/// *Cost*: some minutes. The first run from a commit also compiles that commit.
 /// Fails if the load got an error, a write was lost, a read was stale, a gossip packet was dropped, or a process did
 /// not start, settle or end.
-pub(crate) fn run() -> Result<()> {
-    let builds = first_release::builds(SHIPPED)?;
-    let [(_, this_build), (_, first)] = &builds;
-    let mut cluster = LoopbackCluster::start("upgrade/run", first, PROXIES, PARTITIONS)?;
+pub(crate) fn run(earlier: Option<&str>) -> Result<()> {
+    let earlier = &builds::other_build(earlier.unwrap_or(FIRST_RELEASE))?;
+    let this_build = &builds::this_build()?;
+    let mut cluster = LoopbackCluster::start("upgrade/run", earlier, PROXIES, None)?;
     println!("logs and data: {}", cluster.dir.display());
     cluster.write("balancer", &balancer_file(None))?;
     let _balancer = LoggedProcess::start(&cluster.dir, "balancer", this_build, &["proxy", "balancer.yaml"])?;
     settle(this_build, BALANCER + 1)?;
     let mut load = start_load(&cluster.dir, this_build)?;
-    for (build_name, build) in &builds {
+    for (build_name, build) in [("this build", this_build), ("the earlier release", earlier)] {
         for member in 0..MEMBERS {
             println!("{} is replaced by {build_name}", name(member));
             drain_at_balancer(&cluster, this_build, (member >= NODES).then_some(member))?;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result, ensure};
 
 use super::faults::Fault;
-use super::measured::Measured;
+use crate::audited_load::AuditedLoad;
+use crate::measured::Measured;
 use crate::processes::{LoggedProcess, now, sleep};
 use crate::run;
 use ringway_testkit::namespaces::Namespaces;
@@ -21,6 +22,8 @@ const ADMIN: u16 = 7102;
 pub(super) const GOSSIP: u16 = 7103;
 pub(super) const PEER: u16 = 7104;
 
+/// Requests per second for large values.
+const LARGE_RATE: f64 = 5.0;
 /// The beginning of each load, without a fault.
 const BEFORE_FAULT: Duration = Duration::from_secs(3);
 /// Longest time in which the cluster must recover. A node that was slow leads again after half a minute.
@@ -53,7 +56,7 @@ impl Cluster {
         for id in members {
             let host = spaces.names().host(id);
             let shared = format!(
-                "cluster: {{ name: half-broken, partitions: 64, replicas: 3, ownership: claimed }}\n\
+                "cluster: {{ name: half-broken, replicas: 3, ownership: claimed }}\n\
                  gossip: {{ seeds: [{seeds}], keyring_file: ./keyring }}\n\
                  listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
             );
@@ -98,18 +101,11 @@ impl Cluster {
     /// Plays a fault under an audited load. The load ends after the cluster has recovered.
     pub(super) fn measure(&mut self, fault: &Fault, time: Duration) -> Result<Measured> {
         self.set_environment(fault.kind.environment(&self.dir)?)?;
-        let mut load = self.start_load()?;
+        let load = self.start_load()?;
         sleep(BEFORE_FAULT);
         fault.kind.play(self, time)?;
         self.settle().with_context(|| format!("after the fault `{}`", fault.name))?;
-        let ended = load.end("INT");
-        let mut measured = Measured::read(&load.log_text())?;
-        if let Err(error) = ended
-            && measured.violations.is_empty()
-        {
-            measured.violations.push(format!("{error:#}"));
-        }
-        Ok(measured)
+        load.stop()
     }
 
     /// Drops the packets that match one of these rules of nft at the first node, for this time.
@@ -143,17 +139,15 @@ impl Cluster {
     }
 
     /// Starts the load, and waits until it has written or read every key once.
-    fn start_load(&mut self) -> Result<LoggedProcess> {
+    fn start_load(&mut self) -> Result<AuditedLoad> {
         self.loads += 1;
-        let target = format!("http://{}:{DATA}", self.host(PROXY));
-        let shape =
-            ["--rate", "200", "--keys", "2000", "--value-bytes", "512", "--audit", "--duration", "1h"];
-        let args = [&["load", "--target", &target][..], &shape].concat();
-        // The next loads continue with the values that the first one has left.
-        let args = if self.loads == 1 { [&args[..], &["--preload"]].concat() } else { args };
         let name = format!("load-{}", self.loads);
-        let mut load = LoggedProcess::start(&self.dir, &name, &self.program, &args)?;
-        load.wait_until("it is prepared", |load| load.log_text().contains("prepared"))?;
+        let mut load =
+            AuditedLoad::new(&self.dir, &self.program, format!("http://{}:{DATA}", self.host(PROXY)));
+        load.add_large_values(&name, LARGE_RATE, 0.5)?;
+        // The next loads continue with the values that the first one has left.
+        let preload = if self.loads == 1 { "--preload" } else { "" };
+        load.add(&name, &format!("--rate 200 --keys 2000 --value-bytes 512 {preload}"))?;
         Ok(load)
     }
 

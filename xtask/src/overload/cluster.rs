@@ -1,18 +1,22 @@
 //! The slowed nodes, their proxies and the load.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use super::Workload;
-use super::cpu_limit::CpuLimit;
+use crate::audited_load::AuditedLoad;
+use crate::cpu_limit::CpuLimit;
 use crate::loopback_cluster::{DATA, host, member_file, scrape, settle};
 use crate::processes::{LoggedProcess, new_dir, sum_of};
 use crate::run;
 
 const NODES: usize = 3;
-const PARTITIONS: u32 = 256;
+const CPU_PERIOD: Duration = Duration::from_millis(10);
+/// Requests per second for large values. Each step of a measurement meets a value of 4 MiB.
+const LARGE_RATE: f64 = 2.0;
 const CORE_OF_NODES: &str = "0";
 const CORE_OF_CLIENTS: &str = "1";
 
@@ -35,7 +39,8 @@ pub(super) struct Report {
 pub(super) struct Cluster<'a> {
     /// The nodes, and then each [`Proxy`].
     members: Vec<LoggedProcess>,
-    _cpu_limit: CpuLimit,
+    cpu_limit: CpuLimit,
+    dir: PathBuf,
     program: &'a Path,
     workload: &'a Workload,
 }
@@ -49,15 +54,27 @@ impl<'a> Cluster<'a> {
         for (member, (command, core, more)) in [node; NODES].into_iter().chain(proxies).enumerate() {
             let name = format!("{command}-{}", member + 1);
             let file = format!("{name}.yaml");
-            fs::write(dir.join(&file), member_file(member, NODES, PARTITIONS) + more)?;
+            fs::write(dir.join(&file), member_file(member, NODES, None) + more)?;
             let args = ["--cpu-list", core, &program.to_string_lossy(), command, &file];
             members.push(LoggedProcess::start(&dir, &name, Path::new("taskset"), &args)?);
         }
         settle(program, members.len())?;
-        let _cpu_limit = CpuLimit::new(workload.cpu_percent, &members[..NODES])?;
-        let cluster = Self { members, _cpu_limit, program, workload };
+        let cpu_limit = CpuLimit::new("overload", workload.cpu_percent, CPU_PERIOD)?;
+        let cluster = Self { members, cpu_limit, dir, program, workload };
+        cluster.members[..NODES].iter().try_for_each(|node| cluster.cpu_limit.add(node))?;
         cluster.run_load("preload", Proxy::Default, 100.0, &["--preload", "--duration", "1s"])?;
         Ok(cluster)
+    }
+
+    /// Starts a load of large values, to run beside the other loads.
+    pub(super) fn start_large_values(&self, name: &str, proxy: Proxy) -> Result<AuditedLoad> {
+        let url = format!("http://{}:{DATA}", host(NODES + proxy as usize));
+        let mut load = AuditedLoad::new(&self.dir, self.program, url);
+        // The load begins with a burst of writes, which is no part of the measurement.
+        self.cpu_limit.lift()?;
+        load.add_large_values(name, LARGE_RATE, self.workload.large_read_ratio)?;
+        self.cpu_limit.enforce()?;
+        Ok(load)
     }
 
     /// A sum that grows with each change of a primary.

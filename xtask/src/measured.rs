@@ -5,21 +5,21 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 /// The figures of one fault.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Measured {
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Measured {
     /// Requests while the load ran.
-    pub(super) requests: u64,
+    pub(crate) requests: u64,
     /// Failed requests, with those before and after the load, which read every key.
-    pub(super) errors: u64,
+    pub(crate) errors: u64,
     /// The longest time between the moment at which a request was due and its answer.
-    pub(super) longest: Duration,
+    pub(crate) longest: Duration,
     /// What the audit found, such as `1 lost`.
-    pub(super) violations: Vec<String>,
+    pub(crate) violations: Vec<String>,
 }
 
 impl Measured {
     /// Reads the summary that `ringway load --audit` prints.
-    pub(super) fn read(log: &str) -> Result<Self> {
+    pub(crate) fn read(log: &str) -> Result<Self> {
         let load = row(log, "load")?;
         let errors = load.errors + row(log, "preparation")?.errors + row(log, "final_reads")?.errors;
         let longest = Duration::from_secs_f64(load.max_ms / 1e3);
