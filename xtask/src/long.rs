@@ -35,7 +35,7 @@ const DATA_PLANE_SEEDS: u64 = 20_000;
 const SCALING_SEEDS: u64 = 5_000;
 /// Number of random schedules that `schedules` runs.
 const SCHEDULES: u64 = 100_000;
-/// Number of small clusters that `seeds` and `overload-seeds` simulate.
+/// Number of clusters that `seeds`, `overload-seeds` and `little-cpu` simulate.
 const CLUSTERS: u64 = 1_000;
 /// Number of larger clusters that `mixture` simulates.
 const MIXTURES: u64 = 10_000;
@@ -116,6 +116,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "half-broken" => half_broken::run("", seconds),
         "overload" => overload::run(""),
         "overload-seeds" => sim::seeds("overload", CLUSTERS),
+        "little-cpu" => sim::seeds("little-cpu", CLUSTERS),
         "tables" => table_changes::run(),
         "deb" => package::test(),
         "release" => release::test(),
@@ -171,6 +172,7 @@ fn unknown(problem: &str) -> Result<()> {
          overload [WORKLOAD]  a storage cluster at two and four times its highest rate, under an audit; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
+         little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
          schedules    {SCHEDULES} random schedules of one partition\n  \
          seeds        {CLUSTERS} simulated whole clusters\n  \

@@ -18,6 +18,9 @@ use crate::stand_in::stand_ins;
 
 /// Shortest time between two updates of the desired placement for the ownership engine. Changes in between are merged.
 pub const WISHES_GAP: Duration = Duration::from_millis(20);
+/// With thousands of pending moves, the gap is this long for each one. An update copies and compares all of them, and
+/// would otherwise take the CPU time that a slow node needs for the moves.
+const WISHES_GAP_PER_MOVE: Duration = Duration::from_micros(40);
 
 /// The desired owners of every partition at one moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -214,7 +217,8 @@ impl DesiredPlacementTracker {
         if now < self.next_update_at {
             return None;
         }
-        self.next_update_at = now + WISHES_GAP;
+        self.next_update_at =
+            now + WISHES_GAP.max(WISHES_GAP_PER_MOVE * self.partitions_to_move.len() as u32);
         std::mem::take(&mut self.is_stale).then(|| {
             Arc::new(Wishes {
                 owners: self.partitions_to_move.clone(),

@@ -348,7 +348,7 @@ mutants! {
     ForgetExclusion {
         "lease.rs": "for (partition, epoch) in grant.excluded {"
             => "if {on} && grant.through < grantor.seen {
-            grantor.excluded.clear();
+            grantor.excluded = PartitionMap::default();
         }
         for (partition, epoch) in grant.excluded {",
     }

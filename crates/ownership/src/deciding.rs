@@ -11,6 +11,9 @@ use crate::replica::{ClaimSource, Replica};
 use crate::timers::Timer;
 use crate::types::{Ballot, Claim};
 
+/// After so many repeats of a decided claim, its primary is no longer expected to start soon.
+const CLAIM_REPEATS_MAX: u32 = 8;
+
 /// A proposed claim, and the votes for and against it.
 #[derive(Debug)]
 pub(crate) struct Proposal {
@@ -55,7 +58,7 @@ impl Replica {
             return self.refuse(node, from, epoch, ballot, Some(sealed));
         }
         let is_repeated = self.acceptor.promised.as_ref() == Some(&ballot);
-        if !is_repeated && !self.may_promise(node, from) {
+        if !is_repeated && (!self.may_promise(node, from) || self.would_only_disrupt(node, from)) {
             node.stats.promises_busy += 1;
             return self.refuse(node, from, epoch, ballot, None);
         }
@@ -81,6 +84,17 @@ impl Replica {
         has_waited && !is_serving_primary && !node.leases.is_granted(node.now, primary)
     }
 
+    /// Whether a promise would end an epoch for nothing: the candidate does not hear this node, or this node is a primary
+    /// whose leases are only late. The ballot of the claim's primary is exempt, because it frees the owners from their
+    /// leases.
+    fn would_only_disrupt(&self, node: &Node, candidate: &Owner) -> bool {
+        if self.claim().and_then(|claim| claim.primary()) == Some(candidate) {
+            return false;
+        }
+        let is_deaf = node.silent_grantors.contains(candidate) && node.is_silent(candidate);
+        is_deaf || self.role.leader().is_some_and(|term| term.has_replying_quorum(node))
+    }
+
     /// Promises a ballot, which seals this owner. The promise is sent once it is durable.
     fn promise(&mut self, node: &mut Node, to: &Owner, epoch: Epoch, ballot: Ballot) {
         self.end_leader_term(node, None);
@@ -95,9 +109,10 @@ impl Replica {
             Message::Promise { partition: self.partition, epoch, ballot, last: self.log.last(), accepted };
         if changed {
             self.persist_acceptor(node);
+            node.voted_at.insert(self.partition, node.now);
+            self.arm_takeover(node);
         }
         self.send_when_durable(node, to, message);
-        self.arm_takeover(node);
     }
 
     /// Sends a message that depends on all changes handed to the disk so far, once they are durable.
@@ -150,6 +165,10 @@ impl Replica {
         let accepted = Some((ballot.clone(), claim.clone()));
         let changed = self.acceptor.accepted != accepted;
         self.acceptor.accepted = accepted;
+        if changed {
+            node.voted_at.insert(self.partition, node.now);
+            node.record_election_step(&ballot);
+        }
         let message = Message::Accepted { partition: self.partition, epoch: claim.epoch, ballot };
         if changed {
             self.persist_acceptor(node);
@@ -219,7 +238,13 @@ impl Replica {
             return;
         }
         self.forcing.record_contact(node.now, from);
-        let Some(higher) = promised else { return }; // The candidate repeats its request later.
+        let Some(higher) = promised else {
+            // The candidate repeats its request later.
+            if let Some(candidacy) = self.role.candidate_at(ballot) {
+                candidacy.refusing.insert(from.clone());
+            }
+            return;
+        };
         node.note_round(higher.round);
         if self.role.candidate_at(ballot).is_some() {
             return self.fail_candidacy(node);
@@ -234,9 +259,12 @@ impl Replica {
     /// Schedules sending the decided claim to its primary again, because the primary may not know the claim.
     pub(crate) fn schedule_claim_repeat(&mut self, node: &mut Node) {
         let primary = self.claim().and_then(|claim| claim.primary());
-        if self.epoch() > Epoch(1) && primary.is_some_and(|primary| primary != node.me()) {
+        if let Some(primary) = primary
+            && primary != node.me()
+            && self.epoch() > Epoch(1)
+        {
             let pause = node.timing().retry_period * 2_u32.pow(self.claim_repeats.min(8));
-            let at = node.now + pause.min(node.timing().heartbeat_max);
+            let at = node.now + pause.max(node.repeat_pause(primary)).min(node.timing().heartbeat_max);
             node.timers.set(Timer::RepeatClaim(self.partition), at);
         } else {
             node.timers.cancel(&Timer::RepeatClaim(self.partition));
@@ -244,14 +272,17 @@ impl Replica {
     }
 
     /// Sends the claim to its primary again. This is necessary while the primary has sent nothing at this epoch,
-    /// because it may not know the claim. A former owner stops after 8 repeats and leaves the rest to
+    /// because it may not know the claim. A former owner stops after [`CLAIM_REPEATS_MAX`] and leaves the rest to
     /// [`Timer::Cleanup`].
     pub(crate) fn repeat_claim(&mut self, node: &mut Node) {
         let Some(claim) = self.claim().cloned() else { return };
         let Some(primary) = claim.primary().filter(|primary| *primary != node.me()) else { return };
         self.claim_repeats += 1;
+        if node.is_silent(primary) || self.claim_repeats >= CLAIM_REPEATS_MAX {
+            node.release_fence(self.partition);
+        }
         node.send(primary, Message::Decided { claim: claim.clone() });
-        if self.claim_repeats < 8 || node.is_named(&claim) {
+        if self.claim_repeats < CLAIM_REPEATS_MAX || node.is_named(&claim) {
             self.schedule_claim_repeat(node);
         }
     }

@@ -1,6 +1,6 @@
 //! The state machine of one node: passes each input to the partition that it concerns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::lease::Grant;
 use crate::message::{CopyProgress, Envelope, Message};
 use crate::node::{Node, take_first};
 use crate::options::OwnershipOptions;
+use crate::partition_map::PartitionMap;
 use crate::replica::{ClaimSource, Replica};
 use crate::request::{Admission, ReadPermit, Reply, Token, Visible, WriteOutcome, WriteRequest};
 use crate::stats::Stats;
@@ -31,10 +32,10 @@ pub struct Ownership {
     node: Node,
     /// The number of inputs so far: see [`Self::inputs`].
     inputs: u64,
-    /// Boxed, because a `BTreeMap` leaves up to half of its capacity unused.
-    replicas: BTreeMap<Partition, Box<Replica>>,
+    /// Boxed, because the map also has places for the partitions of other nodes.
+    replicas: PartitionMap<Box<Replica>>,
     /// The last read permit that was returned for each partition.
-    permits: BTreeMap<Partition, ReadPermit>,
+    permits: PartitionMap<ReadPermit>,
 }
 
 impl Ownership {
@@ -47,14 +48,14 @@ impl Ownership {
     pub fn new(options: OwnershipOptions, recovered: Recovered, now: Duration) -> Self {
         let mut node = Node::new(options, now);
         node.note_round(recovered.round);
-        let mut replicas = BTreeMap::new();
+        let mut replicas = PartitionMap::default();
         for recovered_partition in recovered.partitions {
             let partition = recovered_partition.partition;
             let replica = Replica::recover(&mut node, recovered_partition);
             node.log_bytes += replica.log.bytes();
             replicas.insert(partition, Box::new(replica));
         }
-        let mut ownership = Self { node, inputs: 0, replicas, permits: BTreeMap::new() };
+        let mut ownership = Self { node, inputs: 0, replicas, permits: PartitionMap::default() };
         ownership.run_ready_work();
         ownership
     }
@@ -70,6 +71,7 @@ impl Ownership {
     pub fn handle_message(&mut self, now: Duration, envelope: Envelope) {
         self.begin(now);
         if envelope.to == *self.node.me() {
+            self.node.peers.record_received(&envelope.from, &envelope.message);
             self.route(envelope);
         }
         self.run_ready_work();
@@ -91,12 +93,13 @@ impl Ownership {
     /// Runs timers that are due, up to a bound. If more are due, [`Self::poll_timeout`] still returns a past time.
     /// Early calls are harmless.
     pub fn handle_timeout(&mut self, now: Duration) {
-        self.begin(now);
-        for _ in 0..TIMERS_AT_ONCE_MAX {
-            let Some(timer) = self.node.timers.pop(self.node.now) else { break };
-            self.run_timer(timer);
-        }
-        self.run_ready_work();
+        self.run_timers(now, Node::pop_timer);
+    }
+
+    /// [`Self::handle_timeout`] for a shell that has not handled all received messages yet. The heartbeats of idle
+    /// partitions wait, because their replies would lengthen the backlog.
+    pub fn handle_timeout_in_backlog(&mut self, now: Duration) {
+        self.run_timers(now, Node::pop_urgent_timer);
     }
 
     /// Processes a decided claim from gossip or from the bootstrap record. Outdated claims are harmless.
@@ -147,10 +150,18 @@ impl Ownership {
         self.run_ready_work();
     }
 
+    /// Records that a request waits for the primary of a partition. If this node has to run an election there, it runs
+    /// that election before those without requests. [`Self::write`] does this by itself.
+    pub fn handle_waiting_request(&mut self, now: Duration, partition: Partition) {
+        self.begin(now);
+        self.update_replica(partition, |replica, node| replica.record_waiting_request(node));
+        self.run_ready_work();
+    }
+
     /// Starts a write. [`Self::poll_reply`] returns its outcome exactly once.
     pub fn write(&mut self, now: Duration, request: WriteRequest, token: Token) {
         self.begin(now);
-        if self.replicas.contains_key(&request.partition) {
+        if self.replicas.get(&request.partition).is_some() {
             self.update_replica(request.partition, |replica, node| replica.write(node, request, token));
         } else {
             self.node.reply(token, WriteOutcome::NotServed(Admission::Behind));
@@ -220,7 +231,7 @@ impl Ownership {
     /// The next changed read permit. A shell that relies on permits must take them after each input *before* any other
     /// output: the other outputs (a promise, a proposal, a claim) may end this node's right to serve reads.
     pub fn poll_permit(&mut self) -> Option<ReadPermit> {
-        while let Some(partition) = self.node.changed_permits.pop_first() {
+        while let Some(partition) = self.node.changed_permits.pop_last() {
             let Some(replica) = self.replicas.get(&partition) else { continue };
             let permit = replica.read_permit(&self.node);
             if permit.until <= self.node.now && replica.open_epoch().is_some() {
@@ -257,7 +268,7 @@ impl Ownership {
     /// When [`Self::handle_timeout`] is due; `None` while no timer is set.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
-        self.node.timers.next()
+        [self.node.timers.next(), self.node.idle_duties.next()].into_iter().flatten().min()
     }
 
     /// The number of partitions that this node leads. At zero a hand-over is complete.
@@ -274,6 +285,25 @@ impl Ownership {
     pub fn handable(&self) -> usize {
         let led = self.node.led.iter().filter_map(|partition| self.replicas.get(partition));
         led.filter(|replica| replica.can_hand_over(&self.node)).count()
+    }
+
+    /// Whether [`Self::handable`] is above zero. The search ends at the first such partition.
+    #[must_use]
+    pub fn can_hand_over(&self) -> bool {
+        let mut led = self.node.led.iter().filter_map(|partition| self.replicas.get(partition));
+        led.any(|replica| replica.can_hand_over(&self.node))
+    }
+
+    /// The number of elections that this node runs: at most [`crate::ELECTIONS_MAX`].
+    #[must_use]
+    pub fn elections_running(&self) -> usize {
+        self.node.elections.running()
+    }
+
+    /// The number of elections that wait until others have ended.
+    #[must_use]
+    pub fn elections_waiting(&self) -> usize {
+        self.node.elections.waiting()
     }
 
     /// The number of partitions whose claims name this node.
@@ -301,8 +331,8 @@ impl Ownership {
         self.replicas.get(&partition)?.claim()
     }
 
-    /// The number of inputs so far. While it stays the same, so does the result of [`Self::partitions`]. The result
-    /// of [`Self::admit_read`] can then change only because a lease expires. While this node needs leases, the next
+    /// The number of inputs and timers so far. While it stays the same, so does the result of [`Self::partitions`]. The
+    /// result of [`Self::admit_read`] can then change only because a lease expires. While this node needs leases, the next
     /// input follows within [`crate::Timing::ask_period`], because a timer renews them.
     #[must_use]
     pub fn inputs(&self) -> u64 {
@@ -315,6 +345,13 @@ impl Ownership {
         known_here.map(|replica| replica.status(&self.node))
     }
 
+    /// The status of one partition; `None` if it does not concern this node.
+    #[must_use]
+    pub fn partition(&self, partition: Partition) -> Option<PartitionStatus> {
+        let replica = self.replicas.get(&partition).filter(|replica| replica.concerns(&self.node))?;
+        Some(replica.status(&self.node))
+    }
+
     /// How long the quickest other owner took to confirm an append of this primary; `None` before the first append.
     #[must_use]
     pub fn quickest_append(&self) -> Option<Duration> {
@@ -322,6 +359,7 @@ impl Ownership {
     }
 
     /// How often other owners have taken partitions over from this process, because it was cut off or suspended.
+    /// A period of two leases in which all grants arrived too late counts, too.
     #[must_use]
     pub fn lead_losses(&self) -> u64 {
         self.node.lead_losses.0
@@ -360,13 +398,16 @@ impl Ownership {
         self.node.now = self.node.now.max(now);
     }
 
-    /// Runs all work that the input made ready: actions whose batch is durable, and messages of this node to itself.
+    /// Runs all work that the input made ready: actions whose batch is durable, messages of this node to itself, and
+    /// elections that get a slot.
     fn run_ready_work(&mut self) {
         loop {
             if let Some((partition, action)) = take_first(&mut self.node.ready) {
                 self.update_replica(partition, |replica, node| replica.run_durable_action(node, action));
             } else if let Some(envelope) = take_first(&mut self.node.loopback) {
                 self.route(envelope);
+            } else if let Some(partition) = self.node.elections.admit_next() {
+                self.update_replica(partition, |replica, node| replica.use_election_slot(node));
             } else {
                 return;
             }
@@ -393,7 +434,7 @@ impl Ownership {
         partition: Partition,
         update: impl FnOnce(&mut Replica, &mut Node),
     ) {
-        self.replicas.entry(partition).or_insert_with(|| Box::new(Replica::new(partition)));
+        self.replicas.entry(partition).get_or_insert_with(|| Box::new(Replica::new(partition)));
         self.update_replica(partition, update);
     }
 
@@ -512,10 +553,21 @@ impl Ownership {
         }
     }
 
+    fn run_timers(&mut self, now: Duration, pop_due: impl Fn(&mut Node) -> Option<Timer>) {
+        self.begin(now);
+        for _ in 0..TIMERS_AT_ONCE_MAX {
+            let Some(timer) = pop_due(&mut self.node) else { break };
+            self.inputs += 1;
+            self.run_timer(timer);
+        }
+        self.run_ready_work();
+    }
+
     fn run_timer(&mut self, timer: Timer) {
         match timer {
             Timer::RequestLeases => {
                 self.request_leases();
+                self.review_silent_grantors();
                 self.review_reads();
             }
             Timer::GrantEnds(owner) => self.handle_lease_expiry(&owner),
@@ -530,7 +582,7 @@ impl Ownership {
                 self.update_replica(partition, |replica, node| replica.consider_takeover(node));
             }
             Timer::Candidacy(partition) => {
-                self.update_replica(partition, |replica, node| replica.repeat_candidacy(node));
+                self.update_replica(partition, |replica, node| replica.review_candidacy(node));
             }
             Timer::RepeatClaim(partition) => {
                 self.update_replica(partition, |replica, node| replica.repeat_claim(node))
@@ -554,6 +606,16 @@ impl Ownership {
         if !requests.is_empty() {
             let next = asked_at + self.node.timing().ask_period;
             self.node.timers.set_by(Timer::RequestLeases, next);
+        }
+    }
+
+    /// Reviews all moves if an owner has become silent, or replies again.
+    fn review_silent_grantors(&mut self) {
+        let grantors = self.node.leases.requests().map(|(owner, ..)| owner);
+        let silent: BTreeSet<Owner> = grantors.filter(|owner| self.node.is_silent(owner)).collect();
+        if silent != self.node.silent_grantors {
+            self.node.silent_grantors = silent;
+            self.review_moves(None);
         }
     }
 

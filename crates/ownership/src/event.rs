@@ -113,8 +113,8 @@ pub struct MoveProgress {
 pub enum MoveObstacle {
     /// An operator has paused moves.
     Paused,
-    /// The move needs these nodes, and they are down, not ready, or should lead no partition. A move needs its new
-    /// primary, every node that gets a copy, and a majority of the new owners.
+    /// The move needs these nodes, and they are down, silent, not ready, or should lead no partition. A move needs its
+    /// new primary, every node that gets a copy, and a majority of the new owners.
     Unavailable(Vec<Owner>),
     /// The last move failed for this reason. The next attempt follows after a pause.
     Failed(Arc<str>),

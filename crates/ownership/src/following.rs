@@ -66,6 +66,7 @@ impl Replica {
             return;
         }
         node.timers.cancel(&Timer::RepeatClaim(self.partition));
+        node.release_fence(self.partition);
         if append.copy.is_none() && self.acceptor.is_sealed() {
             if let Some(ballot) = self.sealed_at() {
                 node.stats.appends_sealed += 1;

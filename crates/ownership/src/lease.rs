@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringway_topology::{Epoch, Owner, Partition, REPLICAS_MAX};
 
+use crate::partition_map::PartitionMap;
 use crate::types::Claim;
 
 /// The maximum number of exclusions in one grant. A longer list is sent in several messages, of which only the last one
@@ -48,7 +49,7 @@ struct Grantor {
     /// The send time of the latest request that the grantor answered with a complete grant.
     last_answered: Duration,
     /// The grantor's exclusions. They are permanent, so that an old grant that arrives late cannot undo them.
-    excluded: BTreeMap<Partition, Epoch>,
+    excluded: PartitionMap<Epoch>,
 }
 
 impl Grantor {
@@ -212,7 +213,7 @@ impl LeaseTable {
             grantor.seen = 0;
         }
         for (partition, epoch) in grant.excluded {
-            let known = grantor.excluded.entry(partition).or_insert(epoch);
+            let known = grantor.excluded.entry(partition).get_or_insert(epoch);
             *known = epoch.max(*known);
         }
         if grant.base > grantor.seen {
@@ -233,6 +234,11 @@ impl LeaseTable {
             *owner == me || grantor.is_some_and(|grantor| grantor.covers(claim.partition, claim.epoch))
         };
         claim.owners.iter().filter(has_confirmed).count() >= claim.majority()
+    }
+
+    /// Whether the owner's grants cover the claim's epoch, as far as this node knows.
+    pub(crate) fn may_cover(&self, owner: &Owner, claim: &Claim) -> bool {
+        self.grantors.get(owner).is_none_or(|grantor| grantor.covers(claim.partition, claim.epoch))
     }
 
     /// Until when a lease of `grantor` covers the partition at this epoch; zero when none does.

@@ -33,6 +33,7 @@
 //! | `in_flight` | when the primary repeats entries, on links of any speed |
 //! | `following` | the other owners: receiving appends |
 //! | `confirming` | reads that need no valid lease, because a majority confirms each one |
+//! | `takeover_start` | when an owner becomes a candidate |
 //! | `takeover` | candidates: replacing a primary that is gone |
 //! | `deciding` | Paxos acceptors and proposers |
 //! | `moves` | planned moves to other owners |
@@ -42,7 +43,8 @@
 //! | `probation` | the votes of a store that was refused as set back, and is readmitted |
 //! | `forcing` | an operator's last resort after a majority was lost for good |
 //!
-//! All partitions of a node share what is in `node`: the disk queue, the `timers` and the `lease` table.
+//! All partitions of a node share what is in `node`: the disk queue, the `timers`, the `lease` table, the
+//! `election_window`, and the activity of the `peers`.
 
 mod catch_up;
 mod cleanup;
@@ -50,6 +52,7 @@ mod confirming;
 mod copying;
 mod deciding;
 pub mod disk;
+mod election_window;
 mod engine;
 mod event;
 mod following;
@@ -62,6 +65,8 @@ mod moves;
 mod node;
 mod options;
 mod owner_map;
+mod partition_map;
+mod peers;
 mod probation;
 mod replica;
 mod replication;
@@ -70,6 +75,7 @@ mod role;
 mod set_back;
 mod stats;
 mod takeover;
+mod takeover_start;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -77,6 +83,7 @@ mod types;
 pub mod wire;
 
 pub use disk::{Applied, DiskBatch, DiskOp, Recovered, RecoveredPartition, Ticket, Written};
+pub use election_window::ELECTIONS_MAX;
 pub use engine::Ownership;
 pub use event::{Event, ImportOrder, MoveObstacle, MovePhase, MoveProgress, PartitionStatus, Role};
 pub use forcing::{FORCE_AFTER_LEASES, FORCED_EPOCH_GAP, ForceRefusal};

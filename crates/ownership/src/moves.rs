@@ -129,7 +129,7 @@ fn led_by_healthy_disk(node: &Node, desired: &Arc<[Owner]>) -> Option<Arc<[Owner
 /// The owners whose absence prevents a move to `to`. The new primary, every joiner and a majority of the target must be
 /// alive and ready. An owner that stays a replica may be down.
 fn missing_owners(node: &Node, claim: &Claim, to: &[Owner]) -> Vec<Owner> {
-    let is_eligible = |owner: &Owner| node.desired.eligible.contains(owner);
+    let is_eligible = |owner: &Owner| node.is_eligible(owner);
     let has_majority = to.iter().filter(|owner| is_eligible(owner)).count() > to.len() / 2;
     let is_required = |rank: usize, owner: &Owner| rank == 0 || !claim.names(owner) || !has_majority;
     let missing =
@@ -205,7 +205,7 @@ impl Replica {
     fn successor(&self, node: &Node, term: &LeaderTerm) -> Option<Arc<[Owner]>> {
         let can_lead = |owner: &&Owner| {
             let progress = term.progress.get(owner);
-            node.desired.eligible.contains(*owner) && progress.is_some_and(|p| p.follows() && !p.is_sealed)
+            node.is_eligible(owner) && progress.is_some_and(|p| p.follows() && !p.is_sealed)
         };
         let is_healthy = |owner: &Owner| {
             let is_full = term.progress.get(owner).is_some_and(|progress| progress.is_disk_full);
@@ -289,6 +289,10 @@ impl Replica {
         let claim = term.claim.clone();
         if to == claim.owners {
             node.stats.moves_healing += 1;
+        }
+        // An owner that has just returned must not wait for its next heartbeat.
+        for progress in term.progress.values_mut().filter(|it| matches!(it.state, ReplicationState::Probe)) {
+            progress.due = node.now;
         }
         let joiners: Vec<&Owner> = to.iter().filter(|owner| !claim.names(owner)).collect();
         for joiner in &joiners {
@@ -393,7 +397,15 @@ impl Replica {
         let Some(planned_move) = &term.planned_move else { return };
         let (fence_timeout, copy_timeout) = (node.timing().fence_timeout, node.timing().copy_timeout);
         let fence_timeout = fence_timeout * 2_u32.pow(self.moves_failed.min(FENCE_DOUBLINGS_MAX));
-        let retry = now + node.timing().retry_period;
+        // A proposal cannot be given up, so its repeats become rarer with its age.
+        let pause = match planned_move.phase {
+            MovePhase::Proposed => {
+                let age = planned_move.last_progress_at.saturating_sub(planned_move.since);
+                age.min(node.timing().lease / 2).max(node.repeat_pause_of_owners(&term.claim))
+            }
+            _ => node.timing().retry_period,
+        };
+        let retry = now + pause;
         let ballot =
             planned_move.proposal.as_ref().filter(|proposal| proposal.is_sent).map(|p| p.ballot.clone());
         let is_copy_lost = planned_move.to.iter().any(|owner| {
@@ -414,9 +426,7 @@ impl Replica {
             MovePhase::Fenced if now >= planned_move.since + fence_timeout => {
                 self.abort_move(node, "the target did not catch up while the partition was fenced");
             }
-            MovePhase::Proposed
-                if ballot.is_some() && now >= planned_move.last_progress_at + node.timing().retry_period =>
-            {
+            MovePhase::Proposed if ballot.is_some() && now >= planned_move.last_progress_at + pause => {
                 if let Some(planned_move) = self.role.leader_mut().and_then(|term| term.planned_move.as_mut())
                 {
                     planned_move.last_progress_at = now;

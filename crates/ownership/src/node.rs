@@ -11,11 +11,13 @@ use crate::Wishes;
 use crate::confirming::Confirmations;
 use crate::copying::CopySlots;
 use crate::disk::{DiskBatch, DiskOp, Ticket};
+use crate::election_window::ElectionWindow;
 use crate::event::Event;
 use crate::in_flight::LinkTimes;
 use crate::lease::{LeaseRules, LeaseTable};
 use crate::message::{Envelope, Message};
 use crate::options::{OwnershipOptions, Timing};
+use crate::peers::PeerActivity;
 use crate::request::{Reply, Token, WriteOutcome};
 use crate::set_back::SetBackDetector;
 use crate::stats::Stats;
@@ -109,6 +111,17 @@ pub(crate) struct Node {
     stamp_base: Duration,
     pub(crate) leases: LeaseTable,
     pub(crate) timers: Timers<Timer>,
+    /// [`Timer::PrimaryDuties`] of the partitions without uncommitted writes. These timers run after all others, so
+    /// that thousands of heartbeats delay no request and no election.
+    pub(crate) idle_duties: Timers<Partition>,
+    pub(crate) elections: ElectionWindow,
+    /// When this process last voted on the next claim of a partition, unless that candidate has yielded.
+    pub(crate) voted_at: BTreeMap<Partition, Duration>,
+    /// When a request last waited for the primary of a partition's present claim.
+    pub(crate) requested_at: BTreeMap<Partition, Duration>,
+    /// The owners that were silent at the last lease request. No partition moves to them, whatever gossip says.
+    pub(crate) silent_grantors: BTreeSet<Owner>,
+    pub(crate) peers: PeerActivity,
     pub(crate) disk: DiskQueue,
     pub(crate) transmit: VecDeque<Envelope>,
     /// Messages of this node to itself.
@@ -139,7 +152,8 @@ pub(crate) struct Node {
     pub(crate) queued_reorder_moves: BTreeSet<Partition>,
     /// Led partitions that are being copied.
     pub(crate) copy_slots: CopySlots,
-    /// Partitions that are fenced, or have reserved capacity for a fence.
+    /// Partitions that are fenced, or have reserved capacity for a fence. A partition that was handed over stays here
+    /// until its new primary sends an append. Otherwise two fast owners could hand thousands of partitions to a slow one.
     pub(crate) fenced: BTreeSet<Partition>,
     pub(crate) led: BTreeSet<Partition>,
     pub(crate) owned: BTreeSet<Partition>,
@@ -185,6 +199,12 @@ impl Node {
             stamp_base: stamp_base(&options),
             leases: LeaseTable::new(rules, options.generation),
             timers: Timers::default(),
+            idle_duties: Timers::default(),
+            elections: ElectionWindow::default(),
+            voted_at: BTreeMap::new(),
+            requested_at: BTreeMap::new(),
+            silent_grantors: BTreeSet::new(),
+            peers: PeerActivity::new(options.timing.lease),
             disk: DiskQueue::default(),
             transmit: VecDeque::new(),
             loopback: VecDeque::new(),
@@ -239,7 +259,8 @@ impl Node {
         self.changed_permits.append(&mut self.unleased_permits);
         if self.now.saturating_sub(self.permits_renewed_at) >= self.timing().lease / 3 {
             self.permits_renewed_at = self.now;
-            self.changed_permits.extend(&self.led);
+            // Merging two sets is several times as fast as inserting each element.
+            self.changed_permits.append(&mut self.led.clone());
         }
     }
 
@@ -268,6 +289,58 @@ impl Node {
         }
     }
 
+    /// Whether a peer has replied to nothing for a whole lease, during which this process was running.
+    pub(crate) fn is_silent(&self, peer: &Owner) -> bool {
+        self.awake_since + self.timing().lease <= self.now && self.peers.is_silent(self.now, peer)
+    }
+
+    /// The first pause before an unanswered message to this peer is repeated: twice the time of its last append, within
+    /// bounds. Earlier repeats would only lengthen the queue in which the message waits.
+    pub(crate) fn repeat_pause(&self, peer: &Owner) -> Duration {
+        let round_trip = self.links.get(peer).map_or(Duration::ZERO, |link| link.append);
+        (round_trip * 2).min(self.timing().lease / 2).max(self.timing().retry_period)
+    }
+
+    /// [`Self::repeat_pause`] for a message to all owners of a claim.
+    pub(crate) fn repeat_pause_of_owners(&self, claim: &Claim) -> Duration {
+        let replying = claim.owners.iter().filter(|owner| !self.is_silent(owner));
+        replying.map(|owner| self.repeat_pause(owner)).max().unwrap_or(self.timing().retry_period)
+    }
+
+    /// Whether an owner can take part in a move.
+    pub(crate) fn is_eligible(&self, owner: &Owner) -> bool {
+        self.desired.eligible.contains(owner) && !self.silent_grantors.contains(owner)
+    }
+
+    /// Frees a partition's place in [`Self::fenced`], if it has one.
+    pub(crate) fn release_fence(&mut self, partition: Partition) {
+        if self.fenced.remove(&partition) {
+            self.timers.set_by(Timer::Moves, self.now);
+        }
+    }
+
+    /// Records that a ballot has led to a proposal or a decision, if it is that of another node's election.
+    pub(crate) fn record_election_step(&mut self, ballot: &Ballot) {
+        if ballot.round > 0 && ballot.proposer != *self.me() {
+            self.peers.record_election_step(self.now, &ballot.proposer);
+        }
+    }
+
+    /// Removes and returns the most urgent timer that is due.
+    pub(crate) fn pop_timer(&mut self) -> Option<Timer> {
+        self.pop_urgent_timer().or_else(|| self.idle_duties.pop(self.now).map(Timer::PrimaryDuties))
+    }
+
+    /// The same without [`Self::idle_duties`]. Lease requests come first: if they waited behind thousands of other
+    /// timers, the other owners would take over.
+    pub(crate) fn pop_urgent_timer(&mut self) -> Option<Timer> {
+        if self.timers.deadline(&Timer::RequestLeases).is_some_and(|at| at <= self.now) {
+            self.timers.cancel(&Timer::RequestLeases);
+            return Some(Timer::RequestLeases);
+        }
+        self.timers.pop(self.now)
+    }
+
     /// Whether the claim names this node with its store.
     pub(crate) fn is_named(&self, claim: &Claim) -> bool {
         claim.names(self.me())
@@ -290,6 +363,7 @@ impl Node {
         if to == self.me() {
             self.loopback.push_back(envelope);
         } else {
+            self.peers.record_sent(self.now, to, &envelope.message);
             self.transmit.push_back(envelope);
         }
     }

@@ -190,9 +190,20 @@ impl Replica {
         if let Some(since) = self.serving_since.take().filter(|_| claim.primary() != Some(node.me())) {
             node.note_lead_loss(since);
         }
+        let is_own_move = self.role.leader().is_some_and(LeaderTerm::is_proposed);
         self.end_leader_term(node, Some(claim));
+        if is_own_move && node.is_named(claim) && claim.primary() != Some(node.me()) {
+            node.fenced.insert(self.partition);
+        } else {
+            node.release_fence(self.partition);
+        }
         self.forget_outdated_confirmations(node, claim);
         self.end_candidacy(node);
+        if let Some((ballot, _)) = self.acceptor.accepted.as_ref().filter(|(_, accepted)| accepted == claim) {
+            node.record_election_step(ballot);
+        }
+        node.voted_at.remove(&self.partition);
+        node.requested_at.remove(&self.partition);
         self.attempts = 0;
         self.forcing = ForceState::new(node.now);
         self.cancel_outdated_import(node, claim);
@@ -270,6 +281,7 @@ impl Replica {
         node.queued_copy_moves.remove(&self.partition);
         node.queued_reorder_moves.remove(&self.partition);
         node.timers.cancel(&Timer::PrimaryDuties(self.partition));
+        node.idle_duties.cancel(&self.partition);
         node.timers.cancel(&Timer::ReviewMove(self.partition));
         node.timers.set_by(Timer::Moves, node.now);
         node.event(Event::Deposed { partition: self.partition, epoch: term.claim.epoch });
@@ -497,6 +509,10 @@ impl Replica {
                 "{p}: a sealed primary without a proposal of its own"
             );
         }
+        debug_assert!(
+            self.role.candidate().is_some() || !node.elections.has_slot(p),
+            "{p}: an election slot without a candidate"
+        );
         if let Some(candidacy) = self.role.candidate() {
             let sealed = self.acceptor.sealed_at();
             debug_assert!(sealed <= Some(&candidacy.ballot), "{p}: a candidate that is overtaken");

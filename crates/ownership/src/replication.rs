@@ -31,6 +31,12 @@ const UNCOMMITTED_LOGS_FACTOR: usize = 4;
 /// How many times the pause between two repeats to a silent owner may double.
 const REPEAT_DOUBLINGS_MAX: u32 = 6;
 
+/// The heartbeats of idle partitions leave in this many groups, evenly spread over `heartbeat_max`. A single group would
+/// fill the queues of a slow node for a second. Single heartbeats would cost a system call each.
+const HEARTBEAT_GROUPS: u32 = 25;
+/// So many consecutive partitions are in one group, because their states are close to each other in memory.
+const HEARTBEAT_NEIGHBOURS: u32 = 32;
+
 /// The state of a primary, from its election to the end of its term.
 #[derive(Debug)]
 pub(crate) struct LeaderTerm {
@@ -154,6 +160,12 @@ impl LeaderTerm {
         held_until.max(self.since.max(node.awake_since) + lease).saturating_add(lease)
     }
 
+    /// Whether a quorum still replies, and grants leases for this term, however late.
+    pub(crate) fn has_replying_quorum(&self, node: &Node) -> bool {
+        let replies = |owner: &&Owner| !node.is_silent(owner) && node.leases.may_cover(owner, &self.claim);
+        self.claim.owners.iter().filter(replies).count() >= self.claim.majority()
+    }
+
     /// Whether the primary has proposed a move. By accepting its own proposal it has sealed itself.
     pub(crate) fn is_proposed(&self) -> bool {
         self.planned_move.as_ref().is_some_and(|planned_move| planned_move.proposal.is_some())
@@ -208,7 +220,10 @@ impl Replica {
     pub(crate) fn write(&mut self, node: &mut Node, request: WriteRequest, token: Token) {
         match self.admit_write(node, &request) {
             Admission::Serve => self.append(node, request, token),
-            refusal => node.reply(token, WriteOutcome::NotServed(refusal)),
+            refusal => {
+                self.record_waiting_request(node);
+                node.reply(token, WriteOutcome::NotServed(refusal));
+            }
         }
     }
 
@@ -390,12 +405,20 @@ impl Replica {
     /// A primary that has had no majority for two leases ends its term and asks for the next epoch. Its lease requests
     /// may still reach owners whose answers do not reach the primary. Without the new ballot, these owners could never
     /// take over, because their leases to the primary are renewed again and again.
+    ///
+    /// Grants that are only late end no term, because thousands of elections would delay them further. If they stay
+    /// late, the node counts as flapping, and hands its partitions over.
     pub(crate) fn run_primary_duties(&mut self, node: &mut Node) {
         let Some(term) = self.role.leader() else { return };
         let held_until = node.leases.held_until(node.me(), &term.claim);
-        let term_ends_at = term.ends_without_majority_at(node, held_until);
+        let mut term_ends_at = term.ends_without_majority_at(node, held_until);
         if term_ends_at <= node.now {
-            return self.start_takeover(node);
+            if !term.has_replying_quorum(node) {
+                return self.start_takeover(node);
+            }
+            let lease = node.timing().lease;
+            node.note_lead_loss(node.now.saturating_sub(lease * 2));
+            term_ends_at = node.now + lease;
         }
         let can_serve_reads = node.now < held_until && !self.is_closed(term);
         let Some(mut term) = self.role.take_leader() else { return };
@@ -421,7 +444,11 @@ impl Replica {
         let due = term_progress(&mut self.role).map(|progress| progress.due).min();
         if let Some(due) = due {
             let due = due.min(term_ends_at).max(node.now + Duration::from_millis(1));
-            node.timers.set_by(Timer::PrimaryDuties(self.partition), due);
+            if self.commit == self.log.last().seq {
+                node.idle_duties.set(self.partition, due);
+            } else {
+                node.timers.set_by(Timer::PrimaryDuties(self.partition), due);
+            }
         }
     }
 
@@ -447,7 +474,7 @@ impl Replica {
                 progress.state = ReplicationState::Probe;
             }
             self.send_entries(node, claim, to, progress, (sent, Vec::new()), can_serve_reads);
-            self.schedule_repeat(node, progress);
+            self.schedule_repeat(node, to, progress);
         } else if is_due && progress.repeats > 0 && progress.matched < last {
             progress.in_flight.forget_entries();
             // The entries or their reply were lost: continue with one append at a time from the last match.
@@ -472,19 +499,40 @@ impl Replica {
             has_sent = self.send_append(node, claim, to, progress, can_serve_reads);
         }
         if has_sent {
-            self.schedule_repeat(node, progress);
+            if can_serve_reads && self.needs_only_heartbeats(node, to, progress) {
+                progress.repeats = REPEAT_DOUBLINGS_MAX;
+            }
+            self.schedule_repeat(node, to, progress);
         }
+    }
+
+    /// Whether the term has had no write, and the owner is up to date or silent. The short first pauses would then cost
+    /// more than the election itself.
+    fn needs_only_heartbeats(&self, node: &Node, owner: &Owner, progress: &FollowerProgress) -> bool {
+        let last = self.log.last().seq;
+        let is_unwritten = self.log.get(last).is_some_and(|entry| entry.op == Op::Empty);
+        is_unwritten && (progress.matched == last || node.is_silent(owner))
     }
 
     /// Schedules the next message. The first pause is short while entries are unacknowledged, and four times as long
     /// while none are. In both cases, each further pause without progress is twice as long, up to a maximum.
-    fn schedule_repeat(&self, node: &Node, progress: &mut FollowerProgress) {
+    fn schedule_repeat(&self, node: &Node, to: &Owner, progress: &mut FollowerProgress) {
         let has_unacked = progress.matched < self.log.last().seq;
         let timing = node.timing();
         let first = if has_unacked { timing.retry_period } else { timing.retry_period * 4 };
         let pause = first * 2_u32.pow(progress.repeats.min(REPEAT_DOUBLINGS_MAX));
+        let pause = pause.max(node.repeat_pause(to));
         progress.repeats = progress.repeats.saturating_add(1);
-        progress.due = node.now + pause.min(timing.heartbeat_max);
+        progress.due =
+            if pause < timing.heartbeat_max { node.now + pause } else { self.next_group_heartbeat(node) };
+    }
+
+    /// The next time at which this partition's group sends its heartbeats: within `heartbeat_max` from now.
+    fn next_group_heartbeat(&self, node: &Node) -> Duration {
+        let period = node.timing().heartbeat_max;
+        let offset = period / HEARTBEAT_GROUPS * (self.partition.0 / HEARTBEAT_NEIGHBOURS % HEARTBEAT_GROUPS);
+        let since_last = (node.now + offset).as_nanos() % period.as_nanos().max(1);
+        node.now + period - Duration::from_nanos(since_last as u64)
     }
 
     /// Sends one append. Returns false when there is nothing to send.

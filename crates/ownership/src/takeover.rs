@@ -21,11 +21,11 @@ use crate::role::ElectionRole;
 use crate::timers::Timer;
 use crate::types::{Ballot, Claim, Entry, Position};
 
-/// How many times the random part of a takeover's delay may double.
-const ATTEMPT_DOUBLINGS_MAX: u32 = 8;
+/// How many times the pause between two repeats of a candidate may double.
+const REPEAT_DOUBLINGS_MAX: u32 = 4;
 
-/// How many times a candidate that has promises of a majority repeats its messages before it starts again with a higher
-/// ballot.
+/// How many times a candidate repeats its messages before it expects no reply. With promises of a quorum it then starts
+/// again with a higher ballot.
 const CANDIDACY_TRIES_MAX: u32 = 8;
 
 /// The contents of a promise: the owner's last log position, and the claim it has accepted.
@@ -41,92 +41,30 @@ pub(crate) struct Candidacy {
     promises: BTreeMap<Owner, Promise>,
     /// The owners whose promises count only if every owner has promised, because they are on probation.
     conditional: BTreeSet<Owner>,
+    /// The owners that have refused the ballot for the time being, and have not promised it since.
+    pub(crate) refusing: BTreeSet<Owner>,
     /// The owner from which the candidate fetches missing entries, and the last position to fetch.
     fetching: Option<(Owner, Position)>,
     pub(crate) proposal: Option<Proposal>,
     tries: u32,
+    /// When the unanswered messages are due again.
+    repeat_at: Duration,
+}
+
+impl Candidacy {
+    /// Whether enough owners may still reply. Otherwise the election frees its slot until its next repeat, so that
+    /// partitions without a quorum do not hold up the others.
+    fn expects_quorum(&self, node: &Node, claim: &Claim) -> bool {
+        let may_vote = |owner: &&Owner| !self.refusing.contains(*owner) && !node.is_silent(owner);
+        let voters = claim.owners.iter().filter(may_vote).count();
+        let conditional = self.conditional.iter().filter(may_vote).count();
+        self.tries <= CANDIDACY_TRIES_MAX && is_quorum(claim, voters, conditional)
+    }
 }
 
 impl Replica {
-    /// Schedules the next check whether the primary is gone. The check comes after the takeover delay, plus:
-    ///
-    /// - half a lease, if this owner is sealed;
-    /// - nothing, if it is not sealed and is itself the primary of the claim, which lost its leadership;
-    /// - a whole lease otherwise. After a restart this lease counts from the end of those that an earlier process may
-    ///   have granted.
-    pub(crate) fn arm_takeover(&mut self, node: &mut Node) {
-        let timer = Timer::Takeover(self.partition);
-        if self.role.is_leader() || !self.is_owner(node) {
-            return node.timers.cancel(&timer);
-        }
-        let Some(claim) = self.claim().cloned() else { return };
-        let delay = self.takeover_delay(node, &claim);
-        let lease = node.timing().lease;
-        let sealed = self.acceptor.is_sealed();
-        let at = if claim.primary() == Some(node.me()) && !sealed {
-            node.now + delay
-        } else if sealed {
-            // The candidate that sealed the partition gets time to finish.
-            node.now + lease / 2 + delay
-        } else {
-            // A new primary needs time to get its first lease. From then on, `handle_lease_expiry` sets this timer.
-            node.now.max(node.earlier_grants_end()) + lease + delay
-        };
-        node.timers.set(timer, at);
-    }
-
-    /// The delay before a takeover: by rank among the owners, plus a random part, so that two candidates do not
-    /// compete.
-    ///
-    /// An impaired owner comes last, and waits for one more lease. So healthy owners come first even if this owner is the
-    /// primary that the claim names: its earlier process may have leases from them that have not expired.
-    fn takeover_delay(&self, node: &mut Node, claim: &Claim) -> Duration {
-        let (rank, more) = if node.is_impaired() {
-            (claim.owners.len(), node.timing().lease)
-        } else {
-            let rank = claim.owners.iter().position(|owner| owner == node.me()).unwrap_or(0);
-            (rank.saturating_sub(1), Duration::ZERO)
-        };
-        let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-        let jitter_max = node.timing().takeover_jitter * 2_u32.pow(self.attempts.min(ATTEMPT_DOUBLINGS_MAX));
-        node.timing().takeover_rank_delay * rank + node.random(jitter_max) + more
-    }
-
-    /// Processes the expiry of the lease to the primary. A takeover starts after a delay, unless the primary requests a
-    /// lease before.
-    pub(crate) fn handle_lease_expiry(&mut self, node: &mut Node) {
-        if self.acceptor.is_sealed() || !self.role.is_follower() {
-            return;
-        }
-        self.attempts = 0; // The primary had returned in between, so earlier failures do not count.
-        let Some(claim) = self.claim().cloned() else { return };
-        let at = node.now + self.takeover_delay(node, &claim);
-        node.timers.set(Timer::Takeover(self.partition), at);
-    }
-
-    /// Starts a takeover if the primary is still gone or the partition is sealed.
-    pub(crate) fn consider_takeover(&mut self, node: &mut Node) {
-        if !self.role.is_follower() || !self.is_owner(node) {
-            return;
-        }
-        if node.desired.stopping || self.log.unreadable().is_some() {
-            return self.arm_takeover(node); // Another owner should lead.
-        }
-        if !self.acceptor.is_sealed() && !self.is_primary_gone(node) {
-            return; // The expiry of the lease triggers the next check.
-        }
-        self.start_takeover(node);
-    }
-
-    /// Whether the primary is gone: it holds no valid lease that this owner granted. If this node itself was the
-    /// primary, the result is always true, because no node grants itself a lease.
-    fn is_primary_gone(&self, node: &Node) -> bool {
-        let primary = self.claim().and_then(|claim| claim.primary());
-        primary.is_none_or(|primary| !node.leases.is_granted(node.now, primary))
-    }
-
     /// Becomes a candidate, and asks the other owners to promise a new ballot. If the partition is sealed already, or
-    /// one owner is a majority, the candidate promises first.
+    /// one owner is a majority, the candidate promises first. Without a free slot, the election waits for one.
     pub(crate) fn start_takeover(&mut self, node: &mut Node) {
         let Some(claim) = self.claim().cloned() else { return };
         self.end_leader_term(node, None);
@@ -135,6 +73,11 @@ impl Replica {
         if !self.may_promise(node, &me) {
             return self.arm_takeover(node);
         }
+        node.timers.cancel(&Timer::Takeover(self.partition));
+        self.request_election_slot(node);
+        if !node.elections.has_slot(self.partition) {
+            return;
+        }
         let epoch = claim.next_epoch();
         let ballot = self.own_ballot(node);
         self.role = ElectionRole::Candidate(Box::new(Candidacy {
@@ -142,9 +85,11 @@ impl Replica {
             is_prepare_sent: false,
             promises: BTreeMap::new(),
             conditional: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             fetching: None,
             proposal: None,
             tries: 0,
+            repeat_at: node.now + node.repeat_pause_of_owners(&claim),
         }));
         if self.acceptor.is_sealed() || claim.majority() == 1 {
             self.seal_for(node, epoch, ballot.clone());
@@ -211,10 +156,20 @@ impl Replica {
             return; // The owner may have forgotten other promises, too.
         }
         let Some(candidacy) = self.role.candidate_at(ballot) else { return };
+        candidacy.refusing.remove(from);
         if candidacy.fetching.is_some() || candidacy.proposal.is_some() {
             return; // The claim of this ballot is chosen already.
         }
-        candidacy.promises.insert(from.clone(), promise);
+        if from != node.me() {
+            self.request_election_slot(node);
+            if !node.elections.has_slot(self.partition) {
+                return; // The candidate asks again when it has a slot.
+            }
+        }
+        let Some(candidacy) = self.role.candidate_mut() else { return };
+        if candidacy.promises.insert(from.clone(), promise).is_none() {
+            candidacy.tries = candidacy.tries.min(REPEAT_DOUBLINGS_MAX); // Further replies are likely.
+        }
         if *is_conditional {
             candidacy.conditional.insert(from.clone());
         }
@@ -286,6 +241,9 @@ impl Replica {
         let matched = have.iter().copied().find(|position| self.log.contains(*position));
         let entries = matched
             .map(|matched| (matched, self.log.after(matched.seq, APPEND_ENTRIES_MAX, APPEND_BYTES_MAX)));
+        if entries.is_none() {
+            node.voted_at.remove(&self.partition); // The candidate yields to this owner.
+        }
         node.send(from, Message::Fetched { partition: self.partition, epoch, ballot, entries });
     }
 
@@ -333,10 +291,31 @@ impl Replica {
         let Some(candidacy) = self.role.candidate_mut() else { return };
         let ballot = candidacy.ballot.clone();
         candidacy.fetching = None;
+        node.elections.lacks_quorum = false;
         candidacy.tries = 0;
+        candidacy.repeat_at = node.now + node.repeat_pause_of_owners(&value);
         candidacy.proposal = Some(Proposal::new(ballot.clone(), value.clone()));
         self.propose(node, &value, &ballot);
         node.timers.cancel(&Timer::Takeover(self.partition));
+    }
+
+    /// Frees the slot of an election that finds no quorum, and repeats its messages when they are due.
+    pub(crate) fn review_candidacy(&mut self, node: &mut Node) {
+        let Some(claim) = self.claim() else { return };
+        let Some(candidacy) = self.role.candidate() else { return };
+        if node.elections.has_slot(self.partition) && !candidacy.expects_quorum(node, claim) {
+            node.elections.leave(self.partition);
+            node.elections.lacks_quorum = true;
+        }
+        // The leases of all owners expire at nearly the same time.
+        let was_too_early = candidacy.tries == 0 && !node.elections.has_slot(self.partition);
+        if node.now < candidacy.repeat_at && !was_too_early {
+            return node.timers.set(Timer::Candidacy(self.partition), candidacy.repeat_at);
+        }
+        self.request_election_slot(node);
+        if node.elections.has_slot(self.partition) {
+            self.repeat_candidacy(node);
+        }
     }
 
     /// Repeats unanswered messages. After too many repeats, a candidate with promises of a majority gives up its ballot.
@@ -347,6 +326,7 @@ impl Replica {
         if !self.acceptor.is_sealed() && !self.is_primary_gone(node) {
             return self.end_candidacy(node); // The expiry of the new lease triggers the next check.
         }
+        let Some(pause_min) = self.claim().map(|claim| node.repeat_pause_of_owners(claim)) else { return };
         let Some(candidacy) = self.role.candidate_mut() else { return };
         candidacy.tries = candidacy.tries.saturating_add(1);
         let has_majority = candidacy.fetching.is_some() || candidacy.proposal.is_some();
@@ -357,8 +337,9 @@ impl Replica {
         let is_prepare_sent = candidacy.is_prepare_sent;
         let is_proposal_sent = candidacy.proposal.as_ref().map(|proposal| proposal.is_sent);
         let is_fetching = candidacy.fetching.is_some();
-        let pause = node.timing().retry_period * 2_u32.pow(candidacy.tries.min(4));
-        node.timers.set(Timer::Candidacy(self.partition), node.now + pause);
+        let pause = node.timing().retry_period * 2_u32.pow(candidacy.tries.min(REPEAT_DOUBLINGS_MAX));
+        candidacy.repeat_at = node.now + pause.max(pause_min);
+        node.timers.set(Timer::Candidacy(self.partition), node.now + node.timing().retry_period);
         match is_proposal_sent {
             Some(true) => self.send_proposal(node, &ballot),
             Some(false) => {}
@@ -390,6 +371,7 @@ impl Replica {
     pub(crate) fn end_candidacy(&mut self, node: &mut Node) {
         if self.role.candidate().is_some() {
             self.role = ElectionRole::Follower;
+            node.elections.leave(self.partition);
             node.timers.cancel(&Timer::Candidacy(self.partition));
         }
     }

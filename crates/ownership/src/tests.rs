@@ -15,6 +15,7 @@ mod leaving;
 mod narrow_links;
 mod obstacles;
 mod probation;
+mod recovery;
 mod set_back;
 mod takeover;
 mod unreadable;

@@ -17,7 +17,7 @@ pub(crate) enum Timer {
     ReviewMove(Partition),
     /// When an owner has to check whether the primary is gone.
     Takeover(Partition),
-    /// When a candidate repeats its last message.
+    /// When a candidate repeats its last message, or frees its slot.
     Candidacy(Partition),
     /// When to send a decided claim to its primary again.
     RepeatClaim(Partition),

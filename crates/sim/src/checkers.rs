@@ -42,6 +42,7 @@ texts! {
         Unserved = "a partition was not served for long although one of its owners reached a quorum",
         Overload = "an overloaded cluster served too little, changed a primary, or did not return to full service",
         Assertion = "an assertion in the code failed",
+        ElectionStorm = "a recovery took two or more elections for each partition that lacked a primary",
     }
 }
 

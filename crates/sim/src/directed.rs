@@ -166,8 +166,8 @@ fn promise_after_a_restart() -> Option<Violation> {
     script.end()
 }
 
-/// Rule 8: node 0 receives nothing for two leases, and asks for the next epoch. Then it receives a last lease of node 1,
-/// and its ballot reaches the others. They may vote in spite of their leases to node 0.
+/// Rule 8: node 0 receives nothing for two leases, and asks for the next epoch. Its ballot reaches node 1, while node 2
+/// grants further leases. When node 1 is a candidate, the ballot reaches node 2, which may then vote in spite of its lease.
 fn ballot_of_a_primary_that_still_leads() -> Option<Violation> {
     let mut script = with_a_write(3);
     for other in [1, 2] {
@@ -178,9 +178,15 @@ fn ballot_of_a_primary_that_still_leads() -> Option<Violation> {
         |envelope: &Envelope| place_of(&envelope.from.node) == Some(0) && !is_prepare(envelope);
     script.deliver_until(5 * LEASE, is_from_primary, is_prepare);
     script.drop_held(is_grant);
-    script.deliver_until(ms(30), is_from_primary, is_grant);
-    script.deliver(is_grant);
-    script.deliver(is_prepare);
+    let link = |envelope: &Envelope| [&envelope.from, &envelope.to].map(|owner| place_of(&owner.node));
+    let is_prepare_on = |from, to| move |it: &Envelope| is_prepare(it) && link(it) == [Some(from), Some(to)];
+    script.hold(1, 2);
+    script.deliver(is_prepare_on(0, 1));
+    script.deliver_until(5 * LEASE, |envelope| envelope.message.is_lease(), is_prepare_on(1, 2));
+    script.deliver(is_prepare_on(0, 2));
+    script.run(ms(2));
+    script.deliver(is_prepare_on(1, 2));
+    script.release(1, 2);
     script.await_epoch(2, ms(90));
     write_anew_and_read_of_old(&mut script);
     script.end()

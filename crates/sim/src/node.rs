@@ -17,6 +17,7 @@ use crate::network::ProcessIndex;
 use crate::plane::{Packet, RetainedState, RunningPlane};
 use crate::router::{Answer, Ask};
 use crate::store::{Aside, Cell};
+use crate::world::LimitedCpu;
 
 /// An event for a node's process.
 #[derive(Debug, Clone)]
@@ -154,6 +155,10 @@ pub struct Node {
     pub disk_busy: bool,
     /// The next timeout of the engine and the control plane, by the node's clock and in world time.
     pub timer: Option<(Duration, Duration)>,
+    /// `None`: work takes no time.
+    pub(crate) cpu: Option<LimitedCpu>,
+    /// The number of elections of the node's processes that have ended.
+    past_elections: u64,
 }
 
 impl Node {
@@ -193,6 +198,8 @@ impl Node {
             full_since: Duration::ZERO,
             disk_busy: false,
             timer: None,
+            cpu: None,
+            past_elections: 0,
         }
     }
 
@@ -223,8 +230,25 @@ impl Node {
         Some(admission)
     }
 
+    /// Takes the engine's changed read permits.
+    pub(crate) fn take_permits(&mut self) {
+        while let Some(permit) = self.engine.as_mut().and_then(Ownership::poll_permit) {
+            self.permits.insert(permit.partition, permit);
+        }
+    }
+
+    /// The number of ballots for which the node's processes have sealed themselves as candidates.
+    #[must_use]
+    pub fn elections(&self) -> u64 {
+        self.past_elections + self.engine.as_ref().map_or(0, |engine| engine.stats().takeovers)
+    }
+
     /// Ends the process and clears everything it had in memory. The caller decides what the disk loses.
     pub fn kill(&mut self) {
+        self.past_elections = self.elections();
+        if let Some(cpu) = &mut self.cpu {
+            cpu.clear();
+        }
         self.engine = None;
         self.member = None;
         self.paused = false;

@@ -145,6 +145,11 @@ pub fn scenarios() -> Vec<Scenario> {
             "three nodes get two to four times the requests that they can serve, while one may crash",
             stage::overload,
         ),
+        drawn(
+            "little-cpu",
+            "nodes with little CPU time and up to 16,384 partitions recover from crashes, pauses and cuts",
+            stage::little_cpu,
+        ),
         mixture(
             "mixture",
             "everything at once, as the seed draws it: five to nine nodes, three copies, two routers",

@@ -20,7 +20,7 @@ use ringway_sim::world::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES
 const PROGRESS: u64 = 100;
 
 /// What `cargo test` plays: a scenario, its number of seeds, and the events without which its runs prove nothing.
-const SHORT: [(&str, u64, &[&str]); 9] = [
+const SHORT: [(&str, u64, &[&str]); 10] = [
     (
         "schedule",
         300,
@@ -31,6 +31,7 @@ const SHORT: [(&str, u64, &[&str]); 9] = [
     ("mixed-links", 12, &["takeover", "crash", "slow"]),
     ("narrow-links", 6, &["takeover", "node flaps", LARGE_VALUES]),
     ("overload", 8, &["takeover", REFUSED_AS_OVERLOAD]),
+    ("little-cpu", 8, &["takeover", "crash"]),
     ("membership-mixture", 6, &[]),
     ("autoscaler", 40, &["halve", "return from zero", "leave", "order", "eviction seen", "suspension shown"]),
     (

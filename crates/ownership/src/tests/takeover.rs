@@ -145,7 +145,8 @@ fn replica_that_voted_for_a_failed_candidate_follows_again_in_a_new_epoch() {
     world.node(3).handle_message(now, Envelope { from: owner(2), to: owner(3), message });
     assert_eq!(world.role(3), Role::Sealed);
     world.cut.clear();
-    world.run(ms(3_000));
+    // The primary learns of the seal with its next heartbeat.
+    world.run(world.timing.heartbeat_max + ms(100));
     assert_eq!(world.role(3), Role::Replica);
     assert!(world.epoch(1) > Epoch(1));
     let primary = (1..=3).find(|n| world.role(*n) == Role::Primary).unwrap();

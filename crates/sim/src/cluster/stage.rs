@@ -1,5 +1,6 @@
 //! Plays a scenario of a whole cluster.
 
+mod little_cpu;
 mod overload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,10 @@ use crate::rng::Rng;
 use crate::story::{Timeline, names};
 use crate::world::{World, WorldOptions};
 
+pub use little_cpu::little_cpu;
 pub use overload::overload;
 
-/// Time between two checks: the resolution of every figure.
+/// Usual time between two checks: the resolution of every figure.
 const TICK: Duration = ms(100);
 /// Outages of a partition that are shorter than this are missing in the timeline, because every planned move causes
 /// such an outage.
@@ -102,13 +104,26 @@ struct ClusterScenarioRun<'a> {
     /// The partitions that are not served although one of their owners reaches a majority, and since when.
     needlessly_unserved: BTreeMap<Partition, Duration>,
     figures: BTreeMap<&'static str, Vec<f64>>,
+    /// Time between two checks.
+    tick: Duration,
+    /// [`UNSERVED_MAX`], or more for nodes with little CPU time.
+    unserved_max: Duration,
 }
 
 impl<'a> ClusterScenarioRun<'a> {
     fn new(scenario: &'a ClusterScenario, options: ExploreOptions, nodes: usize) -> Self {
+        let partitions = PARTITIONS_MIN.max(nodes as u32 * PARTITIONS_PER_NODE).next_power_of_two();
+        Self::with_partitions(scenario, options, nodes, partitions)
+    }
+
+    fn with_partitions(
+        scenario: &'a ClusterScenario,
+        options: ExploreOptions,
+        nodes: usize,
+        partitions: u32,
+    ) -> Self {
         let founders = scenario.founders_of(nodes);
         let seed = options.seed;
-        let partitions = PARTITIONS_MIN.max(nodes as u32 * PARTITIONS_PER_NODE).next_power_of_two();
         let replace_after = Duration::from_secs(40);
         let mut world = World::new(WorldOptions {
             conditions: scenario.conditions.clone(),
@@ -160,6 +175,8 @@ impl<'a> ClusterScenarioRun<'a> {
             unserved: None,
             needlessly_unserved: BTreeMap::new(),
             figures: BTreeMap::new(),
+            tick: TICK,
+            unserved_max: UNSERVED_MAX,
         }
     }
 
@@ -208,11 +225,11 @@ impl<'a> ClusterScenarioRun<'a> {
         self.unserved = None;
     }
 
-    /// Lets time pass until `end`, runs the tasks that become due, and checks the cluster every [`TICK`].
+    /// Lets time pass until `end`, runs the tasks that become due, and checks the cluster after every tick.
     fn run_until(&mut self, end: Duration) {
         while self.is_clean() {
             let task = self.cluster.tasks.first_key_value().map(|((at, _), _)| *at);
-            let next = task.unwrap_or(end).min(self.cluster.world.now + TICK).min(end);
+            let next = task.unwrap_or(end).min(self.cluster.world.now + self.tick).min(end);
             self.cluster.world.run_until(next);
             self.check();
             while let Some(task) = self.take_due_task(next) {
@@ -279,7 +296,7 @@ impl<'a> ClusterScenarioRun<'a> {
                 && self.unsettled_reason().is_none()
                 && self.cluster.world.now < since + REST_DURATION
             {
-                self.run_until(self.cluster.world.now + TICK);
+                self.run_until(self.cluster.world.now + self.tick);
             }
             if !self.is_clean() {
                 return;
@@ -314,7 +331,7 @@ impl<'a> ClusterScenarioRun<'a> {
             if now >= end {
                 return self.cluster.world.checkers.violated(now, rule, what);
             }
-            self.run_until(now + CHECK_INTERVAL);
+            self.run_until(now + CHECK_INTERVAL.max(self.tick));
         }
     }
 
@@ -393,7 +410,7 @@ impl<'a> ClusterScenarioRun<'a> {
             needlessly_unserved.insert(*partition, since);
         }
         for (partition, since) in &needlessly_unserved {
-            world.checkers.check_unserved(now, *partition, *since, UNSERVED_MAX);
+            world.checkers.check_unserved(now, *partition, *since, self.unserved_max);
         }
         let ended = std::mem::replace(&mut self.needlessly_unserved, needlessly_unserved);
         if let Some(since) = ended.into_values().min() {

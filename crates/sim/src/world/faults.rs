@@ -95,6 +95,7 @@ impl World {
         }
         self.trace(|world| format!("{} goes on", show(&world.nodes[index].owner)));
         self.nodes[index].paused = false;
+        self.schedule_turn(index);
         self.take_in_backlog(index);
     }
 

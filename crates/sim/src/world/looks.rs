@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringway_ownership::Role;
+use ringway_ownership::{ELECTIONS_MAX, Role};
 use ringway_topology::Partition;
 
 use super::World;
@@ -31,6 +31,8 @@ impl World {
                 inbox_max,
             );
             let Some(engine) = &node.engine else { continue };
+            let elections = engine.elections_running() as u64;
+            self.checkers.check_bound(now, index, "running elections", elections, ELECTIONS_MAX as u64);
             let source = EpochSource { index, generation: node.generation, what: Follows::Claim };
             for status in engine.partitions() {
                 if let Some(claim) = &status.claim {

@@ -13,6 +13,7 @@
 
 mod copies;
 mod faults;
+mod limited_cpu;
 mod limited_work;
 mod looks;
 mod narrow;
@@ -43,10 +44,12 @@ use crate::router::{Answer, Ask, Router, RouterTimeouts, Wanted};
 use crate::show::show_message;
 use crate::store::{Breach, Key, Value, Verdict};
 use crate::trace::Trace;
+use limited_cpu::DISK_CHANGE_STEPS;
 use limited_work::LimitedWork;
 use narrow::NarrowLinks;
 use sessions::Sessions;
 
+pub(crate) use limited_cpu::LimitedCpu;
 pub use limited_work::{REFUSED_AS_OVERLOAD, SERVED_IN_TIME};
 pub use narrow::{LARGE_VALUE_BYTES, LARGE_VALUE_BYTES_SENT, LARGE_VALUES};
 
@@ -150,6 +153,8 @@ enum Happening {
     /// A joining node downloads a copy from its source, unless the node has restarted since. The number is the
     /// generation of the node's process.
     Pull(ProcessIndex, u64, ImportOrder),
+    /// A node with a limited CPU is free for its next turn. The number is the generation of the node's process.
+    Turn(ProcessIndex, u64),
 }
 
 /// The whole simulation.
@@ -345,6 +350,10 @@ impl World {
                 {
                     self.note(format_args!("{}", show_message(envelope)));
                 }
+                // The same holds for the messages of thousands of partitions.
+                Happening::Node(index, ..) if self.nodes[*index].cpu.is_some() => {
+                    self.note(format_args!("input of {index}"));
+                }
                 _ => self.note(format_args!("{happening:?}")),
             }
             self.handle_event(happening);
@@ -388,6 +397,11 @@ impl World {
             Happening::Seeds(index, generation) => self.resolve_seeds(index, generation),
             Happening::Packet { from, to, packet } => self.router_packet(from, to, packet),
             Happening::Pull(joiner, generation, order) => self.pull(joiner, generation, order),
+            Happening::Turn(index, generation) => {
+                if generation == self.nodes[index].generation {
+                    self.run_turn(index);
+                }
+            }
         }
     }
 
@@ -408,6 +422,9 @@ impl World {
                 self.tally.count("inbox full");
             }
             return;
+        }
+        if node.cpu.is_some() {
+            return self.queue_for_turn(index, input);
         }
         self.handle(index, input);
         self.drive(index);
@@ -542,7 +559,12 @@ impl World {
                     }
                     Answer::Found(found)
                 }
-                Some(refused) => Answer::Refused(refused),
+                Some(refused) => {
+                    if let Some(engine) = &mut node.engine {
+                        engine.handle_waiting_request(now, ask.partition);
+                    }
+                    Answer::Refused(refused)
+                }
             },
             Wanted::ReadAny(key) => match engine.admit_any_read(now, ask.partition, ask.epoch) {
                 // Every second operation of a router belongs to the router's client with a session.
@@ -598,13 +620,17 @@ impl World {
     }
 
     fn drive_engine(&mut self, index: ProcessIndex) {
+        self.nodes[index].take_permits();
+        if self.nodes[index].cpu.as_ref().is_some_and(LimitedCpu::is_in_turn) {
+            return;
+        }
         loop {
             let Some(engine) = &mut self.nodes[index].engine else { return };
-            if let Some(permit) = engine.poll_permit() {
-                self.nodes[index].permits.insert(permit.partition, permit);
-            } else if let Some(batch) = engine.poll_disk() {
+            if let Some(batch) = engine.poll_disk() {
+                self.spend_steps(index, batch.ops.len() * DISK_CHANGE_STEPS);
                 self.nodes[index].disk.submit(batch);
             } else if let Some(envelope) = engine.poll_transmit() {
+                self.spend_steps(index, 1);
                 self.transmit(index, envelope);
             } else if let Some(reply) = engine.poll_reply() {
                 self.outcome(index, reply);
@@ -648,7 +674,10 @@ impl World {
     fn set_timer(&mut self, index: ProcessIndex) {
         let delay = self.rng.time(Duration::ZERO, self.options.timer_late_max);
         let node = &mut self.nodes[index];
-        let engine = node.engine.as_ref().and_then(|engine| engine.poll_timeout());
+        let engine = match &node.cpu {
+            Some(cpu) if cpu.is_in_turn() => None,
+            _ => node.engine.as_ref().and_then(|engine| engine.poll_timeout()),
+        };
         let plane = node.member.as_ref().and_then(|member| member.plane.poll_timeout());
         let due = [engine, plane].into_iter().flatten().min();
         if node.timer.map(|(due, _)| due) != due || node.timer.is_some_and(|(_, at)| at <= self.now) {
@@ -765,11 +794,13 @@ impl World {
                 self.tally.count("primary starts to serve");
                 let node = &self.nodes[index];
                 let engine = node.engine.as_ref();
-                let status = engine.and_then(|it| it.partitions().find(|it| it.partition == partition));
+                let status = engine.and_then(|it| it.partition(partition));
                 let last = status.map_or(Position::ZERO, |status| status.last);
                 self.checkers.serves(self.now, partition, epoch, &node.owner, last);
                 let source = EpochSource { index, generation: node.generation, what: Follows::Claim };
-                self.checkers.follows(self.now, source, partition, epoch);
+                // With a limited CPU, the engine may have installed a later claim before the event is taken.
+                let followed = engine.and_then(|it| it.claim(partition)).map_or(epoch, |claim| claim.epoch);
+                self.checkers.follows(self.now, source, partition, followed);
             }
             Event::Deposed { .. } => self.tally.count("deposed"),
             Event::Takeover { .. } => self.tally.count("takeover"),

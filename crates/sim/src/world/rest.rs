@@ -28,7 +28,7 @@ impl World {
         for node in self.nodes.iter() {
             let Some(engine) = &node.engine else { continue };
             let name = show(&node.owner);
-            let status = engine.partitions().find(|status| status.partition == partition);
+            let status = engine.partition(partition);
             let role = status.as_ref().map(|status| status.role);
             let rank = newest.owners.iter().position(|owner| *owner == node.owner);
             let expected = match rank {
