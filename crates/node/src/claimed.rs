@@ -145,6 +145,7 @@ impl<S: ReplicaStore> ClaimedService<S> {
         if request.headers().contains_key(RINGWAY_FORWARD)
             && !is_primary(self.context.map.borrow_mut().load(), &located, &self.context.me)
         {
+            self.owner.record_waiting_request(partition);
             return (self.context.router.forward(request, connection).await, true);
         }
         self.context.metrics.served(located.hash);

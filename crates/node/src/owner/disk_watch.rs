@@ -46,6 +46,8 @@ pub(crate) struct DiskWatch {
     timely_batches: u32,
     /// The greatest delay of a timer since the last check.
     latest_timer: Duration,
+    /// The number of claims that were decided since the last check.
+    decided_claims: u32,
     /// The number of failures at the last check.
     failures: u64,
     /// Whether other nodes cannot connect to the data port.
@@ -83,6 +85,11 @@ impl DiskWatch {
         self.latest_timer = self.latest_timer.max(delay);
     }
 
+    /// Records that this node has taken part in an election or a move.
+    pub(crate) fn claim_decided(&mut self) {
+        self.decided_claims += 1;
+    }
+
     /// Records whether other nodes cannot connect to the data port.
     pub(crate) fn data_port_checked(&mut self, is_blocked: bool) {
         self.is_data_port_blocked = is_blocked;
@@ -112,7 +119,9 @@ impl DiskWatch {
             self.slowness.check(longest >= SLOW_MIN || is_slower, longest < QUICK_MAX, SLOW_CHECKS)
         };
         let is_late = std::mem::take(&mut self.latest_timer) >= LATE_MIN;
-        let is_starved = self.starvation.check(is_late, !is_late, SLOW_CHECKS);
+        // A recovery takes all CPU time that a node gets. Handing partitions over would only add to that work.
+        let is_recovering = std::mem::take(&mut self.decided_claims) > 0;
+        let is_starved = self.starvation.check(is_late && !is_recovering, !is_late, SLOW_CHECKS);
         let is_failing = self.failing.check(has_failed, !has_failed, FAILING_CHECKS);
         let is_blocked = self.is_data_port_blocked;
         let is_blocked = self.blocked.check(is_blocked, !is_blocked, BLOCKED_CHECKS);
@@ -253,6 +262,24 @@ mod tests {
         assert_eq!(checks_until(true, Duration::from_millis(250)), Some(SLOW_CHECKS));
         assert_eq!(checks_until(false, Duration::from_millis(3)), Some(RECOVERY_CHECKS));
         assert_eq!(checks_until(true, Duration::from_millis(100)), None);
+    }
+
+    #[test]
+    fn late_timers_during_a_recovery_are_no_starvation() {
+        for checks_per_claim in 1..=SLOW_CHECKS {
+            let mut watch = DiskWatch::default();
+            for check in 0..100 {
+                watch.timer_fired(Duration::from_millis(250));
+                if check % checks_per_claim == 0 {
+                    watch.claim_decided();
+                }
+                assert_eq!(
+                    watch.check(Duration::ZERO, 0, None),
+                    None,
+                    "a claim in {checks_per_claim} checks"
+                );
+            }
+        }
     }
 
     #[test]

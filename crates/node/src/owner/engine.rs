@@ -83,6 +83,8 @@ pub(crate) enum EngineRequest {
         epoch: Epoch,
         reply: oneshot::Sender<Result<Duration, Admission>>,
     },
+    /// A router gets no service from the primary of this partition, and has sent its request here.
+    RequestWaits(Partition),
     /// Any read-only query.
     Query(OwnershipQuery),
     /// Begin the probation of a readmitted store, and reply when it is in force.
@@ -227,7 +229,11 @@ impl<S: ReplicaStore> Engine<S> {
             let backlog = self.handle_backlog()?;
             let now = Clock::now();
             if self.ownership.poll_timeout().is_some_and(|due| due <= now) {
-                self.ownership.handle_timeout(now);
+                if self.inputs.inbound.is_empty() {
+                    self.ownership.handle_timeout(now);
+                } else {
+                    self.ownership.handle_timeout_in_backlog(now);
+                }
             }
             if self.next_tick_at <= now {
                 self.next_tick_at = now + TICK;
@@ -268,6 +274,8 @@ impl<S: ReplicaStore> Engine<S> {
                     let _ = reply.send(());
                 }
                 EngineRequest::TryEndProbation(reply) => drop(reply),
+                // The router repeats its request.
+                EngineRequest::RequestWaits(_) => {}
                 EngineRequest::HandOver => self.is_stopping = true,
             }
         }
@@ -309,8 +317,8 @@ impl<S: ReplicaStore> Engine<S> {
     }
 
     /// Handles the messages, completed batches and requests that have arrived. Leases and completed batches come
-    /// first, because everything else depends on them. After that, batches of peers and requests take turns. Other
-    /// inputs are left to [`Self::wait`].
+    /// first, because everything else depends on them. After that, a batch of messages and as many requests take turns.
+    /// Other inputs are left to [`Self::wait`].
     fn handle_backlog(&mut self) -> Result<Backlog, StoreError> {
         let end = Clock::now() + TURN_DURATION_MAX;
         loop {
@@ -320,14 +328,16 @@ impl<S: ReplicaStore> Engine<S> {
             while let Ok(written) = self.inputs.written.try_recv() {
                 self.take_written(written)?;
             }
-            let (inbound, request) = (self.inputs.inbound.try_recv(), self.inputs.requests.try_recv());
-            if inbound.is_err() && request.is_err() {
+            if self.inputs.inbound.is_empty() && self.inputs.requests.is_empty() {
                 return Ok(Backlog::Nothing);
             }
-            if let Ok(inbound) = inbound {
+            let mut requests_max = 1;
+            if let Ok(inbound) = self.inputs.inbound.try_recv() {
+                requests_max = inbound.messages.len();
                 self.take_inbound(inbound);
             }
-            if let Ok(request) = request {
+            for _ in 0..requests_max {
+                let Ok(request) = self.inputs.requests.try_recv() else { break };
                 self.take_request(request);
             }
             if Clock::now() >= end {
@@ -350,8 +360,14 @@ impl<S: ReplicaStore> Engine<S> {
                 self.ownership.write(now, request, token);
             }
             EngineRequest::Admit { check, partition, epoch, reply } => match check {
-                ReadCheck::Serve => drop(reply.send(self.ownership.admit_read(now, partition, epoch))),
-                ReadCheck::Lead => drop(reply.send(self.ownership.admit_confirmed_read(partition, epoch))),
+                ReadCheck::Serve => {
+                    self.ownership.handle_waiting_request(now, partition);
+                    let _ = reply.send(self.ownership.admit_read(now, partition, epoch));
+                }
+                ReadCheck::Lead => {
+                    self.ownership.handle_waiting_request(now, partition);
+                    let _ = reply.send(self.ownership.admit_confirmed_read(partition, epoch));
+                }
                 ReadCheck::Confirm => {
                     self.last_token += 1;
                     let token = Token(self.last_token);
@@ -360,8 +376,13 @@ impl<S: ReplicaStore> Engine<S> {
                 }
             },
             EngineRequest::AdmitAnyRead { partition, epoch, reply } => {
+                // The caller may find the state too stale, and only a primary renews it.
+                if self.ownership.elections_waiting() > 0 {
+                    self.ownership.handle_waiting_request(now, partition);
+                }
                 let _ = reply.send(self.ownership.admit_any_read(now, partition, epoch));
             }
+            EngineRequest::RequestWaits(partition) => self.ownership.handle_waiting_request(now, partition),
             EngineRequest::Query(query) => query(&self.ownership, now),
             EngineRequest::Force { partition: Some(partition), reply } => {
                 let _ = reply.send(vec![(partition, self.ownership.force_claim(now, partition))]);
@@ -477,7 +498,10 @@ impl<S: ReplicaStore> Engine<S> {
         self.outputs.counters.event(&event);
         self.operator_log.record(&event);
         match event {
-            Event::Decided(claim) => self.outputs.decided.put([claim]),
+            Event::Decided(claim) => {
+                self.disk_watch.claim_decided();
+                self.outputs.decided.put([claim]);
+            }
             Event::Import(order) => self.pending_imports.push(order),
             Event::CancelImport(order) => {
                 self.pending_imports.retain(|waiting| *waiting != order);
@@ -548,6 +572,8 @@ impl<S: ReplicaStore> Engine<S> {
         Gauges {
             led: self.ownership.led() as u64,
             is_disk_impaired: self.is_disk_full || self.is_disk_faulty,
+            elections_running: self.ownership.elections_running() as u64,
+            elections_waiting: self.ownership.elections_waiting() as u64,
             writes_waiting: self.pending_writes.len() as u64,
             messages_queued: self.links.queued() as u64,
             batches_under_way: self.batches_in_flight as u64,

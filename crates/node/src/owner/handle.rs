@@ -212,9 +212,7 @@ impl OwnerHandle {
 
     /// One partition; `None` when this node has no role in it.
     pub async fn partition(&self, partition: Partition) -> Option<PartitionReport> {
-        let find = move |ownership: &Ownership, _| {
-            ownership.partitions().find(|status| status.partition == partition)
-        };
+        let find = move |ownership: &Ownership, _| ownership.partition(partition);
         let status = self.query(find).await.ok().flatten()?;
         Some(PartitionReport { stats: (self.stats_of)(partition), status })
     }
@@ -260,9 +258,11 @@ impl OwnerHandle {
         }
         let mut stalled_for = Duration::ZERO;
         loop {
-            let (led, handable) =
-                self.query(|ownership, _| (ownership.led(), ownership.handable())).await.unwrap_or_default();
-            stalled_for = if handable == 0 { stalled_for + HAND_OVER_PERIOD } else { Duration::ZERO };
+            let (led, can_hand_over) = self
+                .query(|ownership, _| (ownership.led(), ownership.can_hand_over()))
+                .await
+                .unwrap_or_default();
+            stalled_for = if can_hand_over { Duration::ZERO } else { stalled_for + HAND_OVER_PERIOD };
             if led == 0 || stalled_for > HAND_OVER_STALL_MAX || tokio::time::Instant::now() >= deadline {
                 return led;
             }
@@ -300,6 +300,12 @@ impl OwnerHandle {
             return Ok(Admission::Serve);
         }
         self.request(|reply| EngineRequest::Admit { check, partition, epoch, reply }).await
+    }
+
+    /// Tells the protocol that a request waits for the primary of a partition, so that its election comes first.
+    pub(crate) fn record_waiting_request(&self, partition: Partition) {
+        // A full queue loses nothing for good, because the router repeats the request.
+        let _ = self.requests.try_send(EngineRequest::RequestWaits(partition));
     }
 
     /// Whether an `any` read may be served at this moment, and how stale its response may be.

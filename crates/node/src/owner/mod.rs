@@ -1,5 +1,5 @@
 //! A node's part in claimed ownership. Two threads run it: one drives the protocol and exchanges messages with
-//! peers, the other one accepts peers' connections and moves copies of partitions.
+//! peers, the other one moves copies of partitions.
 //!
 //! ```text
 //! data workers ── writes ────▶ engine ── batches ──▶ store          engine.rs: the thread ringway-owner
@@ -53,7 +53,7 @@ use tokio::task::JoinError;
 
 use crate::peer::data_port::DataPortChecks;
 use crate::peer::import::{IdleConnections, ImportContext, Imports, RateLimiter};
-use crate::peer::listener::{EngineInputs, ListenerRuntimes, PeerListener};
+use crate::peer::listener::{EngineInputs, PeerListener};
 use crate::peer::mending::mend_found;
 use crate::peer::seal::Sealer;
 use crate::priority::{lower_thread_priority, run_at_low_priority};
@@ -257,7 +257,7 @@ impl OwnerThreads {
         let imports = Imports { shared, runtime: runtime.clone(), active: BTreeMap::new() };
         let engine_handle = engine_runtime.handle().clone();
         let data_ports = DataPortChecks::new(snapshot.clone());
-        let links = Links::new(sealer.clone(), snapshot, Arc::clone(&counters), engine_handle.clone());
+        let links = Links::new(sealer.clone(), snapshot, Arc::clone(&counters), engine_handle);
         let peer_listener = PeerListener::new(
             Arc::clone(&store),
             sealer,
@@ -265,7 +265,7 @@ impl OwnerThreads {
             data_ports,
             Arc::clone(&counters),
             takes_part.clone(),
-            ListenerRuntimes { engine: engine_handle, copies: runtime.clone() },
+            runtime.clone(),
         );
         let inputs = InputChannels {
             requests,
@@ -299,10 +299,16 @@ impl OwnerThreads {
         };
 
         let mut owner = Self { handle, failure, stop: stop_tx, runtime, threads: Vec::new() };
+        let accepting = engine_runtime.spawn(serve(peer_listener, listener, stop));
         owner.spawn("ringway-peers", move || {
             lower_thread_priority();
             peer_runtime.spawn(mending);
-            peer_runtime.block_on(serve(peer_listener, listener, stop))
+            match peer_runtime.block_on(accepting) {
+                Ok(result) => result,
+                // The engine has ended, and reports why.
+                Err(error) if error.is_cancelled() => Ok(()),
+                Err(error) => Err(error.to_string()),
+            }
         })?;
         owner.spawn("ringway-owner", move || engine_thread.run(&engine_runtime))?;
         Ok(owner)

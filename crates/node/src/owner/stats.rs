@@ -102,6 +102,10 @@ pub struct Gauges {
     pub roles: [u64; 6],
     /// Moves in progress with this node as their source, in the order of [`Gauges::PHASES`].
     pub phases: [u64; 4],
+    /// The number of elections that this node runs.
+    pub elections_running: u64,
+    /// The number of elections that wait until others have ended.
+    pub elections_waiting: u64,
     /// The number of writes that wait for their outcome.
     pub writes_waiting: u64,
     /// The number of messages queued for peers.
@@ -279,6 +283,9 @@ const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
     }),
     Metric::counter("exports_total", "Copies sent by this node, by outcome.", |(counters, _)| {
         labelled("outcome", CopyOutcome::LABELS, counters.exports.each_ref().map(Counter::get))
+    }),
+    Metric::gauge("owner_elections", "Elections of this node, by state.", |(_, gauges)| {
+        labelled("state", ["running", "waiting"], [gauges.elections_running, gauges.elections_waiting])
     }),
     Metric::counter("takeovers_total", "Takeovers started by this node.", |(counters, _)| {
         Series::single(counters.takeovers.get())

@@ -1,8 +1,8 @@
 //! The peer listener: it receives messages of other nodes, and their requests for copies of partitions.
 //!
-//! Connections are accepted on the thread that also moves copies. A connection whose first request carries messages
-//! moves to the engine's thread, so that a batch reaches the engine without waking a second thread. Copies stay
-//! away from the engine's thread because they transfer megabytes.
+//! The engine's thread accepts connections, and keeps those whose first request carries messages. So a batch reaches the
+//! engine without waking a second thread. Copies transfer megabytes, so their connections move to a thread of low
+//! priority. No lease may wait for that thread, because it hardly runs while CPU time is scarce.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -70,15 +70,6 @@ pub(crate) struct PeerBatch {
     pub(crate) messages: Vec<Message>,
 }
 
-/// The runtimes of the two threads that serve peers.
-#[derive(Debug, Clone)]
-pub(crate) struct ListenerRuntimes {
-    /// The engine's thread, which receives messages.
-    pub(crate) engine: Handle,
-    /// The thread that sends copies.
-    pub(crate) copies: Handle,
-}
-
 /// The channels to the engine.
 #[derive(Debug)]
 pub(crate) struct EngineInputs {
@@ -103,7 +94,8 @@ pub(crate) struct PeerListener<S> {
     warned_in_minute: AtomicU64,
     /// False in standby.
     takes_part: watch::Receiver<bool>,
-    threads: ListenerRuntimes,
+    /// The runtime of the thread that sends copies.
+    copies: Handle,
 }
 
 impl<S: ReplicaStore> PeerListener<S> {
@@ -114,7 +106,7 @@ impl<S: ReplicaStore> PeerListener<S> {
         data_ports: DataPortChecks,
         counters: Arc<Counters>,
         takes_part: watch::Receiver<bool>,
-        threads: ListenerRuntimes,
+        copies: Handle,
     ) -> Self {
         Self {
             store,
@@ -129,7 +121,7 @@ impl<S: ReplicaStore> PeerListener<S> {
             body_memory: Semaphore::new(BODIES_KIB_MAX),
             warned_in_minute: AtomicU64::new(0),
             takes_part,
-            threads,
+            copies,
         }
     }
 
@@ -160,13 +152,13 @@ impl<S: ReplicaStore> PeerListener<S> {
         let _ = stream.set_nodelay(true);
         let listener = Arc::clone(self);
         tokio::spawn(async move {
-            if !listener.begins_with_messages(&stream).await {
+            if listener.begins_with_messages(&stream).await {
                 return listener.serve(stream, from, permit).await;
             }
-            // Deregisters the socket from this thread's event queue; `from_std` registers it with the engine's.
+            // Deregisters the socket from this thread's event queue; `from_std` registers it with the other one.
             let Ok(stream) = stream.into_std() else { return };
-            let engine = listener.threads.engine.clone();
-            engine.spawn(async move {
+            let copies = listener.copies.clone();
+            copies.spawn(async move {
                 if let Ok(stream) = TcpStream::from_std(stream) {
                     listener.serve(stream, from, permit).await;
                 }
@@ -329,7 +321,7 @@ impl<S: ReplicaStore> PeerListener<S> {
         let export = self.store.export(copy_request.partition).await;
         let export = export.map_err(|error| PeerRefusal::Store(error.to_string()))?;
         let seal = self.sealer.stream(&self.sealer.me, &request.from, &copy_request.random, request.key);
-        let body = send(&self.threads.copies, export, seal, Arc::clone(&self.counters), permit);
+        let body = send(&self.copies, export, seal, Arc::clone(&self.counters), permit);
         let mut response = Response::new(boxed(body));
         let content_type = HeaderValue::from_static("application/octet-stream");
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
