@@ -81,8 +81,13 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             }
             outcome => outcome == PickOutcome::NoLiveOwner,
         };
+        let is_held = claimed && request.held.is_some();
+        let replica = if is_held { detour::through_replica(request, map, owners) } else { None };
         if needs_other {
             outcome = match claimed {
+                true if replica.is_some() => {
+                    PickOutcome::Owner { position: 0, node: owners[0], why: PickReason::Detour }
+                }
                 true => pick_dead_primary(dispatcher, pool, &context),
                 false if pool.is_plain => pick_candidate(dispatcher, request, map, health),
                 false => outcome,
@@ -106,7 +111,7 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             || (!pool.is_plain
                 && (health == HealthView::Ignored || matches!(request.detour, Detour::ThroughOwner)));
         let detour = match has_detours && detour::may_take_detour(request) {
-            true => detour::choose(dispatcher, request, &node, health),
+            true => replica.or_else(|| detour::choose(dispatcher, request, &node, health)),
             false => None,
         };
         let is_detour = detour.is_some();

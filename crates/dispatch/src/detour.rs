@@ -6,11 +6,13 @@
 //! | an attempt has had no response for [`SILENCE_MAX`], and no backlog explains that | that request, once |
 //! | that detour was fast, or a request that cannot be repeated has timed out | all requests, for a [`Bypass`] |
 //! | a refusal names a primary that is not in the map | that request, through the node that refused; without gossip, all requests for that node |
+//! | a request has been held for long | every second attempt of that request, [through a replica](through_replica) |
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, Reason};
+use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, Reason, hold};
+use ringway_topology::{Health, Map, NodeIndex};
 use tokio::time::Instant;
 
 use crate::attempts::Upload;
@@ -38,6 +40,8 @@ pub(crate) enum Detour {
     AroundBypassed(Rc<Node>),
     /// The owner by the map has refused the request, and knows a primary that this router does not know.
     ThroughOwner,
+    /// The present attempt tells a replica that the request waits.
+    ThroughReplica,
     /// A detour has not helped.
     Failed,
 }
@@ -86,8 +90,31 @@ fn choose_after_failures(
             request.detour = Detour::AroundBypassed(Rc::clone(primary));
             Some(other)
         }
-        Detour::NotNeeded | Detour::AroundBypassed(_) | Detour::Failed => None,
+        Detour::NotNeeded | Detour::AroundBypassed(_) | Detour::ThroughReplica | Detour::Failed => None,
     }
+}
+
+/// The replica that forwards the next attempt of a held request: see [`hold::forwarding_replica`].
+#[cold]
+pub(crate) fn through_replica(
+    request: &mut RoutedRequest<'_>,
+    map: &Map,
+    owners: &[NodeIndex],
+) -> Option<Rc<Node>> {
+    let held = request.held.as_ref()?;
+    let has_new_primary = request.misdirected_count > 0;
+    // The last attempt decides the error, which should name the state of the primary.
+    let may_be_last = Instant::now() + hold::BACKOFF_MAX * 2 >= held.until;
+    if has_new_primary || may_be_last || !may_take_detour(request) {
+        return None;
+    }
+    let is_alive = |index: &&NodeIndex| map.node(**index).is_some_and(|node| node.health == Health::Alive);
+    let alive = owners.iter().skip(1).filter(is_alive).filter_map(|index| request.pool.nodes.at(*index));
+    let mut replicas = alive.filter(|node| node.pool.outage().is_none());
+    let turn = hold::forwarding_replica(held.pauses, replicas.clone().count())?;
+    let replica = replicas.nth(turn)?;
+    request.detour = Detour::ThroughReplica;
+    Some(replica)
 }
 
 /// Whether the attempt has been silent for so long that the request should take the other way.
@@ -103,7 +130,7 @@ pub(crate) fn is_due(
         Detour::NotNeeded => {
             !target.is_detour && request.pool.nodes.detour_to(&target.node, HealthView::Trusted, 0).is_some()
         }
-        Detour::AroundBypassed(_) => target.is_detour,
+        Detour::AroundBypassed(_) | Detour::ThroughReplica => target.is_detour,
         Detour::AroundSilent(_) | Detour::ThroughOwner | Detour::Failed => false,
     };
     Instant::now() >= silent_since + SILENCE_MAX
@@ -148,7 +175,9 @@ pub(crate) fn record_failure(
     can_repeat: bool,
 ) {
     let is_silent = outcome == AttemptOutcome::Lost(Reason::UpstreamTimeout);
-    if target.is_detour {
+    if matches!(request.detour, Detour::ThroughReplica) {
+        request.detour = Detour::NotNeeded;
+    } else if target.is_detour {
         target.node.has_failed_detour.set(true);
         if let (Detour::AroundBypassed(primary), true) = (&request.detour, is_silent) {
             primary.bypass.set(Bypass::default());

@@ -373,9 +373,9 @@ impl RouterCore {
             StatusClass::ClientError
         } else {
             self.count_cause(facts, &problem);
+            self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
             reason.status().into()
         };
-        self.log_error(&problem, progress.attempts, facts.request_id.as_ref());
         self.finish(&mut response, Some(class), facts, progress);
         trace::follow(self, facts, progress, &mut response, Some(reason));
         facts.attach_log_line(progress, &mut response, Some(reason));

@@ -123,6 +123,21 @@ pub fn backoff(attempt: u32, coin: u64) -> Duration {
     Duration::from_micros(half + coin % (half + 1))
 }
 
+/// After this many pauses a request has been held for 0.4 to 0.75 s: longer than a planned move takes, and shorter than
+/// a lease.
+const PAUSES_BEFORE_REPLICAS: u32 = 9;
+
+/// Which of a partition's `replicas` forwards the attempt that follows so many `pauses` of a hold. `None`: the attempt
+/// goes to the primary.
+///
+/// The replicas elect a new primary, first for the partitions that have waiting requests. They learn of a request only
+/// by getting it, so every second attempt of a long hold goes through one of them.
+#[must_use]
+pub fn forwarding_replica(pauses: u32, replicas: usize) -> Option<usize> {
+    let turn = pauses.checked_sub(PAUSES_BEFORE_REPLICAS)? as usize;
+    if turn.is_multiple_of(2) { (turn / 2).checked_rem(replicas) } else { None }
+}
+
 /// Number of requests from the end of a hold that one server gets at the same time.
 pub const RELEASE_SLOTS: usize = 16;
 
@@ -161,6 +176,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn long_hold_alternates_between_the_primary_and_each_replica() {
+        assert!((0..PAUSES_BEFORE_REPLICAS).all(|pauses| forwarding_replica(pauses, 2).is_none()));
+        let turns: Vec<_> = (0..5).map(|turn| forwarding_replica(PAUSES_BEFORE_REPLICAS + turn, 2)).collect();
+        assert_eq!(turns, [Some(0), None, Some(1), None, Some(0)]);
+        assert_eq!(forwarding_replica(PAUSES_BEFORE_REPLICAS, 0), None);
+    }
 
     #[test]
     fn held_requests_are_limited_in_number_and_bytes() {

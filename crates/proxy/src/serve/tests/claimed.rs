@@ -365,6 +365,31 @@ fn write_is_relayed_by_another_node_if_an_unreachable_primary_is_not_replaced() 
     });
 }
 
+/// The primary takes connections, so no other rule causes a detour.
+#[test]
+fn held_write_reaches_a_replica_under_the_same_id() {
+    run(async {
+        let misdirected = "HTTP/1.1 421 Misdirected Request\r\ncontent-length: 0\r\n\r\n";
+        let primary = FakeNode::start(vec![reply(misdirected); 100]).await;
+        let replica = FakeNode::start([]).await;
+        let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (replica.addr, Alive)]).router(options());
+        assert_eq!(call(&router, put("value")).await.0, 200);
+        assert_eq!(ids(&replica), ids(&primary)[..1]);
+        assert_eq!(sent_header(&replica.heads()[0], "ringway-forward").as_deref(), Some("1"));
+    });
+}
+
+#[test]
+fn held_request_reaches_a_replica_if_its_primary_gets_no_attempts() {
+    run(async {
+        let replica = FakeNode::start([]).await;
+        let nodes = [(refused_addr().await, ringway_topology::Health::Left), (replica.addr, Alive)];
+        let router = Cluster::at_epoch_1(&nodes).router(options());
+        assert_eq!(call(&router, get()).await.0, 200);
+        assert_eq!(sent_header(&replica.heads()[0], "ringway-forward").as_deref(), Some("1"));
+    });
+}
+
 /// A path with a wrong MTU: connections open, and requests get no response.
 #[test]
 fn primary_that_is_silent_only_on_the_direct_path_is_bypassed_for_a_while() {
