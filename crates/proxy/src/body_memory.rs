@@ -81,9 +81,8 @@ impl BodyMemory {
         true
     }
 
-    /// Waits for a share, in the order of arrival.
+    /// Waits until the share has grown, in the order of arrival. All waiting bodies together must leave room for that.
     pub(crate) async fn wait_for(&mut self, bytes: usize, max: usize) {
-        debug_assert_eq!(self.bytes, 0, "bodies that wait while they have memory could deadlock");
         let core = Rc::clone(&self.core);
         let _waiting = WaitingBody::new(&core);
         let _turn = core.body_memory.turn.lock().await;

@@ -1,8 +1,11 @@
 //! Reads a value above `upstream.replay_bytes` whole before it is sent, so that it can follow its partition.
 //!
 //! 1. The first `upstream.replay_bytes` need no reservation. So a client that only announces a value takes no memory.
-//! 2. The memory for the whole value is reserved in one step. So no upload waits while it has memory.
-//! 3. The rest is read. A client that falls behind its [`UploadPace`] loses the memory if another upload waits.
+//! 2. Further bytes count as they arrive, while much memory is free. So slow clients take only what they have sent.
+//! 3. In the last part of the memory, an upload reserves all its remaining bytes in one step, and may wait for that.
+//!    Uploads that still need memory never fill this part, so they cannot deadlock.
+//!
+//! A client that falls behind its [`UploadPace`] loses its memory if another upload waits.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,13 +58,22 @@ pub(crate) async fn read(core: &Rc<RouterCore>, exchange: &mut Exchange<'_>) -> 
         next = body.take_data().await?;
     }
     if next.is_some() {
-        let mut memory = reserve(core, exchange, length_max).await?;
-        value.reserve_exact(length_max - value.len());
-        let reserved_at = Instant::now();
+        let mut memory = BodyMemory::new(core);
+        let mut started_at = Instant::now();
         let mut pace = UploadPace::default();
         while let Some(data) = next.take_if(|data| value.len() + data.len() <= length_max) {
+            let length = value.len() + data.len();
+            if length > memory.bytes() {
+                let has_grown = memory.try_grow_to(length, growing_memory_max(core));
+                if !has_grown {
+                    reserve(core, exchange, &mut memory, length_max).await?;
+                    // The wait is not the client's fault.
+                    started_at = Instant::now();
+                    pace = UploadPace::default();
+                }
+            }
             value.extend_from_slice(&data);
-            let now = reserved_at.elapsed();
+            let now = started_at.elapsed();
             pace.record(data.len(), now);
             next = next_data(core, exchange, pace.time_left(now)).await?;
         }
@@ -80,17 +92,18 @@ pub(crate) async fn read(core: &Rc<RouterCore>, exchange: &mut Exchange<'_>) -> 
     Ok(())
 }
 
+/// Grows the memory of an upload to `bytes`, in the order of arrival.
 async fn reserve(
-    core: &Rc<RouterCore>,
+    core: &RouterCore,
     exchange: &mut Exchange<'_>,
+    memory: &mut BodyMemory,
     bytes: usize,
-) -> Result<BodyMemory, Reason> {
+) -> Result<(), Reason> {
     let max = memory_max(core);
-    let mut memory = BodyMemory::new(core);
     if !core.body_memory.is_contended() {
         let has_grown = memory.try_grow_to(bytes, max);
         if has_grown {
-            return Ok(memory);
+            return Ok(());
         }
     }
     let place = exchange.facts.http2.then(|| core.body_memory.stream_places.try_acquire());
@@ -109,7 +122,7 @@ async fn reserve(
         exchange.facts.detail = Some(detail.into());
         return Err(Reason::BodyMemoryFull);
     }
-    Ok(memory)
+    Ok(())
 }
 
 /// The client's next data. After `patience`, the client is given up as soon as another upload waits for memory.
@@ -134,6 +147,12 @@ async fn next_data(
 
 fn value_bytes_max(core: &RouterCore) -> usize {
     KEPT_VALUE_BYTES_MAX.min(memory_max(core))
+}
+
+/// Up to this sum, uploads grow as their bytes arrive. The rest has room for a whole value.
+fn growing_memory_max(core: &RouterCore) -> usize {
+    let max = memory_max(core);
+    max - value_bytes_max(core).max(max / 4)
 }
 
 /// Values leave half of the memory to other pools, whose bodies with keys do not wait.

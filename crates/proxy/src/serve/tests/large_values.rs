@@ -73,6 +73,21 @@ proptest! {
     }
 
     #[test]
+    fn unfinished_uploads_take_only_the_memory_of_their_bytes(
+        lengths in prop::collection::vec(70_000..LARGE, 65..90),
+    ) {
+        run(async {
+            let node = FakeNode::start([]).await;
+            let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
+            let router = cluster.router(options());
+            let bodies = lengths.iter().map(|length| open_body(*length));
+            let _open: Vec<_> = bodies.map(|(client, body)| (client, start(&router, put(body)))).collect();
+            until_gauges(&cluster, lengths.iter().sum(), 0).await;
+            assert_eq!(call(&router, put(vec![7; LARGE])).await.0, 200);
+        });
+    }
+
+    #[test]
     fn uploads_of_many_times_the_memory_all_succeed(
         uploads in prop::collection::vec((LARGE..=MEMORY, any::<bool>()), 12),
     ) {
@@ -111,6 +126,24 @@ fn upload_beyond_the_memory_of_all_workers_waits_and_gets_503_unsent() {
         assert!(status == 503 && body.contains("body_memory_full"), "{body}");
         assert_eq!(node.requests().len(), 2);
         until_gauges(&cluster, MEMORY, 0).await;
+    });
+}
+
+#[test]
+fn unfinished_uploads_that_would_fill_the_memory_do_not_deadlock() {
+    run(async {
+        let node = FakeNode::start([]).await;
+        let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
+        let mut options = options();
+        options.upstream.body_memory_max = KEPT_VALUE_BYTES_MAX + 2 * MEMORY;
+        let router = cluster.router(options);
+        let (clients, bodies): (Vec<_>, Vec<_>) = (0..6).map(|_| open_body(MEMORY)).unzip();
+        let uploads: Vec<_> = bodies.into_iter().map(|body| start(&router, put(body))).collect();
+        until_gauges(&cluster, KEPT_VALUE_BYTES_MAX + 2 * MEMORY, 3).await;
+        clients.into_iter().for_each(|client| client.send(vec![7; LARGE].into()).unwrap());
+        for response in join_all(uploads).await {
+            assert_eq!(response.unwrap(), (200, "ok".to_owned()));
+        }
     });
 }
 
