@@ -88,8 +88,15 @@ impl ShortageJudge<'_> {
         Some(Symptom { fault, short_nodes: vec![id.to_owned()] })
     }
 
-    /// Copies lag if their node lacks CPU time, or if all their primaries do.
+    /// Copies lag if their node lacks CPU time, or if all their primaries do. Only a node that serves partitions is known
+    /// to reach its peers. Any other may be cut off, and the shortage may then be an effect of its failover.
     fn slow_replication(&self, id: &str) -> Option<Symptom> {
+        let served = self.nodes.reports.by_node.get(id).and_then(|report| report.served.as_deref());
+        let is_impaired = self.map.nodes.iter().any(|node| node.id == id && node.impaired.is_some());
+        let has_handed_over = is_impaired && self.is_short(id);
+        if served == Some("") && !has_handed_over {
+            return None;
+        }
         let reports = self.nodes.reports.by_node.iter();
         let lags = reports.filter_map(|(primary, report)| Some((primary, report.behind.get(id)?)));
         let copies: u64 = lags.clone().map(|(_, copies)| copies).sum();

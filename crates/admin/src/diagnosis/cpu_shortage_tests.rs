@@ -138,11 +138,23 @@ fn cpu_shortage_does_not_hide_a_blocked_port() {
 #[test]
 fn lag_is_blamed_on_the_primaries_only_if_all_of_them_lack_cpu_time() {
     let mut cluster = Cluster::waiting([90, 0, 0]);
+    cluster.report("n2").served = Some("1".to_owned());
     cluster.report("n1").behind.insert("n2".to_owned(), 1);
     assert_eq!(cluster.codes(), ["cpu_shortage"]);
     assert_eq!(cluster.causes()[0].nodes, ["n1"]);
     cluster.report("n3").behind.insert("n2".to_owned(), 1);
     assert_eq!(cluster.codes(), ["copies_lag"]);
+}
+
+#[test]
+fn busy_primaries_do_not_hide_a_node_whose_peer_port_may_be_blocked() {
+    for (percent, unserved) in [(5, vec![]), (5, vec![2]), (90, vec![2])] {
+        let mut cluster = Cluster { unserved, ..Cluster::waiting([90, percent, 90]) };
+        cluster.report("n2").served = Some(String::new());
+        cluster.report("n1").behind.insert("n2".to_owned(), 1);
+        let causes = cluster.causes();
+        assert!(causes.iter().any(|cause| cause.summary.to_string().contains("listen.peer")), "{causes:#?}");
+    }
 }
 
 #[test]
