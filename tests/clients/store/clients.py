@@ -21,6 +21,7 @@ from common import REPOSITORY, TIMEOUT_SECONDS, Example, expect, get, main, outp
 # The proxy of docs/operations/start.md.
 STORE = "http://127.0.0.1:8080/kv"
 ADMIN = "http://127.0.0.1:8081"
+ADMIN_OF_N4 = "http://127.0.1.4:8081"
 CHUNK_BYTES = 1_000_000
 CHUNKS = 100
 # The clients rest between rounds, so that a small machine has CPU time for the nodes.
@@ -65,6 +66,10 @@ class Cluster:
         time.sleep(10)  # So that the join has values to move.
         say("n4 joins")
         self.start("n4")
+        # The cluster is also whole before the first move.
+        self.example.wait_until("n4 is a primary", lambda: total("owner_led", ADMIN_OF_N4) > 0)
+        self.settle()
+        say(f"  n4 is the primary of {total('owner_led', ADMIN_OF_N4)} partitions")
         say("n2 is killed, and returns after 15 s")
         self.stop("n2", signal.SIGKILL)
         time.sleep(15)
@@ -147,9 +152,9 @@ def repeat(write: Callable[[int], None], check: Callable[[int], None], done: Eve
     return rounds
 
 
-def total(series: str) -> int:
-    """The sum of the proxy's metrics that match a pattern."""
-    _, metrics = get(f"{ADMIN}/metrics")
+def total(series: str, admin: str = ADMIN) -> int:
+    """The sum of a process's metrics that match a pattern."""
+    _, metrics = get(f"{admin}/metrics")
     return sum(map(int, re.findall(rf"^ringway_{series}.* (\d+)$", metrics, re.MULTILINE)))
 
 
