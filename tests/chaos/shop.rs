@@ -54,14 +54,18 @@ impl Scale {
     /// The full scale with `RINGWAY_CHAOS=full`, else the small one, which fits into an ordinary test run.
     pub(crate) fn chosen() -> Self {
         match std::env::var("RINGWAY_CHAOS").as_deref() {
-            // Records of 1 KiB, as in YCSB. 172 MB, three copies on five nodes: 103 MB each.
-            Ok("full") => Self {
-                rate: variable_or("RINGWAY_CHAOS_RATE", 2_000),
-                keys: 168_000,
-                value_bytes: 1_024,
-                seconds: 20,
-                runs: variable_or("RINGWAY_CHAOS_RUNS", 1) as usize,
-            },
+            Ok("full") => {
+                let rate = variable_or("RINGWAY_CHAOS_RATE", 2_000);
+                Self {
+                    rate,
+                    // At the default rate, these are 172 MB. Three copies on five nodes make 103 MB each.
+                    keys: 84 * rate,
+                    // As in YCSB.
+                    value_bytes: 1_024,
+                    seconds: 20,
+                    runs: variable_or("RINGWAY_CHAOS_RUNS", 1) as usize,
+                }
+            }
             Ok(other) => panic!("RINGWAY_CHAOS={other}: say `full`, or nothing"),
             Err(_) => Self { rate: 200, keys: 1_000, value_bytes: 512, seconds: 8, runs: 1 },
         }
