@@ -91,6 +91,9 @@ impl Report {
         for (name, took, error) in &self.steps {
             let verdict = if error.is_some() { "FAILED" } else { "ok" };
             println!("{name:<12} {verdict:<7} {:>5} s", took.as_secs());
+            if let Some(error) = error {
+                println!("    {error}");
+            }
         }
     }
 }
