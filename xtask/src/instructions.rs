@@ -182,7 +182,7 @@ fn total(profile: &str, event: &str) -> Option<u64> {
 fn show(counted: &BTreeMap<String, u64>) -> String {
     let mut text = String::from(
         "# Instructions of one worker per request, by `cargo xtask instructions --write`.\n\
-         # Sixteen connections, and one for redis-get. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n\
+         # Sixteen connections, and one for Redis. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n\
          # code-lines and code-pages count the blocks of 64 B and of 4 KiB with the code of pool-get-128, on one connection.\n\
          # data-misses counts its misses in a data cache of 4 KiB.\n",
     );

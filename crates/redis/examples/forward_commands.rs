@@ -38,10 +38,9 @@ const VALUE: [u8; 128] = [b'x'; 128];
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // With several connections, a single command costs less the more replies happen to arrive together.
-    let ((clients, in_a_row), commands) = match arguments.as_slice() {
-        [case, commands] if case == "redis-get" => ((1, 1), commands.parse()?),
-        [case, commands] if case == "redis-pipeline" => ((16, 16), commands.parse()?),
+    let (in_a_row, commands) = match arguments.as_slice() {
+        [case, commands] if case == "redis-get" => (1, commands.parse()?),
+        [case, commands] if case == "redis-pipeline" => (16, commands.parse()?),
         _ => return Err("usage: forward_commands redis-get|redis-pipeline COMMANDS".into()),
     };
     let partitions = PartitionCount::new(SLOTS).ok_or("no such number of partitions")?;
@@ -63,7 +62,7 @@ async fn main() -> Result<(), Failure> {
     snapshot.publish(place(&service, settings, list).await?);
     maps.send_replace(1);
     let address = proxy.other_addrs().flatten().next().copied().ok_or("no listener")?;
-    tokio::task::spawn_blocking(move || send_commands(address, clients, in_a_row, commands)).await?
+    tokio::task::spawn_blocking(move || send_commands(address, in_a_row, commands)).await?
 }
 
 fn start_proxy(service: &Service, feed: ClusterFeed) -> Result<Proxy, Failure> {
@@ -126,34 +125,23 @@ async fn place(
     Ok(plane.poll_publish().ok_or("no map")?)
 }
 
-/// Each connection has one pipeline open at a time.
-fn send_commands(
-    address: SocketAddr,
-    clients: usize,
-    in_a_row: usize,
-    commands: usize,
-) -> Result<(), Failure> {
-    let mut connections = (0..clients).map(|_| TcpStream::connect(address)).collect::<Result<Vec<_>, _>>()?;
-    let key = |number: usize| format!("key-{:04}", number % KEYS).into_bytes();
-    let expect = |connection: &mut TcpStream, expected: &[u8]| -> Result<(), Failure> {
+/// One pipeline is open at a time, and has one key, so it goes to one server. Otherwise the scheduler would decide how
+/// many replies arrive together, and the count would vary by a tenth.
+fn send_commands(address: SocketAddr, in_a_row: usize, commands: usize) -> Result<(), Failure> {
+    let mut connection = TcpStream::connect(address)?;
+    let mut exchange = |sent: &[u8], expected: &[u8]| -> Result<(), Failure> {
+        connection.write_all(sent)?;
         let mut reply = vec![0; expected.len()];
         connection.read_exact(&mut reply)?;
         if reply == expected { Ok(()) } else { Err(format!("the reply is {}", reply.escape_ascii()).into()) }
     };
+    let key = |number: usize| format!("key-{:04}", number % KEYS).into_bytes();
     for number in 0..KEYS {
-        connections[0].write_all(&write::command([b"SET".as_slice(), &key(number), &VALUE]))?;
-        expect(&mut connections[0], write::OK)?;
+        exchange(&write::command([b"SET".as_slice(), &key(number), &VALUE]), write::OK)?;
     }
-    let (mut numbers, replies) = (0.., write::string(VALUE).repeat(in_a_row));
-    for _ in 0..commands / (clients * in_a_row) {
-        for connection in &mut connections {
-            let pipeline = numbers
-                .by_ref()
-                .take(in_a_row)
-                .flat_map(|number| write::command([b"GET".as_slice(), &key(number)]));
-            connection.write_all(&pipeline.collect::<Vec<_>>())?;
-        }
-        connections.iter_mut().try_for_each(|connection| expect(connection, &replies))?;
+    let replies = write::string(VALUE).repeat(in_a_row);
+    for number in 0..commands / in_a_row {
+        exchange(&write::command([b"GET".as_slice(), &key(number)]).repeat(in_a_row), &replies)?;
     }
     Ok(())
 }
