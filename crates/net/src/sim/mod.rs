@@ -93,7 +93,18 @@ pub async fn on_host<T>(host: IpAddr, future: impl Future<Output = T>) -> T {
 
 /// Cuts or restores the link of a host. A cut link loses all packets in both directions.
 pub fn set_cut(host: IpAddr, is_cut: bool) {
-    with(|network| network.links.entry(host).or_default().is_cut = is_cut);
+    set_input_cut(host, is_cut);
+    set_output_cut(host, is_cut);
+}
+
+/// Loses all packets to a host, or ends that. Its open connections still send: the model has no acknowledgements.
+pub fn set_input_cut(host: IpAddr, is_cut: bool) {
+    with(|network| network.links.entry(host).or_default().loses_input = is_cut);
+}
+
+/// Loses all packets from a host, or ends that. Its open connections still receive.
+pub fn set_output_cut(host: IpAddr, is_cut: bool) {
+    with(|network| network.links.entry(host).or_default().loses_output = is_cut);
 }
 
 /// Loses the next `count` SYNs to a host.

@@ -42,7 +42,8 @@ pub(super) struct Network {
 /// The faults of a host's link.
 #[derive(Default)]
 pub(super) struct Link {
-    pub(super) is_cut: bool,
+    pub(super) loses_input: bool,
+    pub(super) loses_output: bool,
     pub(super) syns_to_lose: u32,
 }
 
@@ -274,9 +275,15 @@ impl Network {
         self.endpoints.len() - 1
     }
 
+    /// Whether a round trip from this socket fails.
     fn is_cut(&self, id: EndpointId) -> bool {
-        let is_cut = |address: SocketAddr| self.links.get(&address.ip()).is_some_and(|link| link.is_cut);
-        is_cut(self.endpoints[id].flow.local) || is_cut(self.endpoints[id].flow.peer)
+        let Flow { local, peer } = self.endpoints[id].flow;
+        self.loses_packets(local, peer) || self.loses_packets(peer, local)
+    }
+
+    fn loses_packets(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        self.links.get(&from.ip()).is_some_and(|link| link.loses_output)
+            || self.links.get(&to.ip()).is_some_and(|link| link.loses_input)
     }
 
     fn send(&mut self, id: EndpointId, segment: Segment) {
@@ -300,7 +307,8 @@ impl Network {
         if output.retransmit_at.is_some_and(|at| now < at) {
             return;
         }
-        if self.is_cut(id) {
+        let flow = self.endpoints[id].flow;
+        if self.loses_packets(flow.local, flow.peer) {
             let pause = (stall_time + RETRANSMISSION_TIME_MIN).min(RETRANSMISSION_TIME_MAX);
             self.endpoints[id].output.retransmit_at = Some(now + pause);
             self.schedule(id, pause, Timer::Transmit);
@@ -365,7 +373,8 @@ impl Network {
     }
 
     fn receive_reset(&mut self, id: EndpointId) {
-        if !self.is_cut(id) && !self.endpoints[id].is_broken {
+        let flow = self.endpoints[id].flow;
+        if !self.loses_packets(flow.peer, flow.local) && !self.endpoints[id].is_broken {
             let has_fin = self.endpoints[id].input.has_fin;
             self.break_off(id, if has_fin { ErrorKind::BrokenPipe } else { ErrorKind::ConnectionReset });
             self.report(id, SocketEvent::PeerClosed);
