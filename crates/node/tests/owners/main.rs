@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 mod cluster;
+mod contract;
 mod copies;
 mod data;
 mod peers;
