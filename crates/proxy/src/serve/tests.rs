@@ -31,7 +31,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ringway_dispatch::time_limits::{HEALTH_WATCH_DELAY, MAP_WATCH_DELAY};
+use ringway_dispatch::time_limits::HEALTH_WATCH_DELAY;
 use ringway_http::task_yield::InFlightGuard;
 use ringway_route::BudgetOptions;
 use ringway_topology::{Health, Map, NodeId, NodeIndex, Owner, Ownership, Partition, StoreId};

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use ringway_net::random;
 use ringway_net::sim::{self, Listener, Socket};
 use tokio::sync::Notify;
@@ -18,14 +18,19 @@ use tokio::time::timeout_at;
 
 use crate::faults::{Fault, FaultKind};
 use crate::history::Event;
-use crate::plan::{BackendId, Host, KEYS, Key, Millis, Protocol, RequestId, Routing, SMALL_BYTES, Setup};
-use crate::wire::{self, Duplex, Fields, Http1, RESET_STREAM_MEMORY, Result};
+use crate::nodes::NodeRequest;
+use crate::plan::{
+    BackendId, Host, KEYS, Key, Millis, Operation, Protocol, Request, RequestId, Routing, SMALL_BYTES, Setup,
+};
+use crate::wire::{self, Duplex, EVENT_STREAM, Fields, Http1, RESET_STREAM_MEMORY, Result};
 use crate::world::{World, sleep};
 
 const BACKLOG: usize = 511;
 /// The pause of an overloaded backend after each accepted connection.
 const OVERLOAD_PAUSE: Millis = 300;
 const SLOWDOWN_MAX: Millis = 700;
+/// Number of events in an event stream.
+const EVENTS: usize = 4;
 
 /// Runs one backend through its faults. The backend's process advances only while this function polls it.
 pub(crate) async fn run(world: Rc<World>, id: BackendId) {
@@ -35,6 +40,7 @@ pub(crate) async fn run(world: Rc<World>, id: BackendId) {
         let _ = timeout_at(world.instant(fault.at), &mut process).await;
         world.record(Event::FaultBegan(fault));
         backend.fault.set(Some(fault));
+        world.cluster.set_fault(id, Some(fault.kind));
         match fault.kind {
             FaultKind::Restart => {
                 drop((backend, process));
@@ -45,6 +51,8 @@ pub(crate) async fn run(world: Rc<World>, id: BackendId) {
             FaultKind::Overload => backend.listener.set_backlog(0),
             FaultKind::CloseIdle => backend.closing.notify_waiters(),
             FaultKind::Cut => sim::set_cut(host, true),
+            FaultKind::CutInput => sim::set_input_cut(host, true),
+            FaultKind::CutOutput => sim::set_output_cut(host, true),
             FaultKind::LoseSyns(count) => sim::lose_syns(host, count),
             // The handlers act on the other faults.
             _ => {}
@@ -52,6 +60,7 @@ pub(crate) async fn run(world: Rc<World>, id: BackendId) {
         let _ = timeout_at(world.instant(fault.end()), &mut process).await;
         world.record(Event::FaultEnded { backend: id });
         backend.fault.set(None);
+        world.cluster.set_fault(id, None);
         backend.listener.set_backlog(BACKLOG);
         sim::set_cut(host, false);
         sim::lose_syns(host, 0);
@@ -103,14 +112,20 @@ impl Backend {
                 head = connection.read_head() => head?,
             };
             let (id, body) = (wire::id_of(&target), connection.read_body(&headers).await?);
-            let (status, mut fields) = self.handle(id, &method, &body).await?;
+            let (status, mut fields) = self.handle(id, &method, &headers, &body).await?;
             if let Some(key) = wire::field(&headers, "sec-websocket-key").filter(|_| status.is_success()) {
                 fields.extend([("connection", "upgrade".into()), ("upgrade", "websocket".into())]);
                 fields.push(("sec-websocket-accept", ringway_http::websocket::accept_of(key)));
                 connection.write_head("HTTP/1.1 101 Switching Protocols", &fields).await?;
                 return echo(Duplex::Http1(connection)).await;
             }
-            let (bytes, is_chunked) = (self.world.plan.requests[id].bytes, id % 3 == 0);
+            if status == StatusCode::NO_CONTENT {
+                connection.write_head(&format!("HTTP/1.1 {status}"), &fields).await?;
+                continue;
+            }
+            let bytes = self.world.plan.requests[id].bytes;
+            let event_pause = self.event_pause(id, status);
+            let is_chunked = id % 3 == 0 || event_pause.is_some();
             fields.push(if is_chunked {
                 ("transfer-encoding", "chunked".into())
             } else {
@@ -118,9 +133,15 @@ impl Backend {
             });
             connection.write_head(&format!("HTTP/1.1 {status}"), &fields).await?;
             let body = self.response_body(id);
-            match is_chunked {
-                true => connection.write_chunk(&body).await?,
-                false => connection.write(&body).await?,
+            if let Some(pause) = event_pause {
+                for event in body.chunks(bytes / EVENTS) {
+                    sleep(pause).await;
+                    connection.write_chunk(event).await?;
+                }
+            } else if is_chunked {
+                connection.write_chunk(&body).await?;
+            } else {
+                connection.write(&body).await?;
             }
             if body.len() < bytes {
                 return Ok(());
@@ -161,7 +182,7 @@ impl Backend {
         let id = wire::id_of(head.uri.path_and_query().unwrap().as_str());
         let request = self.world.plan.requests[id];
         let body = if request.is_stream() { Vec::new() } else { wire::read_http2_body(&mut input).await? };
-        let (status, mut fields) = self.handle(id, head.method.as_str(), &body).await?;
+        let (status, mut fields) = self.handle(id, head.method.as_str(), &head.headers, &body).await?;
         let is_grpc = request.is_grpc(&self.world.plan.setup) && status.is_success();
         fields.extend(is_grpc.then(|| ("content-type", "application/grpc".into())));
         let mut response = Response::new(());
@@ -170,8 +191,14 @@ impl Backend {
         if is_grpc && request.is_stream() {
             return echo(Duplex::Http2(output, input)).await;
         }
-        let body = self.response_body(id);
+        let mut body = self.response_body(id);
         let is_whole = body.len() == request.bytes;
+        if let Some(pause) = self.event_pause(id, status) {
+            while !body.is_empty() {
+                sleep(pause).await;
+                output.send_data(body.split_to(request.bytes / EVENTS), false)?;
+            }
+        }
         output.send_data(body, is_whole && !is_grpc)?;
         if !is_whole {
             // The reset would discard the frames that h2 has not written yet.
@@ -184,11 +211,17 @@ impl Backend {
     }
 
     /// Applies a complete request, and returns the head of its response.
-    async fn handle(&self, id: RequestId, method: &str, body: &[u8]) -> Result<(StatusCode, Fields)> {
+    async fn handle(
+        &self,
+        id: RequestId,
+        method: &str,
+        headers: &HeaderMap,
+        body: &[u8],
+    ) -> Result<(StatusCode, Fields)> {
         let (world, backend, request) = (&self.world, self.id, self.world.plan.requests[id]);
         let is_intact = !request.has_body()
             || matches!(method, "GET" | "DELETE")
-            || body == wire::body(id, request.bytes);
+            || body == wire::request_body(id, &world.plan);
         world.record(Event::Received { id, backend, is_intact });
         let mut fields = vec![("x-id", id.to_string()), ("x-backend", backend.to_string())];
         match self.fault.get().map(|fault| (fault.kind, fault.end())) {
@@ -197,7 +230,35 @@ impl Backend {
             Some((FaultKind::Slow, _)) => sleep(random::word() % SLOWDOWN_MAX).await,
             _ => {}
         }
+        let (status, more_fields) = match world.plan.setup.routing {
+            Routing::Store => self.apply_as_node(id, method, headers).await,
+            _ => self.apply(id, method).await,
+        };
+        if self.suffers(FaultKind::CrashAfterApply) {
+            return Err("the handler has crashed".into());
+        }
+        fields.extend(more_fields);
+        if self.event_pause(id, status).is_some() {
+            fields.push(("content-type", EVENT_STREAM.into()));
+        }
+        Ok((status, fields))
+    }
+
+    async fn apply_as_node(&self, id: RequestId, method: &str, headers: &HeaderMap) -> (StatusCode, Fields) {
+        let Request { key, work, .. } = self.world.plan.requests[id];
+        let on_apply = &|backend, has_effect| self.world.record(Event::Applied { id, backend, has_effect });
+        let request = NodeRequest { method, headers, key, value: id, work, on_apply };
+        let (status, fields) = self.world.cluster.respond(self.id, request).await;
+        self.world.record(Event::NodeResponded { id, backend: self.id, status: status.as_u16() });
+        (status, fields)
+    }
+
+    async fn apply(&self, id: RequestId, method: &str) -> (StatusCode, Fields) {
+        let world = &self.world;
+        let backend = self.id;
+        let request = world.plan.requests[id];
         sleep(request.work).await;
+        let mut fields = Fields::new();
         let is_found = world.stores.with_value(backend, request.key, |value| match method {
             "GET" if !request.is_stream() => {
                 value.inspect(|it| fields.push(("x-value", it.to_string()))).is_some()
@@ -212,10 +273,15 @@ impl Backend {
         if request.is_write() && method != "GET" {
             world.record(Event::Applied { id, backend, has_effect: is_found });
         }
-        if self.suffers(FaultKind::CrashAfterApply) {
-            return Err("the handler has crashed".into());
+        (if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND }, fields)
+    }
+
+    /// The pause before each event, if the response is an event stream.
+    fn event_pause(&self, id: RequestId, status: StatusCode) -> Option<Millis> {
+        match self.world.plan.requests[id].operation {
+            Operation::Events { length, .. } if status.is_success() => Some(length / EVENTS as Millis),
+            _ => None,
         }
-        Ok((if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND }, fields))
     }
 
     fn response_body(&self, id: RequestId) -> Bytes {

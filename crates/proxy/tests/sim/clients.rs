@@ -21,7 +21,7 @@ use crate::history::{Event, Head, Outcome};
 use crate::plan::{
     BackendId, Conduct, Host, Key, Millis, Operation, Protocol, Request, RequestId, SMALL_BYTES, WorkerId,
 };
-use crate::wire::{self, Duplex, Fields, Http1, RESET_STREAM_MEMORY, Result, field};
+use crate::wire::{self, Duplex, EVENT_STREAM, Fields, Http1, RESET_STREAM_MEMORY, Result, field};
 use crate::world::{World, sleep};
 
 /// A request that lasts this long hangs.
@@ -117,15 +117,16 @@ impl Client<'_> {
     async fn upload_http1(&self, connection: &mut Http1) -> Result<()> {
         let (request, mut fields) = (self.request, self.fields());
         fields.push(("host", "sim".into()));
-        if request.is_stream() {
+        if request.is_duplex() {
             fields.extend([("connection", "upgrade".into()), ("upgrade", "websocket".into())]);
             fields.push(("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==".into()));
         } else if request.upload_pause > 0 {
             fields.push(("transfer-encoding", "chunked".into()));
         }
-        let (method, target) = (request.method(&self.world.plan.setup), wire::target(self.id, request.key));
+        let (method, target) =
+            (request.method(&self.world.plan.setup), wire::target(self.id, &self.world.plan));
         connection.write_head(&format!("{method} {target} HTTP/1.1"), &fields).await?;
-        let mut body = wire::body(self.id, request.bytes);
+        let mut body = wire::request_body(self.id, &self.world.plan);
         if request.upload_pause > 0 {
             connection.write_chunk(&body.split_to(request.bytes / 2)).await?;
             sleep(request.upload_pause).await;
@@ -149,19 +150,19 @@ impl Client<'_> {
             None => Http2::open(self.connect().await?).await?,
         };
         shared.borrow_mut().insert(request.worker, connection.clone());
-        let is_complete = !request.has_body() && !request.is_stream();
+        let is_complete = !request.has_body() && !request.is_duplex();
         let (response, mut output) = connection.sender.send_request(self.http2_head(), is_complete)?;
         let _reading = connection.readers.enter().await;
         if request.has_body() {
             // A response can be waiting although the upload has failed.
-            let mut body = wire::body(self.id, request.bytes);
+            let mut body = wire::request_body(self.id, &self.world.plan);
             let _ = output.send_data(body.split_to(request.bytes / 2), false);
             sleep(request.upload_pause).await;
             let _ = output.send_data(body, true);
         }
         let (parts, mut input) = response.await?.into_parts();
         let head = self.receive_head(parts.status.as_u16(), &parts.headers).await;
-        if request.is_stream() && head.is_success() {
+        if request.is_duplex() && head.is_success() {
             return self.converse(Duplex::Http2(output, input)).await;
         }
         let body = wire::read_http2_body(&mut input).await?;
@@ -177,9 +178,9 @@ impl Client<'_> {
     fn http2_head(&self) -> http::Request<()> {
         let (mut head, setup) = (http::Request::new(()), &self.world.plan.setup);
         *head.method_mut() = self.request.method(setup);
-        *head.uri_mut() = format!("http://sim{}", wire::target(self.id, self.request.key)).parse().unwrap();
+        *head.uri_mut() = format!("http://sim{}", wire::target(self.id, &self.world.plan)).parse().unwrap();
         *head.headers_mut() = wire::header_map(&self.fields());
-        if self.request.is_stream() && !self.request.is_grpc(setup) {
+        if self.request.is_duplex() && !self.request.is_grpc(setup) {
             *head.method_mut() = Method::CONNECT;
             head.extensions_mut().insert(h2::ext::Protocol::from_static("websocket"));
         }
@@ -195,14 +196,18 @@ impl Client<'_> {
         let mut fields = Fields::from_iter(self.cookie.clone().map(|cookie| ("cookie", cookie)));
         if self.request.is_grpc(&self.world.plan.setup) {
             fields.extend([("content-type", "application/grpc".into()), ("te", "trailers".into())]);
-        } else if self.request.is_stream() {
+        } else if self.request.is_duplex() {
             fields.push(("sec-websocket-version", "13".into()));
         } else if self.request.has_body() && self.request.upload_pause == 0 {
             fields.push(("content-length", self.request.bytes.to_string()));
         }
-        if let Operation::Call { deadline } = self.request.operation {
-            fields.push(("grpc-timeout", format!("{deadline}m")));
+        match self.request.operation {
+            Operation::Call { deadline } => fields.push(("grpc-timeout", format!("{deadline}m"))),
+            Operation::GetAny => fields.push(("ringway-reads", "any".into())),
+            Operation::Events { is_announced: true, .. } => fields.push(("accept", EVENT_STREAM.into())),
+            _ => {}
         }
+        fields.push(("x-request-id", self.id.to_string()));
         fields
     }
 
@@ -233,8 +238,19 @@ impl Client<'_> {
     }
 
     fn judge_body(&self, head: Head, body: &[u8]) -> Outcome {
-        let is_intact = matches!(head, Head::Proxy(_)) || body == wire::body(self.id, self.request.bytes);
-        if is_intact { Outcome::Complete } else { Outcome::Corrupt }
+        let expected = match head {
+            Head::Proxy(_) => return Outcome::Complete,
+            Head::Backend { status: 204, .. } => Bytes::new(),
+            Head::Backend { .. } => wire::body(self.id, self.request.bytes),
+        };
+        if body == expected {
+            Outcome::Complete
+        } else if self.request.is_stream() && expected.starts_with(body) {
+            // A client of events connects again after any end.
+            Outcome::Broken("the events have ended early".into())
+        } else {
+            Outcome::Corrupt
+        }
     }
 
     /// Sends messages over the length of the stream, and expects the echo of each.

@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
+use ringway_net::random;
 use ringway_proxy::HeldRow;
+use tokio::task::spawn_local;
 
 use crate::history::Event;
 use crate::plan::{BackendId, CONNECT_TIMEOUT, Key, Millis};
@@ -44,6 +46,12 @@ pub(crate) enum FaultKind {
     CloseIdle,
     /// The link loses all packets.
     Cut,
+    /// The packets from the proxies are lost. Other nodes still reach the backend.
+    CutInput,
+    /// The packets to the proxies are lost, so open connections deliver requests and no responses.
+    CutOutput,
+    /// A storage node reaches the proxies, and no other node.
+    CutFromPeers,
     /// The link loses this many SYNs.
     LoseSyns(u32),
 }
@@ -61,6 +69,20 @@ pub(crate) enum Change {
     Reload {
         renews_connections: bool,
     },
+    Takeover(Takeover),
+}
+
+/// A storage node becomes the primary of a key's partition, by an election or a handover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Takeover {
+    pub(crate) key: Key,
+    pub(crate) primary: BackendId,
+    /// No node serves for this time.
+    pub(crate) sealed_time: Millis,
+    /// Then each node learns the claim within this time.
+    pub(crate) gossip_delay_max: Millis,
+    /// The first proxy gets its map after this time, and the second one after half of it.
+    pub(crate) map_delay: Millis,
 }
 
 /// What the list says about a backend.
@@ -84,7 +106,9 @@ impl Fault {
     pub(crate) fn forgotten_at(&self) -> Millis {
         let aftermath = match self.kind {
             // TCP doubles its pauses, so the next retransmission can take as long as the cut has lasted.
-            FaultKind::Cut => self.length + CONNECT_TIMEOUT + REDIAL_PAUSE_MAX,
+            FaultKind::Cut | FaultKind::CutInput | FaultKind::CutOutput => {
+                self.length + CONNECT_TIMEOUT + REDIAL_PAUSE_MAX
+            }
             FaultKind::Overload | FaultKind::Slow => CONNECT_TIMEOUT + REDIAL_PAUSE_MAX,
             FaultKind::Restart | FaultKind::Pause | FaultKind::LoseSyns(_) => REDIAL_PAUSE_MAX,
             _ => 0,
@@ -93,7 +117,22 @@ impl Fault {
     }
 
     pub(crate) fn delays_dials(&self) -> bool {
-        matches!(self.kind, FaultKind::Pause | FaultKind::Overload | FaultKind::Cut | FaultKind::LoseSyns(_))
+        use FaultKind::*;
+        matches!(self.kind, Pause | Overload | Cut | CutInput | CutOutput | LoseSyns(_))
+    }
+}
+
+impl FaultKind {
+    /// Whether the other storage nodes lose the node. All other faults are on its way to the proxies.
+    pub(crate) fn separates_peers(self) -> bool {
+        matches!(self, Self::Restart | Self::Pause | Self::Cut | Self::CutFromPeers)
+    }
+}
+
+impl Takeover {
+    /// The time until all nodes and proxies know the claim.
+    pub(crate) fn length(&self) -> Millis {
+        self.sealed_time + self.gossip_delay_max.max(self.map_delay)
     }
 }
 
@@ -117,7 +156,33 @@ pub(crate) async fn operate(world: Rc<World>) {
             Change::HandOver => world.stores.hand_over(|key| world.proxies.owner(key)),
             Change::Move { key, copy_time } => move_key(&world, key, copy_time).await,
             Change::Reload { renews_connections } => world.proxies.reload(renews_connections),
+            Change::Takeover(takeover) => take_over(&world, takeover).await,
         }
+    }
+}
+
+/// Decides a claim. Each node and each proxy then learns it at a time of its own.
+async fn take_over(world: &Rc<World>, takeover: Takeover) {
+    let key = takeover.key;
+    world.cluster.seal(key);
+    sleep(takeover.sealed_time).await;
+    let claim = world.cluster.elect(key, takeover.primary);
+    for node in 0..world.plan.setup.backends {
+        let world = Rc::clone(world);
+        let claim = claim.clone();
+        spawn_local(async move {
+            sleep(random::word() % (takeover.gossip_delay_max + 1)).await;
+            world.cluster.learn(node, key, &claim);
+        });
+    }
+    for proxy in 0..world.plan.setup.proxies {
+        let world = Rc::clone(world);
+        let claim = claim.clone();
+        spawn_local(async move {
+            sleep(takeover.map_delay / (proxy as Millis + 1)).await;
+            world.record(Event::MapArrived { proxy, key, epoch: claim.epoch });
+            world.proxies.learn(proxy, key, &claim);
+        });
     }
 }
 

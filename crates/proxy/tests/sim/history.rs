@@ -30,10 +30,12 @@ pub(crate) enum Event {
     // At a backend.
     Received { id: RequestId, backend: BackendId, is_intact: bool },
     Applied { id: RequestId, backend: BackendId, has_effect: bool },
+    NodeResponded { id: RequestId, backend: BackendId, status: u16 },
     FaultBegan(Fault),
     FaultEnded { backend: BackendId },
     // At the operator.
     Changed(Change),
+    MapArrived { proxy: usize, key: Key, epoch: u64 },
     Quiet { key: Key },
     Released { key: Key, is_at_spare: bool },
     Calm,
@@ -280,7 +282,7 @@ impl Record {
 impl Head {
     /// A backend's 404 is a success, too.
     pub(crate) fn is_success(self) -> bool {
-        matches!(self, Self::Backend { status: ..500, .. })
+        matches!(self, Self::Backend { status: ..400 | 404, .. })
     }
 }
 

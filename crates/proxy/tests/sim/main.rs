@@ -2,7 +2,7 @@
 //! in memory. docs/internals/data-plane-simulator.md says how to use it.
 //!
 //! ```text
-//! seeds, scenarios ─▶ plan ─▶ world: clients ═▶ proxies ═▶ backends ─▶ history ─▶ invariants
+//! seeds, scenarios ─▶ plan ─▶ world: clients ═▶ proxies ═▶ backends, nodes ─▶ history ─▶ invariants
 //! ```
 #![cfg(test)]
 
@@ -11,6 +11,7 @@ mod clients;
 mod faults;
 mod history;
 mod invariants;
+mod nodes;
 mod plan;
 mod proxies;
 mod scenarios;
@@ -27,7 +28,7 @@ const LISTED_FAILURES_MAX: usize = 100;
 
 #[test]
 fn seeds_keep_every_invariant() {
-    let seeds = chosen_seeds(0..200);
+    let seeds = chosen_seeds(0..300);
     let (failures, exceptions) = (Mutex::new(BTreeMap::new()), Mutex::new(BTreeMap::new()));
     on_all_cores(seeds.clone(), |seed| {
         let history = world::run(seeds::plan(seed));

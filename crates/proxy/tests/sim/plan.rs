@@ -23,6 +23,8 @@ pub(crate) const CONNECT_TIMEOUT: Millis = 1_000;
 /// After this time a packet counts as lost: a dial opens a further socket, and a request has waited.
 pub(crate) const LOSS_DELAY: Millis = 250;
 pub(crate) const HOLD_TIME: Millis = 3_000;
+/// The default of `hold.time`. A detour needs more than [`HOLD_TIME`].
+pub(crate) const STORE_HOLD_TIME: Millis = 10_000;
 pub(crate) const EJECTION_MAX: Millis = 4_000;
 pub(crate) const REPLAY_BYTES: usize = 8 << 10;
 /// A body of this size fits into every socket buffer.
@@ -50,6 +52,10 @@ pub(crate) struct Setup {
     pub(crate) replicas: usize,
     pub(crate) backend_protocol: Protocol,
     pub(crate) routing: Routing,
+    /// A JSON body has the request's key, and the path names another one.
+    pub(crate) has_keys_in_bodies: bool,
+    /// Each request occupies a storage node for this time.
+    pub(crate) service_time: Millis,
     pub(crate) has_backup: bool,
     pub(crate) slow_start: Millis,
     pub(crate) queue: Option<QueueOptions>,
@@ -80,6 +86,9 @@ pub(crate) enum Routing {
     Table,
     Busy,
     Sticky,
+    Keyless,
+    /// The backends are storage nodes with `claimed` ownership.
+    Store,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -103,6 +112,8 @@ pub(crate) struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Get,
+    /// A read with `Ringway-Reads: any`.
+    GetAny,
     Put,
     Delete,
     Post,
@@ -113,6 +124,12 @@ pub(crate) enum Operation {
     /// A WebSocket, or a gRPC stream if the backends speak HTTP/2. It makes its key a room.
     Stream {
         length: Millis,
+    },
+    /// A `GET` whose response is an event stream. It makes its key a room, too.
+    Events {
+        length: Millis,
+        /// The request has `Accept: text/event-stream`.
+        is_announced: bool,
     },
 }
 
@@ -140,6 +157,8 @@ impl Default for Setup {
             replicas: 2,
             backend_protocol: Protocol::Http1,
             routing: Routing::Key,
+            has_keys_in_bodies: false,
+            service_time: 0,
             has_backup: false,
             slow_start: 0,
             queue: None,
@@ -158,6 +177,11 @@ impl Default for Setup {
 }
 
 impl Setup {
+    /// Three storage nodes behind a proxy with the default timeouts.
+    pub(crate) fn store() -> Self {
+        Self { routing: Routing::Store, backends: 3, replicas: 3, ..Self::default() }
+    }
+
     pub(crate) fn workers(&self) -> usize {
         self.proxies * self.workers_per_proxy
     }
@@ -211,10 +235,23 @@ impl Request {
 
     pub(crate) fn is_grpc(&self, setup: &Setup) -> bool {
         matches!(self.operation, Operation::Call { .. })
-            || (self.is_stream() && setup.backend_protocol == Protocol::Http2)
+            || (self.is_duplex() && setup.backend_protocol == Protocol::Http2)
+    }
+
+    pub(crate) fn has_key_in_body(&self, setup: &Setup) -> bool {
+        setup.has_keys_in_bodies && matches!(self.operation, Operation::Put | Operation::Post)
+    }
+
+    /// Whether the proxy takes the request for an ordinary read until it has the response.
+    pub(crate) fn looks_like_get(&self) -> bool {
+        matches!(self.operation, Operation::Get | Operation::Events { is_announced: false, .. })
     }
 
     pub(crate) fn is_stream(&self) -> bool {
+        matches!(self.operation, Operation::Stream { .. } | Operation::Events { .. })
+    }
+
+    pub(crate) fn is_duplex(&self) -> bool {
         matches!(self.operation, Operation::Stream { .. })
     }
 
@@ -225,6 +262,10 @@ impl Request {
     pub(crate) fn has_body(&self) -> bool {
         matches!(self.operation, Operation::Put | Operation::Post | Operation::Call { .. })
     }
+}
+
+pub(crate) fn backend_name(backend: BackendId) -> String {
+    format!("backend-{backend}")
 }
 
 /// Each worker has a host of its own, so that a connection shows which worker has opened it.

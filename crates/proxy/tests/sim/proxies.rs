@@ -19,15 +19,17 @@ use ringway_proxy::{
 use ringway_table::{Lookup, Rows, Table, Version};
 use ringway_topology::map::ClaimTable;
 use ringway_topology::{
-    ClusterSettings, Health, Map, NodeEntry, NodeIndex, PartitionCount, Phase, SnapshotCell, StoreId, Weight,
+    ClusterSettings, Epoch, Health, Map, NodeEntry, NodeIndex, Ownership, PartitionCount, Phase,
+    SnapshotCell, StoreId, Weight,
 };
 use tokio::sync::watch;
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::faults::Listing;
+use crate::nodes::Claim;
 use crate::plan::{
     BackendId, CONNECT_TIMEOUT, EJECTION_MAX, HOLD_TIME, Host, KEYS, Key, Protocol, REPLAY_BYTES, Routing,
-    Setup, WorkerId,
+    STORE_HOLD_TIME, Setup, WorkerId, backend_name,
 };
 
 const ROUTE: &str = "/values/{key}";
@@ -44,7 +46,7 @@ pub(crate) static KEY_NAMES: LazyLock<[String; KEYS]> = LazyLock::new(|| {
     })
 });
 
-/// All proxies. They get each change at the same moment.
+/// All proxies. They get each change at the same moment, except a claim.
 pub(crate) struct Proxies {
     setup: Setup,
     all: Vec<Proxy>,
@@ -58,6 +60,9 @@ struct Proxy {
     routers: Routers,
     metrics: Metrics,
     table: TableSource,
+    /// The maps of the storage cluster.
+    store: Feed,
+    claims: RefCell<[Claim; KEYS]>,
 }
 
 /// The source of a pool's maps.
@@ -74,10 +79,12 @@ impl Proxies {
         let proxy = |_| {
             let table = TableSource::movable(Lookup::Key);
             let options = routing_options(&setup, [(MAIN, &main), (SPARE, &spare)], &table);
-            let routers = Routers::new(options, Feed::new(Map::empty(settings(1))).subscribe()).unwrap();
+            let claims = Claim::first_of_all(&setup);
+            let store = Feed::new(store_map(&setup, &list, &claims));
+            let routers = Routers::new(options, store.subscribe()).unwrap();
             let metrics = Metrics::new("sim", Vec::new()).unwrap();
-            metrics.show_pools_and_routes([], [(MAIN, Some(ROUTE)), (SPARE, Some(ROUTE))]);
-            Proxy { routers, metrics, table }
+            metrics.show_pools_and_routes([ROUTE], [(MAIN, Some(ROUTE)), (SPARE, Some(ROUTE))]);
+            Proxy { routers, metrics, table, store, claims: claims.into() }
         };
         let all = (0..setup.proxies).map(proxy).collect();
         let proxies = Self { setup, all, main, _spare: spare, list: list.into(), rows: [MAIN; KEYS].into() };
@@ -96,8 +103,13 @@ impl Proxies {
 
     pub(crate) fn list(&self, backend: BackendId, listing: Listing) {
         self.list.borrow_mut()[backend] = listing;
-        self.main.snapshot.publish(Arc::new(main_map(&self.setup, &self.list.borrow())));
-        self.main.changes.send_modify(|count| *count += 1);
+        self.main.publish(main_map(&self.setup, &self.list.borrow()));
+        self.all.iter().for_each(|proxy| self.publish_claims(proxy));
+    }
+
+    pub(crate) fn learn(&self, proxy: usize, key: Key, claim: &Claim) {
+        self.all[proxy].claims.borrow_mut()[key].learn(claim);
+        self.publish_claims(&self.all[proxy]);
     }
 
     pub(crate) fn owner(&self, key: Key) -> BackendId {
@@ -162,6 +174,10 @@ impl Proxies {
         async move { serve_worker_in_memory(accept, options, metrics.clone().into(), routers.make(metrics)).await }
     }
 
+    fn publish_claims(&self, proxy: &Proxy) {
+        proxy.store.publish(store_map(&self.setup, &self.list.borrow(), &proxy.claims.borrow()));
+    }
+
     fn publish_table(&self) {
         for Proxy { table, .. } in &self.all {
             let mut rows = Rows::with_capacity(0);
@@ -177,6 +193,11 @@ impl Proxies {
 impl Feed {
     fn new(map: Map) -> Self {
         Self { snapshot: SnapshotCell::new(map), changes: watch::Sender::new(0) }
+    }
+
+    fn publish(&self, map: Map) {
+        self.snapshot.publish(Arc::new(map));
+        self.changes.send_modify(|count| *count += 1);
     }
 
     fn subscribe(&self) -> ClusterFeed {
@@ -226,6 +247,15 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
             policy.busy = Some(BusyOptions { above_percent: 125, remember: Duration::from_secs(2) })
         }
         Routing::Sticky => route.key = KeySource::Sticky(StickyCookie::new("visit")),
+        Routing::Keyless => route.key = KeySource::Unkeyed,
+        Routing::Store => {
+            policy.pool = None;
+            options.headers.plain_backends = false;
+            options.hold.time = Duration::from_millis(STORE_HOLD_TIME);
+        }
+    }
+    if setup.has_keys_in_bodies {
+        route.key = KeySource::First(vec![KeySource::Json("/key".parse().unwrap()), route.key]);
     }
     options.routes.push(route);
     options.policies.insert(ROUTE.to_owned(), policy);
@@ -241,9 +271,24 @@ fn main_map(setup: &Setup, list: &[Listing]) -> Map {
     map(setup, &Vec::from_iter(listed), |key| setup.owners(key, list))
 }
 
+/// The map of the routes without a pool. It is empty unless the backends are storage nodes.
+fn store_map(setup: &Setup, list: &[Listing], claims: &[Claim; KEYS]) -> Map {
+    if setup.routing != Routing::Store {
+        return Map::empty(settings(1));
+    }
+    let listed = main_map(setup, list);
+    let settings = ClusterSettings { ownership: Ownership::Claimed, ..listed.settings().clone() };
+    let mut table = ClaimTable::unowned(&settings);
+    for (partition, claim) in listed.partitions().zip(claims) {
+        let owners = Vec::from_iter(claim.owners.iter().map(|owner| NodeIndex(*owner as u16)));
+        table.set(partition, Epoch(claim.epoch), &owners);
+    }
+    Map::new(Arc::new(settings), listed.nodes().to_vec(), Arc::new(table))
+}
+
 fn map(setup: &Setup, listed: &[(BackendId, Listing)], owners: impl Fn(Key) -> Vec<BackendId>) -> Map {
     let entry = |&(backend, listing): &(BackendId, Listing)| NodeEntry {
-        id: format!("backend-{backend}").parse().unwrap(),
+        id: backend_name(backend).parse().unwrap(),
         zone: "default".parse().unwrap(),
         weight: Weight::ONE,
         store: StoreId(0),

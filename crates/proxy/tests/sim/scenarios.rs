@@ -1,6 +1,7 @@
 //! Fixed plans, each for one rule of the request path. Every run must also keep all invariants.
 
 mod hot_keys;
+mod store;
 
 use std::ops::Range;
 

@@ -3,6 +3,8 @@
 //! Faults of the request path need coincidences. So each seed uses only a few kinds of fault, most of its events concern
 //! key 0 and backend 0, and its requests gather around the start and the end of each disturbance.
 
+mod store;
+
 use std::time::Duration;
 
 use ringway_base::Rng;
@@ -11,7 +13,7 @@ use ringway_proxy::QueueOptions;
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::plan::{Conduct, KEYS, Millis, Operation, Plan, Protocol, REPLAY_BYTES, Request, Routing, Setup};
 
-const FAULT_KINDS: [FaultKind; 15] = {
+const FAULT_KINDS: [FaultKind; 17] = {
     use FaultKind::*;
     [
         Restart,
@@ -19,6 +21,8 @@ const FAULT_KINDS: [FaultKind; 15] = {
         Cut,
         Cut,
         Cut,
+        CutInput,
+        CutOutput,
         Errors,
         Errors,
         Pause,
@@ -36,9 +40,15 @@ const DEADLINES: [Millis; 10] = [10, 100, 500, 1_000, 2_500, 5_000, 5_000, 15_00
 const LARGE_BURST: usize = 20;
 /// More failures than an ejection needs.
 const STEADY_READS: u64 = 8;
+/// More reads than a key needs to be hot.
+const HOT_READS: u64 = 10;
 
+/// Every third seed has storage nodes.
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut dice = Dice(Rng::new(seed));
+    if seed % 3 == 1 {
+        return store::plan(seed, dice);
+    }
     let setup = setup(seed, &mut dice);
     let mut planner = Planner {
         plan: Plan { setup, ..Plan::default() },
@@ -54,9 +64,14 @@ pub(crate) fn plan(seed: u64) -> Plan {
         dice,
     };
     planner.choose_theme();
+    let has_key_in_path = !matches!(planner.plan.setup.routing, Routing::Sticky | Routing::Keyless);
+    planner.plan.setup.has_keys_in_bodies = has_key_in_path && planner.dice.percent(15);
     planner.list.resize(planner.plan.setup.backends, Listing::Active);
     if planner.dice.percent(80) {
         planner.plan.requests.push(Request::new(0, Operation::Put));
+    }
+    if planner.plan.setup.spreads {
+        planner.add_hot_key();
     }
     for _ in 0..2 + planner.dice.0.below(4) {
         planner.add_episode();
@@ -67,7 +82,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
 
 fn setup(seed: u64, dice: &mut Dice) -> Setup {
     use Routing::*;
-    let routing = dice.pick([Key, Key, Key, Key, Misses, Misses, Misses, Table, Table, Busy, Sticky, Sticky]);
+    let routing =
+        dice.pick([Key, Key, Key, Key, Misses, Misses, Misses, Table, Table, Busy, Sticky, Sticky, Keyless]);
     let total_timeout = dice.pick(DEADLINES);
     Setup {
         seed,
@@ -95,7 +111,7 @@ fn setup(seed: u64, dice: &mut Dice) -> Setup {
             time: Duration::from_millis(dice.pick([300, 5_000])),
         }),
         spreads: seed % 7 == 3,
-        keeps_streams: false,
+        ..Setup::default()
     }
 }
 
@@ -145,6 +161,15 @@ impl Planner {
         }
     }
 
+    /// Reads that make key 0 hot. Only its response shows that the last one is an event stream.
+    fn add_hot_key(&mut self) {
+        self.now = HOT_READS + self.dice.time([4]);
+        self.plan.requests.extend((0..self.now).map(|at| Request::new(at, Operation::Get)));
+        self.plan
+            .requests
+            .push(Request::new(self.now, Operation::Events { length: 80, is_announced: false }));
+    }
+
     /// A fault, a change or both, with requests before, meanwhile and afterwards.
     fn add_episode(&mut self) {
         self.now += self.dice.time([100, 1_000, 4_000]);
@@ -183,6 +208,17 @@ impl Planner {
         if self.plan.faults.iter().all(|other| other.backend != backend || other.end() < self.now) {
             self.plan.faults.push(Fault { at: self.now, length, backend, kind });
         }
+        if kind == FaultKind::CrashAfterApply {
+            self.add_write_that_must_not_be_resent();
+        }
+    }
+
+    /// A read leaves an idle connection. A write loses its response there, and its client counts as gone for a resend.
+    fn add_write_that_must_not_be_resent(&mut self) {
+        let read = Request::new(self.now.saturating_sub(30), Operation::Get);
+        let write =
+            Request { conduct: Conduct::HalfCloses, work: 5, ..Request::new(self.now, Operation::Put) };
+        self.plan.requests.extend([read, write]);
     }
 
     fn add_change(&mut self) {
@@ -239,7 +275,11 @@ impl Planner {
         use Operation::*;
         let (dice, setup) = (&mut self.dice, &self.plan.setup);
         let operation = match setup.routing {
-            _ if dice.percent(self.stream_percent) => Stream { length: dice.pick([800, 3_000, 30_000]) },
+            _ if dice.percent(self.stream_percent) => {
+                let length = dice.pick([800, 3_000, 30_000]);
+                let events = Events { length, is_announced: dice.percent(50) };
+                dice.pick([Stream { length }, Stream { length }, events])
+            }
             Routing::Misses => dice.pick([Get, Get, Get, Get, Put, Put, Put, Delete]),
             _ if setup.backend_protocol == Protocol::Http2 && dice.percent(40) => {
                 Call { deadline: dice.pick(DEADLINES) }

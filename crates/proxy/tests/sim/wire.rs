@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ringway_net::sim::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::plan::{Key, RequestId};
+use crate::plan::{KEYS, Plan, RequestId};
 use crate::proxies::KEY_NAMES;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -18,13 +18,16 @@ pub(crate) type Fields = Vec<(&'static str, String)>;
 
 /// h2 forgets reset streams by the real clock. No run takes this long, so that clock decides nothing.
 pub(crate) const RESET_STREAM_MEMORY: Duration = Duration::from_secs(3_600);
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const ID_MARK: &str = "?id=";
 const ID_DIGITS: usize = 4;
 /// In both versions of HTTP, the method begins at most this far before the end of the id.
 const METHOD_DISTANCE_MAX: usize = 64;
 
 /// The target carries the request's id, so that the requests which `misses` derives have it, too.
-pub(crate) fn target(id: RequestId, key: Key) -> String {
+pub(crate) fn target(id: RequestId, plan: &Plan) -> String {
+    let request = &plan.requests[id];
+    let key = if request.has_key_in_body(&plan.setup) { (request.key + 1) % KEYS } else { request.key };
     format!("/values/{}{ID_MARK}{id:0ID_DIGITS$}", KEY_NAMES[key])
 }
 
@@ -32,7 +35,18 @@ pub(crate) fn id_of(target: &str) -> RequestId {
     target.split_once(ID_MARK).unwrap().1.parse().unwrap()
 }
 
-/// The body of a request and of its response: one gRPC message that no other request has.
+pub(crate) fn request_body(id: RequestId, plan: &Plan) -> Bytes {
+    let request = &plan.requests[id];
+    let message = body(id, request.bytes);
+    if !request.has_key_in_body(&plan.setup) {
+        return message;
+    }
+    let start = r#"{"text":""#;
+    let end = format!(r#"","key":"{}"}}"#, KEY_NAMES[request.key]);
+    [start.as_bytes(), &message[start.len() + end.len()..], end.as_bytes()].concat().into()
+}
+
+/// The body of a response, and of most requests: one gRPC message that no other request has.
 pub(crate) fn body(id: RequestId, bytes: usize) -> Bytes {
     // No buffer's size is a multiple of this period, so swapped pieces show.
     let text = format!("<{id:05}>").repeat(bytes / 7 + 1);
@@ -104,7 +118,7 @@ impl Http1 {
         let line = self.read_line().await?;
         let mut words = line.split(' ').map(str::to_owned);
         loop {
-            let mut fields = [httparse::EMPTY_HEADER; 16];
+            let mut fields = [httparse::EMPTY_HEADER; 24];
             if let httparse::Status::Complete((length, fields)) =
                 httparse::parse_headers(&self.input, &mut fields).unwrap()
             {

@@ -15,6 +15,7 @@ use crate::backends::{self, Stores};
 use crate::clients::{self, Clients};
 use crate::faults::{self, Fault};
 use crate::history::{Event, History, Link};
+use crate::nodes::Cluster;
 use crate::plan::{Host, Millis, Plan, Request, RequestId};
 use crate::proxies::Proxies;
 use crate::wire::RequestScanner;
@@ -33,6 +34,7 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) proxies: Proxies,
     pub(crate) stores: Stores,
+    pub(crate) cluster: Cluster,
     pub(crate) clients: Clients,
     recorder: Rc<RefCell<Recorder>>,
     start: Instant,
@@ -97,7 +99,15 @@ impl World {
             },
         );
         let (proxies, stores) = (Proxies::new(setup), Stores::new(setup));
-        Self { plan, proxies, stores, clients: Clients::default(), recorder, start }
+        Self {
+            plan,
+            proxies,
+            stores,
+            cluster: Cluster::new(&setup),
+            clients: Clients::default(),
+            recorder,
+            start,
+        }
     }
 
     async fn run(self: &Rc<Self>) {

@@ -49,31 +49,6 @@ fn write_to_a_silent_primary_is_retried_at_the_new_primary_with_the_same_id() {
 }
 
 #[test]
-fn read_from_a_silent_primary_is_retried_at_the_new_primary() {
-    run(async {
-        let (silent, heir) = (FakeNode::start([Act::Hang]).await, FakeNode::start([]).await);
-        let nodes = [(silent.addr, Alive), (heir.addr, Alive)];
-        let cluster = Cluster::at_epoch_1(&nodes);
-        let router = cluster.router(without_budget());
-        let (response, ()) = tokio::join!(call(&router, get()), async {
-            eventually(|| !silent.requests().is_empty()).await;
-            // Long enough for the attempt to watch the map. A change that does not concern the attempt must have no
-            // effect.
-            tokio::time::sleep(2 * MAP_WATCH_DELAY).await;
-            cluster.publish(claim(1, &[0, 1], &nodes));
-            tokio::time::sleep(MAP_WATCH_DELAY).await;
-            cluster.publish(claim(2, &[1, 0], &nodes));
-        });
-        assert_eq!(response.0, 200);
-        assert_eq!((silent.requests().len(), heir.requests().len()), (1, 1));
-        assert!(
-            cluster.counted("ringway_unknown_outcomes_total{ended=\"resolved\"} 0"),
-            "a read has no outcome"
-        );
-    });
-}
-
-#[test]
 fn upload_too_large_to_buffer_stays_at_its_node_after_the_partition_moved() {
     run(async {
         let go_on = std::sync::Arc::new(tokio::sync::Notify::new());
@@ -299,40 +274,6 @@ fn write_answered_with_425_is_held_and_retried_until_it_succeeds() {
     });
 }
 
-/// One dead node among four: health is trusted.
-async fn only_primary_looks_dead(primary: &FakeNode) -> Cluster {
-    let other = refused_addr().await;
-    Cluster::at_epoch_1(&[(primary.addr, Dead), (other, Alive), (other, Alive), (other, Alive)])
-}
-
-#[test]
-fn primary_declared_dead_is_used_again_after_one_successful_probe() {
-    run(async {
-        let go_on = std::sync::Arc::new(tokio::sync::Notify::new());
-        let slow = Act::Parts(String::new(), go_on.clone(), OK.to_owned());
-        let node = FakeNode::start([slow, Act::Hang, Act::Hang]).await;
-        let cluster = only_primary_looks_dead(&node).await;
-        let router = cluster.router(options());
-        let (first, second) = (call(&router, put("a")), call(&router, put("b")));
-        let (first, second, ()) = tokio::join!(first, second, async {
-            eventually(|| cluster.counted("ringway_held_requests 1")).await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            assert_eq!(node.requests().len(), 1, "one request at a time");
-            node.seen.lock().unwrap().script.clear();
-            go_on.notify_one();
-        });
-        assert_eq!((first.0, second.0), (200, 200));
-        node.seen.lock().unwrap().script.push_back(Act::Hang);
-        let (hanging, third) = (call(&router, put("c")), call(&router, get()));
-        tokio::select! {
-            _ = hanging => panic!("the node does not answer it"),
-            response = async { tokio::time::sleep(Duration::from_millis(20)).await; third.await } => {
-                assert_eq!(response.0, 200, "a node that answers gets further requests at once");
-            }
-        }
-    });
-}
-
 #[test]
 fn write_to_a_dead_primary_without_successor_gives_503() {
     run(async {
@@ -387,80 +328,6 @@ fn held_request_reaches_a_replica_if_its_primary_gets_no_attempts() {
         let router = Cluster::at_epoch_1(&nodes).router(options());
         assert_eq!(call(&router, get()).await.0, 200);
         assert_eq!(sent_header(&replica.heads()[0], "ringway-forward").as_deref(), Some("1"));
-    });
-}
-
-/// A path with a wrong MTU: connections open, and requests get no response.
-#[test]
-fn primary_that_is_silent_only_on_the_direct_path_is_bypassed_for_a_while() {
-    run(async {
-        let (primary, other) = (FakeNode::start([Act::Hang]).await, FakeNode::start([]).await);
-        let mut options = options();
-        options.upstream.head_timeout = Duration::from_secs(60);
-        // The timeout of the attempt would cause a detour, too.
-        options.upstream.total_timeout = options.upstream.head_timeout;
-        let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (other.addr, Alive)]).router(options);
-        let (response, ()) = tokio::join!(call(&router, put("value")), async {
-            eventually(|| !primary.requests().is_empty()).await;
-            skip(Duration::from_secs(4)).await;
-        });
-        assert_eq!((response.0, ids(&other)), (200, ids(&primary)));
-        assert_eq!(sent_header(&other.heads()[0], "ringway-forward").as_deref(), Some("1"));
-        assert_eq!(call(&router, put("next")).await.0, 200);
-        // On a busy machine the first detour is too slow to be evidence against the path.
-        assert!(primary.requests().len() + other.requests().len() == 3 && primary.requests().len() <= 2);
-        skip(Duration::from_secs(11)).await;
-        let forwarded = other.requests().len();
-        assert_eq!((call(&router, put("later")).await.0, other.requests().len()), (200, forwarded));
-    });
-}
-
-#[test]
-fn fast_detour_spares_later_requests_the_wait_for_a_silent_primary() {
-    run(async {
-        let (primary, other) = (FakeNode::start(vec![Act::Hang; 10]).await, FakeNode::start([]).await);
-        let mut options = options();
-        options.upstream.head_timeout = Duration::from_secs(60);
-        let router = Cluster::at_epoch_1(&[(primary.addr, Alive), (other.addr, Alive)]).router(options);
-        // One detour is enough, unless a busy machine makes it slow.
-        for direct in 0..10 {
-            let mut response = std::pin::pin!(call(&router, put("value")));
-            tokio::select! {
-                biased;
-                () = eventually(|| primary.requests().len() > direct) => skip(Duration::from_secs(4)).await,
-                (status, _) = &mut response => return assert_eq!((status, primary.requests().len()), (200, direct)),
-            }
-            assert_eq!(response.await.0, 200);
-        }
-        panic!("each of 10 requests has waited for the silent primary");
-    });
-}
-
-/// The connection of the first write stays open and silent. Only new connections show that the primary is out of reach.
-#[test]
-fn write_on_a_hanging_connection_to_the_primary_is_relayed_by_another_node() {
-    run(async {
-        let listener = TcpListener::bind(("127.0.0.1", ringway_testkit::ports::free_port())).await.unwrap();
-        let other = FakeNode::start([]).await;
-        let nodes = [(listener.local_addr().unwrap(), Alive), (other.addr, Alive)];
-        let cluster = Cluster::at_epoch_1(&nodes);
-        let router = cluster.router(options());
-        let is_silent = Cell::new(false);
-        let second = async {
-            eventually(|| is_silent.get()).await;
-            call(&router, put("second")).await
-        };
-        let (first, second, _silent) = tokio::join!(call(&router, put("first")), second, async {
-            let (silent, _) = listener.accept().await.unwrap();
-            drop(listener);
-            is_silent.set(true);
-            eventually(|| cluster.counted("ringway_held_requests 1")).await;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            skip(Duration::from_secs(4)).await;
-            silent
-        });
-        assert_eq!((first.0, second.0), (200, 200));
-        assert_eq!(other.requests().len(), 2);
     });
 }
 

@@ -28,6 +28,7 @@ impl Checker<'_> {
         let pools = 1 + usize::from(setup.has_backup) + history.holds_of(record).count();
         let mut sends_max =
             pools * (1 + setup.retries) + usize::from(may_be_unprocessed) * UNPROCESSED_RESENDS_MAX;
+        sends_max += usize::from(self.may_undo_spread(record));
         if setup.routing == Routing::Misses {
             let new_lists =
                 history.list_changes().filter(|at| *at >= record.began && *at <= record.responded).count();
@@ -48,7 +49,7 @@ impl Checker<'_> {
         let history = self.history;
         // A tunnel leaves its pool.
         let websockets =
-            history.records.iter().filter(|it| it.request.is_stream() && !it.request.is_grpc(&self.setup));
+            history.records.iter().filter(|it| it.request.is_duplex() && !it.request.is_grpc(&self.setup));
         let tunnels = Vec::from_iter(websockets.flat_map(|it| &it.sends).map(|send| send.link.port));
         // A room that is away from its owner probes that owner outside the pool.
         let probes = usize::from(history.plan.requests.iter().any(Request::is_stream));

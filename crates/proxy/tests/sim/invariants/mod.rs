@@ -1,21 +1,23 @@
-//! The ten invariants. They judge a history, and know nothing of the proxy's inner state.
+//! The twelve invariants. They judge a history, and know nothing of the proxy's inner state.
 //!
 //! `requests` has invariants 1 to 4, `values` has 5, `service` has 6 and 7, `bounds` has 8, and `queues` 9 and 10.
+//! `store` has 11 and 12, and 6 and 7 for storage nodes.
 
 mod bounds;
 mod queues;
 mod requests;
 mod service;
+mod store;
 mod values;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::history::{History, NEVER, Record};
-use crate::plan::{Millis, Setup};
+use crate::plan::{Millis, Routing, Setup};
 
 /// Number of events that a report shows before its violation.
-const SHOWN_EVENTS: usize = 50;
+const SHOWN_EVENTS: usize = 80;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Invariant {
@@ -29,6 +31,8 @@ pub(crate) enum Invariant {
     Bounds,
     QueueLimit,
     Fairness,
+    Linearizability,
+    Persistence,
 }
 
 /// The known cases in which an invariant does not hold. docs/reference/limits.md has a line for each.
@@ -47,6 +51,9 @@ pub(crate) enum Exception {
     ConnectionLimit,
     QueuedRequest,
     StaleConnection,
+    UnannouncedEvents,
+    ReadWithoutRetry,
+    LateBlame,
 }
 
 #[derive(Default)]
@@ -72,6 +79,11 @@ pub(crate) fn check(history: &History) -> Findings {
         checker.check_integrity(record);
         checker.check_at_most_once(record);
         checker.check_sends(record);
+        if checker.setup.routing == Routing::Store {
+            checker.check_store_service(record);
+            checker.check_persistence(record);
+            continue;
+        }
         checker.check_read(record);
         checker.check_service(record);
         checker.check_placement(record);
@@ -84,6 +96,7 @@ pub(crate) fn check(history: &History) -> Findings {
     }
     checker.check_arrivals();
     checker.check_moves();
+    checker.check_linearizability();
     checker.check_sockets();
     checker.check_holds();
     checker.check_metrics();

@@ -67,7 +67,8 @@ impl Checker<'_> {
             }
             Reason::QueueFull => {
                 self.rivals(record).count() >= (queue.open_max + queue.waiting_max) as usize
-                    && (line() * KEYS > queue.waiting_max as usize || self.setup.routing == Routing::Sticky)
+                    && (line() * KEYS > queue.waiting_max as usize
+                        || matches!(self.setup.routing, Routing::Sticky | Routing::Keyless))
             }
             _ => true,
         };

@@ -45,9 +45,9 @@ impl Checker<'_> {
     }
 
     pub(super) fn check_at_most_once(&mut self, record: &Record) {
-        if matches!(record.request.operation, Operation::Post | Operation::Call { .. })
-            && record.applied.len() > 1
-        {
+        let is_store = self.setup.routing == Routing::Store;
+        let is_post = matches!(record.request.operation, Operation::Post | Operation::Call { .. });
+        if (is_store || is_post) && record.applied.len() > 1 {
             self.blame(AtMostOnce, record, &format!("is applied at {:?}", record.applied), &[]);
         }
         if let Some(Head::Proxy(reason)) = record.head
@@ -55,6 +55,9 @@ impl Checker<'_> {
             && record.has_effect
         {
             self.blame(AtMostOnce, record, &format!("is applied, and gets 503 `{reason}`"), &[]);
+        }
+        if is_store && record.has_effect && matches!(record.head, Some(Head::Backend { status: 503, .. })) {
+            self.blame(AtMostOnce, record, "is applied, and gets 503 from a node", &[]);
         }
     }
 

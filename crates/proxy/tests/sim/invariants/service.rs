@@ -3,19 +3,20 @@
 use ringway_proxy::Reason;
 
 use super::Checker;
-use super::Exception::{ConnectionLimit, QueuedRequest, UnrepeatablePut};
+use super::Exception::{
+    ConnectionLimit, LateBlame, QueuedRequest, ReadWithoutRetry, UnannouncedEvents, UnrepeatablePut,
+};
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
 use crate::plan::{
-    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Operation, Protocol, REPLAY_BYTES,
-    Routing,
+    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Protocol, REPLAY_BYTES, Routing,
 };
 
 /// An unsent request without another candidate waits for an outage that is younger than this.
 const YOUNG_OUTAGE: Millis = 2_000;
 /// With `misses`, a request waits this long for the former owners.
-const FORMER_OWNER_WAIT: Millis = 2_000;
+pub(super) const FORMER_OWNER_WAIT: Millis = 2_000;
 /// A worker knows of a failed dial for at least this long.
 const FAILURE_MEMORY_MIN: Millis = 500;
 /// The proxy notices the orderly close of a client within this time.
@@ -56,8 +57,10 @@ impl Checker<'_> {
                 && !record.applied.is_empty();
             let exceptions = [
                 (UnrepeatablePut, is_unrepeatable),
+                (ReadWithoutRetry, self.is_given_up_without_retry(record)),
                 (ConnectionLimit, self.is_crowded(record)),
                 (QueuedRequest, self.may_be_queued(record)),
+                (LateBlame, self.has_passed_owner_of_broken_response(record)),
             ];
             self.blame(invariant, record, &text, &exceptions);
         }
@@ -69,6 +72,14 @@ impl Checker<'_> {
             && let Some(send) = record.sends.iter().find(|send| send.link.backend != home)
         {
             let text = format!("goes to backend {}, and its backend {home} is healthy", send.link.backend);
+            self.blame(Isolation, record, &text, &[(ConnectionLimit, self.is_crowded(record))]);
+        }
+        // A stream at another backend would miss the writes of its key.
+        if record.request.is_stream()
+            && let Some((home, backend)) = self.home_of_key(record).zip(record.served_by())
+            && backend != home
+        {
+            let text = format!("stays at backend {backend}, and its key is at backend {home}");
             self.blame(Isolation, record, &text, &[(ConnectionLimit, self.is_crowded(record))]);
         }
     }
@@ -108,7 +119,7 @@ impl Checker<'_> {
         if !record.request.is_calm
             || !is_member(record)
             || !self.has_time(record, 0)
-            || matches!(self.setup.routing, Routing::Busy | Routing::Sticky)
+            || matches!(self.setup.routing, Routing::Busy | Routing::Sticky | Routing::Keyless)
         {
             return;
         }
@@ -118,12 +129,9 @@ impl Checker<'_> {
             .iter()
             .filter(|it| is_member(it) && (it.responded..=it.ended).contains(&record.ended));
         if let Some(other) = open.find(|other| other.served_by() != record.served_by()) {
-            self.blame(
-                Recovery,
-                record,
-                &format!("has another backend than stream {} of its room", other.id),
-                &[],
-            );
+            let text = format!("has another backend than stream {} of its room", other.id);
+            let is_unannounced = self.setup.routing == Routing::Misses && other.request.looks_like_get();
+            self.blame(Recovery, record, &text, &[(UnannouncedEvents, is_unannounced)]);
         }
     }
 
@@ -132,6 +140,7 @@ impl Checker<'_> {
         let (history, request) = (self.history, &record.request);
         let (mut limit, mut steps) =
             (history.time_limit(request), 1 + history.holds_of(record).count() as u64);
+        steps += u64::from(self.may_undo_spread(record));
         let mut client_time = request.upload_pause;
         if !request.is_grpc(&self.setup) {
             limit = limit.min(self.setup.head_timeout);
@@ -144,6 +153,11 @@ impl Checker<'_> {
         // `total_timeout` also limits the wait of a gRPC call for its connection.
         steps * (request.work + history.slack) + client_time + history.held_time(record) + delay < limit
             && delay + history.slack < self.setup.total_timeout
+    }
+
+    /// Whether the request may be sent a second time, because its first response shows that it is a stream.
+    pub(super) fn may_undo_spread(&self, record: &Record) -> bool {
+        self.setup.spreads && record.request.is_stream() && record.request.looks_like_get()
     }
 
     /// The time that a fault may cost the request. `None`: the fault may fail the request.
@@ -168,15 +182,17 @@ impl Checker<'_> {
 
     /// The only backend that may get the request. `None`: the routing or an earlier event allows others.
     pub(super) fn home(&self, record: &Record) -> Option<BackendId> {
+        let may_be_spread =
+            self.setup.spreads && self.setup.routing != Routing::Sticky && record.request.looks_like_get();
+        if may_be_spread { None } else { self.home_of_key(record) }
+    }
+
+    /// [`Self::home`] without `spread`.
+    fn home_of_key(&self, record: &Record) -> Option<BackendId> {
         let (history, key) = (self.history, record.request.key);
         let last_move = history.holds.iter().rfind(|hold| hold.key == key && hold.ended < record.began);
         let home = match self.setup.routing {
-            Routing::Misses | Routing::Busy => return None,
-            Routing::Key | Routing::Table
-                if self.setup.spreads && record.request.operation == Operation::Get =>
-            {
-                return None;
-            }
+            Routing::Misses | Routing::Busy | Routing::Keyless | Routing::Store => return None,
             Routing::Sticky => record.session.filter(|backend| *backend != self.setup.spare())?,
             Routing::Table if history.holds_of(record).next().is_some() => return None,
             Routing::Table if last_move.is_some_and(|hold| hold.ends_at_spare) => self.setup.spare(),
@@ -226,6 +242,28 @@ impl Checker<'_> {
             }
             _ => false,
         }
+    }
+
+    /// Whether a stream has gone to another backend than its key's owner, whose response has broken off at its worker.
+    fn has_passed_owner_of_broken_response(&self, record: &Record) -> bool {
+        let owner = record.request.key % self.setup.backends;
+        let has_broken_off = |other: &Record| {
+            other.request.worker == record.request.worker
+                && other.served_by() == Some(owner)
+                && matches!(other.outcome, Outcome::Broken(_))
+                && other.ended < record.began
+        };
+        record.request.is_stream()
+            && record.served_by().is_some_and(|backend| backend != owner)
+            && self.history.records.iter().any(has_broken_off)
+    }
+
+    fn is_given_up_without_retry(&self, record: &Record) -> bool {
+        let list = self.history.list_before(record.responded + 1);
+        self.setup.retries == 0
+            && !record.request.is_write()
+            && record.head == Some(Head::Proxy(Reason::UpstreamTimeout))
+            && record.sends.last().is_some_and(|send| list[send.link.backend] == Listing::Dead)
     }
 
     /// Whether the request may have met the limit of connections.

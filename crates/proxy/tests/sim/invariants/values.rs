@@ -1,8 +1,9 @@
 //! Invariant 5: with `misses` or a move, acknowledged values stay readable, and deleted values stay deleted.
 
 use super::Checker;
-use super::Exception::{CrossedDelete, FailingFormerOwner, MissedList, UnfinishedWrite};
+use super::Exception::{ConnectionLimit, CrossedDelete, FailingFormerOwner, MissedList, UnfinishedWrite};
 use super::Invariant::NoLoss;
+use super::service::FORMER_OWNER_WAIT;
 use crate::history::{Event, Head, NEVER, Record};
 use crate::plan::{EJECTION_MAX, KEYS, Millis, Operation, REPLAY_BYTES, Routing};
 
@@ -45,6 +46,7 @@ impl Checker<'_> {
                 value.is_none() && current().any(|write| self.has_unrepaired_delete(write, read)),
             ),
             (MissedList, self.has_missed_list(read.began)),
+            (ConnectionLimit, self.is_crowded(read) && read.responded >= read.began + FORMER_OWNER_WAIT),
         ];
         self.blame(NoLoss, read, &text, &exceptions);
     }
