@@ -10,10 +10,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use ringway_dispatch::SharedRamp;
 use ringway_proxy::key::{RoutedSample, RoutingHead};
 use ringway_proxy::{KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
-use ringway_route::Access;
-use ringway_route::candidates::{Candidate, PoolOrder, Preferred, Reach};
-use ringway_route::pick::{
-    HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,
+use ringway_route::{
+    Access, Affinity, AffinityCause, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason,
+    PoolKind,
 };
 use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeEntry, NodeIndex, Ownership, Partition};
 use serde::Deserialize;
@@ -140,8 +139,9 @@ fn check_length(key: &[u8]) -> Result<(), String> {
 pub(super) struct RoutingState {
     /// Whether dead nodes are left out.
     pub(super) health: HealthView,
-    /// Whether another server gets a read while all owners are down.
-    pub(super) has_stand_ins: bool,
+    pub(super) kind: PoolKind,
+    /// That of a primary read, unless a sample request writes.
+    pub(super) access: Access,
     /// Ordinary servers that only fail, so that the next owners get their requests.
     pub(super) spared: BTreeSet<NodeIndex>,
     /// `None` for storage nodes and with `misses`, where the owners come first.
@@ -163,7 +163,9 @@ impl NodeLoads for RoutingState {
     }
 }
 
-/// Explains to which node this process would send a read that must go to the key's primary.
+impl BackendStates for RoutingState {}
+
+/// Explains to which backend this process would send a request for a key.
 pub(super) fn explain(
     map: &Map,
     state: &RoutingState,
@@ -178,7 +180,7 @@ pub(super) fn explain(
 pub(super) fn at_hash(map: &Map, state: &RoutingState, key: &[u8], hashed: &[u8], hash: u64) -> Explanation {
     let partition = map.settings().partitions.partition_of(hash);
     let owners = map.owners(partition);
-    let (choice, why) = choose(map, partition, owners.as_slice(), state, false);
+    let (choice, why) = choose(map, partition, state, None);
     let owner = |(position, index): (usize, &NodeIndex)| {
         let node = map.node(*index)?;
         Some(OwnerView {
@@ -283,7 +285,9 @@ pub(super) async fn request(
     let pool = policy.and_then(|policy| policy.pool.clone());
     let state = pools::of_route(state, &options, Some(route)).await?;
     let map = &state.sources.snapshot.load();
-    let state = &state.routing_state(map, pool.as_deref());
+    let is_read = method.is_safe() || policy.is_some_and(|policy| policy.only_reads);
+    let access = if is_read { Access::ReadPrimary } else { Access::Write };
+    let state = &RoutingState { access, ..state.routing_state(map, pool.as_deref()) };
     if found.key.is_empty() {
         if let Some(cookie) = route.key.sticky_cookie()
             && let Some(session) = StickySession::in_pool(&headers, &cookie.name, pool.as_deref())
@@ -363,13 +367,10 @@ fn explain_session(
     let key = session.key();
     let mut explanation = explain(map, state, Some(route), key.as_bytes());
     let location = map.locate(key.as_bytes());
-    if session.preferred_server().is_some_and(|server| server.find(map, &[]).is_some()) {
-        let of_key = location.owners.as_slice();
-        let owners = session.owners(map, of_key).unwrap_or_else(|| of_key.to_vec());
-        let (choice, why) = choose(map, location.partition, &owners, state, true);
-        explanation.substitute = substitute(map, choice, location.owners.as_slice());
-        (explanation.choice, explanation.why) = (choice.map(|node| node.id.to_string()), why);
-    }
+    let (choice, why) = choose(map, location.partition, state, Some(session));
+    explanation.substitute = substitute(map, choice, location.owners.as_slice());
+    explanation.choice = choice.map(|node| node.id.to_string());
+    explanation.why = why;
     explanation
 }
 
@@ -379,61 +380,34 @@ fn substitute(map: &Map, choice: Option<&NodeEntry>, owners: &[NodeIndex]) -> Op
     owners.all(|owner| owner.id != choice.id).then(|| choice.data.to_string())
 }
 
-/// `is_sticky`: the first of the owners is the server that a sticky cookie names.
+/// The choice for a request's first attempt, and its reason in words.
 fn choose<'m>(
     map: &'m Map,
     partition: Partition,
-    owners: &[NodeIndex],
     state: &RoutingState,
-    is_sticky: bool,
+    session: Option<&StickySession>,
 ) -> (Option<&'m NodeEntry>, String) {
-    let access = Access::ReadPrimary;
-    let pick_context = PickContext {
-        map,
-        owners,
-        access,
-        health: state.health,
-        tried: TriedOwners::default(),
-        zone: None,
-        now: Duration::ZERO,
-        coin: 0,
-    };
+    let row = map.owners(partition);
+    let owners = row.as_slice();
+    let interim =
+        state.ramp.as_ref().and_then(|ramp| ramp.interim((map, state.health), partition, session.is_none()));
+    let of_cookie = session.and_then(|session| session.preferred_server()?.find(map, owners));
+    let mut chooser = Chooser::for_read(state.kind, (map, state.health), partition, state);
+    chooser.request.access = state.access;
+    chooser.interim = interim.map(|interim| interim.node);
+    chooser.affinity = of_cookie.map(|backend| Affinity { backend, cause: AffinityCause::StickyCookie });
     let ignored_note = match state.health {
         HealthView::Trusted => "",
         HealthView::Ignored => {
             "; health is ignored, because so many backends look dead that this process is probably cut off itself"
         }
     };
-    let mut outcome = pick(&pick_context, state);
-    if state.has_stand_ins && outcome == PickOutcome::NoLiveOwner {
-        outcome = pick_stand_in(&pick_context, partition, state);
-    }
-    let interim =
-        state.ramp.as_ref().and_then(|ramp| ramp.interim((map, state.health), partition, !is_sticky));
-    let order = PoolOrder {
-        map,
-        partition,
-        health: state.health,
-        preferred: owners.first().filter(|_| is_sticky).map(|&node| Preferred { node, has_session: false }),
-        interim: interim.map(|it| it.node),
-        stand_in: state.ramp.as_ref().and(map.stand_in(partition)),
-        reach: Reach::Owners,
-        loads: state,
-        now: Duration::ZERO,
-    };
-    if let Some(Candidate { node, position, why }) =
-        order.interim.or(order.stand_in).and_then(|_| order.servers().next())
-    {
-        outcome = PickOutcome::Owner { position, node, why };
-    }
-    match outcome {
+    match chooser.choose() {
         PickOutcome::Owner { position, node, why } => {
-            let is_named =
-                is_sticky && owners.first() == Some(&node) && map.owners(partition).primary() != Some(node);
-            let why = if is_named { PickReason::StickyCookie } else { why };
-            let time =
-                interim.filter(|_| why == PickReason::Interim).map(|it| it.moves_in.as_secs_f64().ceil());
-            let time = time.map(|seconds| format!(" in {seconds} s")).unwrap_or_default();
+            let time = match (why, interim) {
+                (PickReason::Interim, Some(it)) => format!(" in {} s", it.moves_in.as_secs_f64().ceil()),
+                _ => String::new(),
+            };
             let node = map.node(node);
             let health = node.map_or(Health::Unknown, |node| node.health);
             let spared =
@@ -460,6 +434,8 @@ fn choose<'m>(
 
 #[cfg(test)]
 mod tests {
+    mod idle_proxy;
+
     use super::*;
 
     #[test]
@@ -495,7 +471,8 @@ mod tests {
         let route = routes.first();
         let state = RoutingState {
             health: HealthView::of(&map),
-            has_stand_ins: false,
+            kind: PoolKind::DerivedNodes,
+            access: Access::ReadPrimary,
             spared: BTreeSet::new(),
             ramp: None,
         };

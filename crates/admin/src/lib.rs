@@ -85,6 +85,7 @@ use ringway_backends::ClientTls;
 use ringway_config::{AdminSettings, AdminTls};
 use ringway_proxy::edge::{ReadinessCheck, handover};
 use ringway_proxy::metrics::Metrics;
+use ringway_route::{Access, PoolKind};
 use ringway_topology::Map;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -289,10 +290,16 @@ impl AdminState {
         let misses = pool
             .and_then(|name| routing.pools.get(name))
             .map_or(routing.ask_former_owner, |it| it.ask_former_owner);
-        let has_stand_ins = are_plain && (misses.is_none() || map.settings().replicas > 1);
+        let kind = PoolKind::of(map, are_plain, misses.is_some());
         let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
         let ramp = self.sources.ramp.clone().filter(|_| are_plain && misses.is_none());
-        RoutingState { health: self.sources.health_view(map), has_stand_ins, spared, ramp }
+        RoutingState {
+            health: self.sources.health_view(map),
+            kind,
+            access: Access::ReadPrimary,
+            spared,
+            ramp,
+        }
     }
 }
 

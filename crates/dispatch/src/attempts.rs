@@ -1,15 +1,17 @@
 //! The only retry loop. [`next_step()`] decides what follows an attempt, and [`dispatch`] carries it out.
 
 use std::ops::ControlFlow;
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_net::out_of_line;
 use ringway_route::verdict::{follow_pause, retry_pause};
-use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, TriedOwners, Verdict, next_step};
+use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, Verdict, next_step};
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;
-use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, choose, queue, record, release};
+use crate::queue::{Arrival, Turn, Waiter};
+use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, choose, debug_log, queue, record, release};
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -31,6 +33,11 @@ pub trait Exchange<'r> {
         target: &AttemptTarget,
     ) -> impl Future<Output = ControlFlow<Result<(), Reason>, AttemptOutcome>>;
 
+    /// The id by which the [debug log](debug_log) names the request.
+    fn request_id(&self) -> &str {
+        ""
+    }
+
     /// Fills in the facts that only the protocol knows.
     fn complete_facts(&self, _: &mut RetryFacts) {}
 
@@ -39,6 +46,9 @@ pub trait Exchange<'r> {
 
     /// Puts the last response aside, because a further attempt follows.
     fn withhold_response(&mut self) {}
+
+    /// Carries out [`Step::UndoSpread`]: drops the last response, and the affinity that `spread` has given.
+    fn undo_spread(&mut self) {}
 
     /// Whether the proxy has made up the request's key. In a queue, such a request waits with those that have none.
     fn has_new_key(&self) -> bool {
@@ -91,6 +101,17 @@ pub trait Upload {
     fn client_delay_until(&self) -> Option<Instant>;
 }
 
+/// The target of the next attempt, or why there is none.
+type Choice = Result<AttemptTarget, Verdict>;
+
+/// How the preparation of a step has ended.
+#[derive(PartialEq)]
+enum Preparation {
+    Done,
+    /// The budget, the hold or the directory has refused the step. The facts say so now.
+    Refused,
+}
+
 /// Sends a request to one node after another, until a step ends it.
 ///
 /// # Errors
@@ -102,85 +123,176 @@ pub fn dispatch<'r>(
 ) -> impl Future<Output = Result<(), Reason>> {
     async move {
         let mut choice = choose(dispatcher, exchange.request());
-        for _ in 0..ATTEMPTS_MAX {
+        // The request's position in the queue of the chosen backend.
+        let mut waiter = None;
+        let mut attempts = 0;
+        while attempts < ATTEMPTS_MAX {
+            if debug_log::is_enabled() && waiter.is_none() {
+                log_choice(exchange, &choice);
+            }
             let outcome = match &choice {
-                Ok(target) if release::needs_turn(exchange.request()) => {
-                    exchange.begin_wait(Wait::Release(&target.node));
-                    out_of_line(release::wait_for_turn(exchange.request(), target.node.addr)).await;
-                    choice = choose_again(dispatcher, exchange.request());
-                    continue;
+                Ok(target) => {
+                    let request = exchange.request();
+                    if request.pool.has_queue && (waiter.is_some() || !queue::try_open(request, target)) {
+                        let next =
+                            out_of_line(wait_in_queue(dispatcher, exchange, target, &mut waiter)).await?;
+                        choice = next;
+                        continue;
+                    }
+                    if release::needs_turn(request) {
+                        exchange.begin_wait(Wait::Release(&target.node));
+                        out_of_line(release::wait_for_turn(exchange.request(), target.node.addr)).await;
+                        choice = choose_again(dispatcher, exchange.request());
+                        continue;
+                    }
+                    let flow = exchange.attempt(target).await;
+                    match flow {
+                        ControlFlow::Break(end) => return log_end(exchange, end),
+                        ControlFlow::Continue(outcome) => outcome,
+                    }
                 }
-                Ok(target)
-                    if exchange.request().pool.has_queue && !queue::try_open(exchange.request(), target) =>
-                {
-                    let next = out_of_line(queue::wait(dispatcher, exchange, target)).await?;
-                    choice = next;
-                    continue;
-                }
-                Ok(target) => match exchange.attempt(target).await {
-                    ControlFlow::Break(end) => return end,
-                    ControlFlow::Continue(outcome) => outcome,
-                },
-                Err(_) => AttemptOutcome::NotSent(Reason::NoLiveOwner),
+                Err(verdict) => AttemptOutcome::NotSent(verdict.cause().unwrap_or(Reason::Internal)),
             };
+            attempts += 1;
             match out_of_line(take_step(dispatcher, exchange, &choice, outcome)).await? {
                 Step::Respond => return Ok(()),
                 Step::Resend(_) => {}
                 _ => choice = choose_again(dispatcher, exchange.request()),
             }
         }
-        Err(Reason::HoldExpired)
+        log_end(exchange, Err(Reason::HoldExpired))
     }
 }
 
 #[cold]
-pub(crate) fn choose_again(
-    dispatcher: &Dispatcher,
-    request: &mut RoutedRequest<'_>,
-) -> Result<AttemptTarget, Verdict> {
-    (request.resends, *request.place.get_mut()) = (0, None);
+fn choose_again(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Choice {
+    request.leave_backend();
     choose(dispatcher, request)
+}
+
+/// Waits for one [`Turn`] at a full backend, and chooses again. If the choice is the same, the request then has a place,
+/// or keeps its position in `slot`.
+#[cold]
+async fn wait_in_queue<'r>(
+    dispatcher: &Dispatcher,
+    exchange: &mut impl Exchange<'r>,
+    target: &AttemptTarget,
+    slot: &mut Option<Box<Waiter>>,
+) -> Result<Choice, Reason> {
+    let mut waiter =
+        match slot.take().map_or_else(|| join_queue(dispatcher, exchange, target), Arrival::Waiting) {
+            Arrival::Waiting(waiter) => waiter,
+            Arrival::Place(place) => {
+                exchange.request().place.set(Some(place));
+                return Ok(Ok(target.clone()));
+            }
+        };
+    let waited = waiter.wait(&mut exchange.request().progress).await;
+    let turn = waited.map_err(|reason| fail_in_queue(exchange, target, reason))?;
+    let stays_in_pool = exchange.confirm_pool().map_err(|reason| fail_in_queue(exchange, target, reason))?;
+    if !stays_in_pool {
+        drop(turn);
+        drop(waiter);
+        follow_move(dispatcher, exchange).await.inspect_err(|reason| log_failure(exchange, *reason))?;
+        return Ok(choose_again(dispatcher, exchange.request()));
+    }
+
+    let request = exchange.request();
+    let pool = request.pool;
+    // Each choice for such a request may differ, so it follows only one with a better prospect.
+    let needs_cause = request.traits().has_random_choice() && !waiter.has_backend_changed(dispatcher, pool);
+    let choice = match turn {
+        _ if !needs_cause => choose_again(dispatcher, request),
+        Turn::Place(_) => Ok(target.clone()),
+        Turn::ChooseAgain => match choose_again(dispatcher, request) {
+            Ok(other) if waiter.is_better_off_at(pool, &other.node) => Ok(other),
+            _ => Ok(target.clone()),
+        },
+    };
+    if choice.as_ref().is_ok_and(|next| next.node.addr == target.node.addr) {
+        match turn {
+            Turn::Place(place) => request.place.set(Some(place)),
+            Turn::ChooseAgain => *slot = Some(waiter),
+        }
+    }
+    Ok(choice)
+}
+
+fn join_queue<'r>(
+    dispatcher: &Dispatcher,
+    exchange: &mut impl Exchange<'r>,
+    target: &AttemptTarget,
+) -> Arrival {
+    exchange.begin_wait(Wait::Queue(&target.node));
+    let client_delay_end = exchange.upload().client_delay_until();
+    exchange.request().extend_deadline(client_delay_end);
+    let has_new_key = exchange.has_new_key();
+    queue::arrive(dispatcher, exchange.request(), &target.node, has_new_key)
+}
+
+/// The error names the backend, although that has had no attempt.
+fn fail_in_queue<'r>(exchange: &mut impl Exchange<'r>, target: &AttemptTarget, reason: Reason) -> Reason {
+    exchange.request().progress.node = Some(Rc::clone(&target.node));
+    log_failure(exchange, reason);
+    reason
+}
+
+/// Follows a key that has left its pool during a wait. The request keeps the time that it has left.
+async fn follow_move<'r>(dispatcher: &Dispatcher, exchange: &mut impl Exchange<'r>) -> Result<(), Reason> {
+    let time_left = exchange.request().time_left();
+    exchange.change_pool(PoolChange::AwaitMove, Reason::Superseded).await?;
+    exchange.request().limit_time_left(time_left);
+    exchange.request().open(dispatcher)
 }
 
 /// Records an outcome, and takes the next step.
 async fn take_step<'r>(
     dispatcher: &Dispatcher,
     exchange: &mut impl Exchange<'r>,
-    choice: &Result<AttemptTarget, Verdict>,
+    choice: &Choice,
     outcome: AttemptOutcome,
 ) -> Result<Step, Reason> {
-    let (target, can_repeat) = (choice.as_ref().ok(), exchange.upload().can_repeat());
+    let target = choice.as_ref().ok();
+    let can_repeat = exchange.upload().can_repeat();
     let client_delay_end = exchange.upload().client_delay_until();
     let request = exchange.request();
     request.extend_deadline(client_delay_end);
     request.progress.has_waited = true;
-    request.leave_server(target, outcome);
+    if let Some(target) = target {
+        request.mark_tried(target, outcome);
+    }
     let mut facts = request.retry_facts(dispatcher, target, can_repeat);
     facts.verdict = choice.as_ref().err().copied();
     exchange.complete_facts(&mut facts);
     let mut step = next_step(outcome, &facts);
-    if let Some(target) = target.filter(|_| !matches!(step, Step::Resend(_))) {
+    if let Some(target) = target
+        && !matches!(step, Step::Resend(_))
+    {
         record::record_end_of_resends(dispatcher, exchange.request(), target, outcome, can_repeat);
         // A response keeps its place, because the client may still get it.
-        exchange.request().place.get_mut().take_if(|_| outcome != AttemptOutcome::Answered);
+        if outcome != AttemptOutcome::Answered {
+            exchange.request().place.set(None);
+        }
     }
-    while !carry_out(dispatcher, exchange, (target, outcome), step, &mut facts).await? {
+    while prepare(dispatcher, exchange, (target, outcome), step, &mut facts).await? == Preparation::Refused {
         facts.time_left = exchange.request().time_left();
         step = next_step(outcome, &facts);
     }
+    exchange.request().reset_tried(step);
     Ok(step)
 }
 
-/// Prepares the next attempt. `false`: the budget, the hold or the directory has refused the step, and `facts` say so.
-async fn carry_out<'r>(
+/// Does what a step needs before the next attempt.
+async fn prepare<'r>(
     dispatcher: &Dispatcher,
     exchange: &mut impl Exchange<'r>,
     (target, outcome): (Option<&AttemptTarget>, AttemptOutcome),
     step: Step,
     facts: &mut RetryFacts,
-) -> Result<bool, Reason> {
-    let (bytes, random, mut pause) =
-        (exchange.upload().held_bytes(), dispatcher.random_word(), Duration::ZERO);
+) -> Result<Preparation, Reason> {
+    debug_log::step(exchange.request_id(), Some(outcome), step);
+    let random = dispatcher.random_word();
+    let mut pause = Duration::ZERO;
     let request = exchange.request();
     request.progress.repeat_cause = step.cause().or(request.progress.repeat_cause);
     match step {
@@ -191,44 +303,64 @@ async fn carry_out<'r>(
             return Err(reason);
         }
         Step::Resend(after) => {
-            request.failed_servers.pop();
             request.begin_resend(outcome);
             pause = after;
         }
         Step::NextOwner(_) if facts.pool.others_left => {}
         Step::NextOwner(_) => pause = retry_pause(random),
-        Step::Retry(_) if !dispatcher.withdraw_retry(request.pool) => {
-            facts.has_budget = false;
-            return Ok(false);
-        }
         Step::Retry(_) => {
+            if !dispatcher.withdraw_retry(request.pool) {
+                facts.has_budget = false;
+                return Ok(Preparation::Refused);
+            }
             request.retries += 1;
-            request.failed_servers.pop_if(|_| facts.is_at_session);
             exchange.withhold_response();
             if facts.is_at_session || !facts.pool.others_left {
                 pause = retry_pause(random);
             }
         }
-        Step::Follow(_) => {
-            request.tried = TriedOwners::default();
-            pause = follow_pause(request.misdirected_count, random);
-        }
+        Step::Follow(_) => pause = follow_pause(request.misdirected_count, random),
         Step::Hold(cause) => {
             exchange.begin_wait(Wait::Hold(cause));
-            let end = hold_request(dispatcher, exchange.request(), bytes, target, cause).await;
-            facts.verdict = end.err().map(Verdict::Fail);
-            return Ok(end.is_ok());
+            let bytes = exchange.upload().held_bytes();
+            if let Err(reason) = hold_request(dispatcher, exchange.request(), bytes, target, cause).await {
+                facts.verdict = Some(Verdict::Fail(reason));
+                return Ok(Preparation::Refused);
+            }
         }
-        Step::AwaitRedial(_) => request.await_redial(),
-        Step::ChangePool(change, cause) if !exchange.change_pool(change, cause).await? => {
-            facts.has_directory = false;
-            return Ok(false);
+        Step::AwaitRedial(_) => request.awaits_redial.set(true),
+        Step::ChangePool(change, cause) => {
+            let has_new_pool = exchange.change_pool(change, cause).await?;
+            if !has_new_pool {
+                facts.has_directory = false;
+                return Ok(Preparation::Refused);
+            }
+            exchange.request().open(dispatcher)?;
         }
-        Step::ChangePool(..) => exchange.request().open(dispatcher)?,
+        Step::UndoSpread => exchange.undo_spread(),
     }
     if !pause.is_zero() {
         exchange.begin_wait(Wait::Backoff);
         sleep(pause.min(facts.time_left)).await;
     }
-    Ok(true)
+    Ok(Preparation::Done)
+}
+
+#[cold]
+fn log_choice<'r>(exchange: &mut impl Exchange<'r>, choice: &Choice) {
+    let request_id = exchange.request_id().to_owned();
+    debug_log::choice(&request_id, &exchange.request().progress, choice);
+}
+
+/// Logs an end that has needed no [`next_step()`].
+#[inline(always)]
+fn log_end<'r>(exchange: &impl Exchange<'r>, end: Result<(), Reason>) -> Result<(), Reason> {
+    if debug_log::is_enabled() {
+        debug_log::step(exchange.request_id(), None, end.map_or_else(Step::Fail, |()| Step::Respond));
+    }
+    end
+}
+
+fn log_failure<'r>(exchange: &impl Exchange<'r>, reason: Reason) {
+    debug_log::step(exchange.request_id(), None, Step::Fail(reason));
 }

@@ -1,15 +1,17 @@
-//! The choice of a node for the next attempt of a request.
+//! Gives the pure [`Chooser`] a worker's facts, and makes an [`AttemptTarget`] of its choice.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_route::candidates::Candidate;
+use ringway_route::chooser::{FailedAttempts, FailedBackend};
+use ringway_route::verdict::verdict_without_owner;
 use ringway_route::{
-    Access, HealthView, PickContext, PickOutcome, PickReason, Reason, Verdict, pick, verdict,
+    Affinity, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason, PoolKind, Reason,
+    Verdict,
 };
-use ringway_topology::{Epoch, Health, Map, NodeIndex, Ownership};
+use ringway_topology::{Epoch, Map, NodeEntry, NodeIndex, Partition};
 
-use crate::detour::{self, Detour};
+use crate::detour;
 use crate::dispatcher::Dispatcher;
 use crate::nodes::Node;
 use crate::pool::Pool;
@@ -36,10 +38,16 @@ pub struct AttemptTarget {
     pub is_detour: bool,
 }
 
-/// Loads the snapshot once, copies out the partition's owners and epoch, and picks the owner for the next attempt.
+/// What one worker knows of a pool's backends.
+pub(crate) struct WorkerView<'a> {
+    dispatcher: &'a Dispatcher,
+    pool: &'a Pool,
+}
+
+/// Chooses the backend for the next attempt, and the way to it. The snapshot of the map is loaded once.
 ///
 /// # Errors
-/// The verdict if no owner can be tried.
+/// The verdict if no backend can be tried.
 #[inline]
 pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Result<AttemptTarget, Verdict> {
     let pool = request.pool;
@@ -49,148 +57,129 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
     if request.progress.is_keyless {
         request.choose_any_partition(dispatcher);
     }
-    pool.with_map_and_health(|map, stamp, health| {
-        let row = map.owners(request.partition);
-        let map_epoch = map.epoch(request.partition);
-        let claimed = map.settings().ownership == Ownership::Claimed;
+    pool.with_map_and_health(|map, map_stamp, health| {
+        let view = WorkerView { dispatcher, pool };
+        let failed_backends = request.failed_backends(map);
         let newer_claim = request.newer_owners(map);
-        let (owners, epoch) = match &newer_claim {
-            Some((owners, epoch)) => (owners.as_slice(), *epoch),
-            None => (row.as_slice(), map_epoch),
-        };
-        // Only `any` reads need a random word. They and requests to ordinary servers need the time.
-        let is_any_read = request.access == Access::ReadAny;
-        let needs_time = is_any_read || pool.is_plain;
-        let mut context = PickContext {
-            map,
-            owners,
-            access: request.access,
-            health,
-            tried: request.tried,
-            zone: dispatcher.zone.as_ref(),
-            now: if needs_time { dispatcher.now() } else { Duration::ZERO },
-            coin: if is_any_read { dispatcher.random_word() } else { 0 },
-        };
-        let is_usual = !(pool.is_plain
-            && (request.needs_candidates()
-                || (pool.ramp.is_running() && follow_ramp(request, &mut context))));
-        let mut outcome = if is_usual { pick(&context, &*pool.nodes) } else { PickOutcome::NoLiveOwner };
-        let needs_other = match outcome {
-            PickOutcome::Owner { why: PickReason::NextOwner, .. } => {
-                pool.is_plain && pool.stand_in(map, request.partition).is_some()
-            }
-            outcome => outcome == PickOutcome::NoLiveOwner,
-        };
+        let newer_owners = newer_claim.as_ref().map(|(owners, _)| owners.as_slice());
+        let mut chooser = request.chooser(&view, (map, health), &failed_backends);
+        let claimed = chooser.kind == PoolKind::ClaimedNodes;
         let is_held = claimed && request.held.is_some();
-        let replica = if is_held { detour::through_replica(request, map, owners) } else { None };
-        if needs_other {
-            outcome = match claimed {
-                true if replica.is_some() => {
-                    PickOutcome::Owner { position: 0, node: owners[0], why: PickReason::Detour }
-                }
-                true => pick_dead_primary(dispatcher, pool, &context),
-                false if pool.is_plain => pick_candidate(dispatcher, request, map, health),
-                false => outcome,
-            };
+        let replica = if is_held { detour::through_replica(request, map, newer_owners) } else { None };
+        chooser.failed.newer_owners = newer_owners;
+        chooser.failed.is_replica_forwarding = replica.is_some();
+        if chooser.request.has_random_choice() {
+            chooser.coin = dispatcher.random_word();
         }
-        let PickOutcome::Owner { position, node, why } = outcome else {
-            return Err(
-                verdict::verdict_without_owner(outcome, claimed).unwrap_or(Verdict::Fail(Reason::Internal))
-            );
+
+        let outcome = chooser.choose();
+        let PickOutcome::Owner { position, node: index, why } = outcome else {
+            return Err(verdict_without_owner(outcome, claimed).unwrap_or(Verdict::Fail(Reason::Internal)));
         };
-        request.tried.insert(position);
-        context.tried = request.tried;
-        let Some(node) = pool.nodes.at(node) else { return Err(Verdict::Hold { cause: Reason::NotReady }) };
+        request.is_at_session =
+            chooser.affinity.is_some_and(|it| it.cause.has_state() && it.backend == index);
+        let Some(node) = pool.nodes.at(index) else { return Err(Verdict::Hold { cause: Reason::NotReady }) };
         if pool.is_plain && node.pool.outstanding() >= dispatcher.requests_per_node_max {
             return Err(Verdict::Fail(Reason::Overloaded));
         }
-        request.progress.pick_reason = Some(why);
-        let others_left = if pool.is_plain { map.nodes().len() > 1 } else { context.others_left() };
-        // In `derived` ownership, an owner that is out of reach is dead, unless this router has lost gossip.
-        let has_detours = claimed
-            || (!pool.is_plain
-                && (health == HealthView::Ignored || matches!(request.detour, Detour::ThroughOwner)));
-        let detour = match has_detours && detour::may_take_detour(request) {
-            true => replica.or_else(|| detour::choose(dispatcher, request, &node, health)),
-            false => None,
-        };
-        let is_detour = detour.is_some();
-        if is_detour {
-            request.progress.pick_reason = Some(PickReason::Detour);
-        }
-        let node = detour.unwrap_or(node);
+
+        let forwarder =
+            replica.or_else(|| detour::forwarder(dispatcher, request, chooser.kind, &node, health));
+        let is_detour = forwarder.is_some();
+        request.progress.pick_reason = Some(if is_detour { PickReason::Detour } else { why });
+        let map_epoch = map.epoch(request.partition);
         Ok(AttemptTarget {
-            node,
+            node: forwarder.unwrap_or(node),
             position,
-            epoch,
+            epoch: newer_claim.as_ref().map_or(map_epoch, |(_, epoch)| *epoch),
             map_epoch,
-            map_stamp: stamp,
+            map_stamp,
             claimed,
-            others_left,
+            others_left: chooser.has_alternative(position),
             is_detour,
         })
     })
 }
 
 impl RoutedRequest<'_> {
-    /// Whether the first owner that is up may not be the first candidate among ordinary servers.
-    #[inline]
-    fn needs_candidates(&self) -> bool {
-        self.progress.is_keyless || self.preferred_server.is_some() || !self.failed_servers.is_empty()
+    /// Asks the chooser about the request's ordinary backends. `ask` also gets the stamp of the map.
+    pub(crate) fn with_chooser<T>(
+        &self,
+        dispatcher: &Dispatcher,
+        ask: impl FnOnce(&Chooser<'_, WorkerView<'_>>, u64) -> T,
+    ) -> T {
+        self.pool.with_map_and_health(|map, map_stamp, health| {
+            let view = WorkerView { dispatcher, pool: self.pool };
+            ask(&self.chooser(&view, (map, health), &self.failed_backends(map)), map_stamp)
+        })
+    }
+
+    #[inline(always)]
+    fn chooser<'a>(
+        &self,
+        view: &'a WorkerView<'a>,
+        (map, health): (&'a Map, HealthView),
+        failed_backends: &'a [FailedBackend],
+    ) -> Chooser<'a, WorkerView<'a>> {
+        let WorkerView { dispatcher, pool } = *view;
+        let mut chooser = Chooser::for_read(pool.kind(map), (map, health), self.partition, view);
+        chooser.request = self.traits();
+        chooser.failed =
+            FailedAttempts { backends: failed_backends, owners: self.tried, ..FailedAttempts::default() };
+        chooser.zone = dispatcher.zone.as_ref();
+        // The way to a storage node's primary does not depend on the time.
+        if pool.is_plain || chooser.request.has_random_choice() {
+            chooser.now = dispatcher.now();
+        }
+        if pool.ramp.is_running() {
+            let interim = pool.ramp.interim((map, health), self.partition, self.follows_rooms);
+            chooser.interim = interim.map(|interim| interim.node);
+        }
+        if let Some(Affinity { backend, cause }) = self.affinity {
+            let listed = backend.find(map, map.owners(self.partition).as_slice());
+            chooser.affinity = listed.map(|backend| Affinity { backend, cause });
+        }
+        chooser
     }
 }
 
-/// Returns whether a request needs its candidates during a ramp. An `any` read only avoids the owners that are awaited.
-#[cold]
-fn follow_ramp(request: &RoutedRequest<'_>, context: &mut PickContext<'_>) -> bool {
-    if request.access != Access::ReadAny {
-        return true;
+impl NodeLoads for WorkerView<'_> {
+    fn outstanding(&self, node: NodeIndex) -> u32 {
+        self.pool.nodes.outstanding(node)
     }
-    for (position, owner) in (0..).zip(context.owners) {
-        if context.map.node(*owner).is_some_and(|it| request.pool.ramp.is_awaited(it, request.partition)) {
-            context.tried.insert(position);
+
+    fn admits(&self, node: NodeIndex, now: Duration) -> bool {
+        self.pool.nodes.admits(node, now)
+    }
+
+    #[inline(always)]
+    fn is_spared(&self, node: NodeIndex, now: Duration) -> bool {
+        self.pool.nodes.is_spared(node, now)
+    }
+}
+
+impl BackendStates for WorkerView<'_> {
+    fn open_requests(&self, node: NodeIndex) -> u32 {
+        if self.pool.has_queue {
+            self.pool.nodes.at(node).map_or(0, |node| self.pool.queue_load(&node))
+        } else {
+            self.outstanding(node)
         }
     }
-    false
-}
 
-/// The first candidate that has not failed the request, or else the first one that it has reached.
-#[cold]
-fn pick_candidate(
-    dispatcher: &Dispatcher,
-    request: &mut RoutedRequest<'_>,
-    map: &Map,
-    health: HealthView,
-) -> PickOutcome {
-    let is_untried = |node| request.has_reached(map, node).is_none();
-    if request.progress.is_keyless
-        && (request.preferred_server.is_none() || !request.failed_servers.is_empty())
-        && let Some(node) =
-            request.pool.least_loaded(map, is_untried, dispatcher.now(), dispatcher.random_word())
-    {
-        return PickOutcome::Owner { position: 0, node, why: PickReason::Primary };
+    fn weight(&self, node: &NodeEntry) -> u64 {
+        self.pool.ramp.weight(node)
     }
-    let order = request.order(dispatcher, map, health);
-    let first = |is_reached| order.servers().find(|it| request.has_reached(map, it.node) == is_reached);
-    match [None, Some(true), Some(false)].into_iter().find_map(first) {
-        Some(Candidate { node, position, why }) => {
-            request.is_at_session = request.has_session && order.preferred.is_some_and(|it| it.node == node);
-            PickOutcome::Owner { position, node, why }
-        }
-        None if map.owners(request.partition).primary().is_none() => PickOutcome::NoOwner,
-        None => PickOutcome::NoLiveOwner,
-    }
-}
 
-/// The primary of a partition in `claimed` ownership although it looks dead. Perhaps only gossip does not reach it: as
-/// long as it answers the other owners, no other owner takes over. Until it answers a request, it gets one at a time.
-#[cold]
-fn pick_dead_primary(dispatcher: &Dispatcher, pool: &Pool, context: &PickContext<'_>) -> PickOutcome {
-    let primary = context.owners.first().copied();
-    let is_dead = |node: &NodeIndex| context.map.node(*node).is_some_and(|node| node.health == Health::Dead);
-    let Some(node) = primary.filter(is_dead) else { return PickOutcome::NoLiveOwner };
-    match pool.nodes.at(node).is_some_and(|node| node.may_be_tried_though_dead(dispatcher.now())) {
-        true => PickOutcome::Owner { position: 0, node, why: PickReason::LooksDead },
-        false => PickOutcome::NoLiveOwner,
+    fn is_awaited(&self, node: &NodeEntry, partition: Partition) -> bool {
+        self.pool.ramp.is_awaited(node, partition)
+    }
+
+    fn is_hanging(&self, node: NodeIndex) -> bool {
+        self.pool.is_silent(node, None)
+    }
+
+    fn may_probe(&self, node: NodeIndex) -> bool {
+        self.pool.nodes.at(node).is_some_and(|node| node.may_be_tried_though_dead(self.dispatcher.now()))
     }
 }

@@ -11,7 +11,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, Reason, hold};
+use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, PoolKind, Reason, hold};
 use ringway_topology::{Health, Map, NodeIndex};
 use tokio::time::Instant;
 
@@ -48,7 +48,26 @@ pub(crate) enum Detour {
 
 /// The node that forwards the next attempt to `primary`. `None`: the attempt goes there directly.
 #[inline]
-pub(crate) fn choose(
+pub(crate) fn forwarder(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+    kind: PoolKind,
+    primary: &Rc<Node>,
+    health: HealthView,
+) -> Option<Rc<Node>> {
+    let has_detours = match kind {
+        PoolKind::Backends | PoolKind::BackendsWithValues => false,
+        // An owner that is out of reach is dead, unless this router has lost gossip.
+        PoolKind::DerivedNodes => {
+            health == HealthView::Ignored || matches!(request.detour, Detour::ThroughOwner)
+        }
+        PoolKind::ClaimedNodes => true,
+    };
+    if has_detours && may_take_detour(request) { choose(dispatcher, request, primary, health) } else { None }
+}
+
+#[inline]
+fn choose(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     primary: &Rc<Node>,
@@ -99,7 +118,7 @@ fn choose_after_failures(
 pub(crate) fn through_replica(
     request: &mut RoutedRequest<'_>,
     map: &Map,
-    owners: &[NodeIndex],
+    newer_owners: Option<&[NodeIndex]>,
 ) -> Option<Rc<Node>> {
     let held = request.held.as_ref()?;
     let has_new_primary = request.misdirected_count > 0;
@@ -108,6 +127,8 @@ pub(crate) fn through_replica(
     if has_new_primary || may_be_last || !may_take_detour(request) {
         return None;
     }
+    let row = map.owners(request.partition);
+    let owners = newer_owners.unwrap_or(row.as_slice());
     let is_alive = |index: &&NodeIndex| map.node(**index).is_some_and(|node| node.health == Health::Alive);
     let alive = owners.iter().skip(1).filter(is_alive).filter_map(|index| request.pool.nodes.at(*index));
     let mut replicas = alive.filter(|node| node.pool.outage().is_none());

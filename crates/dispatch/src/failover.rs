@@ -4,8 +4,9 @@ use std::rc::Rc;
 
 use ringway_net::upstream::Fallback;
 use ringway_route::candidates::{PoolHealth, Reach};
-use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, TriedOwners, VerdictContext};
-use ringway_topology::{Health, Map, NodeIndex};
+use ringway_route::chooser::{FailedBackend, LastAttempt};
+use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
+use ringway_topology::{Health, Map};
 
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};
 
@@ -24,16 +25,16 @@ impl RoutedRequest<'_> {
             return Fallback::OwnRule;
         }
         let has_second =
-            |map: &Map, _, health| self.order(dispatcher, map, health).servers().nth(1).is_some();
+            || self.with_chooser(dispatcher, |chooser, _| chooser.order().servers().nth(1).is_some());
         let has_other_way = has_directory
             || self.other_pool == Some(PoolHealth::Up)
-            || (self.pool.retries_max > 0 && self.pool.with_map_and_health(has_second));
+            || (self.pool.retries_max > 0 && has_second());
         self.awaits_redial.update(|awaits| awaits || !has_other_way);
         let time_left = self.time_left().min(self.pool.limits.total);
         match self.awaits_redial.get() {
             true => Fallback::Fail,
             // The owner would return with the value that this write replaces.
-            false if self.reach_in(self.pool) == Reach::OnlyOwners && !self.has_session => Fallback::Fail,
+            false if self.reach_in(self.pool) == Reach::OnlyOwners && !self.has_session() => Fallback::Fail,
             false if self.is_at_session => Fallback::LoseState(time_left),
             false => Fallback::OtherBackend(time_left),
         }
@@ -49,12 +50,7 @@ impl RoutedRequest<'_> {
     ) -> RetryFacts {
         let (pool, plain, failed) = (self.pool, self.pool.is_plain, &self.failed_servers);
         let (safe, claimed) = (self.is_safe(), target.is_some_and(|it| it.claimed));
-        let has_candidate = |is_reached| {
-            pool.with_map_and_health(|map, _, health| {
-                let order = self.order(dispatcher, map, health);
-                order.servers().any(|it| self.has_reached(map, it.node) == is_reached)
-            })
-        };
+        let has_candidate = |state| self.with_chooser(dispatcher, |chooser, _| chooser.has_candidate(state));
         RetryFacts {
             pool: VerdictContext {
                 safe,
@@ -64,8 +60,9 @@ impl RoutedRequest<'_> {
                 claimed,
                 plain,
                 owner: target.and_then(|it| pool.health_of(&it.node)).unwrap_or(Health::Left),
-                others_left: target
-                    .is_some_and(|it| if plain { has_candidate(None) } else { it.others_left }),
+                others_left: target.is_some_and(|it| {
+                    if plain { has_candidate(LastAttempt::Untried) } else { it.others_left }
+                }),
                 map_changed: target.is_some_and(|target| is_target_outdated(self, target)),
                 retries: self.retries,
                 retries_max: pool.retries_max,
@@ -81,7 +78,7 @@ impl RoutedRequest<'_> {
             has_budget: true,
             reach: self.reach_in(pool),
             is_at_session: self.is_at_session,
-            has_reached_backend: failed.iter().any(|it| it.is_reached) && has_candidate(Some(true)),
+            has_reached_backend: failed.iter().any(|it| it.is_reached) && has_candidate(LastAttempt::Reached),
             may_await_redial: !self.awaits_redial.get() && failed.iter().any(FailedServer::may_return),
             other_pool: self.other_pool,
             has_directory: false,
@@ -96,29 +93,58 @@ impl RoutedRequest<'_> {
         self.progress.has_waited = true;
     }
 
-    pub(crate) fn leave_server(&mut self, target: Option<&AttemptTarget>, outcome: AttemptOutcome) {
-        if let Some(target) = target.filter(|_| self.pool.is_plain) {
+    /// Ends the request's resends at a backend, and frees its place there.
+    pub(crate) fn leave_backend(&mut self) {
+        self.resends = 0;
+        self.place.set(None);
+    }
+
+    /// Lets the next choice pass the target of an attempt.
+    pub(crate) fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
+        if self.pool.is_plain {
             let is_reached = self.is_connection_fault || !matches!(outcome, AttemptOutcome::NotSent(_));
             self.failed_servers.push(FailedServer { node: Rc::clone(&target.node), is_reached });
+        } else if !self.progress.is_keyless {
+            // Without a key, each attempt has another partition.
+            self.tried.insert(target.position);
         }
     }
 
-    /// Makes the backends that may return candidates again.
-    pub(crate) fn await_redial(&mut self) {
-        self.awaits_redial.set(true);
-        self.failed_servers.retain(|failed| !failed.is_reached && !failed.may_return());
-        self.tried = TriedOwners::default();
+    /// Makes the backends candidates again whose failures this step has settled. No other function does that.
+    pub(crate) fn reset_tried(&mut self, step: Step) {
+        match step {
+            // The partition has other owners, or its owners have had time to recover.
+            Step::Follow(_) | Step::Hold(_) => self.tried = TriedOwners::default(),
+            // The last attempt says nothing against its backend.
+            Step::Resend(_) | Step::UndoSpread => drop(self.failed_servers.pop()),
+            // A session stays at its backend.
+            Step::Retry(_) if self.is_at_session => drop(self.failed_servers.pop()),
+            Step::AwaitRedial(_) => {
+                self.failed_servers.retain(|failed| !failed.is_reached && !failed.may_return());
+            }
+            // In another pool, the request begins anew.
+            Step::ChangePool(..) => {}
+            Step::Retry(_) | Step::NextOwner(_) | Step::Respond | Step::Fail(_) => {}
+        }
     }
 
-    /// Whether the last attempt at a backend has reached it. `None`: the backend has not failed at its present address.
-    pub(crate) fn has_reached(&self, map: &Map, node: NodeIndex) -> Option<bool> {
-        let node = map.node(node)?;
-        let is_node = |it: &&FailedServer| it.node.id == node.id && it.node.addr == node.data;
-        self.failed_servers.iter().rfind(is_node).map(|failed| failed.is_reached)
+    /// The ordinary backends that have failed the request, as far as this map has them at the same address.
+    #[inline(always)]
+    pub(crate) fn failed_backends(&self, map: &Map) -> Vec<FailedBackend> {
+        if self.failed_servers.is_empty() {
+            return Vec::new();
+        }
+        self.failed_servers.iter().filter_map(|failed| failed.in_map(map)).collect()
     }
 }
 
 impl FailedServer {
+    #[cold]
+    fn in_map(&self, map: &Map) -> Option<FailedBackend> {
+        let (node, entry) = map.node_by_id(&self.node.id)?;
+        (entry.data == self.node.addr).then_some(FailedBackend { node, was_reached: self.is_reached })
+    }
+
     fn may_return(&self) -> bool {
         !self.is_reached && self.node.pool.is_worth_waiting()
     }

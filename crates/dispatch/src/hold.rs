@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ringway_net::random::ordered;
-use ringway_route::{HoldCapacity, HoldLimits, Reason, TriedOwners, hold, verdict};
+use ringway_route::{HoldCapacity, HoldLimits, Reason, hold, verdict};
 use ringway_topology::{Epoch, Health, Map, NodeId, Ownership, Partition, StoreId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -102,8 +102,7 @@ pub(crate) async fn hold_request(
     };
     held.pauses += 1;
     let (until, partition) = (held.until, request.partition);
-    // After a hold every owner may be tried again. In `claimed` ownership, newer claims are also counted from 0 again.
-    request.tried = TriedOwners::default();
+    // After a hold, newer claims are counted from 0 again.
     if claimed {
         request.misdirected_count = 0;
     }

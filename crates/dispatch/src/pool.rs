@@ -12,8 +12,8 @@ use std::time::Duration;
 use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
 use ringway_route::queue::QueueOptions;
-use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, RetryBudget};
-use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase, SnapshotReader};
+use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget};
+use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotReader};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -33,8 +33,6 @@ use crate::spread::PoolSpread;
 
 /// Maximum number of partitions that are examined to find one with a healthy primary.
 const ANY_PARTITION_TRIES_MAX: u64 = 1_024;
-/// Maximum number of servers among which the one with the fewest open requests is found.
-const SERVERS_COMPARED_MAX: usize = 64;
 
 /// A service that routes can name: ordinary servers, which know nothing of ringway. Routes that name no pool use
 /// the nodes of the routers' own feed.
@@ -450,6 +448,13 @@ impl Pool {
         }
     }
 
+    /// What the backends of this map are.
+    #[inline]
+    #[must_use]
+    pub fn kind(&self, map: &Map) -> PoolKind {
+        PoolKind::of(map, self.is_plain, self.ask_former_owner.is_some())
+    }
+
     /// Whether a server has stopped responding to the requests for this [page](crate::RoutedRequest::page) only, or with
     /// `None` for all pages. Health checks that need a response know better.
     #[must_use]
@@ -620,52 +625,5 @@ impl Pool {
             let nth = |step: u64| Partition(((start + step) % count) as u32);
             (0..count.min(ANY_PARTITION_TRIES_MAX)).map(nth).find(is_healthy).unwrap_or_else(|| nth(0))
         })
-    }
-
-    /// The ordinary server with the fewest open requests in proportion to its weight, for a request without a key. Equal
-    /// servers take turns at random. `None` if no server that `is_untried` looks healthy.
-    #[cold]
-    pub(crate) fn least_loaded(
-        &self,
-        map: &Map,
-        is_untried: impl Fn(NodeIndex) -> bool,
-        now: Duration,
-        random: u64,
-    ) -> Option<NodeIndex> {
-        let count = map.nodes().len();
-        let nth = |step: usize| (random as usize % count + step) % count;
-        let healthy = (0..count).map(nth).filter(|at| {
-            let (node, index) = (&map.nodes()[*at], NodeIndex(*at as u16));
-            matches!(node.health, Health::Alive | Health::Unknown)
-                && node.phase == Phase::Active
-                && is_untried(index)
-                && self.nodes.admits(index, now)
-        });
-        let loads = healthy.take(SERVERS_COMPARED_MAX).map(|at| {
-            let index = NodeIndex(at as u16);
-            let open = match self.has_queue {
-                true => self.nodes.at(index).map_or(0, |node| self.queue_load(&node)),
-                false => self.nodes.outstanding(index),
-            };
-            (index, self.ramp.weight(&map.nodes()[at]), u64::from(open))
-        });
-        let loads: Vec<_> = loads.collect();
-        // a/b < c/d is a*d < c*b.
-        let is_less = |a: &(NodeIndex, u64, u64), b: &(NodeIndex, u64, u64)| a.2 * b.1 < b.2 * a.1;
-        let least = loads
-            .iter()
-            .copied()
-            .reduce(|least, other| if is_less(&other, &least) { other } else { least })?;
-        let equal = || loads.iter().filter(|other| !is_less(&least, other));
-        let weights: u64 = equal().map(|(_, weight, _)| weight).sum();
-        let mut turn = (random >> 32) % weights.max(1);
-        let chosen = equal().find(|(_, weight, _)| match turn.checked_sub(*weight) {
-            Some(rest) => {
-                turn = rest;
-                false
-            }
-            None => true,
-        });
-        chosen.map(|(index, ..)| *index)
     }
 }

@@ -4,20 +4,19 @@
 //! because the flood would otherwise move on to the next backend.
 
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use ringway_route::Reason;
 use ringway_route::queue::{FairQueue, LongestLine, Prospect, QueueOptions, Ticket};
-use ringway_route::{Access, PoolChange, Reason, TriedOwners, Verdict};
+use ringway_topology::Phase;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempts::choose_again;
-use crate::{AttemptTarget, Dispatcher, Exchange, Node, Pool, RoutedRequest, Upload as _, Wait};
+use crate::{AttemptTarget, Dispatcher, Node, Pool, RequestProgress, RoutedRequest};
 
 /// A waiting request chooses its backend again after each such pause, and when it gets a place. No single event
 /// announces all causes: maps, tables, rooms, ejections, slow starts and clients that have closed.
@@ -48,25 +47,48 @@ pub(crate) struct BackendQueue {
 pub struct Place(Arc<BackendQueue>);
 
 /// A request in a line. Dropping it ends the wait, also if the client has left.
-struct Waiter<'w> {
-    node: &'w Node,
-    queue: &'w BackendQueue,
+pub(crate) struct Waiter {
+    node: Rc<Node>,
+    queue: Arc<BackendQueue>,
     ticket: Ticket,
     place: oneshot::Receiver<Place>,
     since: Instant,
+    /// When the request is refused.
+    until: Instant,
     /// The longest line when the request arrived.
     longest_line: LongestLine,
+    state_at_arrival: BackendState,
     is_refused: bool,
 }
 
-/// Adds a wait to its request when it is dropped, so that the access log also has the wait of a client that has left.
-struct TimedWait<'e, 'r, E: Exchange<'r>> {
-    exchange: &'e mut E,
-    since: Instant,
-    request: PhantomData<&'r ()>,
+/// What a request gets at a backend that has just been full.
+pub(crate) enum Arrival {
+    Place(Place),
+    Waiting(Box<Waiter>),
 }
 
-/// Takes a place at the target, unless the request has one from the copy that it resends. `false`: it must [`wait`].
+/// How a wait in a line ends.
+pub(crate) enum Turn {
+    Place(Place),
+    /// The request keeps its position if the choice is the same.
+    ChooseAgain,
+}
+
+/// What makes a backend a worse choice than it was.
+#[derive(PartialEq)]
+struct BackendState {
+    /// Its address, its phase, and whether it is down.
+    listing: Option<(SocketAddr, Phase, bool)>,
+    is_spared: bool,
+}
+
+/// Adds a wait to its request when it is dropped, so that the access log also has the wait of a client that has left.
+struct TimedWait<'p> {
+    progress: &'p mut RequestProgress,
+    since: Instant,
+}
+
+/// Takes a place at the target, unless the request has one from its wait or from a resent copy. `false`: the target is full.
 #[inline(never)]
 pub(crate) fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) -> bool {
     let queue = request.pool.queue_of(&target.node);
@@ -76,121 +98,96 @@ pub(crate) fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) 
     request.place.get_mut().is_some()
 }
 
-/// Waits until the request has a place at the target, or belongs elsewhere. Returns the choice for its next attempt.
-///
-/// *Errors*: the reason for the client.
+/// Puts a request into the line of its key. `has_new_key`: see [`Exchange::has_new_key`](crate::Exchange::has_new_key).
 #[cold]
-pub(crate) async fn wait<'r, E: Exchange<'r>>(
+pub(crate) fn arrive(
     dispatcher: &Dispatcher,
-    exchange: &mut E,
-    target: &AttemptTarget,
-) -> Result<Result<AttemptTarget, Verdict>, Reason> {
-    exchange.begin_wait(Wait::Queue(&target.node));
-    let end = wait_in_line(dispatcher, exchange, target).await;
-    let progress = &mut exchange.request().progress;
-    progress.attempt_started = Instant::now();
-    if let Some(choice) = end.inspect_err(|_| progress.node = Some(Rc::clone(&target.node)))? {
-        return Ok(choice);
-    }
-    let time_left = exchange.request().time_left();
-    exchange.change_pool(PoolChange::AwaitMove, Reason::Superseded).await?;
-    exchange.request().limit_time_left(time_left);
-    exchange.request().open(dispatcher)?;
-    Ok(choose_again(dispatcher, exchange.request()))
-}
-
-/// `None`: the key is leaving its pool.
-async fn wait_in_line<'r, E: Exchange<'r>>(
-    dispatcher: &Dispatcher,
-    exchange: &mut E,
-    target: &AttemptTarget,
-) -> Result<Option<Result<AttemptTarget, Verdict>>, Reason> {
-    let client_delay_end = exchange.upload().client_delay_until();
-    let is_keyless = exchange.has_new_key() || exchange.request().progress.is_keyless;
-    let (request, node) = (exchange.request(), &*target.node);
-    let key = if is_keyless { LongestLine::KEYLESS } else { request.progress.hash };
-    let Some(mut waiter) = Waiter::arrive(dispatcher, request, node, key) else {
-        return Ok(Some(Ok(target.clone())));
-    };
-    request.extend_deadline(client_delay_end);
-    request.progress.has_waited = true;
+    request: &RoutedRequest<'_>,
+    node: &Rc<Node>,
+    has_new_key: bool,
+) -> Arrival {
     let pool = request.pool;
+    let queue = Arc::clone(pool.queue_of(node));
+    let cells = node.metrics.queue();
+    let is_keyless = has_new_key || request.progress.is_keyless;
+    let key = if is_keyless { LongestLine::KEYLESS } else { request.progress.hash };
+    // A queue takes no more of the worker's places for requests than it leaves to the other backends.
+    let must_not_grow = cells.waiting.value() as usize >= dispatcher.free_places(pool);
+    let (sender, place) = oneshot::channel();
+    let in_line = queue.change(|rule| {
+        (!rule.try_open()).then(|| (rule.arrive(key, sender, must_not_grow), rule.longest_line()))
+    });
+    let Some(((ticket, _refused), longest_line)) = in_line else { return Arrival::Place(Place(queue)) };
+    cells.waiting.add(1);
     let waited = Duration::from_micros(request.progress.queued_micros.into());
     // In a long line, each request would otherwise be sent too late, and the backend would work for nobody.
-    let until = waiter.since + pool.queue_time.saturating_sub(waited).min(request.time_left() / 2);
-    // Each choice for such a request may differ, so it follows only one with a better [`Prospect`].
-    let is_choice_random = request.progress.is_keyless || request.access == Access::ReadAny;
-    let backend_state = || {
-        let listed = pool
-            .with_map(|map| map.node_by_id(&node.id).map(|(_, it)| (it.data, it.phase, it.health.is_down())));
-        (listed, node.is_spared(dispatcher.now()))
-    };
-    let prospect = |node: &Node| pool.queue_of(node).change(|rule| rule.prospect());
-    let state_at_arrival = backend_state();
-    let timed = TimedWait { exchange, since: waiter.since, request: PhantomData };
-    loop {
-        let place = timeout_at(until.min(Instant::now() + RECHECK_PAUSE), &mut waiter.place).await.ok();
-        waiter.is_refused = place.as_ref().map_or(Instant::now() >= until, Result::is_err);
-        let place = place.transpose().or(Err(Reason::QueueFull))?;
-        if waiter.is_refused {
-            return Err(Reason::QueueTimeout);
-        }
-        if !timed.exchange.confirm_pool()? {
-            return Ok(None);
-        }
-        let request = timed.exchange.request();
-        request.tried = TriedOwners::default();
-        if waiter.since.elapsed() >= (until - waiter.since) / 4 {
-            waiter.queue.change(|rule| rule.note_long_wait(waiter.ticket));
-        }
-        let choice = if is_choice_random && backend_state() == state_at_arrival {
-            let other = place.is_none().then(|| choose_again(dispatcher, request).ok()).flatten();
-            Ok(other.filter(|it| prospect(&it.node) < prospect(node)).unwrap_or_else(|| target.clone()))
-        } else {
-            choose_again(dispatcher, request)
+    let wait_max = pool.queue_time.saturating_sub(waited).min(request.time_left() / 2);
+    let since = Instant::now();
+    Arrival::Waiting(Box::new(Waiter {
+        node: Rc::clone(node),
+        queue,
+        ticket,
+        place,
+        since,
+        until: since + wait_max,
+        longest_line,
+        state_at_arrival: BackendState::of(dispatcher, pool, node),
+        is_refused: false,
+    }))
+}
+
+impl Waiter {
+    /// Waits for a place, for [`RECHECK_PAUSE`] at most.
+    ///
+    /// *Errors*: the queue has refused the request.
+    pub(crate) async fn wait(&mut self, progress: &mut RequestProgress) -> Result<Turn, Reason> {
+        progress.has_waited = true;
+        let timed = TimedWait { progress, since: Instant::now() };
+        let turn = match timeout_at(self.until.min(timed.since + RECHECK_PAUSE), &mut self.place).await {
+            Ok(Ok(place)) => Ok(Turn::Place(place)),
+            Ok(Err(_)) => Err(Reason::QueueFull),
+            Err(_) if Instant::now() >= self.until => Err(Reason::QueueTimeout),
+            Err(_) => Ok(Turn::ChooseAgain),
         };
-        let is_same_backend = choice.as_ref().is_ok_and(|it| it.node.addr == node.addr);
-        if place.is_some() || !is_same_backend {
-            request.place.set(place.filter(|_| is_same_backend));
-            return Ok(Some(choice));
+        self.is_refused = turn.is_err();
+        if !self.is_refused && self.since.elapsed() >= (self.until - self.since) / 4 {
+            self.queue.change(|rule| rule.note_long_wait(self.ticket));
         }
+        timed.progress.attempt_started = Instant::now();
+        turn
+    }
+
+    /// Whether the backend's listing or its ejection has changed during the wait.
+    pub(crate) fn has_backend_changed(&self, dispatcher: &Dispatcher, pool: &Pool) -> bool {
+        BackendState::of(dispatcher, pool, &self.node) != self.state_at_arrival
+    }
+
+    /// Whether the request would have a better [`Prospect`] at another backend.
+    pub(crate) fn is_better_off_at(&self, pool: &Pool, other: &Node) -> bool {
+        let prospect = |queue: &BackendQueue| queue.change(|rule| rule.prospect());
+        prospect(pool.queue_of(other)) < prospect(&self.queue)
     }
 }
 
-impl<'w> Waiter<'w> {
-    /// `None`: a place has just become free, and the request has it.
-    fn arrive(
-        dispatcher: &Dispatcher,
-        request: &mut RoutedRequest<'_>,
-        node: &'w Node,
-        key: u64,
-    ) -> Option<Self> {
-        let (queue, cells) = (request.pool.queue_of(node), node.metrics.queue());
-        // A queue takes no more of the worker's places for requests than it leaves to the other backends.
-        let must_not_grow = cells.waiting.value() as usize >= dispatcher.free_places(request.pool);
-        let (sender, place) = oneshot::channel();
-        let arrival = queue.change(|rule| {
-            (!rule.try_open()).then(|| (rule.arrive(key, sender, must_not_grow), rule.longest_line()))
+impl BackendState {
+    fn of(dispatcher: &Dispatcher, pool: &Pool, node: &Node) -> Self {
+        let listing = pool.with_map(|map| {
+            map.node_by_id(&node.id).map(|(_, entry)| (entry.data, entry.phase, entry.health.is_down()))
         });
-        let Some(((ticket, _refused), longest_line)) = arrival else {
-            request.place.set(Some(Place(Arc::clone(queue))));
-            return None;
-        };
-        cells.waiting.add(1);
-        Some(Self { node, queue, ticket, place, since: Instant::now(), longest_line, is_refused: false })
+        Self { listing, is_spared: node.is_spared(dispatcher.now()) }
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for Waiter {
     fn drop(&mut self) {
         self.queue.change(|rule| rule.leave(self.ticket));
         self.node.metrics.queue().end_wait(self.since.elapsed(), self.is_refused, self.longest_line);
     }
 }
 
-impl<'r, E: Exchange<'r>> Drop for TimedWait<'_, 'r, E> {
+impl Drop for TimedWait<'_> {
     fn drop(&mut self) {
-        let total = &mut self.exchange.request().progress.queued_micros;
+        let total = &mut self.progress.queued_micros;
         *total = total.saturating_add(self.since.elapsed().as_micros().try_into().unwrap_or(u32::MAX));
     }
 }

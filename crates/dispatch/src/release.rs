@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_route::TriedOwners;
 use ringway_route::hold::{RELEASE_SLOTS, release_wait_max};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -52,7 +51,6 @@ pub(crate) async fn wait_for_turn(request: &mut RoutedRequest<'_>, server: Socke
     let held = request.progress.held_since.map_or(Duration::ZERO, |since| since.elapsed());
     let gate = request.pool.source.release_gates().of(server);
     request.release = Some(Box::new(gate.pass(held, request.deadline()).await));
-    request.tried = TriedOwners::default();
 }
 
 impl ReleaseGates {

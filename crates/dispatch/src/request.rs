@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Reach};
-use ringway_route::{Access, Delivery, HealthView, PickReason, Reason, TriedOwners};
+use ringway_route::candidates::{PoolHealth, Reach};
+use ringway_route::chooser::RequestTraits;
+use ringway_route::{Access, Affinity, AffinityCause, Delivery, PickReason, Reason, TriedOwners};
 use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPLICAS_MAX};
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::dispatcher::Dispatcher;
 use crate::failover::FailedServer;
 use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
-use crate::nodes::{Node, Nodes};
+use crate::nodes::Node;
 use crate::pool::Pool;
 use crate::queue::Place;
 use crate::release::Release;
@@ -180,11 +181,9 @@ pub struct RoutedRequest<'r> {
     pub partition: Partition,
     /// Which owners may serve the request.
     pub access: Access,
-    /// The server that should get the request although it does not own the key.
-    pub(crate) preferred_server: Option<PreferredServer>,
-    /// That server has the client's session or room.
-    pub(crate) has_session: bool,
-    /// The last attempt went to that server.
+    /// The ordinary backend that should get the request in place of its key's owner.
+    pub(crate) affinity: Option<NamedAffinity>,
+    /// The last attempt went to the backend with the client's session or room.
     pub(crate) is_at_session: bool,
     /// The request leaves state at its server although it only reads, as a long connection does.
     pub is_stateful: bool,
@@ -209,6 +208,7 @@ pub struct RoutedRequest<'r> {
     deadline: Cell<Instant>,
     /// When the client gives up, if it has said so.
     pub client_deadline: Option<Instant>,
+    /// The storage nodes that have failed the request.
     pub(crate) tried: TriedOwners,
     /// The newest claim that a refusal named. Only this request follows it.
     claim: Option<LearnedClaim>,
@@ -251,8 +251,8 @@ impl<'r> RoutedRequest<'r> {
             pool,
             partition,
             access,
-            has_session: preferred_server.is_some(),
-            preferred_server,
+            affinity: preferred_server
+                .map(|backend| Affinity { backend, cause: AffinityCause::StickyCookie }),
             is_at_session: false,
             is_stateful: false,
             follows_rooms: false,
@@ -310,67 +310,38 @@ impl<'r> RoutedRequest<'r> {
         Ok(())
     }
 
-    /// Sends the request to this server first, also if it has no key.
-    pub fn prefer(&mut self, server: PreferredServer) {
-        (self.preferred_server, self.has_session) = (Some(server), false);
+    /// The ordinary backend that should get the request in place of its key's owner.
+    #[must_use]
+    pub fn affinity(&self) -> Option<NamedAffinity> {
+        self.affinity
     }
 
-    /// [`Self::prefer`] for a server with the client's session or room. Its errors do not send the request elsewhere.
-    pub fn prefer_session(&mut self, server: PreferredServer) {
-        (self.preferred_server, self.has_session) = (Some(server), true);
+    /// Replaces the [affinity](Self::affinity) for the next choice.
+    pub fn set_affinity(&mut self, affinity: Option<NamedAffinity>) {
+        self.affinity = affinity;
+        self.is_at_session = false;
     }
 
-    /// Takes back [`Self::prefer_session`].
-    pub fn forget_session(&mut self) {
-        self.preferred_server.take_if(|_| self.has_session);
-        (self.has_session, self.is_at_session) = (false, false);
+    /// What the request does at its backend.
+    #[inline]
+    #[must_use]
+    pub fn traits(&self) -> RequestTraits {
+        RequestTraits {
+            access: self.access,
+            is_keyless: self.progress.is_keyless,
+            is_stateful: self.is_stateful,
+        }
     }
 
     /// The ordinary servers of a pool that the request may get.
     #[must_use]
     pub fn reach_in(&self, pool: &Pool) -> Reach {
-        match self.access {
-            _ if self.progress.is_keyless => Reach::AllServers,
-            Access::Write if pool.ask_former_owner.is_some() => Reach::OnlyOwners,
-            Access::Write => Reach::Owners,
-            _ if self.is_stateful => Reach::Owners,
-            _ => Reach::AllServers,
-        }
+        self.traits().reach(pool.ask_former_owner.is_some())
     }
 
-    /// The order of the pool's ordinary servers.
-    pub(crate) fn order<'m>(
-        &self,
-        dispatcher: &Dispatcher,
-        map: &'m Map,
-        health: HealthView,
-    ) -> PoolOrder<'m, Nodes>
-    where
-        'r: 'm,
-    {
-        let server =
-            self.preferred_server.and_then(|server| server.find(map, map.owners(self.partition).as_slice()));
-        let has_session = |node| self.has_session && !self.pool.is_silent(node, None);
-        let preferred = server.map(|node| Preferred { node, has_session: has_session(node) });
-        // Another server would say that the only copy of a value does not exist.
-        let is_only_copy =
-            self.pool.ask_former_owner.is_some() && map.settings().replicas == 1 && !self.progress.is_keyless;
-        let reach = if is_only_copy { Reach::OnlyOwners } else { self.reach_in(self.pool) };
-        let (partition, loads) = (self.partition, &*self.pool.nodes);
-        let has_home = !self.progress.is_keyless && self.access != Access::ReadAny;
-        let interim = has_home.then(|| self.pool.ramp.interim((map, health), partition, self.follows_rooms));
-        let (interim, stand_in) = (interim.flatten().map(|it| it.node), self.pool.stand_in(map, partition));
-        PoolOrder {
-            map,
-            partition,
-            health,
-            preferred,
-            interim,
-            stand_in,
-            reach,
-            loads,
-            now: dispatcher.now(),
-        }
+    /// Whether a backend has the client's session or room.
+    pub(crate) fn has_session(&self) -> bool {
+        self.affinity.is_some_and(|affinity| affinity.cause.has_state())
     }
 
     /// Records that a node may have processed the request.
@@ -427,7 +398,6 @@ impl<'r> RoutedRequest<'r> {
         let failed = self.progress.node.as_ref().map(|node| &node.id);
         self.partition = self.pool.any_partition(failed, dispatcher.now(), dispatcher.random_word());
         self.progress.partition = Some(self.partition);
-        self.tried = TriedOwners::default();
     }
 
     /// Remembers a claim from a refusal if it is about this request's partition and newer than the one remembered.
@@ -465,6 +435,9 @@ impl Drop for RoutedRequest<'_> {
     }
 }
 
+/// An affinity that holds from map to map.
+pub type NamedAffinity = Affinity<PreferredServer>;
+
 /// A server that may have state of the client in memory, by the hash of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PreferredServer(pub u64);
@@ -474,6 +447,12 @@ impl PreferredServer {
     #[must_use]
     pub fn hash_of(map: &Map, server: &NodeId) -> u64 {
         KeyHasher::new(map.settings()).hash_name(server)
+    }
+
+    /// The server at this index of a map.
+    #[must_use]
+    pub fn at(map: &Map, index: NodeIndex) -> Option<Self> {
+        map.node(index).map(|node| Self(Self::hash_of(map, &node.id)))
     }
 
     /// This server and then the `owners`. `None` if the server is not listed, or is the first owner.

@@ -178,6 +178,11 @@ impl RequestFacts {
         }
     }
 
+    /// The request's `X-Request-Id`.
+    pub(crate) fn id(&self) -> &str {
+        self.request_id.as_ref().and_then(|id| str::from_utf8(id.as_bytes()).ok()).unwrap_or_default()
+    }
+
     fn set_route(&mut self, route: Option<usize>, core: &RouterCore) {
         self.route = route;
         if let (Some(line), Some(route)) = (&mut self.log_line, route) {
@@ -355,9 +360,6 @@ impl<'r> Exchange<'r> {
             (true, false) => Access::ReadPrimary,
             (true, true) => Access::ReadAny,
         };
-        // A node that speaks the node contract serves only its own keys.
-        let sticky_session = facts.sticky_session.as_ref().filter(|_| pool.is_plain);
-        let preferred_server = sticky_session.and_then(|session| session.preferred_server());
         let (request_body, writer) = match resumed.and_then(|resumed| resumed.upload) {
             None => (ReplayableBody::new(body, core.options.upstream.replay_bytes), writer),
             Some((body, writer)) => (body, writer.filter(|_| !safe)),
@@ -390,7 +392,7 @@ impl<'r> Exchange<'r> {
                 partition,
                 access,
                 time,
-                preferred_server,
+                None,
             ),
             facts,
         })

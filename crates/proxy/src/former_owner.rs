@@ -17,9 +17,9 @@
 use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
-use ringway_dispatch::AttemptTarget;
 use ringway_dispatch::metrics::FormerOwner;
 use ringway_dispatch::owner_history::EarlierServers;
+use ringway_dispatch::{AttemptTarget, debug_log};
 use ringway_http::upstream::UpstreamBody;
 use ringway_route::AttemptOutcome::{Lost, NotSent, RequestBody};
 use ringway_route::{HealthView, Reason, RetryFacts, Step, next_step};
@@ -304,6 +304,7 @@ async fn ask(
     let kept = (request.attempt_limit, request.retries, request.progress.repeat_cause.take());
     (request.progress.attempt_started, request.attempt_limit) = (now, until - now);
     (request.retries, request.resends) = (0, 0);
+    debug_log::wait_for(exchange.facts.id(), "misses");
     let (outcome, is_connection_fault) = loop {
         let method = if let Purpose::Derived(request) = purpose { Some(&request.parts.method) } else { None };
         trace::begin_attempt(exchange, &target.node, method);
@@ -314,6 +315,7 @@ async fn ask(
         let Step::Resend(pause) = next_step(outcome, &RetryFacts { is_idempotent: true, ..facts }) else {
             break (outcome, facts.is_connection_fault);
         };
+        debug_log::step(exchange.facts.id(), Some(outcome), Step::Resend(pause));
         exchange.routed.begin_resend(outcome);
         tokio::time::sleep(pause).await;
     };

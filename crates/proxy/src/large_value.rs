@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use ringway_dispatch::{Pool, Wait};
+use ringway_dispatch::{Pool, Wait, debug_log};
 use ringway_route::Reason;
 use ringway_route::upload_pace::UploadPace;
 use ringway_topology::Ownership;
@@ -113,7 +113,7 @@ async fn reserve(
         exchange.facts.detail = Some(detail.into());
         return Err(Reason::BodyMemoryFull);
     }
-    tracing::debug!(bytes, "an upload waits for `upstream.body_memory_max`");
+    debug_log::wait_for(exchange.facts.id(), "body_memory");
     exchange.routed.progress.has_waited = true;
     let wait_max = MEMORY_WAIT_MAX.min(exchange.routed.limits.total);
     if timeout(wait_max, memory.wait_for(bytes, max)).await.is_err() {

@@ -78,6 +78,7 @@
 //! `docs/internals/request-path.md` describes the same path in prose.
 
 pub mod access_log;
+mod affinity;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};

@@ -1,39 +1,35 @@
-//! The reasons to send a request to another server than its key's owner: its room is there, the key is hot, the owner is
-//! busy or answers with a chosen status, or the pool has no server left.
-//! [`ringway_route::candidates`](mod@ringway_route::candidates) has the order and the rules.
+//! The routes whose requests may leave their key's owner: their settings, the change to the backup pool, and the response
+//! that is kept while another backend is asked. [`affinity`] ties a request to a backend within its pool.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-use http::{Method, Response, StatusCode, header};
+use http::{Response, StatusCode};
 use ringway_dispatch::rooms::Room;
-use ringway_dispatch::{
-    AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, PreferredServer, RoutedRequest, Upload,
-};
+use ringway_dispatch::{AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, RoutedRequest};
 use ringway_http::body::Body;
-use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::candidates::{PoolHealth, PoolOrder, Preferred, Side};
+use ringway_route::candidates::{PoolHealth, Side, WithoutLoads};
 use ringway_route::spread::SpreadOptions;
-use ringway_route::{Access, PickReason, candidates};
-use ringway_topology::Partition;
+use ringway_route::{Affinity, AffinityCause, Chooser};
+use ringway_topology::{Map, Partition};
 
 use crate::RoutePolicy;
+use crate::affinity::{self, Occasion, RoomSearch, set_affinity};
 use crate::exchange::Exchange;
 use crate::follow_body::keep_until_end;
 use crate::limits::RouteLimits;
-use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 
 type NodeResponse = Response<UpstreamBody>;
 
-/// The settings of a route that has one of these reasons, or tells its servers of them.
+/// The settings of such a route, or of one that tells its backends about a key's owners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OtherServerRules {
     /// With the name of the route.
-    busy: Option<(Arc<str>, BusyOptions)>,
-    spread: Option<SpreadOptions>,
+    pub(crate) busy: Option<(Arc<str>, BusyOptions)>,
+    pub(crate) spread: Option<SpreadOptions>,
     pub(crate) retry_statuses: Vec<StatusCode>,
     /// The route's limits in its backup pool.
     pub(crate) backup: Option<RouteLimits>,
@@ -52,9 +48,8 @@ pub(crate) struct OtherServerState {
     pub(crate) room: Weak<Room>,
     /// The fields for the next attempt.
     pub(crate) owner_headers: Option<OwnerHeaders>,
-    open: Option<OpenAtServer>,
-    /// `spread` has named the preferred backend.
-    is_spread: bool,
+    /// Counts the request for `busy`.
+    pub(crate) open: Option<OpenAtServer>,
     /// The last response after which another server was asked, with its server and its pool.
     withheld: Option<(NodeResponse, Option<Rc<Node>>, usize)>,
 }
@@ -67,7 +62,7 @@ pub(crate) struct OwnerHeaders {
 }
 
 impl OtherServerRules {
-    /// `None` if the policy has none of the reasons.
+    /// `None` if the policy has none of these settings.
     pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
         let (busy, retry_statuses) =
             (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
@@ -92,12 +87,9 @@ impl OtherServerState {
     pub(crate) fn begin_attempt(
         &mut self,
         limits: &RouteLimits,
-        request: &mut RoutedRequest<'_>,
+        request: &RoutedRequest<'_>,
         target: &AttemptTarget,
     ) {
-        if self.is_spread && request.progress.pick_reason == Some(PickReason::StickyCookie) {
-            request.progress.pick_reason = Some(PickReason::Spread);
-        }
         self.open.iter_mut().for_each(|open| open.move_to(&target.node.id));
         let is_wanted = limits.other_server.as_ref().is_some_and(|rules| rules.has_owner_headers);
         self.owner_headers =
@@ -123,100 +115,28 @@ pub(crate) fn may_apply(Exchange { facts, routed, .. }: &Exchange<'_>) -> bool {
     facts.other_server.is_some() || facts.sticky_session.is_some() || routed.pool.has_rooms()
 }
 
-/// Chooses the pool and the preferred server before the first attempt.
+/// Chooses the pool and the affinity before the first attempt.
 #[cold]
 pub(crate) fn begin<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>) {
-    let (limits, pool) = (exchange.limits, exchange.routed.pool);
-    let rules = limits.other_server.as_deref();
-    let room =
-        (follows_rooms(exchange) && pool.has_rooms()).then(|| pool.room(exchange.routed.progress.hash));
-    let state = exchange.facts.other_server.get_or_insert_default();
-    state.room = room.iter().flatten().next().map(Arc::downgrade).unwrap_or_default();
+    let rules = exchange.limits.other_server.as_deref();
+    // The route's own pool also knows the rooms that are at its backup.
+    let room = &affinity::find_room(exchange);
     if let Some(backup) = rules.and_then(|rules| rules.backup.as_ref()) {
-        let of_backup = &core.dispatcher.pools[backup.pool];
-        let is_room_at_backup = room.iter().flatten().any(|room| room.side == Side::Backup);
-        let request = &exchange.routed;
-        let places = [(pool, request.partition), (of_backup, of_backup.locate(&state.key).0)];
-        let session = exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server());
-        let (first, other_pool) = order_pools(core, request, places, session, is_room_at_backup);
+        let is_room_at_backup = matches!(room, RoomSearch::Found(room) if room.side == Side::Backup);
+        let (first, other_pool) =
+            order_pools(exchange, &core.dispatcher.pools[backup.pool], is_room_at_backup);
         if first == Side::Backup {
             change_pool(core, exchange);
         }
         exchange.routed.other_pool = other_pool;
     }
+    set_affinity(core, exchange, Occasion::Arrival { rules, room });
+}
+
+/// Which of its route's pools has the request.
+pub(crate) fn side(exchange: &Exchange<'_>) -> Side {
     let is_at_backup = exchange.facts.other_server.as_ref().is_some_and(|state| state.is_at_backup);
-    match (rules.and_then(|rules| rules.busy.as_ref()), room) {
-        (Some((route, busy)), _) if pool.is_plain && !is_at_backup => {
-            avoid_busy_servers(core, exchange, route, *busy)
-        }
-        (_, Some(room)) => prefer_room(exchange, room.as_deref(), is_at_backup),
-        _ => {}
-    }
-    if let Some(options) = rules.and_then(|rules| rules.spread).filter(|_| !is_at_backup) {
-        spread(core, exchange, options);
-    }
-    avoid_silent_page(exchange);
-}
-
-/// Lets a request that waits in a queue follow a room that has begun, moved or ended meanwhile.
-pub(crate) fn follow_room_again(exchange: &mut Exchange<'_>) {
-    let is_at_backup = exchange.facts.other_server.as_ref().is_some_and(|state| state.is_at_backup);
-    if may_apply(exchange)
-        && follows_rooms(exchange)
-        && !is_at_backup
-        && exchange.facts.sticky_session.is_none()
-    {
-        let room = exchange.routed.pool.room(exchange.routed.progress.hash);
-        let state = exchange.facts.other_server.get_or_insert_default();
-        state.room = room.as_ref().map(Arc::downgrade).unwrap_or_default();
-        state.is_spread &= room.is_none();
-        exchange.routed.forget_session();
-        prefer_room(exchange, room.as_deref(), false);
-    }
-}
-
-fn spread(core: &RouterCore, exchange: &mut Exchange<'_>, options: SpreadOptions) {
-    let Exchange { routed: RoutedRequest { pool, progress, access, .. }, facts, limits, .. } = &*exchange;
-    let has_owner = !progress.is_keyless && *access != Access::ReadAny && facts.sticky_session.is_none();
-    if !has_owner || !pool.is_plain || pool.ask_former_owner.is_some() {
-        return;
-    }
-    let is_read = limits.only_reads || matches!(*exchange.method(), Method::GET | Method::HEAD);
-    // The head of a gRPC call does not say whether the call is a stream.
-    let may_be_stream = exchange.is_long_connection() || (facts.call.is_some() && !limits.keeps_streams);
-    let is_spread = exchange.routed.spread(&core.dispatcher, (is_read && !may_be_stream).then_some(options));
-    exchange.facts.other_server.get_or_insert_default().is_spread = is_spread;
-    if is_spread {
-        core.route_metrics(&exchange.facts).spread();
-    }
-}
-
-/// Drops the response to a spread read if it opens an event stream, which would miss the writes of its key. Returns
-/// whether the read must be sent again, to the backend of its key.
-#[cold]
-pub(crate) fn undo_spread(exchange: &mut Exchange<'_>, response: &mut Option<NodeResponse>) -> bool {
-    let may_join_room = exchange.method() == Method::GET && Upload::can_repeat(&&*exchange);
-    let is_stream = |it: &mut NodeResponse| upstream_values(it, header::CONTENT_TYPE).any(is_event_stream);
-    if !may_join_room || response.take_if(is_stream).is_none() {
-        return false;
-    }
-    exchange.facts.other_server.get_or_insert_default().is_spread = false;
-    exchange.routed.undo_spread();
-    follow_room_again(exchange);
-    true
-}
-
-/// Lets a session's request pass its server while that keeps failing, if the server has been silent only for this page. It
-/// may hang, or have one broken page, so the session stays.
-fn avoid_silent_page(exchange: &mut Exchange<'_>) {
-    let session = exchange.facts.sticky_session.as_deref();
-    let Some(server) = session.and_then(|session| session.preferred_server()) else { return };
-    let RoutedRequest { pool, partition, .. } = exchange.routed;
-    let node = pool.with_map(|map| server.find(map, map.owners(partition).as_slice()));
-    if node.is_some_and(|node| pool.is_silent(node, Some(exchange.page()))) {
-        exchange.routed.prefer(server);
-        exchange.facts.other_server.get_or_insert_default().keeps_session = true;
-    }
+    if is_at_backup { Side::Backup } else { Side::Own }
 }
 
 /// Keeps a response for the case that no further attempt brings one.
@@ -241,38 +161,37 @@ pub(crate) fn withheld_response(exchange: &mut Exchange<'_>) -> Option<NodeRespo
     Some(response)
 }
 
-/// Whether a request goes to the server of its key's room. With `misses`, a value must be written at its owner.
-/// `misses` does not apply to gRPC calls.
-pub(crate) fn follows_rooms(exchange: &Exchange<'_>) -> bool {
-    let RoutedRequest { pool, access, progress, .. } = &exchange.routed;
-    pool.is_plain
-        && !progress.is_keyless
-        && *access != Access::ReadAny
-        && progress.pick_reason != Some(PickReason::Spread)
-        && exchange.limits.other_server.as_ref().is_none_or(|rules| rules.busy.is_none())
-        && (pool.ask_former_owner.is_none() || exchange.is_long_connection() || exchange.facts.call.is_some())
-}
-
-/// The pool of the first candidate, and the state of the other pool if that has one. `places`: the own pool and the backup.
+/// The pool of the first attempt, and the state of the other pool if that has a candidate.
 fn order_pools(
-    core: &RouterCore,
-    request: &RoutedRequest<'_>,
-    places: [(&Pool, Partition); 2],
-    session: Option<PreferredServer>,
+    exchange: &Exchange<'_>,
+    backup: &Pool,
     is_room_at_backup: bool,
 ) -> (Side, Option<PoolHealth>) {
-    let maps = places.map(|(pool, _)| (pool.map(), pool.with_map_and_health(|_, _, health| health)));
-    let [own, backup] = [0, 1].map(|at| {
-        let ((pool, partition), (map, health)) = (places[at], &maps[at]);
-        let (reach, loads, now) = (request.reach_in(pool), &*pool.nodes, core.dispatcher.now());
-        let server = session.and_then(|server| server.find(map, map.owners(partition).as_slice()));
-        let preferred = server.map(|node| Preferred { node, has_session: true });
-        let stand_in = pool.stand_in(map, partition);
-        PoolOrder { map, partition, health: *health, preferred, interim: None, stand_in, reach, loads, now }
-    });
-    let first = candidates(&own, Some(&backup), is_room_at_backup).next().map_or(Side::Own, |(side, _)| side);
-    let other = if first == Side::Own { &backup } else { &own };
-    (first, other.servers().next().map(|_| other.pool_health()))
+    let key = exchange.facts.other_server.as_ref().map_or(&[][..], |state| &state.key);
+    let own_map = exchange.routed.pool.map();
+    let backup_map = backup.map();
+    let own = chooser_in(exchange, (exchange.routed.pool, &own_map), exchange.routed.partition);
+    let backup = chooser_in(exchange, (backup, &backup_map), backup.locate(key).0);
+    let first = own.first_pool(&backup, is_room_at_backup);
+    let other = if first == Side::Own { backup.order() } else { own.order() };
+    let has_candidate = other.servers().next().is_some();
+    (first, has_candidate.then(|| other.pool_health()))
+}
+
+/// The request's choice in one pool, by its health checks alone. Ejections only change the order within a pool.
+fn chooser_in<'m>(
+    exchange: &Exchange<'_>,
+    (pool, map): (&Pool, &'m Map),
+    partition: Partition,
+) -> Chooser<'m, WithoutLoads> {
+    let health = pool.with_map_and_health(|_, _, health| health);
+    let session =
+        affinity::cookie_backend(exchange).and_then(|it| it.find(map, map.owners(partition).as_slice()));
+    Chooser {
+        request: exchange.routed.traits(),
+        affinity: session.map(|backend| Affinity { backend, cause: AffinityCause::StickyCookie }),
+        ..Chooser::for_read(pool.kind(map), (map, health), partition, &WithoutLoads)
+    }
 }
 
 /// Sends a request from the route's own pool to its backup, or back.
@@ -282,57 +201,9 @@ pub(crate) fn change_pool<'r>(core: &'r RouterCore, exchange: &mut Exchange<'r>)
     };
     let own = &core.limits[route];
     let backup = own.other_server.as_ref().and_then(|rules| rules.backup.as_ref());
-    (state.is_at_backup, state.open) = (!state.is_at_backup, None);
-    let limits = backup.filter(|_| state.is_at_backup).unwrap_or(own);
+    state.is_at_backup = !state.is_at_backup;
+    state.open = None;
+    let limits = if state.is_at_backup { backup.unwrap_or(own) } else { own };
     exchange.change_pool(core, limits, &state.key);
-    if let Some(server) =
-        exchange.facts.sticky_session.as_ref().and_then(|session| session.preferred_server())
-    {
-        exchange.routed.prefer_session(server);
-    }
     exchange.facts.other_server = Some(state);
-}
-
-fn avoid_busy_servers(
-    core: &RouterCore,
-    exchange: &mut Exchange<'_>,
-    route: &Arc<str>,
-    mut busy: BusyOptions,
-) {
-    let (request, session) = (&mut exchange.routed, exchange.facts.sticky_session.as_deref());
-    let has_server = session.and_then(|session| session.preferred_server()).is_some_and(|server| {
-        request.pool.with_map_and_health(|map, _, health| {
-            server.find(map, &[]).is_some_and(|it| health.admits(map, it))
-        })
-    });
-    if session.is_some() {
-        // The cookie remembers the server.
-        busy.remember = std::time::Duration::ZERO;
-    }
-    let key = (!request.progress.is_keyless).then_some((request.progress.hash, request.partition));
-    let chosen = (!has_server)
-        .then(|| request.pool.choose_unless_busy(&core.dispatcher, key, (route, busy)))
-        .flatten();
-    let open = match chosen {
-        Some((server, open)) => {
-            request.prefer(server);
-            open
-        }
-        None => request.pool.count_open(),
-    };
-    exchange.facts.other_server.get_or_insert_default().open = Some(open);
-}
-
-/// Sends a request to the server of its key's room, or else lets it wait with the rooms of its partition.
-fn prefer_room(exchange: &mut Exchange<'_>, room: Option<&Room>, is_at_backup: bool) {
-    let request = &mut exchange.routed;
-    let room = room.filter(|room| (room.side == Side::Backup) == is_at_backup);
-    request.follows_rooms = !is_at_backup && exchange.facts.sticky_session.is_none();
-    request.pool.with_map_and_health(|map, _, health| {
-        let server =
-            |node| map.node(node).map(|node| PreferredServer(PreferredServer::hash_of(map, &node.id)));
-        if let Some(server) = room.and_then(|room| room.server_in(map, health)).and_then(server) {
-            request.prefer_session(server);
-        }
-    });
 }

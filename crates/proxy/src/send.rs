@@ -9,8 +9,8 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
-    AdmittedAttempt, AttemptTarget, Node, RequestKind, Upload, admit, record_answer, record_failure,
-    record_open_answer, within_limits,
+    AdmittedAttempt, AttemptTarget, Node, RequestKind, Upload, admit, debug_log, record_answer,
+    record_failure, record_open_answer, within_limits,
 };
 use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, UpstreamBody};
@@ -115,6 +115,9 @@ fn kind_of(exchange: &Exchange<'_>) -> RequestKind {
 /// [`AttemptState::wait_terms`].
 #[cold]
 fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>, purpose: Purpose<'_>) -> (Fallback, Duration) {
+    if debug_log::is_enabled() {
+        debug_log::wait_for(exchange.facts.id(), "connection");
+    }
     let request = &exchange.routed;
     let fallback = match purpose {
         Purpose::Attempt => request.fallback(&core.dispatcher, exchange.facts.table_key.is_some()),

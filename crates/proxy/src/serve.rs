@@ -5,17 +5,20 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, header};
 use ringway_dispatch::{AttemptTarget, Upload, Wait, dispatch};
 use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
+use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
 use ringway_http::{clock, out_of_line, task_yield};
 use ringway_route::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
 
+use crate::affinity::{Occasion, set_affinity};
 use crate::exchange::{Exchange, RequestOrigin};
 use crate::headers::ScreeningResult;
 use crate::key_body::{ResumedRequest, serve_with_body};
+use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
 use crate::{former_owner, large_value, other_server, table, trace};
@@ -77,14 +80,8 @@ pub(crate) fn serve_request(
         }
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
-        let result = loop {
-            let result =
-                dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
-            let is_spread = exchange.routed.progress.pick_reason == Some(PickReason::Spread);
-            if !is_spread || result.is_err() || !other_server::undo_spread(exchange, &mut response) {
-                break result;
-            }
-        };
+        let result =
+            dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
         if exchange.facts.table_key.is_some() {
             table::doubt_failing_pool(
                 core,
@@ -151,7 +148,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 }
                 exchange.routed.begin_attempt(target);
                 if let Some(state) = &mut exchange.facts.other_server {
-                    state.begin_attempt(exchange.limits, &mut exchange.routed, target);
+                    state.begin_attempt(exchange.limits, &exchange.routed, target);
                 }
             }
             trace::begin_attempt(exchange, &target.node, None);
@@ -173,6 +170,10 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         }
     }
 
+    fn request_id(&self) -> &str {
+        self.exchange.facts.id()
+    }
+
     fn complete_facts(&self, facts: &mut RetryFacts) {
         facts.status = self.status_rule();
         facts.is_idempotent = self.exchange.is_idempotent();
@@ -188,6 +189,11 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         other_server::withhold(self.exchange, self.response.take());
     }
 
+    fn undo_spread(&mut self) {
+        *self.response = None;
+        set_affinity(self.core, self.exchange, Occasion::SpreadUndone);
+    }
+
     fn has_new_key(&self) -> bool {
         self.exchange
             .facts
@@ -200,7 +206,7 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         if self.exchange.writer.as_ref().is_some_and(|it| it.has_closed()) {
             return Err(Reason::ClientClosed);
         }
-        other_server::follow_room_again(self.exchange);
+        set_affinity(self.core, self.exchange, Occasion::Queued);
         Ok(!table::leave_if_moved(self.core, self.exchange))
     }
 
@@ -209,12 +215,15 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
             PoolChange::OtherPool => {
                 self.withhold_response();
                 other_server::change_pool(self.core, self.exchange);
+                set_affinity(self.core, self.exchange, Occasion::OtherPool);
                 return Ok(true);
             }
-            PoolChange::AskDirectory if !table::find_new_pool(self.core, self.exchange, cause).await => {
-                return Ok(false);
+            PoolChange::AskDirectory => {
+                if !table::find_new_pool(self.core, self.exchange, cause).await {
+                    return Ok(false);
+                }
+                *self.response = None;
             }
-            PoolChange::AskDirectory => *self.response = None,
             PoolChange::AwaitMove => table::wait_for_pool(self.core, self.exchange).await?,
         }
         other_server::begin(self.core, self.exchange);
@@ -229,8 +238,17 @@ impl Forwarding<'_, '_> {
         match (self.response.as_ref().map(Response::status), &limits.other_server) {
             (Some(StatusCode::MISDIRECTED_REQUEST), _) if facts.table_key.is_some() => StatusRule::WrongPool,
             (Some(status), Some(rules)) if rules.retry_statuses.contains(&status) => StatusRule::Retried,
+            (Some(_), Some(_)) if self.is_spread_stream() => StatusRule::SpreadStream,
             _ => StatusRule::Final,
         }
+    }
+
+    #[inline(never)]
+    fn is_spread_stream(&self) -> bool {
+        let is_stream = |response| upstream_values(response, header::CONTENT_TYPE).any(is_event_stream);
+        self.exchange.routed.progress.pick_reason == Some(PickReason::Spread)
+            && self.exchange.method() == Method::GET
+            && self.response.as_ref().is_some_and(is_stream)
     }
 }
 

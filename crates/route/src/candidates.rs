@@ -1,10 +1,12 @@
 //! The ordinary servers that may get a request, in their order:
 //!
-//! 1. the server of its session or room, or the one that is remembered for its key,
+//! 1. the server of its [`Affinity`](crate::Affinity),
 //! 2. the key's [interim backend](crate::ramp),
 //! 3. the key's owners, with the [stand-in](Map::stand_in) behind the first one,
 //! 4. the pool's other servers,
 //! 5. the same in the backup pool.
+//!
+//! A server that keeps failing is *spared*: it moves to the end of items 1 to 3, or of item 4.
 //!
 //! Each attempt takes the first candidate that has not had the request. [`repeat`] says whether the request goes on.
 
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use ringway_topology::{Map, NodeIndex, Partition, Phase, REPLICAS_MAX};
 
+use crate::chooser::AffinityCause;
 use crate::pick::{HealthView, NodeLoads, PickReason, stand_in};
 
 /// The servers of a pool that a request may get.
@@ -76,7 +79,7 @@ impl NodeLoads for WithoutLoads {
 pub struct Candidate {
     /// The server.
     pub node: NodeIndex,
-    /// The position among the key's owners. 0 for the preferred server, and behind all owners for any other one.
+    /// The position among the key's owners. 0 for the preferred and the interim server; others are behind all owners.
     pub position: u8,
     /// Why the server has this place.
     pub why: PickReason,
@@ -192,16 +195,22 @@ impl<'a> PoolOrder<'a, WithoutLoads> {
 }
 
 impl<L: NodeLoads> PoolOrder<'_, L> {
-    /// The candidates in this pool, each once. Those that keep failing follow the others of their group.
+    /// The candidates in this pool, each once.
     ///
     /// *Cost*: a pass over the owners. Further candidates cost a pass over the servers.
     pub fn servers(&self) -> impl Iterator<Item = Candidate> {
+        self.servers_for(None)
+    }
+
+    /// [`Self::servers`] with the cause of [`Self::preferred`]. Without one, that server counts as a cookie's.
+    pub(crate) fn servers_for(&self, cause: Option<AffinityCause>) -> impl Iterator<Item = Candidate> {
         let is_avoided = |candidate: &Candidate| {
             let has_session = self.preferred.is_some_and(|it| it.has_session && it.node == candidate.node);
             !has_session && self.loads.is_spared(candidate.node, self.now)
         };
         let others = std::iter::once_with(|| self.others().take(self.others_max())).flatten();
-        self.near().filter(move |it| !is_avoided(it)).chain(self.near().filter(is_avoided)).chain(others)
+        let working = self.near(cause).filter(move |it| !is_avoided(it));
+        working.chain(self.near(cause).filter(is_avoided)).chain(others)
     }
 
     /// Whether any server passes its checks and takes keys.
@@ -212,17 +221,20 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
     }
 
     /// The preferred server, the interim backend, the owners and the stand-in, unless they are dead.
-    fn near(&self) -> impl Iterator<Item = Candidate> {
+    fn near(&self, cause: Option<AffinityCause>) -> impl Iterator<Item = Candidate> {
         let owners = self.map.owners(self.partition);
         let first = [self.preferred.map(|it| it.node), self.interim, owners.primary(), self.stand_in];
         (0..first.len() + owners.as_slice().len()).filter_map(move |at| {
             let node = first.get(at).copied().unwrap_or_else(|| Some(owners.as_slice()[at - first.len()]))?;
             let is_repeated = first[..at.min(first.len())].contains(&Some(node));
-            let (position, why) = match (at, owners.as_slice().iter().position(|owner| *owner == node)) {
-                (_, Some(0)) => (0, PickReason::Primary),
-                (0, _) => (0, PickReason::StickyCookie),
-                (1, _) => (0, PickReason::Interim),
-                (_, position) => (position.unwrap_or(REPLICAS_MAX) as u8, PickReason::NextOwner),
+            let (position, why) = match owners.as_slice().iter().position(|owner| *owner == node) {
+                // The primary needs no other reason.
+                Some(0) => (0, PickReason::Primary),
+                _ if self.preferred.is_some_and(|it| it.node == node) => {
+                    (0, cause.map_or(PickReason::StickyCookie, AffinityCause::reason))
+                }
+                _ if self.interim == Some(node) => (0, PickReason::Interim),
+                position => (position.unwrap_or(REPLICAS_MAX) as u8, PickReason::NextOwner),
             };
             (!is_repeated && self.health.admits(self.map, node)).then_some(Candidate { node, position, why })
         })
@@ -231,7 +243,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
     fn others_max(&self) -> usize {
         match self.reach {
             Reach::AllServers => usize::MAX,
-            Reach::Owners => usize::from(self.near().next().is_none()),
+            Reach::Owners => usize::from(self.near(None).next().is_none()),
             Reach::OnlyOwners => 0,
         }
     }

@@ -5,13 +5,13 @@
 //!
 //! The data plane (`crates/dispatch/src/attempts.rs`) calls them in this order for each attempt:
 //!
-//! 1. [`pick()`] chooses one of the partition's owners. [`AdmissionControl`] says whether that node has time for it.
+//! 1. [`Chooser::choose`] chooses a backend. [`AdmissionControl`] says whether a storage node has time for the request.
 //! 2. [`next_step()`] judges the attempt's outcome: respond, retry, hold or fail. It builds on [`verdict()`].
 //! 3. A retry may need a permit from the [`RetryBudget`]. A held request needs [`HoldCapacity`].
 //!
-//! For ordinary servers, [`candidates()`] orders all servers that may get a request, and [`room`] says when long
-//! connections move. [`OutlierDetector`] tells [`pick()`] which nodes keep failing. Every error that the router makes itself is a
-//! [`Reason`].
+//! The chooser builds on [`pick()`] for a partition's owners, and on [`candidates()`] for the order of ordinary backends.
+//! [`OutlierDetector`] tells it which backends keep failing. [`room`] says when long connections move. Every error that
+//! the router makes itself is a [`Reason`].
 //!
 //! [`spread`] lets hot keys leave a busy backend, and [`queue`] lets keys take turns at a full one.
 //!
@@ -40,13 +40,14 @@
 //! - A request that may have been processed is repeated only if its method is safe or its request id makes a second
 //!   copy harmless.
 //!
-//! Start reading at [`verdict()`]: its `match` is the table of all outcomes.
+//! Start reading at [`chooser`], and then at [`verdict()`], whose `match` is the table of all outcomes.
 
 pub mod admission;
 pub mod body_budget;
 pub mod budget;
 pub mod bypass;
 pub mod candidates;
+pub mod chooser;
 mod former_names;
 pub mod hold;
 pub mod next_step;
@@ -63,6 +64,7 @@ pub use admission::{AdmissionControl, ServiceTimes};
 pub use budget::{BudgetOptions, RetryBudget};
 pub use bypass::Bypass;
 pub use candidates::candidates;
+pub use chooser::{Affinity, AffinityCause, BackendStates, Chooser, PoolKind};
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::{
     hold::HoldRoom,

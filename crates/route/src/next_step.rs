@@ -31,6 +31,8 @@ pub enum StatusRule {
     Retried,
     /// The backend has not processed the request, because the key lives in another pool.
     WrongPool,
+    /// A read that `spread` has sent away opens an event stream, which would miss the writes of its key.
+    SpreadStream,
 }
 
 /// The facts on which a step depends besides the outcome.
@@ -91,6 +93,8 @@ pub enum Step {
     AwaitRedial(Reason),
     /// Go on in another pool.
     ChangePool(PoolChange, Reason),
+    /// Drop the response, and send the read to the backend of its key. No backend has failed.
+    UndoSpread,
 }
 
 /// How a request finds its next pool.
@@ -129,6 +133,7 @@ pub fn next_step(outcome: AttemptOutcome, facts: &RetryFacts) -> Step {
     match step {
         Step::Fail(reason) => Step::Fail(facts.delivery.error(reason)),
         _ if !facts.time_left.is_zero() => step,
+        Step::UndoSpread => Step::Fail(Reason::Deadline),
         _ if outcome == AttemptOutcome::Answered => Step::Respond,
         _ => Step::Fail(Reason::Deadline),
     }
@@ -146,7 +151,8 @@ fn after_response(facts: &RetryFacts) -> Step {
             Some(Repeat::OtherPool) => Step::ChangePool(PoolChange::OtherPool, cause),
             None => Step::Respond,
         },
-        StatusRule::WrongPool | StatusRule::Final => Step::Respond,
+        StatusRule::SpreadStream if facts.pool.replayable => Step::UndoSpread,
+        StatusRule::SpreadStream | StatusRule::WrongPool | StatusRule::Final => Step::Respond,
     }
 }
 
@@ -203,11 +209,11 @@ fn without_candidate(cause: Reason, facts: &RetryFacts) -> Step {
 }
 
 impl Step {
-    /// Why a further attempt follows.
+    /// The failure because of which a further attempt follows.
     #[must_use]
     pub fn cause(self) -> Option<Reason> {
         match self {
-            Self::Respond | Self::Fail(_) | Self::Resend(_) => None,
+            Self::Respond | Self::Fail(_) | Self::Resend(_) | Self::UndoSpread => None,
             Self::NextOwner(cause) | Self::Retry(cause) | Self::Follow(cause) => Some(cause),
             Self::Hold(cause) | Self::AwaitRedial(cause) | Self::ChangePool(_, cause) => Some(cause),
         }

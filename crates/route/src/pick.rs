@@ -157,7 +157,7 @@ pub enum PickReason {
     OnlyOwner,
     /// All owners are dead or have failed this request, so another server gets it.
     StandIn,
-    /// The client's sticky cookie names it, it has the key's room, or the key's owner was too busy.
+    /// The client's sticky cookie names it.
     StickyCookie,
     /// It looks dead, but it is still the primary of the partition.
     LooksDead,
@@ -167,6 +167,23 @@ pub enum PickReason {
     Interim,
     /// The key is hot, and its own backend has more than its share of the requests.
     Spread,
+    /// It has the key's long connections.
+    Room,
+    /// `busy` has chosen it by its load, or remembers it for the key.
+    Busy,
+    /// The request has no key, and this backend has the fewest open requests for its weight.
+    LeastConnections,
+}
+
+impl PickOutcome {
+    /// The chosen node.
+    #[must_use]
+    pub fn node(self) -> Option<NodeIndex> {
+        match self {
+            Self::Owner { node, .. } => Some(node),
+            Self::NoOwner | Self::NoLiveOwner => None,
+        }
+    }
 }
 
 impl PickReason {
@@ -179,7 +196,10 @@ impl PickReason {
             Self::LeastOutstanding => "own zone first, then the less loaded of two",
             Self::OnlyOwner => "only owner that can be tried",
             Self::StandIn => "all owners are down",
-            Self::StickyCookie => "named by the sticky cookie, by `busy` or by the key's open connections",
+            Self::StickyCookie => "named by the sticky cookie",
+            Self::Room => "has the key's open connections",
+            Self::Busy => "chosen or remembered by `busy`",
+            Self::LeastConnections => "fewest open requests",
             Self::LooksDead => "still the primary, although it looks dead",
             Self::Interim => "keeps the key until its turn to move",
             Self::Spread => "takes a part of this hot key, by `spread`",

@@ -110,6 +110,18 @@ pub enum Verdict {
     Fail(Reason),
 }
 
+impl Verdict {
+    /// Why the client gets no response yet.
+    #[must_use]
+    pub fn cause(self) -> Option<Reason> {
+        match self {
+            Self::Return => None,
+            Self::Follow { cause } | Self::TryNext { cause, .. } | Self::Hold { cause } => Some(cause),
+            Self::Fail(cause) => Some(cause),
+        }
+    }
+}
+
 /// Judges the outcome of an attempt.
 ///
 /// *Invariant*: a request that may have been processed is repeated only with its whole body, and only if its method is

@@ -17,19 +17,20 @@ use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{Node, Pool};
 use ringway_http::body::Body;
 use ringway_http::http1::unparsed_head::response_values;
-use ringway_route::candidates::{PoolOrder, Side};
+use ringway_route::candidates::{Side, WithoutLoads};
+use ringway_route::ramp::Interim;
 pub(crate) use ringway_route::ramp::MOVE_SPREAD;
 use ringway_route::room::{RoomContext, RoomVerdict, delay, room_verdict};
-use ringway_route::{Reason, candidates};
-use ringway_topology::Partition;
+use ringway_route::{Chooser, PickReason, Reason};
+use ringway_topology::{Map, Partition};
 
 pub(crate) use self::follower::Follower;
+use crate::affinity::follows_rooms;
 use crate::exchange::{EVENT_STREAM, Exchange};
 use crate::follow_body::follow_body;
 use crate::key::{self, RoutingHead};
 use crate::limits::RouteLimits;
 use crate::matching::{self, Conditions, RouteConditions};
-use crate::other_server::follows_rooms;
 use crate::respond::DEAD_NODE_SILENCE_MAX;
 use crate::router_core::RouterCore;
 use crate::table::{KeyDetails, NoPool, PendingPool};
@@ -97,8 +98,9 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
         }
         None => (Side::Own, request.pool, request.progress.hash),
     };
+    let is_spread = request.progress.pick_reason == Some(PickReason::Spread);
     let has_room = (side == Side::Backup && !request.progress.is_keyless)
-        || (follows_rooms(exchange) && facts.sticky_session.is_none());
+        || (follows_rooms(exchange) && !is_spread && facts.sticky_session.is_none());
     let room = (has_room && !exchange.limits.keeps_streams)
         .then(|| pool.join_room(hash, (side, server), &state.map(|it| it.room.clone()).unwrap_or_default()));
     let connection = Rc::new(LongConnection {
@@ -255,23 +257,18 @@ impl LongConnection {
         backup: Option<&Pool>,
         up_for: impl FnOnce(Rc<Node>) -> Option<Duration>,
     ) -> RoomVerdict {
-        let state = |pool: &Pool| (pool.map(), pool.with_map_and_health(|_, _, health| health));
-        let ((map, health), of_backup) =
-            (state(pool), backup.map(|pool| (pool.locate(&self.key).0, state(pool))));
+        let map = pool.map();
         let partition = ringway_topology::KeyHasher::new(map.settings()).partition_of(self.hash);
-        // Errors of its server do not move a room.
-        let order = |pool: &Pool, (map, health), partition, side| {
-            let interim = pool.ramp.interim((map, health), partition, side == Side::Own);
-            let (node, stand_in) = (interim.map(|it| it.node), pool.stand_in(map, partition));
-            (PoolOrder { interim: node, stand_in, ..PoolOrder::by_health(map, health, partition) }, interim)
-        };
-        let (own, interim) = order(pool, (&*map, health), partition, Side::Own);
-        let of_backup = backup.zip(of_backup.as_ref()).map(|(pool, (partition, (map, health)))| {
-            order(pool, (&**map, *health), *partition, Side::Backup).0
-        });
-        let at = if room.side == Side::Own { Some(&own) } else { of_backup.as_ref() };
+        let (own, interim) = room_chooser((pool, &map), partition, Side::Own);
+        let backup_map = backup.map(Pool::map);
+        let of_backup = backup
+            .zip(backup_map.as_deref())
+            .map(|(pool, map)| room_chooser((pool, map), pool.locate(&self.key).0, Side::Backup).0);
+        let chooser_of = |side| if side == Side::Own { Some(&own) } else { of_backup.as_ref() };
+        let at = chooser_of(room.side);
         let server = at.and_then(|at| room.server_in(at.map, at.health)).map(|server| (room.side, server));
-        let home = candidates(&own, of_backup.as_ref(), false).next().map(|(side, it)| (side, it.node));
+        let home_side = of_backup.as_ref().map_or(Side::Own, |backup| own.first_pool(backup, false));
+        let home = chooser_of(home_side).and_then(|it| it.choose().node()).map(|node| (home_side, node));
         let is_at_home = home.is_none() || home == server;
         if is_at_home {
             let kept = interim.filter(|it| !it.is_after_refusal).map(|it| it.node);
@@ -291,4 +288,17 @@ impl LongConnection {
             verdict => verdict,
         }
     }
+}
+
+/// The choice of a room's home in one pool, with its interim backend. Errors of its backend do not move a room.
+fn room_chooser<'m>(
+    (pool, map): (&Pool, &'m Map),
+    partition: Partition,
+    side: Side,
+) -> (Chooser<'m, WithoutLoads>, Option<Interim>) {
+    let health = pool.with_map_and_health(|_, _, health| health);
+    let interim = pool.ramp.interim((map, health), partition, side == Side::Own);
+    let mut chooser = Chooser::for_read(pool.kind(map), (map, health), partition, &WithoutLoads);
+    chooser.interim = interim.map(|interim| interim.node);
+    (chooser, interim)
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, Method, Response, StatusCode, Version, request};
 use http_body::Body as _;
-use ringway_dispatch::{Node, RequestProgress, RoutedRequest, Wait};
+use ringway_dispatch::{Node, RequestProgress, RoutedRequest, Wait, debug_log};
 use ringway_http::body::{Body, UnparsedHead};
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
@@ -98,8 +98,12 @@ pub(crate) fn end_attempt(
     }
 }
 
+/// Reports a wait in the debug log, and begins its span.
 #[cold]
 pub(crate) fn begin_wait(exchange: &mut Exchange<'_>, wait: Wait<'_>) {
+    if debug_log::is_enabled() {
+        debug_log::wait(exchange.facts.id(), wait);
+    }
     let Some(Trace::Sampled(spans)) = &mut exchange.facts.trace else { return };
     let (name, reason, node) = match wait {
         Wait::Hold(cause) => ("hold", Some(cause.label()), None),

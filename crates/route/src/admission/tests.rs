@@ -228,3 +228,33 @@ fn node_is_backlogged_only_while_it_serves_slowly() {
     control.record_service(5 * second, ServiceTimes { upload: Duration::ZERO, wait: second / 100 });
     assert!(!control.is_backlogged(4 * second), "small requests pass a path that loses large packets");
 }
+
+/// The example in docs/internals/request-path.md. The node serves one request in each millisecond.
+#[test]
+fn example_of_the_manual_has_its_figures() {
+    const SURGE: Range<u64> = 10_000..15_000;
+    let ms = Duration::from_millis;
+    let mut control = AdmissionControl::default();
+    let mut queue = VecDeque::new();
+    let mut partitions = (0..).map(Partition);
+    // For each millisecond: the number of open requests, and whether the node is in overload.
+    let mut states = Vec::new();
+    for now in 0..16_000 {
+        if let Some((partition, sent)) = queue.pop_front() {
+            control.end(partition);
+            control.record_service(ms(now), ServiceTimes { upload: Duration::ZERO, wait: ms(now - sent) });
+        }
+        let arrivals = if SURGE.contains(&now) { 3 } else { now as usize % 2 };
+        for partition in partitions.by_ref().take(arrivals) {
+            if control.admits(partition, || ms(now)) {
+                control.begin(partition, true);
+                queue.push_back((partition, now));
+            }
+        }
+        states.push((queue.len(), control.overload.is_some()));
+    }
+    let states = &states[SURGE.start as usize..];
+    let began = states.iter().position(|(_, is_overloaded)| *is_overloaded).unwrap();
+    let ended = states.iter().rposition(|(_, is_overloaded)| *is_overloaded).unwrap();
+    assert_eq!((began, states[began].0, states[4_000].0, ended), (551, 1_102, 127, 5_400));
+}

@@ -171,3 +171,18 @@ fn write_is_not_held_after_its_client_has_closed() {
     let step = |has_writer_closed| next_step(REFUSED, &RetryFacts { verdict, has_writer_closed, ..POST });
     assert_eq!([false, true].map(step), [Step::Hold(Reason::NoOwner), Step::Fail(Reason::ClientClosed)]);
 }
+
+#[test]
+fn spread_is_undone_without_a_retry_if_the_read_has_its_body_and_time() {
+    for facts in all_facts() {
+        let facts = RetryFacts { status: StatusRule::SpreadStream, time_left: POST.time_left, ..facts };
+        let step = next_step(AttemptOutcome::Answered, &facts);
+        let late_step =
+            next_step(AttemptOutcome::Answered, &RetryFacts { time_left: Duration::ZERO, ..facts });
+        if facts.pool.replayable {
+            assert_eq!((step, late_step), (Step::UndoSpread, Step::Fail(Reason::Deadline)));
+        } else {
+            assert_eq!((step, late_step), (Step::Respond, Step::Respond));
+        }
+    }
+}
