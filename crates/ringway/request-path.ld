@@ -29,7 +29,7 @@ SECTIONS {
       .text.*RequestGate*enter* .text.*edge?http1?send* .text.*edge?http1?response*
 
       /* the router */
-      .text.*Exchange?open* .text.*matching?matches* .text.*match_segments* .text.*HeaderFindings?of*
+      .text.*Arrival?route* .text.*matching?matches* .text.*match_segments* .text.*HeaderFindings?of*
       .text.*method..Inner*eq* .text.*AttemptHeaders*put* .text.*Router*WorkerService*wants*
       .text.*arc_swap*revalidate* .text.*RouterCore*finish* .text.*HeaderMap*3get* .text.*RoutedRequest?open*
       .text.*ReplayableBody?new* .text.*ringway_http*Body*size_hint* .text.*OutlierDetector?admits*
@@ -43,6 +43,7 @@ SECTIONS {
       .text.*drop_in_place*body..Body?GT* .text.*drop_in_place*UpstreamBody* .text.*drop_in_place*UpstreamUpload*
       .text.*drop_in_place*ResponseWriter* .text.*drop_in_place*AdmittedRequest* .text.*drop_in_place*..exchange..*
       .text.*drop_in_place*proxy..serve..* .text.*drop_in_place*forward..forward..* .text.*drop_in_place*WriteId*
+      .text.*drop_in_place*..arrival..*
       .text.*drop_in_place*RoutedRequest* .text.*drop_in_place*PooledTimer* .text.*drop_in_place*IdleConnection*
       .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..dispatch* .text.*drop_in_place*send..send*
     )

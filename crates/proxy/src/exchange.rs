@@ -4,31 +4,24 @@ use std::cell::Cell;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
-use http::{Method, Request, Response, StatusCode, Version, header, request};
+use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
-use ringway_http::body::{Body, ClientHandle, UnparsedHead};
-use ringway_http::client::Client;
-use ringway_http::edge::ConnectionInfo;
+use ringway_http::body::{Body, ClientHandle};
 use ringway_http::http1::buffers;
-use ringway_http::http1::unparsed_head::{self, FieldLines, MayTunnel};
+use ringway_http::http1::unparsed_head::{self, FieldLines};
 use ringway_http::upstream::{TunnelPermit, UpstreamBody, UpstreamResponseError};
 use ringway_http::websocket::Handshake;
-use ringway_route::{Access, Reason};
-use ringway_topology::Partition;
-use tokio::time::Instant;
+use ringway_route::Reason;
 
 use crate::access_log::AccessLogLine;
-use crate::front_door::{self, Visit};
+use crate::front_door::Visit;
 use crate::grpc::{Call, Code, Deadline};
-use crate::headers::{
-    self, AttemptHeaders, AttemptRequest, ContractHeaders, HeaderFindings, RINGWAY_REQUEST_ID,
-    ScreeningResult, X_REQUEST_ID,
-};
+use crate::headers::{AttemptHeaders, AttemptRequest, ContractHeaders, ScreeningResult};
 use crate::ids::{TraceId, WriteId};
-use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
-use crate::key_body::{ResumedRequest, SuspendedRequest};
-use crate::limits::{RouteLimits, UNLIMITED};
+use crate::key::{self, RoutingHead, Sender};
+use crate::key_body::KeyBody;
+use crate::limits::RouteLimits;
 use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
 use crate::other_server::OtherServerState;
@@ -36,7 +29,7 @@ use crate::reads::ReadConsistency;
 use crate::router_core::RouterCore;
 use crate::session::ClientSession;
 use crate::sticky::StickySession;
-use crate::table::{KeyDetails, NoPool, OpenRequest, TableKey};
+use crate::table::{NoPool, OpenRequest, TableKey};
 use crate::trace::{self, Trace};
 
 pub(crate) const EVENT_STREAM: &[u8] = b"text/event-stream";
@@ -54,11 +47,13 @@ pub(crate) struct Exchange<'r> {
     /// The client of a write over a network.
     pub(crate) writer: Option<ClientHandle>,
     /// The head that all attempts share. [`AttemptHeaders`] has what differs between them.
-    parts: &'r mut request::Parts,
+    pub(crate) parts: &'r mut request::Parts,
     /// Header lines that are forwarded unparsed. `None`: all fields are in `parts`.
-    lines: Option<FieldLines>,
-    appended_fields: AppendedFields,
-    write_id: Option<WriteId>,
+    pub(crate) lines: Option<FieldLines>,
+    pub(crate) appended_fields: AppendedFields,
+    pub(crate) write_id: Option<WriteId>,
+    /// Keeps the memory of a body that was read for its key.
+    pub(crate) _key_body: Option<Box<KeyBody>>,
     /// The former owner's response to a `DELETE` that it carried out ([`crate::former_owner`]).
     pub(crate) former_owner_response: Option<Box<Response<UpstreamBody>>>,
     /// Counts the request if it is dropped. `None` once it has a response.
@@ -68,12 +63,12 @@ pub(crate) struct Exchange<'r> {
 /// The fields that each attempt writes behind the client's fields ([`AttemptHeaders`]). Inserting a field into the
 /// header map costs several times as much. If a route may take its key from one of these fields, they are in the map
 /// instead.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AppendedFields {
     /// `Via` is written with each attempt, and is not in the map.
-    via: bool,
+    pub(crate) via: bool,
     /// The client sent no `X-Request-Id`; the generated one is written with each attempt, and is not in the map.
-    request_id: bool,
+    pub(crate) request_id: bool,
 }
 
 /// What the response, the log and the metrics need to know of the request, besides its [`RequestProgress`].
@@ -143,17 +138,8 @@ fn describes_value(name: &[u8]) -> bool {
         || has_prefix(b"range")
 }
 
-/// The sender of a request to this router.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RequestOrigin {
-    Client,
-    /// A router that does not reach the primary. Its write ids are kept, so that the primary recognises a repeat that
-    /// arrives another way.
-    Router,
-}
-
 impl RequestFacts {
-    fn new(parts: &request::Parts) -> Self {
+    pub(crate) fn new(parts: &request::Parts) -> Self {
         Self {
             method: MethodClass::from(&parts.method),
             http2: parts.version == Version::HTTP_2,
@@ -183,24 +169,11 @@ impl RequestFacts {
         self.request_id.as_ref().and_then(|id| str::from_utf8(id.as_bytes()).ok()).unwrap_or_default()
     }
 
-    fn set_route(&mut self, route: Option<usize>, core: &RouterCore) {
+    pub(crate) fn set_route(&mut self, route: Option<usize>, core: &RouterCore) {
         self.route = route;
         if let (Some(line), Some(route)) = (&mut self.log_line, route) {
             line.set_route(core.route_name(route));
         }
-    }
-
-    /// Lets the request wait for its pool, if that may help.
-    ///
-    /// *Errors*: the reason for the client.
-    #[cold]
-    fn handle_no_pool(&mut self, problem: &NoPool, route: &RouteOptions, key: &[u8]) -> Result<(), Reason> {
-        (self.open_request, self.session) = (None, None);
-        if matches!(problem, NoPool::Pending(_)) {
-            self.table_key = Some(Box::new(TableKey { key: key.into(), is_waiting: true }));
-            return Ok(());
-        }
-        Err(self.refuse(problem, route, key))
     }
 
     /// Notes why the key has no pool, and returns the reason for the client.
@@ -230,23 +203,6 @@ impl RequestFacts {
     }
 }
 
-/// Where a request's key leads.
-struct LocatedKey {
-    partition: Partition,
-    hash: u64,
-    /// The request has no key, and its route needs none.
-    is_keyless: bool,
-}
-
-/// A request that is not forwarded, and why.
-pub(crate) struct RejectedRequest {
-    pub(crate) facts: RequestFacts,
-    pub(crate) progress: RequestProgress,
-    pub(crate) reason: Reason,
-    /// Set if the request only lacks its body, which has its key.
-    pub(crate) suspended: Option<Box<SuspendedRequest>>,
-}
-
 impl Drop for Exchange<'_> {
     /// Counts a request that was dropped before it had a response, and completes its log line.
     #[inline]
@@ -265,259 +221,6 @@ impl<'r> Exchange<'r> {
     /// The request for operators. The query is left out, because it may have secrets.
     pub(crate) fn method_and_path(&self) -> String {
         format!("{} {}", self.parts.method, self.parts.uri.path())
-    }
-
-    /// Screens and routes a request.
-    ///
-    /// *Errors*: what is wrong with the request. Nothing has been forwarded.
-    #[inline]
-    pub(crate) fn open(
-        core: &'r RouterCore,
-        parts: &'r mut request::Parts,
-        mut body: Body,
-        connection: &ConnectionInfo,
-        started: Instant,
-        origin: RequestOrigin,
-        mut resumed: Option<Box<ResumedRequest>>,
-    ) -> Result<Self, Box<RejectedRequest>> {
-        let mut lines = match body.unparsed_head_mut().take() {
-            Some(UnparsedHead::Request(lines)) => Some(lines),
-            _ => None,
-        };
-        let mut facts = RequestFacts::new(parts);
-        let is_forwarded = origin == RequestOrigin::Router;
-        let given_id = if is_forwarded { parts.headers.remove(RINGWAY_REQUEST_ID) } else { None };
-        let (client, screened);
-        if let Some(resumed) = &mut resumed {
-            std::mem::swap(&mut facts, &mut resumed.facts);
-            (client, screened) = (resumed.client, Ok(resumed.appended_fields));
-        } else {
-            client = core.client(&parts.headers, connection.peer.ip());
-            screened =
-                Self::screen(core, (parts, lines.as_ref()), (connection, &client), started, &mut facts);
-        }
-        let upload_time = || resumed.as_ref().map_or(started, |resumed| resumed.arrived)..started;
-        let located = screened.and_then(|_| {
-            let (key, limits) = Self::locate(core, parts, (connection, &client), &mut facts)?;
-            if let Some(resumed) = &resumed {
-                resumed.memory.admit(&mut facts, (!key.is_keyless).then_some(key.hash))?;
-            }
-            Ok((key, limits))
-        });
-        let (appended_fields, (key, limits)) = match (screened, located) {
-            (Ok(appended_fields), Ok(location)) => (appended_fields, location),
-            (Err(reason), _) | (_, Err(reason)) => {
-                let mut suspended = None;
-                if let (Ok(appended_fields), BODY_NEEDED) = (screened, reason) {
-                    let parts = std::mem::replace(parts, Request::new(()).into_parts().0);
-                    suspended =
-                        Some(Box::new(SuspendedRequest { parts, lines, body, client, appended_fields }));
-                } else {
-                    trace::begin(core, (parts, &mut lines), &mut facts, connection, upload_time());
-                }
-                let progress = RequestProgress { is_forwarded, ..RequestProgress::new(started) };
-                return Err(Box::new(RejectedRequest { facts, progress, reason, suspended }));
-            }
-        };
-        let LocatedKey { partition, hash, is_keyless } = key;
-        let pool = &core.dispatcher.pools[limits.pool];
-        let (mut time, mut client_idle) = (&limits.time, limits.client_idle);
-        if facts.screened.grpc
-            && let Some(calls) = &limits.calls
-            && let Some(call) = Call::of(parts, lines.as_ref(), started)
-        {
-            (time, client_idle, facts.call) = (&calls.time, calls.idle.or(Some(UNLIMITED)), Some(call));
-        }
-        if let Some(pause_max) = client_idle {
-            body.set_client_pause_max(pause_max);
-        }
-        let safe = parts.method.is_safe() || limits.only_reads;
-        let writer = if safe { None } else { body.client() };
-        if let Some(visit) = &facts.visit
-            && let Some(route) = facts.route
-        {
-            let fields = (&mut parts.headers, &mut lines);
-            facts.screened.host_in_target &= !visit.change_request((core, route), fields, &mut body);
-        }
-        if core.options.tracing.is_some() {
-            trace::begin(core, (parts, &mut lines), &mut facts, connection, upload_time());
-        }
-        if !facts.screened.length {
-            headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
-        }
-        // A client must not open a second room for a key.
-        let is_long = || facts.tunnel.is_some() || accepts_event_stream(parts, lines.as_ref());
-        let mut reads = facts
-            .screened
-            .reads
-            .filter(|it| !(it.is_any() && pool.is_plain && is_long()))
-            .unwrap_or(limits.reads);
-        if let Some(session) = &facts.session {
-            reads = session.put_required_position(&mut parts.headers, partition, reads);
-        }
-        let access = match (safe, reads.is_any()) {
-            (false, _) => Access::Write,
-            (true, false) => Access::ReadPrimary,
-            (true, true) => Access::ReadAny,
-        };
-        let (request_body, writer) = match resumed.and_then(|resumed| resumed.upload) {
-            None => (ReplayableBody::new(body, core.options.upstream.replay_bytes), writer),
-            Some((body, writer)) => (body, writer.filter(|_| !safe)),
-        };
-        Ok(Self {
-            reads,
-            limits,
-            request_body,
-            writer,
-            // Ordinary servers do not get these ids.
-            write_id: (!safe && !pool.is_plain).then(|| match given_id {
-                Some(id) => WriteId::given(id),
-                None => core.ids.write_id(started),
-            }),
-            former_owner_response: None,
-            unanswered: Some(core),
-            parts,
-            lines,
-            appended_fields,
-            // Made in place, because it is large.
-            routed: RoutedRequest::new(
-                RequestProgress {
-                    hash,
-                    partition: Some(partition),
-                    is_keyless,
-                    is_forwarded,
-                    ..RequestProgress::new(started)
-                },
-                pool,
-                partition,
-                access,
-                time,
-                None,
-            ),
-            facts,
-        })
-    }
-
-    /// Begins the log line, checks the head, and removes what must not be forwarded.
-    #[inline]
-    fn screen(
-        core: &RouterCore,
-        (parts, lines): (&mut request::Parts, Option<&FieldLines>),
-        sender @ (connection, client): (&ConnectionInfo, &Client),
-        started: Instant,
-        facts: &mut RequestFacts,
-    ) -> Result<AppendedFields, Reason> {
-        if let Some(worker_log) = &core.access_log {
-            let peer = connection.peer;
-            let client = Some(client.address).filter(|client| *client != peer.ip().to_canonical());
-            facts.log_line = Some(AccessLogLine::open(worker_log, parts, lines, peer, client, started));
-        }
-        let options = &core.options;
-        // The headers are checked before the key is looked up: a malformed request has no key, and the host is
-        // unambiguous only after the check.
-        let mut findings = HeaderFindings::with_lines(&parts.headers, lines);
-        let client_id = findings.valid_request_id(&parts.headers);
-        let keeps_client_id = client_id.is_some() && findings.can_keep_request_id();
-        let id = client_id.map_or_else(|| core.ids.trace_id(), TraceId::Given);
-        facts.request_id = Some(id.clone());
-        facts.screened.grpc = findings.speaks_grpc();
-        if findings.has_ringway_field() && !options.headers.plain_backends {
-            facts.session = ClientSession::of_header(&parts.headers)?;
-        }
-        if findings.offers_upgrade() {
-            facts.tunnel = Self::requested_tunnel(core, parts, &mut findings)?;
-        }
-        let (identity, trusted) = (&core.identity, &options.trusted);
-        facts.screened =
-            headers::screen_request(parts, &findings, sender, identity, &options.headers, trusted)?;
-        if let Some(tunnel) = &facts.tunnel {
-            headers::put_upgrade(&mut parts.headers, &tunnel.protocol);
-        }
-        let appends_fields = !core.is_keyed_by_added_field;
-        let via = options.headers.via;
-        let appended_fields = AppendedFields {
-            via: appends_fields && via,
-            request_id: appends_fields && !findings.has_request_id(),
-        };
-        if via && !appends_fields {
-            parts.headers.append(header::VIA, identity.via(facts.version).clone());
-        }
-        if !appended_fields.request_id && !keeps_client_id {
-            parts.headers.insert(X_REQUEST_ID, id.to_value());
-        }
-        Ok(appended_fields)
-    }
-
-    /// Finds the route and the key, applies the guards, and finds the key's pool and partition.
-    #[inline]
-    fn locate(
-        core: &'r RouterCore,
-        parts: &mut request::Parts,
-        peer @ (connection, client): (&ConnectionInfo, &Client),
-        facts: &mut RequestFacts,
-    ) -> Result<(LocatedKey, &'r RouteLimits), Reason> {
-        let head = RoutingHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
-        let (address, port) = (&|| Some(client.address), connection.local.port());
-        let sender = &Sender { address, port, extensions: &parts.extensions };
-        let routing_key = key::routing_key_from(core.routes(), head, sender).map_err(|(reason, route)| {
-            facts.set_route(route, core);
-            if reason == Reason::NoRoute {
-                facts.detail = key::slash_advice(&core.options.routes, head.uri.path());
-            }
-            front_door::admit(core, head, Err(reason), peer, sender, facts).err().unwrap_or(reason)
-        })?;
-        facts.set_route(Some(routing_key.route), core);
-        let (mut limits, mut details) = (&core.limits[routing_key.route], KeyDetails::default());
-        if core.has_front_doors() || (limits.has_plain_servers && front_door::is_ambiguous(head.uri.path())) {
-            front_door::admit(core, head, Ok(routing_key.hashed()), peer, sender, facts)?;
-        }
-        if let Some(rewrite) = &limits.rewrite {
-            rewrite.apply(&parts.uri, &mut parts.extensions)?;
-        }
-        let mut is_keyless = routing_key.key.is_empty();
-        let key = routing_key.hashed();
-        if limits.other_server.is_some() {
-            facts.other_server = Some(OtherServerState::new(key));
-        }
-        if let Some(by_key) = &limits.by_key {
-            let places = (&core.tables[..], &core.dispatcher.pools[..]);
-            match by_key.of_key(key, places, &mut facts.open_request, &mut details) {
-                Ok(in_pool) => limits = in_pool,
-                Err(problem) => {
-                    facts.handle_no_pool(&problem, &core.options.routes[routing_key.route], key)?;
-                    return Ok((LocatedKey { partition: Partition(0), hash: 0, is_keyless }, limits));
-                }
-            }
-            if details.is_from_directory {
-                facts.table_key = Some(Box::new(TableKey { key: key.into(), is_waiting: false }));
-            }
-        }
-        facts.pool = Some(limits.pool);
-        let pool = &core.dispatcher.pools[limits.pool];
-        let (mut partition, mut hash) = pool.locate(details.main_name.as_deref().unwrap_or(key));
-        if pool.is_plain {
-            facts.session = None;
-        }
-        let is_tls = || connection.tls || client.reported_tls == Some(true);
-        if let Some(cookie) = &limits.sticky_cookie {
-            let session = cookie.take_session(&mut parts.headers);
-            let session = session.unwrap_or_else(StickySession::random);
-            if is_keyless {
-                (partition, hash) = pool.locate(session.key().as_bytes());
-                is_keyless = false;
-                facts.other_server.iter_mut().for_each(|state| state.key = session.key().into_bytes().into());
-                if pool.is_plain {
-                    // An `any` read could go to another server.
-                    facts.screened.reads = Some(ReadConsistency::Primary);
-                }
-                facts.sticky_session = Some(Box::new(session.with_tls(is_tls())));
-            }
-        }
-        if let Some(name) = limits.session_cookie.as_ref().filter(|_| !pool.is_plain) {
-            facts.session =
-                Some(ClientSession::with_cookie(facts.session.take(), &parts.headers, name, is_tls()));
-        }
-        Ok((LocatedKey { partition, hash, is_keyless }, limits))
     }
 
     /// Sends the request to the pool of these limits from now on.
@@ -592,35 +295,6 @@ impl<'r> Exchange<'r> {
         accepts_event_stream(self.parts, self.lines.as_ref())
     }
 
-    /// The tunnel that a request asks for, if its protocol is allowed. `findings` is updated when fields are removed.
-    ///
-    /// *Errors*: [`Reason::Overloaded`] if `upstream.tunnels_max` is reached. [`Reason::UpgradeUnsupported`] if a
-    /// client of HTTP/2 asks for a protocol that is no longer allowed.
-    #[cold]
-    fn requested_tunnel(
-        core: &RouterCore,
-        parts: &mut request::Parts,
-        findings: &mut HeaderFindings,
-    ) -> Result<Option<Box<TunnelRequest>>, Reason> {
-        let is_stream = MayTunnel::is_stream(&parts.extensions);
-        let protocol = match headers::requested_upgrade(parts, &core.options.upstream.upgrades) {
-            Some(protocol) => protocol,
-            None if is_stream => return Err(Reason::UpgradeUnsupported),
-            None => return Ok(None),
-        };
-        let permit = core.tunnels.enter().ok_or(Reason::Overloaded)?;
-        let mut handshake = None;
-        if is_stream {
-            // These fields stand for `:protocol` of the extended CONNECT. HTTP/2 does not allow them, and screening
-            // would refuse the request.
-            parts.headers.remove(header::CONNECTION);
-            parts.headers.remove(header::UPGRADE);
-            *findings = HeaderFindings::of(&parts.headers);
-            handshake = Some(Handshake::begin(&mut parts.headers).map_err(|_| Reason::Internal)?);
-        }
-        Ok(Some(Box::new(TunnelRequest { protocol, permit, handshake })))
-    }
-
     pub(crate) fn method(&self) -> &Method {
         &self.parts.method
     }
@@ -691,7 +365,7 @@ pub(crate) fn is_node_failure(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
 }
 
-fn accepts_event_stream(parts: &request::Parts, lines: Option<&FieldLines>) -> bool {
+pub(crate) fn accepts_event_stream(parts: &request::Parts, lines: Option<&FieldLines>) -> bool {
     let mut values = unparsed_head::values(&parts.headers, lines, header::ACCEPT);
     values.any(|value| value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM)))
 }

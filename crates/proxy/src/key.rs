@@ -21,9 +21,6 @@ pub use json::JsonPointer;
 pub use ringway_http::client::address as client_address;
 pub use sample::RoutedSample;
 
-/// The result of routing while the request lacks its [`JsonBody`].
-pub(crate) const BODY_NEEDED: Reason = Reason::RequestBody;
-
 /// The parts of a request's head that routing reads.
 #[derive(Debug, Clone, Copy)]
 pub struct RoutingHead<'r> {
@@ -101,6 +98,35 @@ pub(crate) struct Sender<'a> {
     pub(crate) extensions: &'a Extensions,
 }
 
+/// How far the search for a request's key has come.
+pub(crate) enum KeySearch<'r> {
+    Found(RoutingKey<'r>),
+    /// The key depends on the body, which has not been read.
+    InBody {
+        route: usize,
+    },
+}
+
+/// As [`routing_key_from`], for a request whose body can still be read.
+#[inline(always)]
+pub(crate) fn search<'r>(
+    (routes, conditions): Routes<'_>,
+    head: RoutingHead<'r>,
+    sender: &Sender<'_>,
+) -> Result<KeySearch<'r>, Unroutable> {
+    let (route, segment) =
+        matching::first_match((routes, conditions), head, sender.port).map_err(|reason| (reason, None))?;
+    let source = &routes[route].key;
+    let may_be_in_body = !matches!(source, KeySource::Path(_)) && source.has_body();
+    if may_be_in_body
+        && sender.extensions.get::<JsonBody>().is_none()
+        && (KeyLookup { route: &routes[route], head, sender }).reaches_body(source)
+    {
+        return Ok(KeySearch::InBody { route });
+    }
+    key_in_route(routes, (route, segment), head, sender).map(KeySearch::Found)
+}
+
 /// As [`routing_key_of`], with all conditions and all places of a key.
 #[inline(always)]
 pub(crate) fn routing_key_from<'r>(
@@ -152,6 +178,19 @@ pub(crate) fn slash_advice(routes: &[RouteOptions], path: &str) -> Option<Box<st
     })
 }
 
+type KeyResult<'r> = Result<Cow<'r, [u8]>, Reason>;
+
+fn is_missing(result: &KeyResult<'_>) -> bool {
+    match result {
+        Ok(key) => key.is_empty(),
+        Err(reason) => *reason == Reason::KeyMissing,
+    }
+}
+
+fn is_found(result: &KeyResult<'_>) -> bool {
+    result.as_ref().is_ok_and(|key| !key.is_empty())
+}
+
 /// Looks a key up once the route is known.
 #[derive(Clone, Copy)]
 struct KeyLookup<'r, 'c> {
@@ -190,10 +229,6 @@ impl<'r> KeyLookup<'r, '_> {
             KeySource::Unkeyed | KeySource::Sticky(_) => Err(Reason::KeyMissing),
             KeySource::First(sources) => {
                 let mut results = sources.iter().map(|source| self.find(source));
-                let is_missing = |result: &Result<Cow<'_, [u8]>, Reason>| match result {
-                    Ok(key) => key.is_empty(),
-                    Err(reason) => *reason == Reason::KeyMissing,
-                };
                 results.find(|result| !is_missing(result)).unwrap_or(Err(Reason::KeyMissing))
             }
             KeySource::Certificate(_)
@@ -212,6 +247,30 @@ impl<'r> KeyLookup<'r, '_> {
         }
     }
 
+    /// Whether [`Self::find`] would look into the body. An earlier place may end the search before that.
+    #[cold]
+    fn reaches_body(self, source: &KeySource) -> bool {
+        let (places, goes_on): (_, fn(&KeyResult<'_>) -> bool) = match source {
+            KeySource::Json(_) | KeySource::Conversation => return true,
+            KeySource::AsWritten(inner)
+            | KeySource::AsSent(inner)
+            | KeySource::Lower(inner)
+            | KeySource::Matched(inner, _) => return self.reaches_body(inner),
+            KeySource::First(places) => (places, is_missing),
+            KeySource::Joined(places) => (places, is_found),
+            _ => return false,
+        };
+        for place in places {
+            if self.reaches_body(place) {
+                return true;
+            }
+            if !goes_on(&self.find(place)) {
+                break;
+            }
+        }
+        false
+    }
+
     /// As [`Self::find`], for a key that is made of other values.
     #[inline(never)]
     fn derive(self, source: &KeySource) -> Result<Vec<u8>, Reason> {
@@ -221,7 +280,7 @@ impl<'r> KeyLookup<'r, '_> {
                 certificate.and_then(|it| it.name(*kind)).map(Vec::from).ok_or(Reason::KeyMissing)
             }
             KeySource::Json(_) | KeySource::Conversation => {
-                self.sender.extensions.get::<JsonBody>().ok_or(BODY_NEEDED)?.key(source)
+                self.sender.extensions.get::<JsonBody>().ok_or(Reason::RequestBody)?.key(source)
             }
             KeySource::Token(claim) => {
                 let value = self.head.headers.get(header::AUTHORIZATION).ok_or(Reason::KeyMissing)?;
@@ -391,6 +450,32 @@ mod tests {
         match routing_key(std::slice::from_ref(route), head) {
             Ok(found) => Ok(found.hashed().to_vec()),
             Err((reason, _)) => Err(reason),
+        }
+    }
+
+    #[test]
+    fn search_asks_for_the_body_exactly_if_the_lookup_would_read_it() {
+        let query = |name: &str| KeySource::Query(name.to_owned());
+        let mut sources =
+            vec![query("present"), query("absent"), query("empty"), query("broken"), KeySource::Conversation];
+        for _depth in 0..2 {
+            let inner = sources.clone();
+            for first in &inner {
+                sources.push(KeySource::Lower(Box::new(first.clone())));
+                for second in &inner {
+                    sources.push(KeySource::First(vec![first.clone(), second.clone()]));
+                    sources.push(KeySource::Joined(vec![first.clone(), second.clone()]));
+                }
+            }
+        }
+        let uri = &Uri::from_static("/a?present=1&empty=&broken=%z");
+        let head = RoutingHead { method: &Method::POST, uri, headers: &HeaderMap::new() };
+        let sender = &Sender { address: &|| None, port: 0, extensions: &Extensions::new() };
+        for key in sources {
+            let routes = [RouteOptions { key, ..RouteOptions::path("/{key}", "key").unwrap() }];
+            let lacks_body = routing_key(&routes, head) == Err((Reason::RequestBody, Some(0)));
+            let asks_for_body = matches!(search((&routes, &[]), head, sender), Ok(KeySearch::InBody { .. }));
+            assert_eq!(asks_for_body, lacks_body, "{:?}", routes[0].key);
         }
     }
 

@@ -1,104 +1,81 @@
 //! Reads the body of a request whose key is in it.
 //!
-//! [`Exchange::open`](crate::exchange::Exchange::open) stops when routing asks for the body. The request has then been
-//! screened, and has passed the guards that need no key. [`serve_with_body`] reads the body and serves the request
-//! again from there, so other requests pay nothing.
+//! [`Arrival::route`] stops when it needs the body. The request has then been screened, and has passed the guards that
+//! need no key. [`read_and_route`] reads the body and routes the request again, so other requests pay nothing.
 
-use std::pin::Pin;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, header, request};
+use http::{HeaderMap, header};
+use ringway_dispatch::{Wait, debug_log};
 use ringway_http::body::replayable::ReplayableBody;
-use ringway_http::body::{Body, ClientHandle, UnparsedHead};
-use ringway_http::client::Client;
-use ringway_http::edge::ConnectionInfo;
-use ringway_http::http1::unparsed_head::FieldLines;
+use ringway_http::body::{Body, ClientHandle};
+use ringway_http::clock;
 use ringway_route::Reason;
 use tokio::time::{Instant, timeout};
 
+use crate::arrival::{Arrival, Opening};
 use crate::body_memory::BodyMemory;
-use crate::exchange::{AppendedFields, RejectedRequest, RequestFacts, RequestOrigin};
+use crate::exchange::RequestFacts;
+use crate::headers;
 use crate::key::JsonBody;
 use crate::router_core::RouterCore;
-use crate::serve::serve_request;
-use crate::{headers, trace};
 
 /// Longest body that is read for its key, unless the route has a `body_max`.
 const BODY_BYTES_DEFAULT: u64 = 8 << 20;
 
-/// A screened request that waits for its body.
-pub(crate) struct SuspendedRequest {
-    pub(crate) parts: request::Parts,
-    pub(crate) lines: Option<FieldLines>,
-    pub(crate) body: Body,
-    pub(crate) client: Client,
-    pub(crate) appended_fields: AppendedFields,
+/// A body that routing has asked for. It is dropped when the response begins.
+pub(crate) struct KeyBody {
+    /// `None`: the body can have no key, and is streamed.
+    pub(crate) whole: Option<ReplayableBody>,
+    pub(crate) client: Option<ClientHandle>,
+    pub(crate) memory: BodyMemory,
+    pub(crate) upload_time: Range<Instant>,
 }
 
-/// What a request keeps from before its body was read.
-pub(crate) struct ResumedRequest {
-    /// When the head arrived.
-    pub(crate) arrived: Instant,
-    pub(crate) facts: RequestFacts,
-    pub(crate) client: Client,
-    pub(crate) appended_fields: AppendedFields,
-    pub(crate) memory: Rc<BodyMemory>,
-    /// The whole body and its sender. `None`: the body can have no key, and is streamed.
-    pub(crate) upload: Option<(ReplayableBody, Option<ClientHandle>)>,
-}
-
-/// Reads the body of a request, and responds to it. `rejected` has what is known of the request so far.
+/// Reads the body of a request, and routes the request with it.
 #[cold]
-pub(crate) fn serve_with_body(
-    core: Rc<RouterCore>,
-    mut rejected: Box<RejectedRequest>,
-    request: Box<SuspendedRequest>,
-    connection: ConnectionInfo,
-) -> Pin<Box<dyn Future<Output = Response<Body>>>> {
-    Box::pin(async move {
-        let SuspendedRequest { mut parts, mut lines, mut body, client, appended_fields } = *request;
-        let mut memory = BodyMemory::new(&core);
-        let facts = &mut rejected.facts;
-        let (mut content, mut upload, arrived) = (Bytes::new(), None, rejected.progress.started);
-        if may_be_json(&parts.headers) && !facts.screened.grpc && facts.tunnel.is_none() {
-            if !std::mem::replace(&mut facts.screened.length, true) {
-                headers::frame_body(&mut parts.headers, &parts.method, facts.http2, &body);
+pub(crate) async fn read_and_route<'r>(core: &Rc<RouterCore>, mut arrival: Box<Arrival<'r>>) -> Opening<'r> {
+    let Arrival { parts, body, facts, started, key_body, .. } = &mut *arrival;
+    let key_body = key_body.insert(Box::new(KeyBody {
+        whole: None,
+        client: body.client(),
+        memory: BodyMemory::new(core),
+        upload_time: *started..*started,
+    }));
+    let mut content = Bytes::new();
+    if may_be_json(&parts.headers) && !facts.screened.grpc && facts.tunnel.is_none() {
+        if !facts.screened.length {
+            headers::frame_body(&mut parts.headers, &parts.method, facts.http2, body);
+            facts.screened.length = true;
+        }
+        debug_log::wait(facts.id(), Wait::Upload);
+        let result = read(core, std::mem::take(body), facts, &mut key_body.memory).await;
+        key_body.upload_time.end = clock::now();
+        match result {
+            Ok((bytes, whole)) => {
+                content = bytes;
+                key_body.whole = Some(whole);
             }
-            let writer = body.client();
-            match read(&core, std::mem::take(&mut body), facts, &mut memory).await {
-                Ok((whole, replayable)) => (content, upload) = (whole, Some((replayable, writer))),
-                Err((reason, detail)) => {
-                    trace::begin(
-                        &core,
-                        (&mut parts, &mut lines),
-                        facts,
-                        &connection,
-                        arrived..Instant::now(),
-                    );
-                    (rejected.facts.detail, rejected.reason) = (detail.map(Into::into), reason);
-                    return core.respond_to_rejected(&mut rejected);
-                }
+            Err((reason, detail)) => {
+                facts.detail = detail.map(Into::into);
+                return Opening::Ended(Box::new(arrival.refuse(reason)));
             }
         }
-        parts.extensions.insert(JsonBody::new(content));
-        let request = Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
-        let memory = Rc::new(memory);
-        let kept = upload.as_ref().map(|(body, _)| body.clone());
-        let resumed = Box::new(ResumedRequest {
-            arrived,
-            facts: rejected.facts,
-            client,
-            appended_fields,
-            memory: Rc::clone(&memory),
-            upload,
-        });
-        let response =
-            serve_request(Rc::clone(&core), request, connection, RequestOrigin::Client, Some(resumed)).await;
-        // A response may stream for minutes.
-        kept.inspect(ReplayableBody::free_sent_frames);
-        response
-    })
+    }
+    parts.extensions.insert(JsonBody::new(content));
+    *started = key_body.upload_time.end;
+    arrival.route()
+}
+
+impl Drop for KeyBody {
+    /// The attempt keeps the body for as long as its response streams, which may be minutes.
+    fn drop(&mut self) {
+        if let Some(whole) = &self.whole {
+            whole.free_sent_frames();
+        }
+    }
 }
 
 /// Other media types prove nothing: `curl -d` sends JSON as a form.

@@ -74,11 +74,13 @@
 //! # Where to start reading
 //!
 //! `serve_request` in `serve.rs` is the path of a request: find the key, call `ringway_dispatch::dispatch`, respond.
+//! `arrival.rs` finds the key, and `affinity.rs` the backend that may come before the key's owner.
 //! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
 //! `docs/internals/request-path.md` describes the same path in prose.
 
 pub mod access_log;
 mod affinity;
+mod arrival;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};

@@ -17,7 +17,7 @@ use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
 use ringway_topology::{Ownership, Partition};
 
 use crate::error::{Problem, put_request_id};
-use crate::exchange::{Exchange, RejectedRequest, RequestFacts, TunnelRequest};
+use crate::exchange::{Exchange, RequestFacts, TunnelRequest};
 use crate::follow_body::keep_until_end;
 use crate::front_door;
 use crate::grpc::{self, Code};
@@ -299,16 +299,28 @@ impl RouterCore {
 
     /// Makes the response to a request without a route, or one that must not be forwarded.
     #[cold]
-    pub(crate) fn respond_to_rejected(&self, rejected: &mut RejectedRequest) -> Response<Body> {
-        let RejectedRequest { facts, progress, reason, .. } = rejected;
-        let Some(mut response) = facts.visit.as_mut().and_then(|visit| visit.response.take()) else {
-            // The router of a node can choose that node for a detour. A node has one route.
-            let is_refusal = progress.is_forwarded && *reason == Reason::Loop;
-            if is_refusal && self.options.routes.len() == 1 {
-                facts.route = Some(0);
-            }
-            return self.respond_with_error(facts, progress, *reason, is_refusal);
-        };
+    pub(crate) fn respond_to_rejected(
+        &self,
+        facts: &mut RequestFacts,
+        progress: &RequestProgress,
+        reason: Reason,
+    ) -> Response<Body> {
+        // The router of a node can choose that node for a detour. A node has one route.
+        let is_refusal = progress.is_forwarded && reason == Reason::Loop;
+        if is_refusal && self.options.routes.len() == 1 {
+            facts.route = Some(0);
+        }
+        self.respond_with_error(facts, progress, reason, is_refusal)
+    }
+
+    /// Completes a response that the front door has made, such as a redirect.
+    #[cold]
+    pub(crate) fn respond_at_front_door(
+        &self,
+        facts: &mut RequestFacts,
+        progress: &RequestProgress,
+        mut response: Response<Body>,
+    ) -> Response<Body> {
         put_request_id(&mut response, facts.request_id.as_ref());
         let class = response.status().into();
         self.finish(&mut response, Some(class), facts, progress);

@@ -24,9 +24,9 @@ use thiserror::Error;
 use tokio::sync::watch;
 
 use crate::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
+use crate::arrival::RequestOrigin;
 use crate::body_memory::SharedBodyMemory;
 use crate::error::Problem;
-use crate::exchange::RequestOrigin;
 use crate::front_door::{self, Visit};
 use crate::headers::Identity;
 use crate::hints::ClaimHints;
@@ -336,7 +336,7 @@ impl Router {
         let is_head_divided = request.body_mut().unparsed_head_mut().is_some();
         let core =
             if is_head_divided { Rc::clone(&self.worker.core.borrow()) } else { self.worker.current_core() };
-        serve_request(core, request, connection, RequestOrigin::Client, None)
+        serve_request(core, request, connection, RequestOrigin::Client)
     }
 
     /// Forwards a request of another router, which does not reach the owner of the key. A write keeps the id that the
@@ -349,7 +349,7 @@ impl Router {
         request: Request<Body>,
         connection: ConnectionInfo,
     ) -> impl Future<Output = Response<Body>> + use<> {
-        serve_request(self.worker.current_core(), request, connection, RequestOrigin::Router, None)
+        serve_request(self.worker.current_core(), request, connection, RequestOrigin::Router)
     }
 
     /// What this router shares with requests of other protocols on its worker: pools with their nodes and budgets, holds

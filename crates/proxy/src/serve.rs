@@ -11,17 +11,17 @@ use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
-use ringway_http::{clock, out_of_line, task_yield};
+use ringway_http::{out_of_line, task_yield};
 use ringway_route::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
 
 use crate::affinity::{Occasion, set_affinity};
-use crate::exchange::{Exchange, RequestOrigin};
+use crate::arrival::{Arrival, Opening, RequestOrigin};
+use crate::exchange::Exchange;
 use crate::headers::ScreeningResult;
-use crate::key_body::{ResumedRequest, serve_with_body};
 use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
-use crate::{former_owner, large_value, other_server, table, trace};
+use crate::{former_owner, key_body, large_value, other_server, table, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.
@@ -35,22 +35,21 @@ pub(crate) fn serve_request(
     request: Request<Body>,
     connection: ConnectionInfo,
     origin: RequestOrigin,
-    resumed: Option<Box<ResumedRequest>>,
 ) -> impl Future<Output = Response<Body>> {
     let (mut parts, body) = request.into_parts();
     // Not an `async fn`: its future would store the arguments twice, as passed and as used.
     async move {
         let core = &*shared_core;
-        // Borrowed in place: the exchange is large, and a move is a copy.
-        let mut result = Exchange::open(core, &mut parts, body, &connection, clock::now(), origin, resumed);
-        let exchange = match result {
-            Ok(ref mut exchange) => exchange,
-            Err(mut rejected) => match rejected.suspended.take() {
-                None => return core.respond_to_rejected(&mut rejected),
-                Some(request) => {
-                    return serve_with_body(Rc::clone(&shared_core), rejected, request, connection).await;
-                }
-            },
+        let mut opening = Arrival::open(core, &mut parts, body, &connection, origin);
+        if let Opening::KeyInBody(arrival) = opening {
+            opening = out_of_line(key_body::read_and_route(&shared_core, arrival)).await;
+        }
+        let exchange = match opening {
+            // Borrowed in place: the exchange is large, and a move is a copy.
+            Opening::Routed(ref mut exchange) => exchange,
+            Opening::Ended(response) => return *response,
+            // Routing asks only for a body that it lacks.
+            Opening::KeyInBody(mut arrival) => return arrival.refuse(Reason::Internal),
         };
         exchange.routed.client_deadline = exchange.deadline().map(|deadline| deadline.at);
         if exchange.facts.table_key.as_ref().is_some_and(|key| key.is_waiting)

@@ -25,7 +25,7 @@ pub use headers::{HeaderChange, is_protected_header};
 pub use rate_limit::{RateLimit, RateLimitSubject};
 pub(crate) use readings::{behind_rewrite, has_parent_segment, has_several_readings, is_ambiguous};
 pub use variables::{HeaderTemplate, HeaderTemplateError};
-pub(crate) use visit::{Visit, admit, finish};
+pub(crate) use visit::{Passage, Visit, admit, finish};
 
 /// The front door of a route, or of all routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use http::{Method, StatusCode, Uri};
 use ringway_route::Reason;
 
 use super::FrontDoor;
-use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
+use crate::key::{self, KeySearch, RoutingHead, Sender};
 use crate::matching::{self, Conditions, Routes};
 use crate::options::RouteOptions;
 use crate::percent::leniently_decoded;
@@ -233,10 +233,11 @@ fn route_of(
     head: RoutingHead<'_>,
     sender: &Sender<'_>,
 ) -> Result<(Option<usize>, Vec<u8>, bool), Reason> {
-    match key::routing_key_from(routes, head, sender) {
-        Ok(found) => Ok((Some(found.route), found.hashed().to_vec(), false)),
+    match key::search(routes, head, sender) {
+        Ok(KeySearch::Found(found)) => Ok((Some(found.route), found.hashed().to_vec(), false)),
+        Ok(KeySearch::InBody { route }) => Ok((Some(route), Vec::new(), true)),
         Err((reason @ Reason::ValueTooLong, _)) => Err(reason),
-        Err((reason, route)) => Ok((route, Vec::new(), reason == BODY_NEEDED)),
+        Err((_, route)) => Ok((route, Vec::new(), false)),
     }
 }
 

@@ -17,7 +17,7 @@ use super::rate_limit::{self, Quota};
 use super::readings::{self, Reading};
 use super::variables::Variables;
 use crate::exchange::RequestFacts;
-use crate::key::{self, BODY_NEEDED, RoutingHead, Sender};
+use crate::key::{self, RoutingHead, Sender};
 use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 
@@ -37,8 +37,16 @@ pub(crate) struct Visit {
     pub(crate) body_bytes_max: Option<u64>,
     /// A key is in the body, which has not been read. The request returns with it.
     awaits_body: bool,
-    /// The proxy's own response, which is no error.
-    pub(crate) response: Option<Response<Body>>,
+}
+
+/// What happens to a request that no guard refuses.
+#[must_use]
+pub(crate) enum Passage {
+    Open,
+    /// A guard needs a key that is in the body. The request must return with that body.
+    AfterBody,
+    /// The proxy responds by itself.
+    Respond(Box<Response<Body>>),
 }
 
 /// A door whose guards apply to a request, with the key that the request has there.
@@ -49,19 +57,21 @@ struct Guards<'a> {
     reading: Option<&'a Reading>,
 }
 
-/// Decides whether a request goes on. `facts` has its route, if it has one.
+/// Decides whether a request goes on. `facts` has its route, if it has one. `key` is `None` if it is in the unread body,
+/// and empty if the request has none.
 ///
-/// *Errors*: why it does not. If [`Visit::response`] is set, the client gets that instead of an error.
+/// *Errors*: why a guard refuses the request.
 #[cold]
 pub(crate) fn admit(
     core: &RouterCore,
     head: RoutingHead<'_>,
-    key: Result<&[u8], Reason>,
+    key: Option<&[u8]>,
     (connection, client): (&ConnectionInfo, &Client),
     sender: &Sender<'_>,
     facts: &mut RequestFacts,
-) -> Result<(), Reason> {
-    let (awaits_body, key) = (key == Err(BODY_NEEDED), key.unwrap_or_default());
+) -> Result<Passage, Reason> {
+    let awaits_body = key.is_none();
+    let key = key.unwrap_or_default();
     let readings = match facts.route.filter(|route| !core.has_answer(*route)) {
         Some(route) => readings::others(core, head, (route, key), sender),
         None => Ok(Vec::new()),
@@ -80,7 +90,7 @@ pub(crate) fn admit(
         facts.detail = Some("some servers read this path as one that no route opens at the same pool".into());
     }
     if guards.is_empty() {
-        return has_route;
+        return has_route.map(|()| Passage::Open);
     }
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
     let counts_by_body =
@@ -129,17 +139,17 @@ impl Visit {
         client: &Client,
         guards: &[Guards<'_>],
         facts: &mut RequestFacts,
-    ) -> Result<(), Reason> {
+    ) -> Result<Passage, Reason> {
         let doors = || guards.iter().map(|guards| guards.door);
         self.is_redirected &= !doors().all(|door| door.allows_plain);
         if let Some(port) = core.options.https_port.filter(|_| self.is_redirected) {
-            return self.answer(self.redirect(port)?);
+            return Ok(Passage::Respond(Box::new(self.redirect(port)?)));
         }
         if !doors().all(|door| door.admits_client(client)) {
             return Err(Reason::AddressDenied);
         }
         if self.cors.is_preflight() && core.front_door(facts.route).is_some_and(|door| door.cors.is_some()) {
-            return self.answer(response(StatusCode::NO_CONTENT, Body::empty()));
+            return Ok(Passage::Respond(Box::new(response(StatusCode::NO_CONTENT, Body::empty()))));
         }
         let answer = guards.iter().find_map(|guards| Some((guards.door.answer.as_ref()?, guards.reading)));
         self.body_bytes_max =
@@ -155,9 +165,9 @@ impl Visit {
         }
         self.count(core, head, client, guards, facts)?;
         if self.awaits_body {
-            return Err(BODY_NEEDED);
+            return Ok(Passage::AfterBody);
         }
-        let Some((answer, reading)) = answer else { return Ok(()) };
+        let Some((answer, reading)) = answer else { return Ok(Passage::Open) };
         // A client of HTTP/2 would take a success for an open WebSocket.
         if answer.status.is_success()
             && facts.tunnel.as_ref().is_some_and(|tunnel| tunnel.handshake.is_some())
@@ -175,7 +185,7 @@ impl Visit {
         if let Some(line) = facts.log_line.take() {
             line.discard();
         }
-        self.answer(fixed)
+        Ok(Passage::Respond(Box::new(fixed)))
     }
 
     /// Finds the request headers that the routes of other readings guard.
@@ -254,11 +264,6 @@ impl Visit {
         were_counted.for_each(|counter| _ = counter.add(-1, clock::now()));
         self.quotas = rate_limit::count(&counters, clock::now());
         if self.quotas.iter().any(Quota::is_spent) { Err(Reason::RateLimited) } else { Ok(()) }
-    }
-
-    fn answer(&mut self, response: Response<Body>) -> Result<(), Reason> {
-        self.response = Some(response);
-        Err(Reason::Internal)
     }
 
     /// The redirect to `https`, if the request came to a plain port.

@@ -238,9 +238,9 @@ fn routing_decision_is_outdated_only_by_a_newer_epoch_or_a_changed_address() {
         let core = router.core();
         let core = &*core;
         let (mut parts, body) = get().into_parts();
-        let opened =
-            Exchange::open(core, &mut parts, body, &info(), clock::now(), RequestOrigin::Client, None);
-        let Ok(mut exchange) = opened else { panic!("refused") };
+        let connection = info();
+        let opening = Arrival::open(core, &mut parts, body, &connection, RequestOrigin::Client);
+        let Opening::Routed(mut exchange) = opening else { panic!("refused") };
         let routed = &mut exchange.routed;
         let Ok(mut target) = choose(&core.dispatcher, routed) else { panic!("nobody") };
         assert!(!is_target_outdated(routed, &target), "the same map");
@@ -274,10 +274,12 @@ fn embedded_router_follows_a_421_to_the_newer_owner_and_reports_it() {
     let cluster = Cluster::at_epoch_1(&[(former.addr, Alive), (heir.addr, Alive)]);
     let mut router = EmbeddedRouter::start(options(), cluster.feed(), &cluster.metrics).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let request = Request::put("/kv/a").body(http_body_util::Full::new(Bytes::from_static(b"v"))).unwrap();
+    let value = Bytes::from(vec![7; crate::options::KEPT_VALUE_BYTES_MAX]);
+    let request = Request::put("/kv/a").body(http_body_util::Full::new(value.clone())).unwrap();
     let response = runtime.block_on(tower_service::Service::call(&mut router, request)).unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(epochs(&heir), ["2"]);
+    assert!(heir.requests()[0].1 == value, "the largest value follows its partition whole");
     let (first, second) = (&former.heads()[0], &heir.heads()[0]);
     assert_eq!(sent_header(first, "ringway-request-id"), sent_header(second, "ringway-request-id"));
     assert_eq!(runtime.block_on(cluster.hints.next()), named(2, vec![owner(1, 1)]));
