@@ -20,6 +20,8 @@ pub(crate) enum Event {
     UsesPort { id: RequestId, port: u16 },
     Responded { id: RequestId, head: Head },
     Ended { id: RequestId, outcome: Outcome },
+    // In a proxy's debug log. No invariant reads these lines.
+    Logged(String),
     // At a proxy's sockets.
     CloseArrived { port: u16 },
     Dialed(Link),
@@ -228,6 +230,13 @@ impl History {
             _ if request.is_grpc(&self.plan.setup) => NEVER,
             _ => self.plan.setup.total_timeout,
         }
+    }
+
+    pub(crate) fn debug_lines(&self) -> impl Iterator<Item = &str> {
+        self.events.iter().filter_map(|(_, event)| match event {
+            Event::Logged(line) => Some(line.as_str()),
+            _ => None,
+        })
     }
 
     /// These events, one on each line.

@@ -8,6 +8,8 @@
 
 mod backends;
 mod clients;
+mod coverage;
+mod debug_log;
 mod faults;
 mod history;
 mod invariants;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::backends::{self, Stores};
 use crate::clients::{self, Clients};
+use crate::debug_log;
 use crate::faults::{self, Fault};
 use crate::history::{Event, History, Link};
 use crate::nodes::Cluster;
@@ -98,6 +99,10 @@ impl World {
                 observer.borrow_mut().observe(start.elapsed().as_millis() as Millis, flow, event);
             },
         );
+        let log = Rc::clone(&recorder);
+        debug_log::record(move |line| {
+            log.borrow_mut().events.push((start.elapsed().as_millis() as Millis, Event::Logged(line)));
+        });
         let (proxies, stores) = (Proxies::new(setup), Stores::new(setup));
         Self {
             plan,

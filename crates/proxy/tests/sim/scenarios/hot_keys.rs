@@ -182,6 +182,14 @@ fn reads_of_a_hot_key_are_spread_and_its_writes_its_room_and_cold_keys_stay() {
 }
 
 #[test]
+fn spread_read_that_opens_an_event_stream_is_sent_again_to_its_owner_without_a_retry() {
+    let events = Operation::Events { length: 40, is_announced: false };
+    let history = plan(Setup { retries: 0, ..spreading() }).series(0..3_000, events).run();
+    history.expect(0.., |it| it.has_succeeded() && it.served_by() == Some(0));
+    assert!(history.records.iter().any(|it| it.sends.len() == 2), "no read was spread");
+}
+
+#[test]
 fn hot_key_avoids_a_backend_that_is_dead_drained_killed_or_warming() {
     let listed = |listing| plan(spreading()).change(100, Change::List(1, listing));
     let killed = plan(spreading()).fault_at(1, Restart, 100..20_000);

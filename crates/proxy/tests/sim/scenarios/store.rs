@@ -24,6 +24,20 @@ fn request_follows_a_421_while_the_map_is_late() {
 }
 
 #[test]
+fn debug_log_has_one_line_for_each_choice_wait_and_step() {
+    let history = store().change(0, takeover(1, 5_000)).request(50, Put).run();
+    let expected = [
+        "choice request_id=0 backend=backend-0 address=127.0.2.0:60001 reason=Primary partition=0 epoch=1",
+        "wait request_id=0 kind=connection",
+        "step request_id=0 outcome=Misdirected { newer: true } step=Follow(Misdirected)",
+        "choice request_id=0 backend=backend-1 address=127.0.2.1:60001 reason=Primary partition=0 epoch=2",
+        "wait request_id=0 kind=connection",
+        "step request_id=0 step=Respond",
+    ];
+    assert_eq!(Vec::from_iter(history.debug_lines()), expected);
+}
+
+#[test]
 fn write_whose_response_is_lost_is_applied_once_although_a_later_write_overtakes_its_repeat() {
     let plan = store().request(0, Get).fault(CutOutput, 5..20_000).request(10, Put).request(20, Put);
     let history = plan.request(9_000, Get).run();
