@@ -43,18 +43,22 @@ fn requests_stay_linearizable_if_a_process_dies_during_a_partition_move() {
     let mut cluster = ChaosCluster::start();
     let mut load = AuditedLoad::start(&cluster, "phases", scale, UNTIL_STOPPED);
     load.wait_until_sending();
+    let mut kills = Vec::new();
     for run in 0..scale.runs {
         let victims = [Victim::Target, Victim::Proxy, Victim::Source].into_iter().cycle().skip(run);
         for (phase, victim) in PHASES.into_iter().zip(victims) {
-            let half_moved = kill_in(&mut cluster, victim, phase);
-            assert!(
-                !Scale::is_full() || half_moved <= HALF_MOVED_MAX,
-                "{victim:?} killed in {phase}: something stayed half-moved for {half_moved:?}"
-            );
+            kills.push((victim, phase, kill_in(&mut cluster, victim, phase)));
         }
     }
     // Errors are allowed here: a client loses its connection when its proxy is killed.
     load.stop().is_linearizable("every phase of a handoff");
+    // The times come last, so that a slow machine still gets its audit.
+    for (victim, phase, half_moved) in kills {
+        assert!(
+            !Scale::is_full() || half_moved <= HALF_MOVED_MAX,
+            "{victim:?} killed in {phase}: something stayed half-moved for {half_moved:?}"
+        );
+    }
 }
 
 /// Makes partitions move, kills the victim when one of them enters the phase, and starts the victim again. Waits until
