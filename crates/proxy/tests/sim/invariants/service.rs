@@ -131,7 +131,12 @@ impl Checker<'_> {
         if let Some(other) = open.find(|other| other.served_by() != record.served_by()) {
             let text = format!("has another backend than stream {} of its room", other.id);
             let is_unannounced = self.setup.routing == Routing::Misses && other.request.looks_like_get();
-            self.blame(Recovery, record, &text, &[(UnannouncedEvents, is_unannounced)]);
+            let is_closed = matches!(record.outcome, Outcome::Broken(_));
+            let exceptions = [
+                (UnannouncedEvents, is_unannounced),
+                (LateBlame, is_closed && self.has_passed_owner_of_broken_response(record)),
+            ];
+            self.blame(Recovery, record, &text, &exceptions);
         }
     }
 

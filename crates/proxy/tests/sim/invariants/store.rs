@@ -119,7 +119,10 @@ impl Checker<'_> {
     }
 
     fn is_refused_in_overload(&self, record: &Record) -> bool {
-        let is_busy = |(_, event): &(Millis, Event)| matches!(event, Event::NodeResponded { id, status: 503, .. } if *id == record.id);
+        let is_busy = |(_, event): &(Millis, Event)| match *event {
+            Event::NodeResponded { id, status, .. } => id == record.id && status == 503,
+            _ => false,
+        };
         let is_refused = match record.head {
             Some(Head::Proxy(reason)) => reason == Reason::NodeOverloaded,
             Some(Head::Backend { status: 503, .. }) => self.history.events.iter().any(is_busy),
