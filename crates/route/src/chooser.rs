@@ -364,7 +364,10 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         let row = self.map.owners(self.partition);
         let context = self.among(row.as_slice());
         let outcome = pick(&context, self.backends);
-        let (PoolKind::ClaimedNodes, &[primary, ..]) = (self.kind, context.owners) else { return outcome };
+        if self.kind != PoolKind::ClaimedNodes {
+            return outcome;
+        }
+        let Some(&primary) = context.owners.first() else { return outcome };
         let looks_dead = self.map.node(primary).is_some_and(|entry| entry.health == Health::Dead);
         if self.failed.is_replica_forwarding {
             PickOutcome::Owner { position: 0, node: primary, why: PickReason::Detour }
