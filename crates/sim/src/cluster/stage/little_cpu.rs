@@ -69,7 +69,7 @@ fn draw_step_times(rng: &mut Rng, nodes: usize, led: u32) -> Vec<Duration> {
 }
 
 impl ClusterScenarioRun<'_> {
-    /// Plays a fault to its end. Returns the partitions that lacked a primary at its start or its end.
+    /// Plays a fault to its end. Returns the partitions that lacked a primary because of it.
     fn play_fault(&mut self, rng: &mut Rng) -> BTreeSet<Partition> {
         let who = ClusterTarget::Some(1);
         let moment = rng.time(SECOND / 10, SECOND);
@@ -84,23 +84,29 @@ impl ClusterScenarioRun<'_> {
             _ => (ClusterAction::Cut { who, one_way: true }, outage),
         };
         self.apply(&fault);
-        let mut lacking = self.partitions_without_primary();
-        self.run_until(self.cluster.world.now + duration);
-        lacking.extend(self.partitions_without_primary());
+        let mut lacking = self.cluster.world.unserved();
+        lacking.extend(self.partitions_with_faulty_primary());
+        let end = self.cluster.world.now + duration;
+        while self.is_clean() && self.cluster.world.now < end {
+            self.run_until(end.min(self.cluster.world.now + self.tick));
+            // Planned moves give further partitions to the node until its fault is noticed.
+            lacking.extend(self.partitions_with_faulty_primary());
+        }
+        lacking.extend(self.cluster.world.unserved());
         if matches!(fault, ClusterAction::Cut { .. }) {
             self.apply(&ClusterAction::Mend);
         }
         lacking
     }
 
-    /// The partitions that are not served, or whose primary has the last fault.
-    fn partitions_without_primary(&self) -> BTreeSet<Partition> {
+    /// The partitions whose primary has the last fault.
+    fn partitions_with_faulty_primary(&self) -> BTreeSet<Partition> {
         let world = &self.cluster.world;
         let has_faulty_primary = |partition: &Partition| {
             let primary = world.checkers.claims_of(*partition).next_back().and_then(|claim| claim.primary());
             self.last_targets.iter().any(|index| Some(&world.nodes[*index].owner) == primary)
         };
-        world.partitions().filter(has_faulty_primary).chain(world.unserved()).collect()
+        world.partitions().filter(has_faulty_primary).collect()
     }
 
     fn elections(&self) -> u64 {
