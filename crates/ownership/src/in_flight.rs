@@ -93,6 +93,11 @@ impl InFlight {
         self.timed.map_or(Duration::ZERO, |timed| now.saturating_sub(timed.sent_at))
     }
 
+    /// When the timed append was first sent.
+    pub(crate) fn sent_at(&self) -> Option<Duration> {
+        self.timed.map(|timed| timed.sent_at)
+    }
+
     /// Whether the report of a gap is probably older than the entries that fill this gap. Each append behind a lost one
     /// causes such a report. A report counts again once the entries have had twice their time on the link, or `time_max`.
     pub(crate) fn is_answered(

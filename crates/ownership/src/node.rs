@@ -13,7 +13,7 @@ use crate::copying::CopySlots;
 use crate::disk::{DiskBatch, DiskOp, Ticket};
 use crate::election_window::ElectionWindow;
 use crate::event::Event;
-use crate::in_flight::LinkTimes;
+use crate::in_flight::{InFlight, LinkTimes};
 use crate::lease::{LeaseRules, LeaseTable};
 use crate::message::{Envelope, Message};
 use crate::options::{OwnershipOptions, Timing};
@@ -297,8 +297,17 @@ impl Node {
     /// The first pause before an unanswered message to this peer is repeated: twice the time of its last append, within
     /// bounds. Earlier repeats would only lengthen the queue in which the message waits.
     pub(crate) fn repeat_pause(&self, peer: &Owner) -> Duration {
-        let round_trip = self.links.get(peer).map_or(Duration::ZERO, |link| link.append);
-        (round_trip * 2).min(self.timing().lease / 2).max(self.timing().retry_period)
+        self.reply_time_max(peer).min(self.timing().lease / 2).max(self.timing().retry_period)
+    }
+
+    /// Until when the reply to entries in flight may still wait in the peer's queue; zero if none are in flight.
+    pub(crate) fn reply_expected_by(&self, peer: &Owner, in_flight: &InFlight) -> Duration {
+        let Some(sent_at) = in_flight.sent_at() else { return Duration::ZERO };
+        sent_at + self.reply_time_max(peer).min(self.timing().heartbeat_max)
+    }
+
+    fn reply_time_max(&self, peer: &Owner) -> Duration {
+        self.links.get(peer).map_or(Duration::ZERO, |link| link.append * 2)
     }
 
     /// [`Self::repeat_pause`] for a message to all owners of a claim.

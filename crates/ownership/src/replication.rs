@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringway_topology::{Epoch, Owner};
 
 use crate::catch_up::{COPY_LOG_BYTES_MAX, OutgoingCopy};
+use crate::deciding::Proposal;
 use crate::disk::DiskOp;
 use crate::event::Event;
 use crate::in_flight::InFlight;
@@ -160,15 +161,24 @@ impl LeaderTerm {
         held_until.max(self.since.max(node.awake_since) + lease).saturating_add(lease)
     }
 
-    /// Whether a quorum still replies, and grants leases for this term, however late.
+    /// Whether a quorum still replies, and follows this primary, however late.
     pub(crate) fn has_replying_quorum(&self, node: &Node) -> bool {
-        let replies = |owner: &&Owner| !node.is_silent(owner) && node.leases.may_cover(owner, &self.claim);
-        self.claim.owners.iter().filter(replies).count() >= self.claim.majority()
+        let follows = |owner: &Owner| match self.proposal() {
+            // An owner that accepts the proposal ends its lease, too. Only a refusal shows a rival.
+            Some(proposal) => !proposal.refused.contains(owner),
+            None => node.leases.may_cover(owner, &self.claim),
+        };
+        let replying = self.claim.owners.iter().filter(|owner| !node.is_silent(owner) && follows(owner));
+        replying.count() >= self.claim.majority()
     }
 
     /// Whether the primary has proposed a move. By accepting its own proposal it has sealed itself.
     pub(crate) fn is_proposed(&self) -> bool {
-        self.planned_move.as_ref().is_some_and(|planned_move| planned_move.proposal.is_some())
+        self.proposal().is_some()
+    }
+
+    fn proposal(&self) -> Option<&Proposal> {
+        self.planned_move.as_ref()?.proposal.as_ref()
     }
 
     /// The seq after which the log is retained for copies and joiners.
@@ -417,7 +427,9 @@ impl Replica {
                 return self.start_takeover(node);
             }
             let lease = node.timing().lease;
-            node.note_lead_loss(node.now.saturating_sub(lease * 2));
+            if !term.is_proposed() {
+                node.note_lead_loss(node.now.saturating_sub(lease * 2));
+            }
             term_ends_at = node.now + lease;
         }
         let can_serve_reads = node.now < held_until && !self.is_closed(term);
@@ -466,6 +478,10 @@ impl Replica {
             node.stats.copies_aborted += 1;
             progress.pin = None;
             return self.mark_needs_copy(node, progress);
+        }
+        if self.commit == last {
+            // No write waits for this owner, so a repeat can only lengthen its backlog.
+            progress.due = progress.due.max(node.reply_expected_by(to, &progress.in_flight));
         }
         let is_due = progress.due <= node.now;
         let large_in_flight = progress.in_flight.large_through().and_then(|seq| self.log.position(seq));
@@ -744,6 +760,9 @@ impl Replica {
     fn handle_sealed(&mut self, node: &mut Node, from: &Owner, ballot: &Ballot) {
         node.note_round(ballot.round);
         let Some(term) = self.role.leader_mut() else { return };
+        if term.proposal().is_some_and(|proposal| proposal.ballot == *ballot) {
+            return; // The owner has accepted this primary's move. Its vote waits for its disk.
+        }
         let Some(progress) = term.progress_of(from) else { return };
         progress.is_sealed = true;
         progress.due = progress.due.max(node.now + node.timing().retry_period);

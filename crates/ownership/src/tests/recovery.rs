@@ -209,3 +209,38 @@ fn deaf_candidate_seals_no_owner_while_the_primary_stalls() {
     world.run(ms(3_000));
     assert_eq!(world.node(2).partitions().filter(|status| status.role == Role::Sealed).count(), 0);
 }
+
+/// An owner that has accepted a move is sealed. Its reply to a heartbeat, or its next grant, can overtake its vote.
+#[test]
+fn late_votes_for_a_handover_start_no_election() {
+    for start in (0..40).map(|step| ms(5_000) + ms(130) * step) {
+        let mut world = World::serving(3);
+        world.run(start);
+        world.set_desired(&[3, 1, 2]);
+        world.run_with_delays(ms(1_900), |envelope| match envelope.message {
+            Message::Accepted { .. } => ms(1_500),
+            _ => Duration::ZERO,
+        });
+        assert_eq!(world.role(3), Role::Primary, "after {start:?}");
+        assert_eq!(world.node(1).stats().takeovers, 0, "after {start:?}");
+        assert_eq!(world.node(1).lead_losses(), 0, "after {start:?}");
+    }
+}
+
+#[test]
+fn committed_entry_is_not_repeated_while_it_waits_in_the_backlog_of_an_owner() {
+    for backlog in [1_500, 2_500, 4_000].map(ms) {
+        let delay_of = |envelope: &Envelope| {
+            if envelope.to == owner(3) && !envelope.message.is_lease() { backlog } else { Duration::ZERO }
+        };
+        let mut world = World::serving(3);
+        // The first write measures the backlog.
+        world.send(1, 1, "a");
+        world.run_with_delays(backlog * 3, delay_of);
+        let before = world.node(1).stats().appends_repeated;
+        world.send(1, 2, "b");
+        world.run_with_delays(backlog * 2, delay_of);
+        assert_eq!(world.node(1).stats().appends_repeated, before, "a backlog of {backlog:?}");
+        assert_eq!(world.status(3).last, world.status(1).last);
+    }
+}
