@@ -80,6 +80,7 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
             failureThreshold: 1
+          # With more CPU time, also raise edge.workers in config/node.yaml.
           resources:
             requests: { cpu: 500m, memory: 512Mi }
           securityContext:

@@ -71,6 +71,7 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
             failureThreshold: 1
+          # With more CPU time, also raise edge.workers in config/proxy.yaml.
           resources:
             requests: { cpu: 500m, memory: 128Mi }
           securityContext:

@@ -19,8 +19,11 @@ data:
           advertise: "ringway-redis:6379"
           users: { default: "${CLIENTS_PASSWORD}" }
     listen: { admin: "[::]:8081" }
-    # The time in which all parts of Kubernetes learn that the pod takes no new clients.
-    edge: { accept_grace: 10s }
+    edge:
+      # The time in which all parts of Kubernetes learn that the pod takes no new clients.
+      accept_grace: 10s
+      # The pod's CPU limit, or else its CPU request, rounded up and at least 2. The default is the machine's cores.
+      workers: 2
 ---
 apiVersion: v1
 kind: Service
@@ -75,6 +78,7 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
             failureThreshold: 1
+          # With more CPU time, also raise edge.workers in proxy.yaml above.
           resources:
             requests: { cpu: 500m, memory: 256Mi }
           securityContext:

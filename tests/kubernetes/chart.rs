@@ -23,7 +23,7 @@ fn chart_file(name: &str) -> String {
 }
 
 /// The number after a text.
-fn number_after(text: &str, before: &str) -> u64 {
+pub(super) fn number_after(text: &str, before: &str) -> u64 {
     text.split_once(before).unwrap().1.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap()
 }
 
@@ -174,6 +174,29 @@ fn tls_secret_is_the_certificate_unless_the_configuration_has_one() {
         assert_eq!(objects.contains("/etc/ringway-tls/tls.key"), is_added, "{config}");
         assert_has(&objects, "mountPath: /etc/ringway-tls");
         assert_has(&objects, "targetPort: https");
+    }
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn number_of_workers_follows_the_cpu_of_the_pod_unless_the_configuration_sets_it() {
+    let text = |edge: &str| format!("config: \"routes: [1]\\n{edge}\"");
+    for (values, workers) in [
+        ("{}", Some(2)),
+        ("resources: { requests: { cpu: 2500m } }", Some(3)),
+        ("resources: { requests: { cpu: 4 }, limits: { cpu: '6.1' } }", Some(7)),
+        ("resources: { limits: { cpu: 0.2 } }", Some(2)),
+        ("resources: null", None),
+        ("config: { routes: [1], edge: { workers: 9 } }", Some(9)),
+        ("config: { routes: [1], edge: { workers: 0 } }", Some(0)),
+        (&text(""), Some(2)),
+        (&text("edge: { accept_grace: 5s }"), Some(2)),
+        (&text("edge: # the listener\\n\\n  # patience\\n    accept_grace: 5s"), Some(2)),
+        (&text("edge:\\n  accept_grace: 5s\\n  workers: 9"), Some(9)),
+    ] {
+        let objects = render(values).unwrap();
+        let found = objects.split("workers: ").skip(1).map(|rest| number_after(&format!("={rest}"), "="));
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(workers), "{values}");
     }
 }
 

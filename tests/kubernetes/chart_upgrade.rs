@@ -77,7 +77,8 @@ fn values_of_the_released_chart_render_the_same_objects() {
     ] {
         let before =
             render_chart(&released, values).unwrap().replace(RELEASED_VERSION, env!("CARGO_PKG_VERSION"));
-        assert_eq!(render_chart(&packaging("helm/ringway"), values).unwrap(), before, "{values}");
+        let now = render_chart(&packaging("helm/ringway"), values).unwrap();
+        assert_eq!(without_workers(&now), without_workers(&before), "{values}");
     }
 }
 
@@ -114,6 +115,11 @@ fn each_new_value_installs_and_upgrades() {
         NEW_VALUES.chunks(1).for_each(|row| try_values(row, "--reuse-values"));
         try_values(&NEW_VALUES, "");
     });
+}
+
+/// The lines of the objects, except for the number of workers and the checksum that covers it.
+fn without_workers(objects: &str) -> Vec<&str> {
+    objects.lines().filter(|line| !line.contains(" workers: ") && !line.contains("checksum/config")).collect()
 }
 
 /// Unpacks the released chart below `dir`, with the files to which it links.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use super::chart::number_after;
 use super::packaging;
 use crate::operating::free_net;
 use crate::support::workload::{assert_all_there, keys, store_all};
@@ -48,6 +49,19 @@ fn proxy_file_in_the_manifest_for_redis_is_valid() {
     check.arg("check").arg(file.path()).env("CLIENTS_PASSWORD", "secret");
     let output = finish(check);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn number_of_workers_fits_the_cpu_request_of_each_manifest() {
+    let read = |name: &str| fs::read_to_string(packaging("kubernetes").join(name)).unwrap();
+    for (manifest, config) in [
+        ("nodes.yaml", "config/node.yaml"),
+        ("proxies.yaml", "config/proxy.yaml"),
+        ("redis.yaml", "redis.yaml"),
+    ] {
+        let workers = number_after(&read(manifest), "cpu: ").div_ceil(1_000).max(2);
+        assert_eq!(number_after(&read(config), "  workers: "), workers, "{manifest}");
+    }
 }
 
 #[test]

@@ -96,6 +96,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 
+# edge.workers is the CPU limit, or else the CPU request, rounded up and at least 2. `config` can set another number.
 resources:
   requests: { cpu: 500m, memory: 128Mi }
 

@@ -17,3 +17,6 @@ gossip:
   # All pods of the StatefulSet.
   seeds: ["ringway-nodes:7946"]
   keyring_file: /run/secrets/ringway/keyring
+edge:
+  # The pod's CPU limit, or else its CPU request, rounded up and at least 2. The default is the machine's cores.
+  workers: 2

@@ -13,5 +13,7 @@ gossip:
 edge:
   # The time in which all parts of Kubernetes learn that the pod takes no new requests.
   accept_grace: 10s
+  # The pod's CPU limit, or else its CPU request, rounded up and at least 2. The default is the machine's cores.
+  workers: 2
 routes:
   - { match: { path: "/kv/{key...}" }, key: { path: key } }

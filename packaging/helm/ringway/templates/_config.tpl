@@ -1,4 +1,4 @@
-{{/* ringway's file: `config` with the settings of a pod. A text stays as it is, and only gets further sections. */}}
+{{/* ringway's file: `config` with the settings of a pod. A text keeps its lines, and only gets further settings. */}}
 {{- define "ringway.config" -}}
 {{- $example := "{ backends: { kubernetes: { service: backend } }, routes: [{ key: { target: true } }] }" }}
 {{- $given := .Values.config | default (fromYaml $example) }}
@@ -13,6 +13,11 @@
 {{- if and (.Values.tls).secretName (not (hasKey $config "tls")) }}
   {{- $pair := dict "certificate" "/etc/ringway-tls/tls.crt" "key" "/etc/ringway-tls/tls.key" }}
   {{- $ofPod = set $ofPod "tls" (list $pair) }}
+{{- end }}
+{{- $workers := include "ringway.workers" . | int }}
+{{- $needsWorkers := and $workers (not (hasKey ($config.edge | default dict) "workers")) }}
+{{- if and $needsWorkers (not (and $isText (hasKey $config "edge"))) }}
+  {{- $_ := set $ofPod.edge "workers" $workers }}
 {{- end }}
 {{- if $isText }}
   {{- $text := $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
@@ -31,10 +36,36 @@
       {{- end }}
     {{- end }}
   {{- end }}
+  {{- if and $needsWorkers (hasKey $config "edge") }}
+    {{- $text = include "ringway.withWorkers" (list $text $workers) }}
+  {{- end }}
   {{- $text }}
 {{- else }}
   {{- mergeOverwrite $ofPod $config | toYaml }}
 {{- end }}
+{{- end }}
+
+{{/* The CPU limit, or else the CPU request, rounded up and at least 2. Empty if there is neither. */}}
+{{- define "ringway.workers" -}}
+{{- with ((.Values.resources).limits).cpu | default ((.Values.resources).requests).cpu }}
+  {{- $cores := toString . | trimSuffix "m" | float64 }}
+  {{- if toString . | hasSuffix "m" }}{{ $cores = divf $cores 1000 }}{{ end }}
+  {{- ceil $cores | int | max 2 | min 1024 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a text with a section `edge`, and a number of workers. Adds `workers` if that changes nothing else. */}}
+{{- define "ringway.withWorkers" -}}
+{{- $text := first . }}
+{{- $setting := print "workers: " (last .) }}
+{{- $expected := fromYaml $text }}
+{{- $_ := set $expected.edge "workers" (last .) }}
+{{- $inFlow := regexReplaceAll `(?m)^edge:\s*\{` $text (print "${0} " $setting ",") }}
+{{- $inBlock := regexReplaceAll `(?m)^edge:.*\n(?: *(?:#.*)?\n)*( +)` $text (print "${0}" $setting "\n${1}") }}
+{{- range list $inFlow $inBlock }}
+  {{- if eq (fromYaml . | toJson) (toJson $expected) }}{{ $text = . }}{{ end }}
+{{- end }}
+{{- $text }}
 {{- end }}
 
 {{/* The port of a listener. Takes the name of its setting, and its address or addresses. */}}
