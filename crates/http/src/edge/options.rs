@@ -211,9 +211,7 @@ impl EdgeOptions {
 
     /// The options that HTTP shares with other protocols on the same workers.
     pub(super) fn of_workers(&self) -> WorkerOptions {
-        // The workers share `connections_max`.
-        let connections_max = self.connections_max.div_ceil(self.worker_count());
-        WorkerOptions { purpose: self.purpose, connections_max }
+        WorkerOptions { purpose: self.purpose, connections_max: self.connections_max }
     }
 
     /// The options of the listener that do not depend on HTTP.
@@ -258,11 +256,5 @@ mod tests {
         assert_eq!(check(|o| o.headers_max = 0), Err("headers_max"));
         assert_eq!(check(|o| o.concurrency_max = 0), Err("concurrency_max"));
         assert_eq!(check(|o| o.drain_time = Duration::ZERO), Ok(()), "zero means: do not wait");
-    }
-
-    #[test]
-    fn connection_limit_below_the_number_of_workers_allows_one_connection_each() {
-        let options = EdgeOptions { workers: 3, connections_max: 2, ..EdgeOptions::default() };
-        assert_eq!(options.of_workers().connections_max, 1);
     }
 }

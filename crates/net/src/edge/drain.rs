@@ -3,10 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use super::handover::{self, Role};
+use super::places::ClientPlaces;
 
 /// When a worker drains, how long a client that has never sent a byte may still send one. The kernel may already hold
 /// bytes for which the runtime has not processed an event yet.
@@ -29,11 +31,14 @@ pub struct DrainSignal {
     is_announced: Cell<bool>,
     next: Cell<u64>,
     wakers: RefCell<BTreeMap<u64, Waker>>,
-    /// The connections whose clients have left, and that only finish their work.
-    departed: RefCell<BTreeMap<u64, Waker>>,
+    places: Arc<ClientPlaces>,
 }
 
 impl DrainSignal {
+    pub(super) fn new(places: Arc<ClientPlaces>) -> Self {
+        Self { places, ..Self::default() }
+    }
+
     /// Sets the flag and wakes every connection.
     pub fn begin(&self) {
         self.has_begun.set(true);
@@ -55,17 +60,12 @@ impl DrainSignal {
         self.is_announced.get() || self.has_begun.get()
     }
 
-    /// Ends the oldest connection whose client has left. `false` if there is none.
-    pub(super) fn free_place(&self) -> bool {
-        self.departed.borrow_mut().pop_first().map(|(_, waker)| waker.wake()).is_some()
-    }
-
     /// A connection's view of the flag.
     #[must_use]
     pub fn watch(self: &Rc<Self>) -> DrainWatch {
         let id = self.next.get();
         self.next.set(id + 1);
-        DrainWatch { drain: Rc::clone(self), id, is_registered: false, has_departed: false }
+        DrainWatch { drain: Rc::clone(self), id, is_registered: false, offer: None }
     }
 }
 
@@ -75,7 +75,8 @@ pub struct DrainWatch {
     drain: Rc<DrainSignal>,
     id: u64,
     is_registered: bool,
-    has_departed: bool,
+    /// Set once the client has left.
+    offer: Option<u64>,
 }
 
 impl DrainWatch {
@@ -95,11 +96,9 @@ impl DrainWatch {
     /// For a connection whose client has left: whether a new client has taken its place at the limit of connections. If
     /// not, the calling task is woken when that happens.
     pub fn has_lost_place(&mut self, context: &Context<'_>) -> bool {
-        let mut departed = self.drain.departed.borrow_mut();
-        if !std::mem::replace(&mut self.has_departed, true) {
-            departed.insert(self.id, context.waker().clone());
-        }
-        !departed.contains_key(&self.id)
+        let places = &self.drain.places;
+        let offer = *self.offer.get_or_insert_with(|| places.offer(context.waker()));
+        !places.is_offered(offer)
     }
 
     #[cold]
@@ -112,8 +111,8 @@ impl DrainWatch {
 impl Drop for DrainWatch {
     fn drop(&mut self) {
         self.drain.wakers.borrow_mut().remove(&self.id);
-        if self.has_departed {
-            self.drain.departed.borrow_mut().remove(&self.id);
+        if let Some(offer) = self.offer {
+            self.drain.places.withdraw_offer(offer);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! and `connection` reads the PROXY header and does the TLS handshake. Then the listener's [`Protocol`] serves the
 //! connection until the client leaves or the worker drains.
 //!
-//! A worker serves several listeners. They share its service, its counters and its limit of connections.
+//! A worker serves several listeners. They share its service and its counters. All workers share one limit of connections.
 
 mod acceptor;
 mod connection;
@@ -12,6 +12,7 @@ mod drain;
 pub mod handover;
 pub mod linger;
 mod listen;
+mod places;
 mod proxy_protocol;
 mod stream;
 pub mod tasks;
@@ -34,6 +35,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::counters::{ConnectionEnd, WorkerReservation};
 use crate::tls::{Alpn, ClientAuthOptions, TlsCell, TlsError, TlsOptions};
+use places::ClientPlaces;
 use tasks::Tasks;
 use worker::{ConnectionGuard, OpenListener, WorkerCommand, WorkerContext, WorkerExit};
 
@@ -106,7 +108,7 @@ pub struct WorkerHandle {
 pub struct WorkerOptions {
     /// The purpose of the listeners, as errors, logs and the names of threads have it.
     pub purpose: &'static str,
-    /// Maximum number of open connections of one worker. Further connections are accepted and closed immediately.
+    /// Maximum number of open connections of all workers. Further connections are accepted and closed immediately.
     pub connections_max: usize,
 }
 
@@ -312,11 +314,13 @@ impl Workers {
         }
 
         let (mut start_results, accepting) = (Vec::new(), watch::Sender::new(()));
+        let places = Arc::<ClientPlaces>::default();
         for ((reservation, make), listeners) in workers.into_iter().zip(listeners_of_workers) {
             let worker = reservation.id().0;
             let context = WorkerContext {
                 reservation,
                 options,
+                places: Arc::clone(&places),
                 commands: commands.clone(),
                 accepting: accepting.clone(),
                 exit: exit.clone(),

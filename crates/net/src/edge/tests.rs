@@ -117,6 +117,28 @@ async fn connection_limit_applies_to_all_listeners_together() {
 }
 
 #[tokio::test]
+async fn connection_limit_is_exact_with_any_number_of_workers() {
+    for (worker_count, connections_max) in [(8, 3), (8, 40), (32, 64)] {
+        let worker = |id| {
+            let reservation = WorkerReservation::new(WorkerId(id), &Arc::default()).unwrap();
+            (reservation, |_: &WorkerHandle| Visits::default())
+        };
+        let listener = Listener::new(listen(1), |_, visits: &Rc<Visits>| Visit(Rc::clone(visits)));
+        let options = WorkerOptions { purpose: "test", connections_max };
+        let workers =
+            Workers::start(options, vec![listener], (0..worker_count).map(worker).collect()).unwrap();
+        let address = workers.listeners()[0].addresses[0];
+        let mut clients = Vec::new();
+        for _ in 0..connections_max {
+            clients.push(visit(address).await);
+        }
+        for _ in 0..20 {
+            assert_eq!(report(address).await, "", "{worker_count} workers, limit {connections_max}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn drain_begins_after_a_slow_worker_has_stopped_accepting() {
     let (orders, (answer, mut answers)) = (watch::Sender::new(()), mpsc::unbounded_channel());
     let workers = [0, 1].map(|id| {

@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::acceptor::{Acceptors, ListeningSocket};
 use super::connection::{Accepted, ListenerContext};
 use super::drain::DrainSignal;
+use super::places::ClientPlaces;
 use super::tasks::Tasks;
 use super::{
     DrainOutcome, ListenerOptions, MakeProtocol, ServeConnection, StartError, WorkerFailure, WorkerHandle,
@@ -59,6 +60,7 @@ pub(super) struct WorkerExit {
 pub(super) struct WorkerContext {
     pub(super) reservation: WorkerReservation,
     pub(super) options: WorkerOptions,
+    pub(super) places: Arc<ClientPlaces>,
     pub(super) commands: watch::Receiver<WorkerCommand>,
     /// Each worker holds a receiver while it accepts connections.
     pub(super) accepting: watch::Sender<()>,
@@ -141,7 +143,8 @@ fn run<W: 'static>(
     let _running = RunningWorkerGuard::new(counters);
     runtime.block_on(async {
         let tasks = Tasks::counted(counters);
-        let worker = WorkerHandle { id: context.reservation.id(), tasks, drain: Rc::default() };
+        let drain = Rc::new(DrainSignal::new(Arc::clone(&context.places)));
+        let worker = WorkerHandle { id: context.reservation.id(), tasks, drain };
         let service = Rc::new(make(&worker));
         let mut sockets = Vec::new();
         for listener in listeners {
@@ -192,8 +195,7 @@ async fn serve(
     let mut runner = TaskRunner(tokio::task::spawn_local(tasks.run()));
     let connections = WorkerConnections {
         tasks,
-        open: Rc::default(),
-        drain: Rc::clone(&drain),
+        open: Rc::new(OpenConnections { places: Arc::clone(&context.places), ..OpenConnections::default() }),
         connections_max: context.options.connections_max,
         counters: Arc::clone(context.reservation.counters()),
     };
@@ -266,7 +268,6 @@ async fn next_command(commands: &mut watch::Receiver<WorkerCommand>) -> WorkerCo
 struct WorkerConnections {
     tasks: Tasks,
     open: Rc<OpenConnections>,
-    drain: Rc<DrainSignal>,
     connections_max: usize,
     counters: Arc<WorkerCounters>,
 }
@@ -275,6 +276,7 @@ struct WorkerConnections {
 #[derive(Default)]
 struct OpenConnections {
     count: Cell<usize>,
+    places: Arc<ClientPlaces>,
     /// The connections are being cut off.
     is_stopping: Cell<bool>,
     /// Notified when the last connection has ended.
@@ -299,6 +301,7 @@ impl Drop for ConnectionGuard {
         let default_end =
             if self.open.is_stopping.get() { ConnectionEnd::DrainExpired } else { ConnectionEnd::Panicked };
         counters::count(&self.counters.connections_ended, self.end.unwrap_or(default_end));
+        self.open.places.give_back();
         self.open.count.set(self.open.count.get() - 1);
         if self.open.count.get() == 0 {
             self.open.all_ended.notify_one();
@@ -314,16 +317,20 @@ impl Drop for WorkerConnections {
 }
 
 impl WorkerConnections {
-    /// Serves a connection. Closes it immediately when the worker has `connections_max` already or the process is short
+    /// Serves a connection. Closes it immediately when all workers have `connections_max` already or the process is short
     /// of file descriptors, unless a connection whose client has left gives up its place.
     fn admit(&self, tcp: TcpStream, serve: impl FnOnce(TcpStream, ConnectionGuard)) {
         self.counters.connections_accepted.increment();
-        let rejection = if self.open.count.get() >= self.connections_max {
+        let places = &self.open.places;
+        let rejection = if places.take() >= self.connections_max {
             Some(EdgeRejection::Connections)
         } else {
             DescriptorLimits::recent().is_exhausted_for_client(&tcp).then_some(EdgeRejection::OpenFiles)
         };
-        if let Some(rejection) = rejection.filter(|_| !self.drain.free_place()) {
+        if let Some(rejection) = rejection
+            && !places.accept_offer()
+        {
+            places.give_back();
             counters::count(&self.counters.rejections, rejection);
             return;
         }
@@ -398,7 +405,6 @@ mod tests {
         let connections = WorkerConnections {
             tasks: Tasks::counted(&counters),
             open: Rc::default(),
-            drain: Rc::default(),
             connections_max: 1,
             counters: Arc::clone(&counters),
         };
