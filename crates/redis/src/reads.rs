@@ -1,7 +1,9 @@
-//! The figures of client-side caching and of reads from replicas.
+//! What all workers know of client-side caching and of reads from replicas.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use ringway_net::counters::Counter;
@@ -27,9 +29,37 @@ pub(crate) struct PoolReads {
     workers: Mutex<Vec<Arc<ReadCounters>>>,
     /// A second, and the reads from replicas and from primaries until then.
     samples: Mutex<VecDeque<(u64, [u64; 2])>>,
+    avoidances: Mutex<BTreeMap<SocketAddr, Weak<Avoidance>>>,
+}
+
+/// A replica that has not served a read gets no further one from any worker for a while.
+#[derive(Debug, Default)]
+pub(crate) struct Avoidance {
+    until_ms: AtomicU64,
+}
+
+impl Avoidance {
+    pub(crate) fn extend_to(&self, until: Duration) {
+        self.until_ms.fetch_max(until.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_active(&self, now: Duration) -> bool {
+        now < Duration::from_millis(self.until_ms.load(Ordering::Relaxed))
+    }
 }
 
 impl PoolReads {
+    pub(crate) fn avoidance_of(&self, replica: SocketAddr) -> Arc<Avoidance> {
+        let mut all = self.avoidances.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = all.get(&replica).and_then(Weak::upgrade) {
+            return known;
+        }
+        let new = Arc::default();
+        all.retain(|_, avoidance| avoidance.strong_count() > 0);
+        all.insert(replica, Arc::downgrade(&new));
+        new
+    }
+
     pub(crate) fn add_worker(&self) -> Arc<ReadCounters> {
         let own = Arc::default();
         self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&own));

@@ -5,9 +5,10 @@ pub(crate) mod link;
 pub(crate) mod long_replies;
 mod replicas;
 
-use std::cell::{Cell, OnceCell, Ref, RefCell};
+use std::cell::{OnceCell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_dispatch::Node;
@@ -17,6 +18,7 @@ use ringway_resp::{Version, write};
 use tokio::time::Instant;
 
 use self::link::{Dialect, Link, Purpose};
+use crate::reads::Avoidance;
 use crate::view::View;
 use crate::worker::Worker;
 
@@ -52,8 +54,7 @@ struct Target {
     facts: Option<ServerFacts>,
     /// The ids of the connections whose blocking commands must end for a hold.
     blocked: RefCell<Vec<i64>>,
-    /// A replica that has not served a read gets no further one until this time.
-    avoided_until: Cell<Duration>,
+    avoidance: Arc<Avoidance>,
 }
 
 /// A connection that one client has for itself. Dropping it closes the connection, which ends what the server does for it.
@@ -68,7 +69,7 @@ pub(crate) struct OwnLink {
 impl Server {
     pub(crate) fn new(node: Rc<Node>, purpose: Purpose) -> Self {
         let (target, shared) = (
-            Target { node, facts: None, blocked: RefCell::default(), avoided_until: Cell::default() },
+            Target { node, facts: None, blocked: RefCell::default(), avoidance: Arc::default() },
             std::array::from_fn(|_| Default::default()),
         );
         Self {

@@ -25,12 +25,14 @@ impl Server {
             };
             let position =
                 replicas.iter().position(|it| it.node().addr == facts.address).unwrap_or_else(|| {
-                    replicas.push(Rc::new(Self::new(node(), super::Purpose::ReplicaReads)));
+                    let replica = Self::new(node(), super::Purpose::ReplicaReads);
+                    replica.target.borrow_mut().avoidance = view.shared.reads.avoidance_of(facts.address);
+                    replicas.push(Rc::new(replica));
                     replicas.len() - 1
                 });
             let mut target = replicas[position].target.borrow_mut();
             // A reload may have changed the settings of TLS.
-            if view.shared.now() < target.avoided_until.get() {
+            if target.avoidance.is_active(view.shared.now()) {
                 target.node = node();
             }
             target.facts = Some(facts);
@@ -41,7 +43,7 @@ impl Server {
     /// The replica for a client's reads. It stays the same while that replica can serve.
     pub(crate) fn replica_for(&self, client: u64, now: Duration) -> Option<Rc<Self>> {
         let can_serve = |replica: &&Rc<Self>| {
-            now >= replica.target.borrow().avoided_until.get()
+            !replica.target.borrow().avoidance.is_active(now)
                 && replica.facts().is_some_and(|it| it.has_lease(now))
         };
         let score =

@@ -293,7 +293,7 @@ impl Link {
             }
             Output::FallBack(ticket, sending, read) => {
                 let (target, now) = (self.target.borrow(), view.shared.now());
-                target.avoided_until.set(now + AVOID_TIME);
+                target.avoidance.extend_to(now + AVOID_TIME);
                 if target.facts.as_ref().is_some_and(|replica| replica.has_lease(now)) {
                     view.shared.failing_replica.send_replace(Some((node.id.clone(), node.addr, now)));
                 }
