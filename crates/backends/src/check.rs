@@ -8,7 +8,8 @@ use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::Empty;
 use ringway_client::Connection;
-use ringway_control::backends::{CheckOrder, CheckRules};
+use ringway_control::backends::{BackendLoad, CheckOrder, CheckPatience, CheckRules};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -32,7 +33,8 @@ const USER_AGENT: &str = "ringway-health-check";
 pub struct HealthOptions {
     /// The interval between checks, and the number of results that change a backend's health.
     pub rules: CheckRules,
-    /// Longest time for a check. A check that takes longer has failed. *Range*: 10 ms – 60 s. *Default*: 1 s.
+    /// Longest time for a check. A check that takes longer has failed, unless its backend is busy
+    /// ([`CheckConnector::knowing_loads`]). *Range*: 10 ms – 60 s. *Default*: 1 s.
     pub timeout: Duration,
     /// The port to check. `None`: the port that requests use.
     pub port: Option<u16>,
@@ -100,8 +102,10 @@ pub struct CheckConnector {
     connect: Arc<Connect>,
     refusal: Option<Arc<Refusal>>,
     reuse_terms: Option<Arc<Terms>>,
+    load: Option<Arc<Load>>,
 }
 
+type Load = dyn Fn(&CheckOrder) -> Option<BackendLoad> + Send + Sync;
 type Terms = dyn Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync;
 type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
 
@@ -119,7 +123,7 @@ impl CheckConnector {
     /// `connect` starts TLS on a new connection, or returns it unchanged.
     #[must_use]
     pub fn new(connect: impl Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync + 'static) -> Self {
-        Self { connect: Arc::new(connect), refusal: None, reuse_terms: None }
+        Self { connect: Arc::new(connect), refusal: None, reuse_terms: None, load: None }
     }
 
     /// Lets a check fail without a connection whenever `refusal` names a problem.
@@ -132,6 +136,15 @@ impl CheckConnector {
     #[must_use]
     pub fn reusing(self, terms: impl Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync + 'static) -> Self {
         Self { reuse_terms: Some(Arc::new(terms)), ..self }
+    }
+
+    /// Lets a late check wait behind the requests of a busy backend: see [`CheckPatience`].
+    #[must_use]
+    pub fn knowing_loads(
+        self,
+        load: impl Fn(&CheckOrder) -> Option<BackendLoad> + Send + Sync + 'static,
+    ) -> Self {
+        Self { load: Some(Arc::new(load)), ..self }
     }
 
     /// Starts TLS on a connection to this backend, if requests use TLS.
@@ -152,6 +165,10 @@ impl CheckConnector {
         self.reuse_terms.as_ref().and_then(|terms| terms(order)).unwrap_or(no_reuse)
     }
 
+    fn load(&self, order: &CheckOrder) -> Option<BackendLoad> {
+        self.load.as_ref()?(order)
+    }
+
     fn refusal(&self, order: &CheckOrder) -> Option<String> {
         self.refusal.as_ref()?(order)
     }
@@ -169,12 +186,24 @@ impl HealthOptions {
     /// # Errors
     /// The backend has failed the check. The message says why.
     pub async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
+        self.check_with(order, connector, &mut CheckPatience::default()).await
+    }
+
+    /// [`Self::check`] for a backend with earlier checks.
+    async fn check_with(
+        &self,
+        order: &CheckOrder,
+        connector: &CheckConnector,
+        patience: &mut CheckPatience,
+    ) -> Result<(), String> {
         let address = self.address(order);
         if let Some(problem) = connector.refusal(order) {
             return Err(problem);
         }
+        let is_behind_requests = AtomicBool::new(false);
         let check = async {
             let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;
+            is_behind_requests.store(address == order.address, Ordering::Relaxed);
             let mut stream = self
                 .encrypt(order, connector, socket)
                 .await
@@ -192,8 +221,19 @@ impl HealthOptions {
                 }
             }
         };
-        let timed_out = |_| format!("{address}: no response within {} ms", self.timeout.as_millis());
-        timeout(self.timeout, check).await.map_err(timed_out)?
+        let mut check = pin!(check);
+        let step = self.timeout / 2;
+        let mut waited = Duration::ZERO;
+        loop {
+            if let Ok(result) = timeout(step, &mut check).await {
+                return result;
+            }
+            waited += step;
+            let load = if is_behind_requests.load(Ordering::Relaxed) { connector.load(order) } else { None };
+            if !patience.may_wait(waited, step * 2, load) {
+                return Err(format!("{address}: no response within {} ms", waited.as_millis()));
+            }
+        }
     }
 
     fn address(&self, order: &CheckOrder) -> SocketAddr {
@@ -312,6 +352,26 @@ mod tests {
         assert!(problem.contains("refused"), "{problem}");
         let (address, _heard) = server_with_response("SSH-2.0-OpenSSH_9.2\r\n\r\n").await;
         assert!(check(&asking(HttpProbe::get("/")), address).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn late_check_waits_only_behind_the_requests_of_a_full_backend() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let health = HealthOptions { timeout: Duration::from_millis(400), ..asking(HttpProbe::get("/")) };
+        for (is_full, request_port, waited) in
+            [(true, address.port(), 600), (false, address.port(), 400), (true, 1, 400)]
+        {
+            let request_timeout = Duration::from_millis(600);
+            let load = BackendLoad { responses: 0, has_open_requests: true, is_full, request_timeout };
+            let connector = CheckConnector::plain().knowing_loads(move |_| Some(load));
+            let of_requests = SocketAddr::new(address.ip(), request_port);
+            let order =
+                CheckOrder { id: "web-1".parse().unwrap(), address: of_requests, host: None, round: 1 };
+            let health = HealthOptions { port: Some(address.port()), ..health.clone() };
+            let problem = health.check(&order, &connector).await.unwrap_err();
+            assert_eq!(problem, format!("{address}: no response within {waited} ms"));
+        }
     }
 
     #[tokio::test]

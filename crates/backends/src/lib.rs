@@ -91,8 +91,8 @@ pub use reachable::connect;
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{
-    Backend, BackendEvent, BackendStatus, BackendsView, CheckOrder, CheckRules, HOLD_REMOVED_DEFAULT,
-    Observation, PodRules, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
+    Backend, BackendEvent, BackendLoad, BackendStatus, BackendsView, CheckOrder, CheckRules,
+    HOLD_REMOVED_DEFAULT, Observation, PodRules, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
 };
 pub use source::Source;
 pub use zookeeper::{Ensemble, ZooKeeperOptions};

@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use ringway_control::backends::{
-    CheckConnection, CheckOrder, ConnectionReuse, KEPT_CHECK_TIMEOUT, KeptCheckOutcome,
+    CheckConnection, CheckOrder, CheckPatience, ConnectionReuse, KEPT_CHECK_TIMEOUT, KeptCheckOutcome,
 };
 use ringway_net::descriptors::DescriptorLimits;
 use ringway_net::random;
@@ -40,6 +40,7 @@ pub(crate) struct Checker {
     host: Option<String>,
     settings: Weak<dyn Any + Send + Sync>,
     reuse: ConnectionReuse,
+    patience: CheckPatience,
     kept: Option<Connection>,
     /// When the last check began.
     pub(crate) used_at: Duration,
@@ -69,6 +70,7 @@ impl Checker {
                 host: order.host.clone(),
                 settings: terms.settings,
                 reuse: ConnectionReuse::default(),
+                patience: CheckPatience::default(),
                 kept: None,
                 used_at: Duration::ZERO,
             })
@@ -84,6 +86,12 @@ impl Checker {
         check: Check<'_>,
         may_keep: bool,
     ) -> Result<(), String> {
+        let result = self.check(now, check, may_keep).await;
+        self.patience.end_check(result.is_ok());
+        result
+    }
+
+    async fn check(&mut self, now: Duration, check: Check<'_>, may_keep: bool) -> Result<(), String> {
         let Check { health, order, connector } = check;
         self.used_at = now;
         let choice = self.reuse.begin(now, may_keep && connector.refusal(order).is_none(), random::word());
@@ -105,7 +113,7 @@ impl Checker {
         }
         self.kept = None;
         // This future has some kilobytes, which each task would copy.
-        Box::pin(health.check(order, connector)).await
+        Box::pin(health.check_with(order, connector, &mut self.patience)).await
     }
 }
 

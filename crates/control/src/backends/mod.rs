@@ -24,6 +24,7 @@ mod checks;
 mod conflicts;
 mod fixed_partitions;
 mod list;
+mod patience;
 mod plane;
 mod pods;
 mod reuse;
@@ -40,6 +41,7 @@ pub use checks::{CheckOrder, CheckRules, STOPPED_LABEL};
 pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
+pub use patience::{BackendLoad, CheckPatience};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
 pub use pods::{POD_IS_GONE, PodEndpoint, PodList, PodRules, PodsProblem, follow_refused_list};
 pub use reuse::{
